@@ -165,12 +165,12 @@ impl Committer {
 
     /// Brings to slots what the journal has, and over it what is newer.
     fn settle(&mut self, sweeps: &[Sweep], newer: Vec<(Key, Dirty)>) -> Result<(), StoreError> {
-        if sweeps.is_empty() && newer.is_empty() && self.noted() == 0 {
-            return Ok(());
-        }
         let settler = Arc::clone(&self.settler);
         let mut settler = settler.lock();
         settler.work()?;
+        if sweeps.is_empty() && newer.is_empty() && self.noted() == 0 {
+            return Ok(());
+        }
         let (noted, filling) = self.turn()?;
         let mut all = Layer::clone(&noted);
         sweeps.iter().for_each(|sweep| all.sweep(*sweep));
