@@ -21,7 +21,7 @@ use crate::{
     chain::{Machine, Phase},
     link::{Known, LinkError, MapLink, Member, Past},
     message::{Dial, Freshness, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
-    place::{BlockId, ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    place::{BlockId, ChainVersion, Group, GroupBits, Incarnation, Order, ServerId},
     store::{Hashes, Store, StoreError},
 };
 
@@ -67,14 +67,18 @@ pub struct Server {
     tasks: Vec<Task>,
 }
 
+/// Into how many parts those who wait for mutations of a group are split.
+const TURNS: usize = 32;
+
 /// A group's chain at this server.
 struct Seat {
     group: Group,
     /// The chunks of the group.
     hashes: Hashes,
     machine: Mutex<Machine>,
-    /// Moves when the machine did.
-    moved: watch::Sender<u64>,
+    /// Who waits for a mutation: woken when the machine has come to it, or has changed otherwise. Each has one of these by its
+    /// place in the order, so that hardly anybody wakes for others.
+    turns: [Notify; TURNS],
     /// Who kept the chain waiting last.
     stuck: Mutex<Option<ServerId>>,
     /// Whom a task of this server brings what it lacks, under which version.
@@ -379,10 +383,10 @@ impl Inner {
 impl Seat {
     fn new(group: Group, bits: GroupBits, machine: Machine) -> Self {
         let (first, last) = bits.hashes(group);
-        let (moved, stuck) = (watch::channel(0).0, Mutex::new(None));
+        let (turns, stuck) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
         let (bringing, owed) = (Mutex::new(None), AtomicU64::new(0));
         let (hashes, machine) = (Hashes { first, last }, Mutex::new(machine));
-        Self { group, hashes, machine, moved, stuck, bringing, owed }
+        Self { group, hashes, machine, turns, stuck, bringing, owed }
     }
 
     /// Refuses what concerns a chunk of another group. Whoever counts more or fewer groups means another chain version.
@@ -394,8 +398,13 @@ impl Seat {
         Err(Refusal::Invalid("the chunk is of another group".to_owned()))
     }
 
+    fn turn(&self, order: Order) -> &Notify {
+        &self.turns[usize::try_from(order.0 % TURNS as u64).expect("there are few")]
+    }
+
+    /// Wakes all who wait for mutations.
     fn moved(&self) {
-        self.moved.send_modify(|count| *count = count.wrapping_add(1));
+        self.turns.iter().for_each(Notify::notify_waiters);
     }
 
     /// A refusal, naming who keeps the chain waiting if that is known.

@@ -174,7 +174,7 @@ impl Inner {
     async fn see_through(self: Arc<Self>, seat: Arc<Seat>, link: Link) {
         if bug::on(Bug::AnswerBeforeTail) {
             seat.machine.lock().settled(link.chain, link.order);
-            seat.moved();
+            seat.turn(link.order).notify_waiters();
         }
         self.world.pass("chain: ordered").await;
         let passed = self.pass_until_done(&seat, &link);
@@ -186,7 +186,7 @@ impl Inner {
         }
         if passed {
             seat.machine.lock().settled(link.chain, link.order);
-            seat.moved();
+            seat.turn(link.order).notify_waiters();
         }
     }
 
@@ -264,13 +264,21 @@ impl Inner {
         order: Order,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
-        let mut moved = seat.moved.subscribe();
-        let wait = moved.wait_for(|_| {
+        let is_over = || {
             let machine = seat.machine.lock();
             machine.at(chain).is_err()
                 || !machine.is_open(chain, order)
                 || self.authority.lock().stopped.is_some()
-        });
+        };
+        let wait = async {
+            loop {
+                let turn = seat.turn(order).notified();
+                if is_over() {
+                    return;
+                }
+                turn.await;
+            }
+        };
         if self.world.until(deadline, wait).await.is_err() {
             return Err(Refusal::Waiting(seat.stuck.lock().unwrap_or(self.config.server)));
         }
@@ -305,16 +313,13 @@ impl Inner {
         let mut machine = seat.machine.lock();
         machine.at(link.chain)?;
         machine.reached_tail(link.order);
-        drop(machine);
-        seat.moved();
         Ok(Reply::Done { chain: link.chain })
     }
 
     /// Applies a forwarded mutation when its turn has come; returns whether it was known.
     async fn receive(&self, seat: &Seat, link: &Link, deadline: Time) -> Result<bool, Refusal> {
-        let mut moved = seat.moved.subscribe();
         loop {
-            moved.mark_unchanged();
+            let turn = seat.turn(link.order).notified();
             let (receipt, applied) = {
                 let mut machine = seat.machine.lock();
                 self.live()?;
@@ -330,13 +335,12 @@ impl Inner {
                 Receipt::Refused(refusal) => return Err(refusal),
                 Receipt::Known => return Ok(true),
                 Receipt::Apply => {
-                    seat.moved();
+                    seat.turn(Order(link.order.0 + 1)).notify_waiters();
                     return Ok(false);
                 }
                 Receipt::Early => {
                     let soon = deadline.min(self.world.clock.now() + EARLY);
-                    let next = self.world.until(soon, moved.changed()).await;
-                    if !matches!(next, Ok(Ok(()))) {
+                    if self.world.until(soon, turn).await.is_err() {
                         return Err(Refusal::NotReady);
                     }
                 }
