@@ -173,20 +173,18 @@ impl Executor {
     /// When the next timer is due.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
-        self.shared.0.lock().timers.keys().next().map(|(at, _)| *at)
+        self.shared.0.lock().timers.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Lets time go on to `now`, and wakes whoever waited for it.
     pub fn advance(&self, now: Duration) {
-        let mut due = Vec::new();
-        {
+        let due = || {
             let mut state = self.shared.0.lock();
-            state.now = state.now.max(now);
-            let until = (state.now, u64::MAX);
-            let later = state.timers.split_off(&until);
-            due.extend(std::mem::replace(&mut state.timers, later).into_values());
-        }
-        due.into_iter().for_each(Waker::wake);
+            let now = state.now.max(now);
+            state.now = now;
+            Some(state.timers.first_entry().filter(|first| first.key().0 <= now)?.remove())
+        };
+        std::iter::from_fn(due).for_each(Waker::wake);
     }
 
     /// Lets time go on to the next timer, or to `due` if that is earlier, but not beyond `until`. Whether there was either.
@@ -353,16 +351,20 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Some(at) = self.at else { return Poll::Pending };
-        let shared = Arc::clone(&self.shared);
+        let Self { at: Some(at), timer, shared } = &mut *self else { return Poll::Pending };
         let mut state = shared.0.lock();
-        if state.now >= at {
+        if state.now >= *at {
+            // Whoever let time go on has taken it away.
+            *timer = None;
             return Poll::Ready(());
         }
-        let timer = *self.timer.get_or_insert_with(|| (at, state.fresh()));
-        let before = state.timers.insert(timer, context.waker().clone());
-        drop(state);
-        drop(before);
+        let timer = *timer.get_or_insert_with(|| (*at, state.fresh()));
+        let waker = state.timers.entry(timer).or_insert_with(|| context.waker().clone());
+        if !waker.will_wake(context.waker()) {
+            let before = std::mem::replace(waker, context.waker().clone());
+            drop(state);
+            drop(before);
+        }
         Poll::Pending
     }
 }

@@ -21,6 +21,10 @@ use sim::{Error, Options, Report, Simulation, Tally};
 
 use bugs::Bugs;
 
+/// With the allocator of the C library a fifth of a schedule's time goes there.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Simulated schedules of Plumeria's machines.
 #[derive(Parser)]
 #[command(name = "plumeria-sim", version)]

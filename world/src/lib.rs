@@ -16,6 +16,7 @@ pub mod process;
 pub mod task;
 
 mod real;
+mod until;
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub use disk::{Disk, File, Look, OpenMode, What};
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process};
 pub use task::{Task, Tasks};
+pub use until::Until;
 
 /// The handles through which a daemon reaches the operating system. Cheap to clone.
 #[derive(Clone)]
@@ -62,13 +64,8 @@ impl World {
     ///
     /// # Errors
     /// [`Elapsed`] if the deadline came first; the future is then dropped.
-    pub async fn until<F: Future>(&self, deadline: Time, future: F) -> Result<F::Output, Elapsed> {
-        let timer = self.clock.sleep_until(deadline);
-        futures_util::pin_mut!(future);
-        match futures_util::future::select(future, timer).await {
-            futures_util::future::Either::Left((output, _)) => Ok(output),
-            futures_util::future::Either::Right(((), _)) => Err(Elapsed),
-        }
+    pub fn until<F: Future>(&self, deadline: Time, future: F) -> Until<'_, F> {
+        Until::new(&*self.clock, deadline, future)
     }
 
     /// A fault point: between two steps that seldom have anything between them, a simulated world lets time pass here. The real

@@ -207,7 +207,7 @@ fn run_built<S: AsRef<OsStr>>(binary: &str, arguments: &[S]) -> Result<()> {
 const SEEDS: [(&str, &str); 6] = [
     ("raft", "0..2000"),
     ("lockservice", "0..1000"),
-    ("blockstore", "0..1000"),
+    ("blockstore", "0..2000"),
     ("fs", "0..100"),
     ("cluster", "0..50"),
     ("shell", "0..20"),

@@ -11,11 +11,6 @@ use ::blockstore::{
 
 use super::{cluster::Cluster, net::Place};
 
-/// No schedule splits its groups further than this.
-pub(super) const MOST_BITS: u8 = 4;
-/// A hash without so many bits says in which part of the finest division of groups it is.
-const FINEST: u32 = 64 - MOST_BITS as u32;
-
 /// A server answers for a part of the disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Claim {
@@ -31,16 +26,21 @@ type Starts = Vec<(Place, (ServerId, Incarnation))>;
 
 /// All claims, by part.
 fn claims(cluster: &Cluster) -> (Starts, Vec<Claim>) {
-    let (mut starts, mut claims) = (Vec::new(), Vec::new());
+    let (mut starts, mut served) = (Vec::new(), Vec::new());
     for (server, one) in cluster.running() {
         let serves = one.server.serves();
         if !serves.is_empty() {
             starts.push((server, (one.server.id(), one.server.incarnation())));
         }
-        claims.extend(serves.iter().flat_map(|(hashes, version, head)| {
-            let parts = hashes.first >> FINEST..=hashes.last >> FINEST;
-            parts.map(|part| Claim { part, server, version: *version, head: *head })
-        }));
+        served.extend(serves.into_iter().map(|group| (server, group)));
+    }
+    // A hash without so many bits says in which part it is, of the finest division that anybody has.
+    let widths = served.iter().map(|(_, (hashes, ..))| (hashes.last - hashes.first).count_ones());
+    let finest = widths.fold(u64::BITS - 1, u32::min);
+    let mut claims = Vec::with_capacity(served.len());
+    for (server, (hashes, version, head)) in served {
+        let parts = hashes.first >> finest..=hashes.last >> finest;
+        claims.extend(parts.map(|part| Claim { part, server, version, head }));
     }
     claims.sort_unstable();
     (starts, claims)

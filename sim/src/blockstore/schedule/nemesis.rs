@@ -11,7 +11,6 @@ use ::blockstore::{
 use super::{Later, Schedule, now};
 use crate::{
     blockstore::{
-        authority::MOST_BITS,
         cluster::LEASE,
         faults::Fault,
         net::{COORDINATORS, Place, between},
@@ -23,6 +22,9 @@ use crate::{
 const OPERATOR: Place = 900;
 /// How long an operator waits for the map.
 const ORDER: Duration = Duration::from_secs(60);
+
+/// No schedule splits its groups further than this.
+const MOST_BITS: u8 = 4;
 
 impl Schedule {
     /// Something goes wrong, or a session is fenced, or the network is mended.
