@@ -4,13 +4,12 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
     End, Inner, Queue, State, Waiter, index,
     journal::{Filling, Journal},
-    read::merged,
     settle::Settler,
 };
 use crate::{
@@ -18,7 +17,7 @@ use crate::{
     message::checksum,
     store::{
         Hashes, StoreError,
-        overlay::{Dirty, Key, Layer, Look, Page, Sweep, look_through},
+        overlay::{Dirty, Key, Layer, Look, PAGE_BYTES, Page, Sweep, lay_over, look_through},
     },
 };
 
@@ -255,8 +254,12 @@ impl Committer {
             // What lay below was lost and stays so: a part does not make it good.
             *change = Some(match self.below(key, dirty, page) {
                 Ok(below) => {
-                    let (bytes, sum) = merged(below, &parts).expect("there are sectors over it");
-                    Page::Whole { bytes, sum }
+                    let mut bytes = below.map_or_else(
+                        || BytesMut::zeroed(PAGE_BYTES),
+                        |page| BytesMut::from(&page[..]),
+                    );
+                    lay_over(&mut bytes, &parts);
+                    Page::Whole { sum: checksum(&bytes), bytes: bytes.freeze() }
                 }
                 Err(StoreError::Damaged { .. }) => Page::Lost,
                 Err(error) => return Err(error),
@@ -266,12 +269,7 @@ impl Committer {
     }
 
     /// What a page was at the last commit; none: zeros.
-    fn below(
-        &self,
-        key: Key,
-        dirty: &Dirty,
-        page: usize,
-    ) -> Result<Option<(Bytes, u32)>, StoreError> {
+    fn below(&self, key: Key, dirty: &Dirty, page: usize) -> Result<Option<Bytes>, StoreError> {
         let damaged = StoreError::Damaged { offset: key.id.start() + page as u64 * PAGE };
         if dirty.cleared & (1 << page) != 0 {
             return Ok(None);
@@ -281,15 +279,15 @@ impl Committer {
             look_through(&[&*state.noted, &*state.settling], key, page)
         };
         match looked {
-            Look::Whole(bytes, sum) => return Ok(Some((bytes, sum))),
+            Look::Whole(bytes, _) => return Ok(Some(bytes)),
             Look::Zero => return Ok(None),
             Look::Lost => return Err(damaged),
             Look::Below(_) => {}
         }
         let Some(entry) = index::entry(&*self.inner.index, key)? else { return Ok(None) };
-        match self.inner.committed(key, &entry, page)? {
+        match self.inner.committed(&entry, page)? {
             Some(bytes) if checksum(&bytes) != entry.sums[page] => Err(damaged),
-            found => Ok(found.map(|bytes| (bytes, entry.sums[page]))),
+            found => Ok(found),
         }
     }
 }

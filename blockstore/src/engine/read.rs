@@ -2,50 +2,51 @@
 //! Commits go on meanwhile: a read sees memory and index as they were at one moment, and what is
 //! freed later is not reused while it holds the gate.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
     Inner,
     index::{self, Rows},
-    rows::Entry,
+    rows::Slot,
     slots::Reach,
 };
 use crate::{
     disk::{BLOCK, PAGE},
-    message::{BlockContent, checksum},
+    message::BlockContent,
     place::{BlockId, BlockVersion, Volume},
     store::{
         Found, Hashes, StoreError,
         gather::{Gather, Spot},
-        overlay::{Key, Layer, Look, PAGE_BYTES, PAGES, Sweep, lay_over, look_through},
+        overlay::{Key, Layer, Look, PAGES, Sweep, look_through},
     },
 };
 
 /// A page that memory does not settle, and the sectors that memory has over it.
 type Open = (Spot, Vec<(u8, Bytes)>);
 
-/// What memory leaves open, and the index of the same moment.
+/// What memory has of a read and what it leaves open, at one moment.
 struct Seen<'a> {
+    whole: Vec<(Spot, Bytes, u32)>,
     open: Vec<Open>,
-    rows: Box<dyn Rows + 'a>,
+    /// The index of that moment, if anything is open.
+    rows: Option<Box<dyn Rows + 'a>>,
     /// How often slots had changed.
     turns: u64,
 }
 
-/// The most bytes that are copied and checked at once on behalf of whoever must not wait.
-const AT_ONCE: u32 = 64 << 10;
+/// The most bytes that are copied and checked at once on behalf of whoever must not wait: as many as a write brings.
+const AT_ONCE: u32 = 1 << 20;
 
 impl Inner {
     /// Reads what is in memory, the kernel's included. Nothing if it is not, or if anything is wrong with it.
     pub(super) fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<Found> {
-        let mut gather = Gather::new(volume, offset, length);
-        if length <= AT_ONCE {
-            self.fill(&mut gather, Reach::Memory).ok()?;
-        } else if self.look(&mut gather).ok()?.is_some() {
+        if length > AT_ONCE {
             return None;
         }
+        let mut gather = Gather::new(volume, offset, length);
+        self.fill(&mut gather, Reach::Memory).ok()?;
         Some(gather.finish())
     }
 
@@ -60,104 +61,92 @@ impl Inner {
         Ok(gather.finish())
     }
 
-    /// Takes from memory what is there; returns the rest, if there is one.
-    fn look(&self, gather: &mut Gather) -> Result<Option<Seen<'_>>, StoreError> {
-        let spots = gather.spots();
+    fn look(&self, spots: Vec<Spot>) -> Result<Seen<'_>, StoreError> {
         let state = self.state.lock();
         if let Some(reason) = &state.stopped {
             return Err(StoreError::Stopped(reason.clone()));
         }
         let mut layers = state.layers();
         layers.reverse();
-        let mut open = Vec::new();
+        let (mut whole, mut open) = (Vec::new(), Vec::new());
         for spot in spots {
             match look_through(&layers, spot.key, spot.page) {
-                Look::Whole(bytes, sum) => gather.pages[spot.index] = Some((bytes, sum)),
-                Look::Zero => gather.pages[spot.index] = None,
+                Look::Whole(bytes, sum) => whole.push((spot, bytes, sum)),
+                Look::Zero => {}
                 Look::Lost => return Err(StoreError::Damaged { offset: spot.offset() }),
                 Look::Below(parts) => open.push((spot, parts)),
             }
         }
-        if open.is_empty() {
-            return Ok(None);
-        }
         // Before memory can change: what is committed later must not be taken for what lies below this.
-        Ok(Some(Seen { open, rows: self.index.frozen(), turns: state.turns }))
+        let rows = (!open.is_empty()).then(|| self.index.frozen());
+        Ok(Seen { whole, open, rows, turns: state.turns })
     }
 
     fn fill(&self, gather: &mut Gather, reach: Reach) -> Result<(), StoreError> {
-        while let Some(seen) = self.look(gather)? {
-            let gate = match reach {
-                Reach::Disk => Some(self.gate.read()),
-                Reach::Memory => self.gate.try_read(),
-            };
-            if gate.is_none() {
-                return Err(StoreError::Damaged { offset: seen.open[0].0.offset() });
+        loop {
+            let Seen { whole, open, rows, turns } = self.look(gather.spots())?;
+            if let Some(rows) = rows {
+                let gate = match reach {
+                    Reach::Disk => Some(self.gate.read()),
+                    Reach::Memory => self.gate.try_read(),
+                };
+                if gate.is_none() {
+                    return Err(StoreError::Damaged { offset: open[0].0.offset() });
+                }
+                // Slots may hold other bytes by now than at the look.
+                if self.state.lock().turns != turns {
+                    continue;
+                }
+                self.fill_open(gather, &open, &*rows, reach)?;
             }
-            // Slots may hold other bytes by now than at the look.
-            if self.state.lock().turns == seen.turns {
-                return self.fill_open(gather, &seen, reach);
-            }
+            open.iter().for_each(|(spot, parts)| gather.lay_over(spot.index, parts));
+            whole.iter().for_each(|(spot, bytes, sum)| gather.put(spot.index, bytes, *sum));
+            return Ok(());
         }
-        Ok(())
     }
 
-    /// Fills pages from the rows.
+    /// Fills pages from their slots.
     fn fill_open(
         &self,
         gather: &mut Gather,
-        Seen { open, rows, .. }: &Seen<'_>,
+        open: &[Open],
+        rows: &dyn Rows,
         reach: Reach,
     ) -> Result<(), StoreError> {
         for block in open.chunk_by(|(a, _), (b, _)| a.key == b.key) {
-            let Some(entry) = index::entry(&**rows, block[0].0.key)? else {
-                for (spot, parts) in block {
-                    gather.pages[spot.index] = merged(None, parts);
-                }
-                continue;
-            };
+            let Some(entry) = index::entry(rows, block[0].0.key)? else { continue };
             let in_slot = |spot: &Spot| entry.valid & (1 << spot.page) != 0;
             // Neighbours in the slot are read with one call.
-            for run in
-                block.chunk_by(|(a, _), (b, _)| a.page + 1 == b.page && in_slot(a) && in_slot(b))
-            {
-                let first = &run[0].0;
-                let pages = first.page..first.page + run.len();
-                let pages = self.base((first.key, &entry), pages, reach)?;
-                for ((spot, parts), page) in run.iter().zip(pages) {
-                    if let Some(bytes) = &page
-                        && checksum(bytes) != entry.sums[spot.page]
-                    {
+            let runs =
+                block.chunk_by(|(a, _), (b, _)| a.page + 1 == b.page && in_slot(a) && in_slot(b));
+            for run in runs.filter(|run| in_slot(&run[0].0)) {
+                let first = run[0].0;
+                let room = gather.room(first.index..first.index + run.len());
+                if !self.read_slot((entry.slot, first.page), room, reach) {
+                    return Err(StoreError::Damaged { offset: first.offset() });
+                }
+                for (spot, _) in run {
+                    if !gather.accept(spot.index, entry.sums[spot.page]) {
                         return Err(StoreError::Damaged { offset: spot.offset() });
                     }
-                    let page = page.map(|bytes| (bytes, entry.sums[spot.page]));
-                    gather.pages[spot.index] = merged(page, parts);
                 }
             }
         }
         Ok(())
     }
 
-    /// The bytes of some pages of a block as the disk has them; several only from the slot.
-    pub(super) fn base(
+    /// Fills `buffer` from a page of a slot on, unchecked; whether that could be done.
+    pub(super) fn read_slot(
         &self,
-        (key, entry): (Key, &Entry),
-        pages: Range<usize>,
+        (slot, page): (Slot, usize),
+        buffer: &mut [u8],
         reach: Reach,
-    ) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let (page, count) = (pages.start, pages.len());
-        if entry.valid & (1 << page) == 0 {
-            return Ok(vec![None; count]);
+    ) -> bool {
+        let read = self.files.read(slot, page as u64 * PAGE, buffer, reach);
+        if let (Err(error), Reach::Disk) = (&read, reach) {
+            tracing::warn!(%error, slot = slot.0, "a slot cannot be read");
         }
-        let mut bytes = BytesMut::zeroed(count * PAGE_BYTES);
-        if let Err(error) = self.files.read(entry.slot, page as u64 * PAGE, &mut bytes, reach) {
-            if reach == Reach::Disk {
-                tracing::warn!(%error, slot = entry.slot.0, "a slot cannot be read");
-            }
-            return Err(StoreError::Damaged { offset: key.id.start() + page as u64 * PAGE });
-        }
-        let mut bytes = bytes.freeze();
-        Ok((0..count).map(|_| Some(bytes.split_to(PAGE_BYTES))).collect())
+        read.is_ok()
     }
 
     pub(super) fn fetch(&self, id: BlockId) -> Result<BlockContent, StoreError> {
@@ -177,35 +166,23 @@ impl Inner {
         let mut lost = 0;
         if let Err(error) = self.fill(&mut gather, Reach::Disk) {
             let StoreError::Damaged { .. } = error else { return Err(error) };
-            lost = self.fill_pages(id, &mut gather)?;
+            gather = Gather::new(id.volume, id.start(), length);
+            lost = self.fill_pages(&mut gather)?;
         }
-        let mut content = BlockContent { version, lost, ..BlockContent::default() };
-        let mut body = BytesMut::new();
-        for (page, found) in gather.pages.iter().enumerate() {
-            if let Some((bytes, sum)) = found {
-                content.pages |= 1 << page;
-                content.sums.push(*sum);
-                body.extend_from_slice(bytes);
-            }
-        }
-        content.body = body.freeze();
-        Ok(content)
+        Ok(BlockContent { version, lost, ..gather.into_block() })
     }
 
     /// Fills the pages of a block one by one; returns those that are damaged.
-    fn fill_pages(&self, id: BlockId, gather: &mut Gather) -> Result<u16, StoreError> {
+    fn fill_pages(&self, gather: &mut Gather) -> Result<u16, StoreError> {
         let mut lost = 0;
-        for (page, found) in gather.pages.iter_mut().enumerate() {
+        for spot in gather.spots() {
             let length = u32::try_from(PAGE).expect("4 KiB");
-            let mut one = Gather::new(id.volume, id.start() + page as u64 * PAGE, length);
-            *found = match self.fill(&mut one, Reach::Disk) {
-                Ok(()) => one.pages.remove(0),
-                Err(StoreError::Damaged { .. }) => {
-                    lost |= 1 << page;
-                    None
-                }
+            match self.read(spot.key.id.volume, spot.offset(), length) {
+                Ok(found) if found.body.is_empty() => {}
+                Ok(found) => gather.put(spot.index, &found.body, found.sums[0]),
+                Err(StoreError::Damaged { .. }) => lost |= 1 << spot.page,
                 Err(error) => return Err(error),
-            };
+            }
         }
         Ok(lost)
     }
@@ -310,18 +287,6 @@ impl Remembered {
 fn latest(sweeps: &[Sweep], key: Key) -> BlockVersion {
     let over = sweeps.iter().filter(|sweep| sweep.covers(key) != 0);
     over.map(|sweep| sweep.version).max().unwrap_or_default()
-}
-
-/// A page with the sectors that memory has over it.
-pub(super) fn merged(page: Option<(Bytes, u32)>, parts: &[(u8, Bytes)]) -> Option<(Bytes, u32)> {
-    if parts.is_empty() {
-        return page;
-    }
-    let mut bytes =
-        page.map_or_else(|| BytesMut::zeroed(PAGE_BYTES), |(bytes, _)| BytesMut::from(&bytes[..]));
-    lay_over(&mut bytes, parts);
-    let sum = checksum(&bytes);
-    Some((bytes.freeze(), sum))
 }
 
 const _: () = assert!(PAGES == 16);

@@ -154,7 +154,7 @@ impl Settler {
                     (zeros, never)
                 }
                 (None, Some(old)) if moves && kept & (1 << page) != 0 => {
-                    (self.inner.committed(key, old, page)?.unwrap_or_default(), sums[page])
+                    (self.inner.committed(old, page)?.unwrap_or_default(), sums[page])
                 }
                 _ => continue,
             };
@@ -197,20 +197,19 @@ impl Settler {
 
 impl Inner {
     /// A page as its slot has it.
-    pub(super) fn committed(
-        &self,
-        key: Key,
-        old: &Entry,
-        page: usize,
-    ) -> Result<Option<Bytes>, StoreError> {
+    pub(super) fn committed(&self, old: &Entry, page: usize) -> Result<Option<Bytes>, StoreError> {
+        if old.valid & (1 << page) == 0 {
+            return Ok(None);
+        }
         // A file that cannot be opened says nothing of the page.
         self.files.reach(old.slot).map_err(|error| failed(&error))?;
-        match self.base((key, old), page..page + 1, Reach::Disk) {
-            // One bad place does not end a server. Zeros fail the page's checksum, which stays: it is damaged until
-            // somebody repairs it.
-            Err(StoreError::Damaged { .. }) => Ok(Some(Bytes::from_static(&[0; PAGE_BYTES]))),
-            pages => Ok(pages?.into_iter().next().flatten()),
+        let mut bytes = vec![0; PAGE_BYTES];
+        // One bad place does not end a server. Zeros fail the page's checksum, which stays: it is damaged until
+        // somebody repairs it.
+        if !self.read_slot((old.slot, page), &mut bytes, Reach::Disk) {
+            bytes.fill(0);
         }
+        Ok(Some(bytes.into()))
     }
 
     /// Changes what readers see once no read looks at slots any more; those that looked at memory before this will look again.

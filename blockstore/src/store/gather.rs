@@ -1,26 +1,31 @@
-//! Puts the pages of a read together. Where pages come from is not known here.
+//! Puts the pages of a read together, in the one buffer that is its answer. Where pages come from is not known here.
+
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
 use super::{
     Found,
-    overlay::{Key, PAGE_BYTES},
+    overlay::{Key, PAGE_BYTES, lay_over},
 };
 use crate::{
     disk::{BLOCK, PAGE},
-    message::checksum,
+    message::{BlockContent, checksum},
     place::{BlockId, Volume},
 };
 
-/// The pages of a read, in order; `None` for zeros.
+/// The pages of a read, in order; zeros until something else is put there.
 pub(crate) struct Gather {
     volume: Volume,
     offset: u64,
     length: usize,
-    pub(crate) pages: Vec<Option<(Bytes, u32)>>,
+    /// Whole pages, up to the last one that was touched.
+    body: BytesMut,
+    /// Of each page that is there.
+    sums: Vec<Option<u32>>,
 }
 
-/// A page of a read: where it lies in the volume, and its index in [`Gather::pages`].
+/// A page of a read: where it lies in the volume, and which of the read it is.
 #[derive(Clone, Copy)]
 pub(crate) struct Spot {
     pub(crate) key: Key,
@@ -40,14 +45,14 @@ impl Gather {
         let length = usize::try_from(length).expect("a length fits");
         let within = usize::try_from(offset % PAGE).expect("less than a page");
         let count = (within + length).div_ceil(PAGE_BYTES);
-        Self { volume, offset, length, pages: vec![None; count] }
+        Self { volume, offset, length, body: BytesMut::new(), sums: vec![None; count] }
     }
 
     /// The pages by block.
     pub(crate) fn spots(&self) -> Vec<Spot> {
         let first = self.offset / PAGE;
         let mut key = None::<Key>;
-        (0..self.pages.len())
+        (0..self.sums.len())
             .map(|index| {
                 let number = first + index as u64;
                 let id = BlockId { volume: self.volume, block: number / (BLOCK / PAGE) };
@@ -61,38 +66,102 @@ impl Gather {
             .collect()
     }
 
+    /// Where these pages go. Who fills them has each one checked by [`Self::accept`].
+    pub(crate) fn room(&mut self, pages: Range<usize>) -> &mut [u8] {
+        let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
+        if self.body.len() < bytes.end {
+            self.body.reserve(self.sums.len() * PAGE_BYTES - self.body.len());
+            self.body.resize(bytes.end, 0);
+        }
+        &mut self.body[bytes]
+    }
+
+    /// Whether a page that was filled has this checksum; only then does it count.
+    pub(crate) fn accept(&mut self, index: usize, sum: u32) -> bool {
+        let good = checksum(self.room(index..index + 1)) == sum;
+        self.sums[index] = good.then_some(sum);
+        good
+    }
+
+    /// A page from memory, with its checksum.
+    pub(crate) fn put(&mut self, index: usize, bytes: &[u8], sum: u32) {
+        self.room(index..index + 1).copy_from_slice(bytes);
+        self.sums[index] = Some(sum);
+    }
+
+    /// Lays sectors, newest first, over a page.
+    pub(crate) fn lay_over(&mut self, index: usize, parts: &[(u8, Bytes)]) {
+        if !parts.is_empty() {
+            let page = self.room(index..index + 1);
+            lay_over(page, parts);
+            self.sums[index] = Some(checksum(page));
+        }
+    }
+
     /// The bytes that were asked for.
-    pub(crate) fn finish(self) -> Found {
-        if self.pages.iter().all(Option::is_none) {
+    pub(crate) fn finish(mut self) -> Found {
+        if self.sums.iter().all(Option::is_none) {
             return Found::default();
         }
-        let mut within = usize::try_from(self.offset % PAGE).expect("less than a page");
-        let mut left = self.length;
-        let mut sums = Vec::with_capacity(self.pages.len());
-        let mut parts = Vec::with_capacity(self.pages.len());
-        let zeros = Bytes::from_static(&[0; PAGE_BYTES]);
-        for page in &self.pages {
-            let length = left.min(PAGE_BYTES - within);
-            let (bytes, sum) = match page {
-                Some((bytes, sum)) => (bytes, Some(*sum)),
-                None => (&zeros, None),
-            };
-            let part = bytes.slice(within..within + length);
-            sums.push(match sum {
-                Some(sum) if length == PAGE_BYTES => sum,
-                _ => checksum(&part),
-            });
-            parts.push(part);
-            left -= length;
-            within = 0;
+        self.room(0..self.sums.len());
+        let first = usize::try_from(self.offset % PAGE).expect("less than a page");
+        let (body, end) = (self.body.freeze(), first + self.length);
+        let sums = self.sums.iter().enumerate().map(|(index, sum)| {
+            let part = &body[first.max(index * PAGE_BYTES)..end.min((index + 1) * PAGE_BYTES)];
+            sum.filter(|_| part.len() == PAGE_BYTES).unwrap_or_else(|| checksum(part))
+        });
+        Found { sums: sums.collect(), body: body.slice(first..end) }
+    }
+
+    /// The pages that are there, of a read of one whole block; without a version.
+    pub(crate) fn into_block(mut self) -> BlockContent {
+        let mut content = BlockContent::default();
+        for (page, sum) in self.sums.iter().enumerate() {
+            let Some(sum) = sum else { continue };
+            if page != content.sums.len() {
+                let to = content.sums.len() * PAGE_BYTES;
+                self.body.copy_within(page * PAGE_BYTES..(page + 1) * PAGE_BYTES, to);
+            }
+            content.pages |= 1 << page;
+            content.sums.push(*sum);
         }
-        if parts.len() == 1 {
-            return Found { sums, body: parts.remove(0) };
+        // Whoever keeps it counts its pages, and must not hold more memory than these.
+        content.body = match content.pages {
+            u16::MAX => self.body.freeze(),
+            _ => Bytes::copy_from_slice(&self.body[..content.sums.len() * PAGE_BYTES]),
+        };
+        content
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::page_sums;
+
+    /// Of the pages of a read only these are there, each full of its number.
+    fn with(offset: u64, length: u64, pages: &[u8]) -> Gather {
+        let mut gather = Gather::new(Volume(1), offset, length as u32);
+        for page in pages {
+            let bytes = [*page; PAGE_BYTES];
+            gather.put(usize::from(*page), &bytes, checksum(&bytes));
         }
-        let mut body = BytesMut::with_capacity(self.length);
-        for part in parts {
-            body.extend_from_slice(&part);
-        }
-        Found { sums, body: body.freeze() }
+        gather
+    }
+
+    #[test]
+    fn holes_are_zeros_and_parts_of_pages_have_checksums_of_their_own() {
+        let found = with(512, 3 * PAGE, &[1, 3]).finish();
+        assert_eq!(found.body, [&[0; 3584][..], &[1; 4096], &[0; 4096], &[3; 512]].concat());
+        assert_eq!(found.sums, page_sums(512, &found.body));
+        assert_eq!(with(0, 3 * PAGE, &[1]).finish().body.len(), 3 * PAGE_BYTES);
+    }
+
+    #[test]
+    fn a_block_travels_without_its_holes() {
+        let content = with(0, BLOCK, &[9, 2]).into_block();
+        assert_eq!(content.pages, 1 << 2 | 1 << 9);
+        assert_eq!(content.body, [[2; PAGE_BYTES], [9; PAGE_BYTES]].concat());
+        assert!(content.check());
     }
 }

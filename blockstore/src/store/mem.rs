@@ -183,7 +183,9 @@ impl Store for MemStore {
         state.live()?;
         let mut gather = Gather::new(volume, offset, length);
         for spot in gather.spots() {
-            gather.pages[spot.index] = state.page(spot.key, spot.page)?;
+            if let Some((bytes, sum)) = state.page(spot.key, spot.page)? {
+                gather.put(spot.index, &bytes, sum);
+            }
         }
         Ok(gather.finish())
     }
