@@ -130,10 +130,12 @@ impl Client {
             // Closed credits: the connection was lost before anything was sent. Take another.
             let Ok(credit) = credit else { continue };
             let Some((id, answer)) = connection.open(credit) else { continue };
-            if connection.writer.send(&header.with_id(id), request, Held::new()).is_err() {
+            if connection.writer.queue(&header.with_id(id), request, Held::new()).is_err() {
                 let lost = Error::unreachable(&self.0.address, "the connection was lost");
                 return Err(lost);
             }
+            let calls = connection.calls.lock().open.len();
+            connection.writer.dispatch(calls);
             return match world.until(deadline, answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) => Err(Error::lost(&self.0.address, "the connection was dropped")),

@@ -1,7 +1,7 @@
 //! The two halves of a bulk connection, for both sides. Whoever has a frame to send writes it
 //! right away if nobody else is writing, and leaves it to the one who is if somebody is: no task
-//! switch on the way out, and frames that pile up leave in one vectored write. What frames mean
-//! is not known here.
+//! switch on the way out, and frames that pile up leave in one vectored write. On a busy connection
+//! small frames first let the other tasks that can run add theirs. What frames mean is not known here.
 
 use std::{
     collections::VecDeque,
@@ -27,11 +27,16 @@ use super::frame::{HANDSHAKE, HEADER, Header, Message, Type};
 use crate::{cut::CutStream, error::Error, version::Version};
 
 /// What one read asks for while it looks for a header; payloads are read into their own buffer.
-const READ: usize = 16 << 10;
+const READ: usize = 64 << 10;
 /// How many pieces one vectored write takes.
 const PIECES: usize = 64;
 /// So many pieces do not wait for more: their receiver shall have something to do meanwhile.
 const TOGETHER: usize = 16;
+
+/// With so many calls under way, more frames are likely to follow one within microseconds.
+const BUSY: usize = 4;
+/// A body beyond this is worth a system call of its own.
+const SMALL: usize = 16 << 10;
 
 /// Permits that a frame holds until it was written.
 pub(crate) type Held = Vec<OwnedSemaphorePermit>;
@@ -45,13 +50,15 @@ struct Piece {
 struct Queue {
     pieces: VecDeque<Piece>,
     closed: bool,
+    /// The writer task is to let others run before it writes.
+    gathers: bool,
+    /// The writer task's; the socket wakes it when it takes bytes again.
+    waker: Option<Waker>,
 }
 
 struct Half {
     stream: WriteHalf<CutStream>,
     leaving: VecDeque<Piece>,
-    /// The writer task's; the socket wakes it when it takes bytes again.
-    waker: Option<Waker>,
 }
 
 /// The sending half.
@@ -70,7 +77,7 @@ pub(crate) struct Closed;
 
 impl Writer {
     pub(crate) fn start(world: &World, stream: WriteHalf<CutStream>) -> Arc<Self> {
-        let half = Half { stream, leaving: VecDeque::new(), waker: None };
+        let half = Half { stream, leaving: VecDeque::new() };
         let writer = Arc::new(Self {
             queue: Mutex::default(),
             half: Mutex::new(half),
@@ -87,14 +94,7 @@ impl Writer {
         self.version.store(version.0, Relaxed);
     }
 
-    /// Queues a frame and, if nobody is writing, writes it.
-    pub(crate) fn send(&self, header: &Header, message: Message, held: Held) -> Result<(), Closed> {
-        self.queue(header, message, held)?;
-        self.drain();
-        Ok(())
-    }
-
-    /// Queues a frame, which leaves with the next that is sent, or at [`Writer::drain`]; now, if there are many.
+    /// Queues a frame, which leaves at the next [`Writer::dispatch`]; now, if it is large or there are many.
     pub(crate) fn queue(
         &self,
         header: &Header,
@@ -109,18 +109,40 @@ impl Writer {
             if queue.closed {
                 return Err(Closed);
             }
+            let large = message.body.len() > SMALL;
             if message.body.is_empty() {
                 queue.pieces.push_back(Piece { bytes: front.freeze(), _held: held });
             } else {
                 queue.pieces.push_back(Piece { bytes: front.freeze(), _held: Held::new() });
                 queue.pieces.push_back(Piece { bytes: message.body, _held: held });
             }
-            queue.pieces.len() >= TOGETHER
+            large || queue.pieces.len() >= TOGETHER
         };
         if many {
             self.drain();
         }
         Ok(())
+    }
+
+    /// Has what was queued leave: now, or, with many `calls` under way, when the tasks that can run now have had their turn. A
+    /// system call costs more than all else that is done for a small frame.
+    pub(crate) fn dispatch(&self, calls: usize) {
+        if calls < BUSY {
+            return self.drain();
+        }
+        let mut queue = self.queue.lock();
+        if !queue.pieces.is_empty() && !std::mem::replace(&mut queue.gathers, true) {
+            drop(queue);
+            self.wake();
+        }
+    }
+
+    /// Has the writer task look at the queue; one that has not begun yet will anyway.
+    fn wake(&self) {
+        let waker = self.queue.lock().waker.clone();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Waits for `future`; whenever it is not ready, what was queued leaves first.
@@ -142,27 +164,27 @@ impl Writer {
             queue.closed = true;
             queue.pieces.clear();
         }
-        let waker = self.half.lock().waker.clone();
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        self.wake();
     }
 
     /// How many bytes the socket has taken so far, if there are more for it.
     pub(crate) fn held_up(&self) -> Option<u64> {
         let half = self.half.try_lock()?;
         let waits = !half.leaving.is_empty() || !self.queue.lock().pieces.is_empty();
+        drop(half);
+        // Whoever wanted to write meanwhile has left that to the holder.
+        self.drain();
         waits.then(|| self.taken.load(Relaxed))
     }
 
     /// Writes while there is something and the socket takes it, unless another is at it.
-    pub(crate) fn drain(&self) {
+    fn drain(&self) {
+        let Some(waker) = self.queue.lock().waker.clone() else { return };
         loop {
             let Some(mut half) = self.half.try_lock() else {
                 // Its holder looks at the queue again after it lets go.
                 return;
             };
-            let Some(waker) = half.waker.clone() else { return };
             let mut context = Context::from_waker(&waker);
             let written = half.write(&self.queue, &self.taken, &mut context);
             drop(half);
@@ -183,8 +205,22 @@ impl Writer {
 
     /// Writes what the socket did not take at once, until the connection is closed.
     async fn run(&self) {
+        let mut yielded = false;
         poll_fn(|context| {
-            self.half.lock().waker = Some(context.waker().clone());
+            // A task that is woken runs next; one that wakes itself, after the others.
+            yielded = !yielded && self.queue.lock().gathers;
+            if yielded {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            {
+                let mut queue = self.queue.lock();
+                queue.gathers = false;
+                queue.waker = Some(context.waker().clone());
+            }
+            // The socket may have woken this task just after it refused another writer, who will not try again: wait until
+            // that one has let go.
+            drop(self.half.lock());
             self.drain();
             if self.queue.lock().closed { Poll::Ready(()) } else { Poll::Pending }
         })
@@ -258,7 +294,7 @@ impl Reader {
     /// The next header; `None` if the peer ended the connection between two frames.
     pub(crate) async fn header(&mut self, limit: u32) -> io::Result<Option<Header>> {
         while self.buffer.len() < HEADER {
-            self.buffer.reserve(READ);
+            self.buffer.reserve(READ - HEADER);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 if self.buffer.is_empty() {
                     return Ok(None);
@@ -314,6 +350,7 @@ pub(crate) fn send_plain(
 ) -> Result<(), Error> {
     let header = Header::of(frame, id, 0, &message)?;
     // A closed connection is noticed by its reader.
-    let _ = writer.send(&header, message, Held::new());
+    let _ = writer.queue(&header, message, Held::new());
+    writer.drain();
     Ok(())
 }

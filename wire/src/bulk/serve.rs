@@ -215,7 +215,7 @@ impl Connection {
                     return;
                 }
             };
-            self.answer(peer, request, writer).await;
+            self.answer(peer, request, writer, &credits).await;
         }
         // All permits are back when the last reply was written, or dropped with the connection.
         let mut cut = self.stopping.clone();
@@ -271,7 +271,13 @@ impl Connection {
         self.world.until(self.world.clock.now() + ARRIVAL, message).await.map_err(late)?
     }
 
-    async fn answer(&self, peer: Identity, request: Request, writer: &Arc<Writer>) {
+    async fn answer(
+        &self,
+        peer: Identity,
+        request: Request,
+        writer: &Arc<Writer>,
+        credits: &Credits,
+    ) {
         let Request { id, message, held, late } = request;
         if late {
             reply(writer, Type::Late, id, Message::default(), held);
@@ -285,10 +291,10 @@ impl Connection {
         match first {
             Poll::Ready(message) => reply(writer, Type::Reply, id, message, held),
             Poll::Pending => {
-                let writer = writer.clone();
+                let (writer, calls) = (writer.clone(), credits.calls.clone());
                 self.world.spawn("bulk call", async move {
                     reply(&writer, Type::Reply, id, call.await, held);
-                    writer.drain();
+                    writer.dispatch(CALLS as usize - calls.available_permits());
                 });
             }
         }

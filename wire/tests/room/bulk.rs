@@ -128,6 +128,24 @@ async fn a_slow_call_does_not_hold_up_the_ones_behind_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_frames_of_a_busy_connection_leave_though_no_others_follow() {
+    const SLOW: u64 = 9;
+    let rig = Rig::new().await;
+    let (client, deadline) = (rig.client(), rig.soon());
+    let call = |kind| client.call(Message::new(kind, vec![1], Bytes::new()), deadline);
+    let slow = futures_util::future::try_join_all((0..SLOW).map(|_| call(WAIT)));
+    let quick = async {
+        for _ in 0..500 {
+            call(ECHO).await.unwrap();
+        }
+        assert_eq!(rig.echo.calls.load(Ordering::Relaxed), SLOW + 500);
+        // Not by a call, whose answer would take the others along.
+        rig.echo.release.notify_waiters();
+    };
+    tokio::join!(slow, quick).0.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_callers_with_more_bytes_than_the_window_are_all_answered() {
     let rig = Rig::new().await;
     let client = rig.client();
