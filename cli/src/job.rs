@@ -97,7 +97,8 @@ macro_rules! main {
 pub fn main(programs: Programs) -> ExitCode {
     let arguments = Arguments::parse();
     let output = Output::new(arguments.everywhere.json);
-    crate::finish(crate::start(|| dispatch(arguments, programs, output)), output)
+    let runtime = tokio::runtime::Builder::new_multi_thread();
+    crate::finish(crate::start(runtime, || dispatch(arguments, programs, output)), output)
 }
 
 async fn dispatch(arguments: Arguments, programs: Programs, output: Output) -> Outcome {

@@ -24,6 +24,7 @@ mod role;
 use std::{io::Write as _, process::ExitCode};
 
 use clap::Parser as _;
+use tokio::runtime::Builder;
 use world::World;
 
 use crate::{
@@ -40,7 +41,14 @@ pub use mapreduce;
 pub fn plumeria() -> ExitCode {
     let arguments = Arguments::parse_from(helper::arguments(std::env::args_os().collect()));
     let output = Output::new(arguments.everywhere.json);
-    finish(start(|| dispatch(arguments, output)), output)
+    let mut runtime = Builder::new_multi_thread();
+    if matches!(arguments.command, Command::Block(_)) {
+        // Its committer and whoever reads its disk have threads of their own. Workers beyond the processors that these leave do
+        // little but wake each other.
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        runtime.worker_threads(processors.div_ceil(2));
+    }
+    finish(start(runtime, || dispatch(arguments, output)), output)
 }
 
 /// Tells what became of a command.
@@ -56,15 +64,16 @@ fn finish(done: Outcome, output: Output) -> ExitCode {
 }
 
 /// Runs a command on a runtime of its own.
-fn start<F: Future<Output = Outcome>>(command: impl FnOnce() -> F) -> Outcome {
+fn start<F: Future<Output = Outcome>>(
+    mut runtime: Builder,
+    command: impl FnOnce() -> F,
+) -> Outcome {
     launch::end_with_parent();
     let filter = tracing_subscriber::EnvFilter::try_from_env("PLUMERIA_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,fuser=off"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .or_fail(Kind::Failed, || "cannot start the runtime".into())?;
+    let runtime =
+        runtime.enable_all().build().or_fail(Kind::Failed, || "cannot start the runtime".into())?;
     let done = runtime.block_on(async { command().await });
     // A blocking read of a dead disk must not keep the process alive.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
