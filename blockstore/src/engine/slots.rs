@@ -18,6 +18,9 @@ use crate::disk::BLOCK;
 /// Units of one extent file: 1 GiB.
 const FILE_UNITS: u64 = 64;
 const FILE_SLOTS: u64 = FILE_UNITS * UNIT_SLOTS;
+/// Of a write of so many bytes the device hears at once, so that it works while the next is copied. Smaller ones are better left
+/// to the sync, which sends them together.
+const STREAM: u64 = 4 * BLOCK;
 
 /// How far a read may go for its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,7 +86,12 @@ impl Files {
     /// Writes from `within` of a slot on, also slots that follow it in its file.
     pub(crate) fn write(&self, slot: Slot, within: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.file(slot.0 / FILE_SLOTS)?;
-        file.write_all_at(bytes, slot.0 % FILE_SLOTS * BLOCK + within)
+        let (offset, length) = (slot.0 % FILE_SLOTS * BLOCK + within, bytes.len() as u64);
+        file.write_all_at(bytes, offset)?;
+        if length >= STREAM {
+            file.begin_sync(offset, length);
+        }
+        Ok(())
     }
 
     /// The number of the file of a slot.

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, IoSliceMut},
-    os::unix::fs::FileExt,
+    os::{fd::AsRawFd, unix::fs::FileExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -114,6 +114,16 @@ impl File for RealFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
+    }
+
+    #[expect(unsafe_code, reason = "rustix does not have this call")]
+    fn begin_sync(&self, offset: u64, length: u64) {
+        let (offset, length) = (offset.cast_signed(), length.cast_signed());
+        // SAFETY: it takes numbers only, and the descriptor is open as long as `self` lives. With a flag that waits it would take
+        // an error of the device away from the sync; this one does not.
+        unsafe {
+            libc::sync_file_range(self.0.as_raw_fd(), offset, length, libc::SYNC_FILE_RANGE_WRITE)
+        };
     }
 
     fn sync(&self) -> io::Result<()> {
