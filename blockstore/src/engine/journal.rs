@@ -97,6 +97,10 @@ impl Journal {
         let part = |name| {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
+            // A process that was killed may have written a record and not synced it. What is read now passes for durable.
+            if !world::is_seeded("found-record-unsynced") {
+                file.sync().map_err(named)?;
+            }
             let size = file.size().map_err(named)? / PAGE * PAGE;
             io::Result::Ok(Part { file, size })
         };

@@ -41,6 +41,10 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn open(world: &World, dir: &Path) -> io::Result<Self> {
         world.disk.create_dir_all(dir)?;
+        // A process that was killed may have made a file and not synced its name.
+        if !world::is_seeded("found-extent-unsynced") {
+            world.disk.sync_dir(dir)?;
+        }
         Ok(Self { world: world.clone(), dir: dir.to_owned(), open: RwLock::default() })
     }
 

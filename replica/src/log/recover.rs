@@ -94,6 +94,10 @@ impl Log {
         let path = segment_path(dir, last);
         let file =
             cut_tail(disk.as_ref(), &path, end).map_err(|error| Error::file(&path, &error))?;
+        // A process that was killed may have given a segment or a checkpoint its name and not synced that.
+        if !world::is_seeded("found-segment-unsynced") {
+            disk.sync_dir(dir).map_err(|error| Error::file(dir, &error))?;
+        }
         let Replay { groups, next_record, version } = replay;
         let mut log = Self {
             disk: disk.clone(),

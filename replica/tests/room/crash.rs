@@ -110,35 +110,69 @@ async fn power_goes(seed: u64, all: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_in_a_new_segment_of_the_log_outlives_a_power_loss() {
     const COMMANDS: u64 = 40;
-    let real = World::real();
-    let disk = Arc::new(PowerDisk::default());
-    let world = World { disk: disk.clone(), ..real };
-    let mesh = LocalMesh::new(&world);
-    let start = async || {
-        let mut config =
-            GroupConfig::new(CLUSTER, GROUP, NodeId(1), vec![NodeId(1)], "/node".into());
-        config.checkpoint_every = 1 << 20;
-        Host::open(&world, config, Sum::default(), mesh.transport(NodeId(1))).await.unwrap()
-    };
-    let deadline = world.clock.now() + Duration::from_secs(30);
-    let propose = async |host: &Host<Sum>, command: Bytes| loop {
-        match host.propose(command.clone(), deadline).await {
-            Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
-            // It has not elected itself yet.
-            Err(error) => assert!(world.clock.now() < deadline, "{error}"),
-        }
-        world.clock.sleep(Duration::from_millis(10)).await;
-    };
-    let host = start().await;
+    let alone = Alone::new();
+    let host = alone.start().await;
     let mut large = vec![0; 256 << 10];
     large[0] = 1;
     for _ in 0..COMMANDS {
-        propose(&host, large.clone().into()).await;
+        alone.propose(&host, large.clone().into()).await;
     }
-    disk.lose_power(1);
-    drop(host);
-    let host = start().await;
-    assert_eq!(propose(&host, number(0)).await, COMMANDS);
+    assert_eq!(alone.after_power_loss(host).await, COMMANDS);
+}
+
+/// Only who made the segment synced its name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_segment_whose_name_a_killed_node_had_not_synced_outlives_a_power_loss() {
+    let alone = Alone::new();
+    let killed = alone.start().await;
+    alone.propose(&killed, number(0)).await;
+    alone.disk.lose_power(1);
+    drop(killed);
+    alone.disk.unsync_names();
+    let host = alone.start().await;
+    alone.propose(&host, number(7)).await;
+    assert_eq!(alone.after_power_loss(host).await, 7);
+}
+
+/// The machine of a group's only member: nobody brings it back what it loses.
+struct Alone {
+    world: World,
+    disk: Arc<PowerDisk>,
+}
+
+impl Alone {
+    fn new() -> Self {
+        let disk = Arc::new(PowerDisk::default());
+        Self { world: World { disk: disk.clone(), ..World::real() }, disk }
+    }
+
+    async fn start(&self) -> Host<Sum> {
+        let mut config =
+            GroupConfig::new(CLUSTER, GROUP, NodeId(1), vec![NodeId(1)], "/node".into());
+        config.checkpoint_every = 1 << 20;
+        let transport = LocalMesh::new(&self.world).transport(NodeId(1));
+        Host::open(&self.world, config, Sum::default(), transport).await.unwrap()
+    }
+
+    async fn propose(&self, host: &Host<Sum>, command: Bytes) -> u64 {
+        let clock = &self.world.clock;
+        let deadline = clock.now() + Duration::from_secs(30);
+        loop {
+            match host.propose(command.clone(), deadline).await {
+                Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
+                // It has not elected itself yet.
+                Err(error) => assert!(clock.now() < deadline, "{error}"),
+            }
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// The sum, when power has gone and come back.
+    async fn after_power_loss(&self, host: Host<Sum>) -> u64 {
+        self.disk.lose_power(1);
+        drop(host);
+        self.propose(&self.start().await, number(0)).await
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -83,6 +83,37 @@ fn power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page()
     assert!(torn > 15 && kept > 30, "{torn} cuts tore writes, {kept} kept some");
 }
 
+/// Kills an engine in each of its first operations. The next one does `then` and commits; what it shows then must outlive a loss
+/// of power.
+fn killed_and_then(then: impl Fn(&Engine)) -> Result<(), StoreError> {
+    let all = |engine: &Engine| engine.read(MAIN, 0, (BLOCKS * BLOCK) as u32);
+    for kill in 0..200 {
+        let machine = Machine::new(kill);
+        machine.disk.cut_after(kill);
+        assert!(work(&machine, &mut Pages::default()).is_err());
+        machine.disk.let_go();
+        let engine = machine.open()?;
+        then(&engine);
+        commit(&engine)?;
+        let flushed = all(&engine)?;
+        machine.disk.lose_power(0);
+        assert!(all(&machine.open()?) == Ok(flushed), "killed in operation {kill}");
+    }
+    Ok(())
+}
+
+/// It passed for durable at the next start, and no flush looked at it.
+#[test]
+fn a_record_that_a_killed_server_had_not_synced_outlives_a_power_loss_after_a_flush() {
+    killed_and_then(|_| {}).unwrap();
+}
+
+/// Only who made the file synced its name.
+#[test]
+fn an_extent_file_whose_name_a_killed_server_had_not_synced_outlives_a_power_loss() {
+    killed_and_then(|engine| Pages::default().work(engine, commit).unwrap()).unwrap();
+}
+
 #[test]
 fn a_thousand_flipped_bits_are_detected_repaired_and_never_returned() {
     let (machine, twin) = (Machine::new(5), Machine::new(6));

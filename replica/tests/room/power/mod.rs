@@ -91,6 +91,11 @@ struct Open {
 }
 
 impl PowerDisk {
+    /// As if whoever gave the names had been killed before it synced them.
+    pub fn unsync_names(&self) {
+        self.0.names.lock().synced.clear();
+    }
+
     /// Loses power and comes back: open files are dead, unsynced sectors are kept or lost by the dice.
     pub fn lose_power(&self, seed: u64) {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
