@@ -1,5 +1,5 @@
 //! The virtual disk: three block servers with three copies, beside what the one disk below them does alone, measured in
-//! the same run. Everything but the reads in this process goes over TCP to real processes.
+//! the same run. What is called `inside` is of servers in this process; all else goes over TCP to real processes.
 
 mod cluster;
 mod load;
@@ -27,6 +27,8 @@ const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
 /// MiB that small reads are spread over.
 const HOT: u64 = 64;
+/// Pages from one small write to the next, so that each has a block of its own. Those of a log follow each other.
+const SCATTERED: u64 = 17;
 
 /// What to measure, and where.
 #[derive(Args)]
@@ -74,15 +76,25 @@ async fn measure(dir: &Path, options: &Options) -> Result<Numbers> {
         let inside = Inside::start(&world, &dir.join("inside")).await?;
         let disk = inside.way.open(1).await?;
         let (written, read) = in_order(&disk, options.mib).await?;
-        put(&mut numbers, "inside_write_mb_s", short(written));
-        put(&mut numbers, "inside_read_mb_s", short(read));
+        let mut own = Numbers::new();
+        put(&mut own, "write_mb_s", short(written));
+        put(&mut own, "read_mb_s", short(read));
+        put(&mut own, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
+        small(&disk, &dir.join("small"), (options.mib, time), &mut own).await?;
+        numbers.extend(own.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
         drop(disk);
         inside.stop().await?;
     }
-    if !["sizes", "small", "shares", "load", "rebuild"].into_iter().any(wanted) {
+    if wanted("rebuild") {
+        // On servers of its own, so that it is known how much they have.
+        let mut cluster = Processes::start(&world, &dir.join("rebuild")).await?;
+        in_order(&cluster.way.open(1).await?, options.mib).await?;
+        rebuild::measure(&mut cluster, dir, options.mib, &mut numbers).await?;
+    }
+    if !["sizes", "small", "shares", "load"].into_iter().any(wanted) {
         return Ok(numbers);
     }
-    let mut cluster = Processes::start(&world, &dir.join("processes")).await?;
+    let cluster = Processes::start(&world, &dir.join("processes")).await?;
     let disk = cluster.way.open(1).await?;
     // What is read later is written here.
     let raw = written(&dir.join("raw"), options.mib)?;
@@ -92,6 +104,7 @@ async fn measure(dir: &Path, options: &Options) -> Result<Numbers> {
     put(&mut numbers, "write_and_flush_mb_s", short(wrote));
     put(&mut numbers, "write_and_flush_of_a_third_of_raw", short(wrote / (raw / 3.0)));
     put(&mut numbers, "read_mb_s", short(read));
+    put(&mut numbers, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
     if wanted("small") {
         small(&disk, &dir.join("small"), (options.mib, time), &mut numbers).await?;
     }
@@ -104,17 +117,13 @@ async fn measure(dir: &Path, options: &Options) -> Result<Numbers> {
     let peaks: Vec<u64> =
         cluster.pids().values().map(|pid| peak_of(*pid)).collect::<Result<_>>()?;
     put(&mut numbers, "server_memory_peak_mib", json!(peaks.iter().max().map(|most| most / MIB)));
-    if wanted("rebuild") {
-        rebuild::measure(&mut cluster, dir, options.mib, &mut numbers).await?;
-    }
     Ok(numbers)
 }
 
 /// Writes so many MiB in order, eight at a time, and flushes; then reads them again. MB a second of both.
 async fn in_order(disk: &Arc<Client>, mib: u64) -> Result<(f64, f64)> {
-    let piece = Bytes::from(load::noise(MIB as usize, 7));
+    let (own, bytes) = (Arc::clone(disk), piece());
     let begun = Instant::now();
-    let (own, bytes) = (Arc::clone(disk), piece.clone());
     load::each(mib, 8, move |at| {
         let (disk, bytes) = (Arc::clone(&own), bytes.clone());
         async move { anyhow::Ok(disk.write(Offset(at * MIB), vec![bytes], Durability::Later).await?) }
@@ -122,8 +131,17 @@ async fn in_order(disk: &Arc<Client>, mib: u64) -> Result<(f64, f64)> {
     .await?;
     disk.flush().await?;
     let wrote = per_second(mib * MIB, begun.elapsed());
+    Ok((wrote, read_back(disk, mib).await?))
+}
+
+fn piece() -> Bytes {
+    load::noise(MIB as usize, 7).into()
+}
+
+/// MB a second at which what was written in order is read, four MiB at a time.
+async fn read_back(disk: &Arc<Client>, mib: u64) -> Result<f64> {
+    let (own, piece) = (Arc::clone(disk), piece());
     let begun = Instant::now();
-    let own = Arc::clone(disk);
     load::each(mib, 4, move |at| {
         let (disk, piece) = (Arc::clone(&own), piece.clone());
         async move {
@@ -132,7 +150,7 @@ async fn in_order(disk: &Arc<Client>, mib: u64) -> Result<(f64, f64)> {
         }
     })
     .await?;
-    Ok((wrote, per_second(mib * MIB, begun.elapsed())))
+    Ok(per_second(mib * MIB, begun.elapsed()))
 }
 
 /// Flagged writes and reads of 4 KiB.
@@ -143,23 +161,28 @@ async fn small(
     numbers: &mut Numbers,
 ) -> Result<()> {
     let page = Bytes::from(load::noise(PAGE as usize, 3));
-    let flagged = {
-        let disk = Arc::clone(disk);
+    // Behind what was written in order, over several chunks; so many pages from one to the next.
+    let flagged = |stride: u64| {
+        let (disk, page) = (Arc::clone(disk), page.clone());
         move |at: u64| {
             let (disk, page) = (Arc::clone(&disk), page.clone());
-            // Behind what was written in order, over several chunks.
-            let offset = Offset((1 << 40) + at % 65_536 * 17 * PAGE);
+            let offset = Offset((stride << 44) + at % 65_536 * stride * PAGE);
             async move { anyhow::Ok(disk.write(offset, vec![page], Durability::Now).await?) }
         }
     };
     let local = middle(synced_writes(beside, time / 2)?);
-    let one = middle(drive(1, time, flagged.clone()).await?);
+    let one = middle(drive(1, time, flagged(SCATTERED)).await?);
     let local = (local + middle(synced_writes(beside, time / 2)?)) / 2;
     put(numbers, "local_synced_4k_us", local.as_micros() as u64);
     put(numbers, "flagged_4k_us", one.as_micros() as u64);
     put(numbers, "flagged_4k_of_local", short(one.as_secs_f64() / local.as_secs_f64()));
-    let many = drive(32, time, flagged).await?.len() as f64;
-    put(numbers, "flagged_4k_per_second_depth_32", short(many / time.as_secs_f64()));
+    for (name, stride) in [
+        ("flagged_4k_per_second_depth_32", SCATTERED),
+        ("flagged_4k_in_order_per_second_depth_32", 1),
+    ] {
+        let many = drive(32, time, flagged(stride)).await?.len() as f64;
+        put(numbers, name, short(many / time.as_secs_f64()));
+    }
     // The first reads bring them into the servers' memory: what their disk can do is not the question.
     for name in ["read_4k_cold_per_second_depth_32", "read_4k_per_second_depth_32"] {
         let reads = load::scattered(disk, mib.min(HOT), time).await?.len() as f64;
