@@ -187,7 +187,7 @@ impl Inner {
         seat.check(chain, block.hash())?;
         self.room(deadline).await?;
         let full = self.fills(content.body.len() as u64);
-        let installed = {
+        let (installed, phase) = {
             let mut machine = seat.machine.lock();
             machine.at(chain)?;
             match machine.phase() {
@@ -199,12 +199,15 @@ impl Inner {
                 Phase::Serving => return Ok(Reply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
-            match machine.stage(block, content) {
-                Some(content) => self.store.install(block, &content),
-                None => Ok(()),
-            }
+            let now = machine.stage(block, content);
+            (now.map_or(Ok(()), |content| self.store.install(block, &content)), machine.phase())
         };
         installed.map_err(|error| self.refuse(&error))?;
+        if phase == Phase::Joining {
+            // So blocks come as fast as the disk takes them and no faster. Were they to pile up, clients of other chains would
+            // wait behind large commits, and those of this one for all of them when it takes this server in.
+            self.store.commit(vec![seat.hashes]).await.map_err(|error| self.refuse(&error))?;
+        }
         Ok(Reply::Done { chain })
     }
 

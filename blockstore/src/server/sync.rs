@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::future::try_join_all;
 
 use super::{Inner, Seat};
 use crate::{
@@ -19,13 +19,14 @@ use crate::{
     },
     disk::{BLOCK, PAGE},
     link::{Member, Standing},
-    message::{Refusal, Reply, Request},
-    place::{ChainVersion, ServerId},
+    message::{BlockContent, Refusal, Reply, Request},
+    place::{BlockId, ChainVersion, ServerId},
 };
 
-/// Joiners that one head brings up to date at the same time.
-pub(super) const ABREAST: usize = 4;
-/// Blocks under way to one joiner.
+/// Joiners that one head brings up to date at the same time: it reads for one while the other writes.
+pub(super) const ABREAST: usize = 2;
+/// Blocks under way to one joiner, which answers when they are on its disk. A client's sync there waits for them: with four times
+/// as many a server is filled little faster, and clients wait several times as long.
 const WINDOW: usize = 16;
 /// Rounds after which a chain that changes faster than it can be copied takes the joiner in anyway.
 const ROUNDS: u32 = 8;
@@ -126,13 +127,23 @@ impl Inner {
             }
             let mut pages = Pages::new(2);
             while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
-                let plan = stream::iter(plan(&standings, &part)).map(Ok);
-                let give =
-                    async |bring| self.give(seat, (*version, joiner), &members, &bring).await;
-                plan.try_for_each_concurrent(WINDOW, give).await?;
+                for some in plan(&standings, &part).chunks(WINDOW) {
+                    let own = self.sound(some.iter().map(|bring| bring.block).collect()).await;
+                    let give =
+                        |(bring, own)| self.give(seat, (*version, joiner), &members, bring, own);
+                    try_join_all(some.iter().zip(own).map(give)).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// This server's copies of these blocks, where it has one without damage; read by one thread, in order.
+    async fn sound(&self, blocks: Vec<BlockId>) -> Vec<Option<BlockContent>> {
+        let store = Arc::clone(&self.store);
+        let fetch =
+            move |block| store.fetch(block).ok().filter(|own| own.pages != 0 && own.lost == 0);
+        self.world.blocking(move || blocks.into_iter().map(fetch).collect()).await
     }
 
     async fn give(
@@ -141,10 +152,15 @@ impl Inner {
         (version, joiner): (ChainVersion, &Member),
         members: &[Member],
         bring: &Bring,
+        own: Option<BlockContent>,
     ) -> Result<(), (Member, Refusal)> {
-        // The head's copy may be damaged, and the member that leaves for the joiner have the last good one.
-        let sources: Vec<&Member> = members.iter().collect();
-        let content = self.content(seat, version, &sources, bring).await?;
+        // What was read under another version of the chain is not what the joiner is to have under this one.
+        seat.machine.lock().at(version).map_err(|refusal| (joiner.clone(), refusal))?;
+        let content = match own {
+            Some(content) => content,
+            // The head's copy may be damaged, and the member that leaves for the joiner have the last good one.
+            None => self.content(seat, version, &Vec::from_iter(members), bring).await?,
+        };
         if content.lost != 0 {
             // Perhaps only because a write is under way and some have another version. With this the joiner would pass
             // for equal, so it is brought the block when the chain takes it in: nothing is under way then.

@@ -306,6 +306,22 @@ async fn what_a_server_gave_up_does_not_pass_for_whole_when_it_comes_back_at_onc
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_joiner_answers_for_a_block_when_that_is_on_its_disk() {
+    let cluster = Cluster::start().await;
+    cluster.write(1, 0, &pattern(PAGE, 1), true).await;
+    let (row, id) = (cluster.row(0), cluster.member(2, 0));
+    let (tail, store) = (cluster.server(id), cluster.store(id));
+    let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
+    let (members, joiner) = (row.members[..2].to_vec(), Some(row.members[2].clone()));
+    tell(tail, known + 1, start, Chain { members, joiner, spare: vec![ServerId(id)], ..row });
+    let block = store.list(Hashes::ALL, None, 1).unwrap().0[0].0;
+    let deadline = tail.inner.world.clock.now() + Duration::from_secs(10);
+    let (content, before) = (store.fetch(block).unwrap(), store.commits());
+    tail.inner.install(row.group, row.version, block, content, deadline).await.unwrap();
+    assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_not_wanted_as_a_replica_any_more_keeps_nothing_of_the_group() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
