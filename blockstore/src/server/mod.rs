@@ -125,6 +125,8 @@ struct Inner {
     /// Wakes the heartbeat.
     poke: Notify,
     equalizers: Semaphore,
+    /// Turns to count what a joiner lacks, and to bring it.
+    surveys: Semaphore,
     syncs: Semaphore,
     /// Bytes a second for joiners; zero: no limit.
     rate: AtomicU64,
@@ -186,6 +188,7 @@ impl Server {
             ready: Mutex::default(),
             poke: Notify::new(),
             equalizers: Semaphore::new(8),
+            surveys: Semaphore::new(sync::ABREAST),
             syncs: Semaphore::new(sync::ABREAST),
             rate: AtomicU64::new(0),
             next: Mutex::default(),

@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{Inner, Seat};
 use crate::{
@@ -66,11 +67,7 @@ impl Inner {
             self.joiner(&seat).as_ref() == Some(&target) && self.authority.lock().stopped.is_none()
         };
         while wanted() {
-            let tried = match self.syncs.acquire().await {
-                Ok(_turn) => self.bring_joiner(&seat, &target).await,
-                Err(_) => return,
-            };
-            match tried {
+            match self.bring_joiner(&seat, &target).await {
                 Ok(()) => {
                     // If the groups were split meanwhile another one has this number now, and a word of its own.
                     if wanted() {
@@ -101,8 +98,9 @@ impl Inner {
     async fn bring_joiner(
         &self,
         seat: &Seat,
-        (version, joiner): &(ChainVersion, Member),
+        target: &(ChainVersion, Member),
     ) -> Result<(), (Member, Refusal)> {
+        let (version, joiner) = target;
         let members: Vec<Member> = {
             let machine = seat.machine.lock();
             machine.chain().map(|chain| chain.serving().cloned().collect()).unwrap_or_default()
@@ -112,6 +110,9 @@ impl Inner {
         };
         let both = [me.clone(), joiner.clone()];
         let standings = [Standing::Serving, Standing::Syncing];
+        // Blocks are counted without waiting for the chains that are being copied: what is told of the work that is left is of
+        // all chains, and a joiner that lacks nothing is in at once.
+        let mut turn = self.turn_for(&self.surveys, seat, target).await?;
         for round in 1..=ROUNDS {
             // The lists are looked at twice, so that it is known how much there is to bring without keeping them.
             let (mut pages, mut blocks) = (Pages::new(2), 0);
@@ -125,6 +126,10 @@ impl Inner {
             if blocks == 0 || round > 1 && blocks <= self.config.few {
                 break;
             }
+            if round == 1 {
+                drop(turn);
+                turn = self.turn_for(&self.syncs, seat, target).await?;
+            }
             let mut pages = Pages::new(2);
             while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
                 for some in plan(&standings, &part).chunks(WINDOW) {
@@ -136,6 +141,19 @@ impl Inner {
             }
         }
         Ok(())
+    }
+
+    /// Waits for one of `turns`; refused if the chain has another joiner by then, or none.
+    async fn turn_for<'a>(
+        &self,
+        turns: &'a Semaphore,
+        seat: &Seat,
+        target: &(ChainVersion, Member),
+    ) -> Result<SemaphorePermit<'a>, (Member, Refusal)> {
+        match turns.acquire().await {
+            Ok(turn) if self.joiner(seat).as_ref() == Some(target) => Ok(turn),
+            _ => Err((target.1.clone(), Refusal::Misplaced)),
+        }
     }
 
     /// This server's copies of these blocks, where it has one without damage; read by one thread, in order.

@@ -49,6 +49,11 @@ impl Cluster {
     }
 
     pub(crate) async fn start_at(reach: Reach) -> Self {
+        Self::start_with(reach, 0).await
+    }
+
+    /// Each head brings joiners so many bytes a second; zero: no limit.
+    async fn start_with(reach: Reach, rate: u64) -> Self {
         let world = World::real();
         let config = MapConfig {
             cluster: 1,
@@ -58,7 +63,7 @@ impl Cluster {
             spread: 0,
             lease: Duration::from_secs(1),
             replace: MapConfig::REPLACE,
-            rate: 0,
+            rate,
         };
         let coordinator = MapServer::solo(&world, config);
         let map: Arc<dyn MapService> = coordinator.clone();
@@ -474,4 +479,27 @@ async fn a_long_read_succeeds_where_every_copy_has_another_damaged_page() {
         assert!(store.damage(MAIN, server * 4 * BLOCK));
     }
     assert_eq!(disk.read(Offset(0), 1 << 20).await, Ok(mib));
+}
+
+/// Only the few groups that were being copied counted, so the time that was left was far too short.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_left_of_a_repair_is_told_of_all_groups() {
+    let mut cluster = Cluster::start_with(Reach::Here, 1).await;
+    let disk = cluster.open(1, LONG).await;
+    let store = cluster.kill(2);
+    for number in 0..100 {
+        disk.write(Offset(number * CHUNK), page(1), Durability::Now).await.unwrap();
+    }
+    cluster.run(2, store).await;
+    let deadline = cluster.world.clock.now() + LONG;
+    loop {
+        let servers = cluster.map.servers(deadline).await.unwrap();
+        let blocks = servers.iter().map(|info| info.owed).sum::<u64>() / BLOCK;
+        // Each of the two heads sends one block before the rate holds it back.
+        if blocks == 98 {
+            return;
+        }
+        assert!(cluster.world.clock.now() < deadline, "{blocks} blocks are said to be left");
+        cluster.world.clock.sleep(Duration::from_millis(20)).await;
+    }
 }
