@@ -72,6 +72,8 @@ struct State {
     capacity: u64,
     mishaps: BTreeSet<Mishap>,
     struck: Vec<Mishap>,
+    /// Only writes to files below this are misdirected.
+    astray: PathBuf,
 }
 
 /// A disk. Clones are the same one.
@@ -104,6 +106,15 @@ impl State {
         due
     }
 
+    /// Whether this write to a file is the one that is misdirected.
+    fn strays(&mut self, file: usize) -> bool {
+        let may =
+            |(name, named): (&PathBuf, &usize)| *named == file && name.starts_with(&self.astray);
+        self.mishaps.contains(&Mishap::Misdirected)
+            && self.names.iter().any(may)
+            && self.befalls(Mishap::Misdirected)
+    }
+
     fn used(&self) -> u64 {
         self.files.iter().map(Content::allocated).sum()
     }
@@ -128,6 +139,7 @@ impl SimDisk {
             capacity,
             mishaps: BTreeSet::new(),
             struck: Vec::new(),
+            astray: PathBuf::new(),
         };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -189,6 +201,12 @@ impl SimDisk {
     /// This goes wrong next.
     pub fn arrange(&self, mishap: Mishap) {
         self.0.lock().mishaps.insert(mishap);
+    }
+
+    /// The next write to a file below `dir` is misdirected.
+    pub fn misdirect_below(&self, dir: &Path) {
+        dir.clone_into(&mut self.0.lock().astray);
+        self.arrange(Mishap::Misdirected);
     }
 
     /// Whether something is arranged that can end whoever uses the disk.
@@ -340,7 +358,7 @@ impl File for Open {
             let pages = (bytes.len() / SECTOR) as u64;
             let size = state.files[self.file].size();
             let mut offset = offset;
-            if pages >= 8 && size > bytes.len() as u64 && state.befalls(Mishap::Misdirected) {
+            if pages >= 8 && size > bytes.len() as u64 && state.strays(self.file) {
                 let places = (size - bytes.len() as u64) / 4096;
                 offset = state.dice.between(0, places + 1) * 4096;
             }

@@ -5,7 +5,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use world::{File, OpenMode, World};
 
 use crate::{
@@ -15,14 +15,16 @@ use crate::{
     store::overlay::{Dirty, Key, Layer, PAGE_BYTES, PAGES, Page},
 };
 
+mod head;
+
+use head::{FRONT, Front, Head, Name};
+
 /// What the file grows by.
 const STEP: u64 = 256 << 10;
 /// Beyond this the journal should be emptied, and keeps no more when it has been.
 const LONG: u64 = 16 << 20;
 /// Bytes written with one call.
 const STAGE: usize = 1 << 20;
-/// In front of what a head says of blocks: its checksum and its length, then the place of the record.
-const HEAD: usize = 28;
 
 /// What the journal has from one time that it was begun anew to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -34,11 +36,14 @@ pub(crate) struct Filling {
     pub(crate) after: u32,
 }
 
-/// The journal. Each record begins on a page: a head, which says of each block what changed, then the changed pages.
+/// The journal. Each record begins on a page: a head, which says of each block what changed, a copy of the head before
+/// it, then the changed pages. By the copy a record that the disk lost costs its own pages, known as lost, and not all behind it.
 pub(super) struct Journal {
     files: [Part; 2],
     /// Where the next record goes.
     next: Place,
+    /// The head before it; empty if that was not needed at the start.
+    last: Bytes,
     stage: Vec<u8>,
 }
 
@@ -68,6 +73,7 @@ pub(super) struct Noted {
 
 /// A record that was found.
 struct Record {
+    head: Bytes,
     blocks: Vec<(Key, Dirty)>,
     /// Whether all of its pages are what they were.
     whole: bool,
@@ -82,6 +88,10 @@ impl Place {
     /// The same in the next filling.
     fn turned(self) -> Self {
         Self::first(Filling { number: self.filling.number + 1, after: self.after })
+    }
+
+    fn name(self) -> Name {
+        Name { filling: self.filling.number, number: self.number, after: self.after }
     }
 
     fn file(self) -> usize {
@@ -105,7 +115,8 @@ impl Journal {
             io::Result::Ok(Part { file, size })
         };
         let files = [part("journal.0")?, part("journal.1")?];
-        let mut journal = Self { files, next: Place::first(filling), stage: Vec::new() };
+        let mut journal =
+            Self { files, next: Place::first(filling), last: Bytes::new(), stage: Vec::new() };
         let mut noted = Noted { older: Layer::default(), newer: journal.replay() };
         if journal.head(journal.next.turned()).is_some() {
             journal.next = journal.next.turned();
@@ -136,7 +147,7 @@ impl Journal {
             if !record.whole && !goes_on() {
                 break;
             }
-            self.next = record.next;
+            (self.next, self.last) = (record.next, record.head);
             record.blocks.into_iter().for_each(|(key, dirty)| layer.absorb(key, dirty));
         }
         layer
@@ -168,19 +179,16 @@ impl Journal {
         &mut self,
         blocks: impl Iterator<Item = &'a (Key, Dirty)> + Clone,
     ) -> io::Result<()> {
-        let mut stage = std::mem::take(&mut self.stage);
-        stage.clear();
-        self.write_head(&mut stage, blocks.clone());
-        if stage.len() == HEAD {
-            self.stage = stage;
+        if blocks.clone().next().is_none() {
             return Ok(());
         }
-        let length = u32::try_from(stage.len()).map_err(io::Error::other)?;
-        stage[4..8].copy_from_slice(&length.to_le_bytes());
-        let sum = checksum(&stage[4..]);
-        stage[..4].copy_from_slice(&sum.to_le_bytes());
+        let head = Head::new(self.next.name(), blocks.clone(), self.last.len())?;
+        let mut stage = std::mem::take(&mut self.stage);
+        stage.clear();
+        stage.extend_from_slice(&head.bytes);
+        stage.extend_from_slice(&self.last);
         stage.resize(stage.len().next_multiple_of(PAGE_BYTES), 0);
-        let mut next = Place { number: self.next.number + 1, after: sum, ..self.next };
+        let mut next = Place { number: self.next.number + 1, after: head.front.sum, ..self.next };
         for page in blocks.flat_map(|(_, dirty)| dirty.pages.iter().flatten()) {
             let Page::Whole { bytes, .. } = page else { continue };
             if stage.len() >= STAGE {
@@ -193,27 +201,8 @@ impl Journal {
         if !world::is_seeded("journal-unsynced") {
             self.files[next.file()].file.sync()?;
         }
-        (self.next, self.stage) = (next, stage);
+        (self.next, self.last, self.stage) = (next, head.bytes, stage);
         Ok(())
-    }
-
-    fn write_head<'a>(&self, head: &mut Vec<u8>, blocks: impl Iterator<Item = &'a (Key, Dirty)>) {
-        head.put_u64_le(0);
-        head.put_u64_le(self.next.filling.number);
-        head.put_u64_le(self.next.number);
-        head.put_u32_le(self.next.after);
-        for (key, dirty) in blocks {
-            head.put_u64_le(key.id.volume.0);
-            head.put_u64_le(key.id.block);
-            head.put_u64_le(dirty.version.chain.0);
-            head.put_u64_le(dirty.version.order.0);
-            head.put_u16_le(dirty.mask());
-            for page in dirty.pages.iter().flatten() {
-                let sum = if let Page::Whole { sum, .. } = page { Some(*sum) } else { None };
-                head.put_u8(u8::from(sum.is_some()));
-                head.put_u32_le(sum.unwrap_or_default());
-            }
-        }
     }
 
     /// Writes at a place, which moves on.
@@ -229,30 +218,27 @@ impl Journal {
         Ok(())
     }
 
-    /// What the head at a place says of blocks, and its checksum, if it is of the record that belongs there.
-    fn head(&self, place: Place) -> Option<(Bytes, u32)> {
-        let part = &self.files[place.file()];
-        let mut page = vec![0; PAGE_BYTES];
-        part.file.read_exact_at(&mut page, place.at).ok()?;
-        let mut fields = &page[..HEAD];
-        let (sum, length) = (fields.get_u32_le(), fields.get_u32_le() as usize);
-        let known = fields.get_u64_le() == place.filling.number
-            && fields.get_u64_le() == place.number
-            && fields.get_u32_le() == place.after;
-        if !known || length < HEAD || length as u64 > part.size.saturating_sub(place.at) {
-            return None;
+    /// The head of the record that belongs at a place: from there, or as the next record has it.
+    fn head(&self, place: Place) -> Option<Head> {
+        let (name, part) = (place.name(), &self.files[place.file()]);
+        if let Some((head, _)) = part.head(place.at, |found| found == name) {
+            return Some(head);
         }
-        page.resize(length.next_multiple_of(PAGE_BYTES), 0);
-        part.file.read_exact_at(&mut page[PAGE_BYTES..], place.at + PAGE).ok()?;
-        page.truncate(length);
-        (checksum(&page[4..]) == sum).then(|| (Bytes::from(page).slice(HEAD..), sum))
+        let follows = |next: Name| (next.filling, next.number) == (name.filling, name.number + 1);
+        let behind = part.pages(place.at).filter_map(|at| part.head(at, follows));
+        let turned =
+            self.files[place.turned().file()].head(0, |next| next.filling == name.filling + 1);
+        let mut copies =
+            turned.into_iter().chain(behind).filter_map(|(_, mut copy)| Head::take(&mut copy));
+        copies.find(|copy| copy.front.name == name)
     }
 
     fn read(&self, place: Place) -> Option<Record> {
-        let (mut head, after) = self.head(place)?;
-        let length = (HEAD + head.len()).next_multiple_of(PAGE_BYTES) as u64;
-        let next = Place { number: place.number + 1, at: place.at + length, after, ..place };
-        let mut record = Record { blocks: Vec::new(), whole: true, next };
+        let Head { front, bytes } = self.head(place)?;
+        let at = place.at + front.extent().next_multiple_of(PAGE_BYTES) as u64;
+        let next = Place { number: place.number + 1, at, after: front.sum, ..place };
+        let mut head = bytes.slice(FRONT..);
+        let mut record = Record { head: bytes, blocks: Vec::new(), whole: true, next };
         while head.has_remaining() {
             let id = BlockId {
                 volume: Volume(head.try_get_u64_le().ok()?),
@@ -286,18 +272,30 @@ impl Journal {
 
     /// Where a record of this filling lies behind the end. Nobody writes one before that in front of it is durable.
     fn later(&self) -> Option<u64> {
-        let part = &self.files[self.next.file()];
-        let mut fields = [0; HEAD];
-        (self.next.at..part.size).step_by(PAGE_BYTES).find(|at| {
-            let read = part.file.read_exact_at(&mut fields, *at);
-            let mut place = &fields[8..];
-            let (filling, number, after) =
-                (place.get_u64_le(), place.get_u64_le(), place.get_u32_le());
-            let other = filling != self.next.filling.number || number <= self.next.number;
-            read.is_ok()
-                && !other
-                && self.head(Place { number, at: *at, after, ..self.next }).is_some()
-        })
+        let (end, part) = (self.next.name(), &self.files[self.next.file()]);
+        let is_later = |name: Name| name.filling == end.filling && name.number > end.number;
+        part.pages(self.next.at).find(|at| part.head(*at, is_later).is_some())
+    }
+}
+
+impl Part {
+    /// Where a record may begin, from a place on.
+    fn pages(&self, from: u64) -> impl Iterator<Item = u64> {
+        (from..self.size).step_by(PAGE_BYTES)
+    }
+
+    /// The head that lies at a place, if it is sound and wanted, and the copy behind it.
+    fn head(&self, at: u64, wanted: impl Fn(Name) -> bool) -> Option<(Head, Bytes)> {
+        let mut front = [0; FRONT];
+        self.file.read_exact_at(&mut front, at).ok()?;
+        let front = Front::decode(&front);
+        if !wanted(front.name) || front.extent() as u64 > self.size.saturating_sub(at) {
+            return None;
+        }
+        let mut bytes = vec![0; front.extent()];
+        self.file.read_exact_at(&mut bytes, at).ok()?;
+        let mut bytes = Bytes::from(bytes);
+        Some((Head::take(&mut bytes)?, bytes))
     }
 }
 

@@ -79,15 +79,45 @@ async fn a_page_that_rotted_is_lost_alone() {
 }
 
 #[tokio::test]
-async fn behind_a_head_that_rotted_nothing_is_believed_and_it_is_known_that_there_was_more() {
-    for at in [0, 5, 9, 17, 25, 30] {
-        let (mut journal, found) = after(4, 2 * PAGE + at, b"rot");
-        assert_eq!(found, [(0, Some(1))], "spoilt at {at}");
-        assert_eq!(journal.later(), Some(4 * PAGE), "spoilt at {at}");
-        fill(&mut journal, 8..9);
-        assert_eq!(journal.next.at, 4 * PAGE);
+async fn a_head_that_rotted_costs_nothing() {
+    for at in [0, 5, 9, 17, 25, 29, 40] {
+        for record in [0, 1] {
+            let (_, found) = after(3, record * 2 * PAGE + at, b"rot");
+            assert_eq!(
+                found,
+                [(0, Some(1)), (1, Some(2)), (2, Some(3))],
+                "{record} spoilt at {at}"
+            );
+        }
+    }
+}
+
+/// All behind it was lost too, and the only copy showed older bytes than were flushed.
+#[tokio::test]
+async fn of_a_record_that_the_disk_lost_it_is_known_which_pages_it_had() {
+    let (_, found) = after(4, 2 * PAGE, &[0; 2 * PAGE_BYTES]);
+    assert_eq!(found, [(0, Some(1)), (1, None), (2, Some(3)), (3, Some(4))]);
+}
+
+#[tokio::test]
+async fn the_first_record_after_a_start_has_the_head_before_it_too() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&mut open(dir.path(), Filling::default()).0, 0..1);
+    fill(&mut open(dir.path(), Filling::default()).0, 1..2);
+    spoil(dir.path(), 0, 0, b"rot");
+    assert_eq!(open(dir.path(), Filling::default()).1[1], [(0, Some(1)), (1, Some(2))]);
+}
+
+#[tokio::test]
+async fn behind_two_lost_heads_nothing_is_believed_and_it_is_known_that_there_was_more() {
+    let (mut journal, found) = after(5, 2 * PAGE, &[0; 3 * PAGE_BYTES]);
+    assert_eq!(found, [(0, Some(1))]);
+    assert_eq!(journal.later(), Some(6 * PAGE));
+    for number in [8, 9] {
+        fill(&mut journal, number..number + 1);
         assert!(journal.read(journal.next).is_none(), "what lies behind followed another record");
     }
+    assert_eq!(journal.next.at, 6 * PAGE);
 }
 
 #[tokio::test]
@@ -106,10 +136,12 @@ async fn a_filling_that_slots_do_not_have_yet_is_found_beside_the_next() {
         [vec![], vec![(1, Some(2)), (2, Some(3))]],
         "slots have the first"
     );
-    // A page of the last record before the turn is lost alone; nothing is believed that follows a head that is lost.
+    // A page of the last record before the turn is lost alone; nothing is believed that follows a head that is lost with its copy.
     spoil(dir.path(), 0, 3 * PAGE, b"rot");
     assert_eq!(open(dir.path(), Filling::default()).1[0], [(0, Some(1)), (1, None)]);
     spoil(dir.path(), 0, 2 * PAGE, b"rot");
+    assert_eq!(open(dir.path(), Filling::default()).1[0], [(0, Some(1)), (1, None)]);
+    spoil(dir.path(), 1, journal.last.len() as u64, b"rot");
     let (mut journal, found) = open(dir.path(), Filling::default());
     assert_eq!(found, [vec![], vec![(0, Some(1))]]);
     fill(&mut journal, 6..7);

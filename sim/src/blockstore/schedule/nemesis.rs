@@ -139,6 +139,9 @@ impl Schedule {
         match fault {
             Fault::PowerCut => disk.cut_after(more),
             Fault::FailedSync => disk.arrange(Mishap::FailedSync),
+            // Here a server may die while it has the only copy. If its disk has put the last record of the journal elsewhere, nothing
+            // anywhere tells that from a record that was never written.
+            Fault::Misdirected if self.lossy => disk.misdirect_below(Path::new("/data/extents")),
             Fault::Misdirected => disk.arrange(Mishap::Misdirected),
             Fault::BitRot => {
                 // One disk only: what rots on all of them is lost, and nobody can do anything about it.
