@@ -76,7 +76,12 @@ async fn a_task_with_a_backup_attempt_is_counted_once() {
 async fn a_job_that_is_killed_ends_and_takes_its_output_with_it() {
     let files = Arc::new(Memory::new());
     harness::few(&files, 2, 20_000);
-    let (workers, stuck) = workers(&files).await;
+    // Both stop: one that did not could do the whole job before the other has begun.
+    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+    let mut workers = Workers::new();
+    for _ in 0..2 {
+        workers.add(stuck.clone(), 64 << 20).await;
+    }
     let killed = async {
         until(&workers.world, || stuck.reads.load(Ordering::SeqCst) > 0).await;
         let (peers, places) = (&workers.peers, workers.places());
@@ -88,8 +93,11 @@ async fn a_job_that_is_killed_ends_and_takes_its_output_with_it() {
         mapreduce::kill(peers, &places, found.id).await.unwrap();
     };
     let spec = JobSpec { together: false, ..harness::spec("/out") };
-    let (done, ()) = tokio::join!(workers.run(&files, spec), killed);
-    assert!(matches!(done, Err(Error::Killed)));
+    let ends = async {
+        let done = workers.run(&files, spec).await.map(drop);
+        assert!(matches!(done, Err(Error::Killed)), "{done:?}");
+    };
+    tokio::join!(ends, killed);
     assert!(files.named("/out").is_none());
     // What still ran takes a moment to end.
     stuck.gate.add_permits(1000);
