@@ -331,9 +331,9 @@ impl Service for Server {
             return Err(Error::NotLeader { leader: None });
         }
         self.pump(&mut inner);
-        let first = self.look(|table| table.listen(session));
+        // In one look: a shard that met the session between two would take it for one that has ended.
+        let (first, unmet) = self.look(|table| (table.listen(session), table.is_unmet(session)));
         if first.contains(&Event::Ended) {
-            let unmet = self.look(|table| table.is_unmet(session));
             return Err(if unmet { Error::Unmet } else { Error::Expired });
         }
         let (sender, receiver) = mpsc::channel(LAG);

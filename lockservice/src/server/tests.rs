@@ -14,6 +14,8 @@ use crate::{
     service::Events,
 };
 
+mod meeting;
+
 const LEASE: Duration = Duration::from_secs(30);
 
 struct Bench {
