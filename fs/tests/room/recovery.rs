@@ -115,7 +115,8 @@ async fn what_is_newer_on_the_disk_stays() {
 
 #[tokio::test]
 async fn what_the_dead_wrote_in_place_and_did_not_flush_is_flushed_before_its_log_goes() {
-    let disk = dead_log(vec![vec![change(2, 5, 0o1), change(3, 6, 0o2)]]).await;
+    // In two pages: the fence flushes the one that the dead session wrote to, and would take the other inode along.
+    let disk = dead_log(vec![vec![change(2, 5, 0o1), change(900, 6, 0o2)]]).await;
     // As if a recoverer had died in the middle, or the dead session had just begun to bring its log home.
     let write = |session, index, bytes: Vec<u8>| {
         let disk = disk.open(Fence(session));
@@ -124,10 +125,10 @@ async fn what_the_dead_wrote_in_place_and_did_not_flush_is_flushed_before_its_lo
         }
     };
     write(DEAD.0, 2, image(5, 0o1)).await;
-    write(98, 3, image(6, 0o2)).await;
+    write(98, 900, image(6, 0o2)).await;
     assert!(recover(&disk, all_held()).await);
     disk.crash_to_flushed();
-    assert_eq!([mode(&disk, 2).await, mode(&disk, 3).await], [0o1, 0o2]);
+    assert_eq!([mode(&disk, 2).await, mode(&disk, 900).await], [0o1, 0o2]);
 }
 
 #[tokio::test]
