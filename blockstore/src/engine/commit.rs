@@ -226,6 +226,10 @@ impl Committer {
         let small = changes.iter().filter(|(_, dirty)| dirty.noted != 0);
         self.journal.append(small).map_err(|error| failed(&error))?;
         if !light {
+            // Who reads a page of which only sectors changed would look for the rest in its slot, which is being written over.
+            let (blocks, sweeps) = (changes.iter().cloned().collect(), frozen.sweeps.clone());
+            let whole = Arc::new(Layer { blocks, sweeps, bytes: frozen.bytes });
+            self.inner.state.lock().committing = whole;
             self.settle(&frozen.sweeps, changes)?;
             self.inner.finish(&mut self.inner.state.lock());
             return Ok(());

@@ -210,3 +210,22 @@ fn a_wide_discard_looks_at_one_row_of_each_chunk_that_it_does_not_meet() {
         assert_eq!(read(&engine, 99 * BLOCK, 4096), pattern(PAGE, 1));
     });
 }
+
+/// The slot had the new bytes and the index the old checksum, on all members at the same moment: the client was told of damage.
+#[test]
+fn a_page_of_which_a_sector_is_being_written_in_place_is_not_taken_for_damaged() {
+    on_runtime(|world, dir| {
+        let (engine, deeds) = watched(world, dir);
+        write(&engine, 0, &pattern(LARGE, 1), 1);
+        commit(&engine);
+        write(&engine, 512, &[9; 512], 2);
+        // With this the sector goes to its slot at once.
+        write(&engine, BLOCK, &pattern(LARGE, 3), 3);
+        let before = engine.read(VOLUME, 0, 4096).unwrap();
+        let ((tell, told), other) = (mpsc::channel(), Arc::clone(&engine));
+        *deeds.write.lock() =
+            Some(Box::new(move || tell.send(other.read(VOLUME, 0, 4096)).unwrap()));
+        commit(&engine);
+        assert_eq!(told.try_recv().unwrap(), Ok(before));
+    });
+}
