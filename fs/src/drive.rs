@@ -154,6 +154,10 @@ impl Fs {
                 self.in_time(deadline, "a lock holder", self.lock(hands, found.ino.lock(), mode))
                     .await
             }
+            Need::Passage(name) => {
+                let passes = self.settled(move |state| !state.gates.holds_back(name));
+                self.in_time(deadline, "the kernel", passes).await
+            }
             Need::Inode(ino) => {
                 self.in_time(deadline, "the virtual disk", self.load_around(ino, access)).await
             }

@@ -5,6 +5,8 @@
 //! lock is held for a moment after the revocation returned, so a gate stays closed until the clerk
 //! has let go, or has handed out a pin, which it does only for a lock that it really has.
 
+use std::collections::BTreeSet;
+
 use lockservice::{Mode, Name, Span};
 
 /// How far a revocation is.
@@ -23,11 +25,21 @@ struct Gate {
     span: Span,
     keep: Option<Mode>,
     stage: Stage,
-    /// A read or write passed since [`Gates::watch`].
-    passed: bool,
+    /// What was read or written since [`Gates::watch`].
+    passed: BTreeSet<Name>,
+    /// While reads and writes are held back: of what some are.
+    held: Option<BTreeSet<Name>>,
 }
 
 impl Gate {
+    fn new(id: u64, span: Span, keep: Option<Mode>, stage: Stage) -> Self {
+        Self { id, span, keep, stage, passed: BTreeSet::new(), held: None }
+    }
+
+    fn is_open_for(&self, name: Name) -> bool {
+        self.stage == Stage::Open && self.span.contains(name)
+    }
+
     fn takes(&self, mode: Mode) -> bool {
         self.keep.is_none_or(|keep| mode > keep)
     }
@@ -59,7 +71,7 @@ impl Gates {
     pub(crate) fn open(&mut self, span: Span, keep: Option<Mode>) -> u64 {
         self.next += 1;
         let id = self.next;
-        self.gates.push(Gate { id, span, keep, stage: Stage::Open, passed: false });
+        self.gates.push(Gate::new(id, span, keep, Stage::Open));
         if self.recent.len() == RECENT {
             self.recent.pop_front();
         }
@@ -76,28 +88,53 @@ impl Gates {
         }
     }
 
-    /// From now on it is noted whether a read or write passes gate `id`.
-    pub(crate) fn watch(&mut self, id: u64) {
-        for gate in self.gates.iter_mut().filter(|gate| gate.id == id) {
-            gate.passed = false;
+    fn gate(&mut self, id: u64) -> Option<&mut Gate> {
+        self.gates.iter_mut().find(|gate| gate.id == id)
+    }
+
+    /// What was read or written through gate `id` since the last call.
+    pub(crate) fn watch(&mut self, id: u64) -> BTreeSet<Name> {
+        self.gate(id).map(|gate| std::mem::take(&mut gate.passed)).unwrap_or_default()
+    }
+
+    /// A read or write of `name` comes, after which the kernel may have a page more. Whether it passes the gates that are open
+    /// there; else it is [held back](Gates::hold_back).
+    pub(crate) fn pass(&mut self, name: Name) -> bool {
+        let mut passes = true;
+        for gate in self.gates.iter_mut().filter(|gate| gate.is_open_for(name)) {
+            passes &= gate.held.is_none();
+            gate.held.as_mut().unwrap_or(&mut gate.passed).insert(name);
+        }
+        passes
+    }
+
+    /// Reads and writes wait at gate `id`, though it is open, until [`Gates::let_through`] or until it closes.
+    pub(crate) fn hold_back(&mut self, id: u64) {
+        if let Some(gate) = self.gate(id) {
+            gate.held.get_or_insert_default();
         }
     }
 
-    /// A read or write of `name` passes whatever gates are open there.
-    pub(crate) fn pass(&mut self, name: Name) {
-        for gate in self.gates.iter_mut().filter(|gate| gate.span.contains(name)) {
-            gate.passed = true;
+    /// Whether reads and writes of `name` are held back.
+    pub(crate) fn holds_back(&self, name: Name) -> bool {
+        self.gates.iter().any(|gate| gate.is_open_for(name) && gate.held.is_some())
+    }
+
+    /// Those who were held back at gate `id` count as having passed it, however late they notice.
+    pub(crate) fn let_through(&mut self, id: u64) {
+        if let Some(gate) = self.gate(id) {
+            gate.passed.extend(gate.held.take().unwrap_or_default());
         }
     }
 
     /// Closes gate `id` unless a read or write passed it since [`Gates::watch`]: the kernel has
     /// then filled a page that it had been told to forget. Tells whether it is closed.
     pub(crate) fn close_if_unused(&mut self, id: u64) -> bool {
-        let used = self.gates.iter().any(|gate| gate.id == id && gate.passed);
-        if !used {
+        let unused = self.gate(id).is_none_or(|gate| gate.passed.is_empty());
+        if unused {
             self.advance(id, Stage::Closed);
         }
-        !used
+        unused
     }
 
     /// Whether a gate keeps `name` from being used in `mode`; `io` for reads and writes.
@@ -118,7 +155,7 @@ impl Gates {
             let left = Span::new(gate.span.start(), span.start().min(gate.span.end()));
             let right = Span::new(span.end().max(gate.span.start()), gate.span.end());
             for span in [left, right].into_iter().flatten() {
-                rest.push(Gate { span, ..*gate });
+                rest.push(Gate::new(gate.id, span, gate.keep, gate.stage));
             }
             false
         });
@@ -213,6 +250,20 @@ mod tests {
         gates.pass(Name(30));
         assert!(gates.close_if_unused(id));
         assert!(gates.shut(Name(12), Mode::Shared, true));
+    }
+
+    #[test]
+    fn who_is_held_back_keeps_a_gate_open_only_once_let_through() {
+        let mut gates = Gates::default();
+        let id = gates.open(span(10, 20), None);
+        gates.hold_back(id);
+        assert!(!gates.pass(Name(12)) && gates.pass(Name(30)));
+        gates.let_through(id);
+        assert!(!gates.holds_back(Name(12)) && !gates.close_if_unused(id));
+        assert_eq!(gates.watch(id), BTreeSet::from([Name(12)]));
+        gates.hold_back(id);
+        assert!(!gates.pass(Name(12)) && gates.holds_back(Name(12)));
+        assert!(gates.close_if_unused(id) && !gates.holds_back(Name(12)));
     }
 
     #[test]

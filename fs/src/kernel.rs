@@ -1,11 +1,16 @@
 //! What the kernel must forget when a lock goes. Who tells the kernel, and how, is not known here.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 
 use crate::attributes::InodeNo;
 
+/// How long reads and writes may be held back while the kernel forgets. One that waits for much longer waits for a lock.
+pub const HELD_BACK: Duration = Duration::from_millis(10);
+
 /// The kernel's caches of one mount. Each call returns when the kernel has done it; none is made
-/// while a mutex of this room is held, and READs and WRITEs are still answered meanwhile.
+/// while a mutex of this room is held, and READs and WRITEs are still answered meanwhile, if late by [`HELD_BACK`].
 #[async_trait]
 pub trait KernelCache: Send + Sync {
     /// Forget the pages of `ino` (and, for a shared writable mapping, first write them back) and its

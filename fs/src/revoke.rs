@@ -3,10 +3,12 @@
 //! The order avoids the known deadlocks with the kernel: while it forgets, reads and writes are
 //! still answered under the lock; nothing else is, and nobody holds the mutex meanwhile.
 
+mod forget;
+
 use std::pin::pin;
 
 use async_trait::async_trait;
-use futures_util::{StreamExt, future::select, stream};
+use futures_util::future::select;
 use lockservice::{Holder, Mode, Name, Span};
 
 use crate::{
@@ -14,19 +16,12 @@ use crate::{
     error::Error,
     fs::Fs,
     gate::Stage,
-    layout::{
-        geometry::{Block, InodeNo, LOCK_INODES, LOCK_SPACE, SegmentNo, log_lock},
-        inode::FileType,
-    },
+    layout::geometry::{Block, InodeNo, LOCK_INODES, LOCK_SPACE, SegmentNo, log_lock},
     opens::is_of_opens,
     state::{Slot, State},
     writeout::{Cut, REST},
 };
 
-/// Inodes that the kernel is told to forget at once.
-const ABREAST: usize = 64;
-/// How often it is told again because reads went on.
-const ROUNDS: usize = 100;
 /// So many files with something to write back are few.
 const FEW: usize = 4;
 /// Who has wanted so many inodes in a beat, of each of which something had to be written first, will want more.
@@ -185,74 +180,12 @@ impl Fs {
         }
     }
 
-    /// Lets the kernel forget, again and again while reads slip in behind it and fill its pages, and
-    /// closes the gate when none did.
-    async fn close_behind_kernel(&self, span: Span, gate: u64, mapped: bool) {
-        for round in 0..ROUNDS {
-            tracing::debug!(?span, round, "the kernel is told to forget");
-            self.state.lock().gates.watch(gate);
-            self.tell_kernel(span, mapped).await;
-            if self.kernel.read().is_none() || self.state.lock().gates.close_if_unused(gate) {
-                return;
-            }
-        }
-        // A reader in a tight loop. Its parked reads must not be waited for, so this is the end of it.
-        tracing::warn!(
-            "a file is read too busily to be given up cleanly; its reader may see old pages"
-        );
-    }
-
     /// Whether nothing under `span` waits to be written, as it must be when the locks have been given up. Of a mount that
     /// lost its lease nothing is written any more.
     #[must_use]
     pub fn is_clean(&self, span: Span) -> bool {
         let state = self.state.lock();
         state.dead.is_some() || (state.dirty_in(span).is_empty() && !state.away_from_home(span))
-    }
-
-    /// The size of a file, if it is in memory and this mount still has its lock.
-    #[must_use]
-    pub fn size_of(&self, ino: InodeNo) -> Option<u64> {
-        let state = self.state.lock();
-        let slot = state.inodes.get(&ino).filter(|slot| slot.has_data())?;
-        let ours = !state.gates.shut(ino.lock(), Mode::Shared, true)
-            && self.locks.held(ino.lock(), Mode::Shared).is_some();
-        ours.then_some(slot.size)
-    }
-
-    /// Lets the kernel forget what it knows under `span`, or only what of it is `mapped`.
-    async fn tell_kernel(&self, span: Span, mapped: bool) {
-        if bug::on(Bug::KernelKeeps) {
-            return;
-        }
-        let Some(kernel) = self.kernel.read().clone() else { return };
-        let Some((from, to)) = inodes(span) else { return };
-        let known: Vec<(InodeNo, bool)> = {
-            let state = self.state.lock();
-            let directory = |ino: &InodeNo| {
-                // Unknown here: the kernel is told both.
-                let kind = state.inodes.get(ino).map(|slot| slot.inode.file_type());
-                matches!(kind, None | Some(None | Some(FileType::Directory)))
-            };
-            state
-                .lookups
-                .range(from..to)
-                .map(|(ino, _)| *ino)
-                .chain((from <= InodeNo::ROOT && InodeNo::ROOT < to).then_some(InodeNo::ROOT))
-                .filter(|ino| !mapped || state.mapped.contains_key(ino))
-                .map(|ino| (ino, directory(&ino)))
-                .collect()
-        };
-        // Only what is under the span: a page elsewhere may be held by a read that waits for a lock, and
-        // two mounts could wait for each other so.
-        let kernel = &kernel;
-        let forget = |(ino, directory)| async move {
-            if directory {
-                kernel.drop_names(ino).await;
-            }
-            kernel.drop_pages(ino, self.size_of(ino)).await;
-        };
-        stream::iter(known).for_each_concurrent(ABREAST, forget).await;
     }
 }
 

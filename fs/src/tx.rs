@@ -29,6 +29,8 @@ pub(crate) enum Need {
     Lock(Name, Mode),
     /// The lock of an inode that was found in a directory.
     Entry(Found, Mode),
+    /// That reads and writes under a lock are not held back at its gate.
+    Passage(Name),
     /// An inode in memory.
     Inode(InodeNo),
     /// A metadata page in memory: where, under which lock, of which kind.
@@ -175,21 +177,24 @@ impl<'a> Tx<'a> {
     }
 
     /// Whether `name` may be used in `mode` right now.
-    pub(crate) fn is_held(&mut self, name: Name, mode: Mode) -> bool {
-        let gates = &mut self.state.gates;
+    pub(crate) fn is_held(&self, name: Name, mode: Mode) -> bool {
+        let gates = &self.state.gates;
         let shut = match self.access {
             Access::Operation => gates.shut(name, mode, false),
-            Access::Io => {
-                let shut = gates.shut(name, mode, true);
-                if !shut {
-                    gates.pass(name);
-                }
-                shut
-            }
+            Access::Io => gates.shut(name, mode, true),
             Access::Plan => name.kind() != LOCK_INODES && gates.shut(name, mode, false),
             Access::Finish => false,
         };
         !shut && self.fs.locks.held(name, mode).is_some()
+    }
+
+    /// What comes may give the kernel a page of `ino`: a revocation under way knows, or the attempt stops here.
+    pub(crate) fn pass(&mut self, ino: InodeNo) -> Result<(), Stop> {
+        if self.state.gates.pass(ino.lock()) {
+            Ok(())
+        } else {
+            Err(Need::Passage(ino.lock()).into())
+        }
     }
 
     /// `name` is held in `mode`, or the attempt stops here.

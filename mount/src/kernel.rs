@@ -21,7 +21,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(180);
 /// How long a READ or WRITE that is being answered may take before it is taken for one that waits for the lock
 /// which is on its way out.
-const WAITS: Duration = Duration::from_millis(20);
+const WAITS: Duration = fs::HELD_BACK.saturating_mul(2);
 /// All pages of a file.
 const ALL: Range = (0, u64::MAX);
 /// Invalidations under way at once, when all is forgotten.

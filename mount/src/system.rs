@@ -266,6 +266,8 @@ impl FileSystem for System {
         }
         let written = if how.append {
             self.fs().append(ino_in(ino), bytes).await
+        } else if how.mapped {
+            self.fs().write_mapped(ino_in(ino), offset, bytes).await.map(|()| offset)
         } else {
             self.fs().write(ino_in(ino), offset, bytes).await.map(|()| offset)
         };

@@ -14,6 +14,7 @@ mod full_disk;
 mod harness;
 mod jobs;
 mod locks;
+mod mapped;
 mod posix;
 mod raft;
 mod registry;

@@ -30,6 +30,7 @@ impl Fs {
         let mut ahead = None;
         let pieces = self
             .run_io(|tx| {
+                tx.pass(ino)?;
                 if tx.state.mapped.contains_key(&ino) {
                     // What the kernel reads now it may let a mapping write to, without a word.
                     tx.hold(ino.lock(), Mode::Exclusive)?;
@@ -64,7 +65,19 @@ impl Fs {
     /// file and was told to nobody yet.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.told(ino)?;
-        self.run_io(|tx| tx.write(ino, Some(offset), &data)).await.map(|_| ())
+        self.run_io(|tx| tx.pass(ino).and_then(|()| tx.write(ino, Some(offset), &data)))
+            .await
+            .map(drop)
+    }
+
+    /// As [`Fs::write`], for what a mapping has made of a page. The kernel may be giving it back in order to forget it, so this
+    /// is never held back.
+    ///
+    /// # Errors
+    /// As [`Fs::write`].
+    pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
+        self.told(ino)?;
+        self.run_io(|tx| tx.write(ino, Some(offset), &data)).await.map(drop)
     }
 
     /// Writes all of `data` at the end of the file, wherever that is by then on any mount; returns
@@ -74,7 +87,7 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.told(ino)?;
-        self.run_io(|tx| tx.write(ino, None, &data)).await
+        self.run_io(|tx| tx.pass(ino).and_then(|()| tx.write(ino, None, &data))).await
     }
 }
 

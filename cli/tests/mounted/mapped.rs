@@ -1,0 +1,68 @@
+//! Shared writable mappings of one file on two mounts. Python does the mapping, for which Rust has no safe words.
+
+use std::{
+    fs,
+    process::{Command, Stdio},
+};
+
+use crate::harness::{Cluster, said};
+
+/// Counts the numbers at some places of a mapping up for two seconds, under a lock if it is told to, and says how often.
+const COUNTER: &str = "
+import fcntl, mmap, os, sys, time
+file, locks, places = os.open(sys.argv[1], os.O_RDWR), sys.argv[2] == 'true', list(map(int, sys.argv[3:]))
+numbers = memoryview(mmap.mmap(file, 0)).cast('Q')
+counted, end = 0, time.monotonic() + 2
+while time.monotonic() < end:
+    if locks: fcntl.lockf(file, fcntl.LOCK_EX, 8)
+    for place in places: numbers[place] += 1
+    if locks: fcntl.lockf(file, fcntl.LOCK_UN, 8)
+    counted += 1
+print(counted)
+";
+/// Numbers in a page.
+const PAGE: usize = 512;
+
+/// Has a counter run on each mount, each at its places, and compares the file with what they say.
+fn count(locks: bool, places: [&[usize]; 2]) {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_again();
+    let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
+    let mut expected = vec![0_u64; 64 * PAGE];
+    fs::write(&paths[0], vec![0; size_of_val(&expected[..])]).unwrap();
+    let counters = [0, 1].map(|which| {
+        let mut python = Command::new("python3");
+        python.args(["-c", COUNTER]).arg(&paths[which]).arg(locks.to_string());
+        python.args(places[which].iter().map(usize::to_string));
+        python.stdout(Stdio::piped()).spawn().unwrap()
+    });
+    for (counter, places) in counters.into_iter().zip(places) {
+        let output = counter.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+        let counted: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
+        places.iter().for_each(|place| expected[*place] += counted);
+    }
+    for path in paths {
+        let bytes = fs::read(&path).unwrap();
+        let found: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect();
+        for place in places.concat() {
+            assert_eq!(found[place], expected[place], "number {place} of {}", path.display());
+        }
+    }
+}
+
+#[test]
+fn a_counter_in_a_mapping_under_a_lock_on_its_bytes_loses_no_count() {
+    count(true, [&[0], &[0]]);
+}
+
+#[test]
+fn tight_loops_on_two_mounts_over_one_page_do_not_undo_each_other() {
+    count(false, [&[0], &[1]]);
+}
+
+#[test]
+fn nor_do_they_over_several_pages_in_opposite_orders() {
+    count(false, [&[0, 20 * PAGE, 63 * PAGE], &[63 * PAGE + 1, 20 * PAGE + 1, 1]]);
+}
