@@ -16,6 +16,8 @@ pub(crate) fn negotiate(config: &mut KernelConfig) {
         InitFlags::FUSE_AUTO_INVAL_DATA,
         InitFlags::FUSE_CACHE_SYMLINKS,
         InitFlags::FUSE_ASYNC_DIO,
+        // What is opened to be appended to goes past the kernel's pages, and may be mapped all the same.
+        InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // Locks of processes are locks of the whole cluster.
         InitFlags::FUSE_POSIX_LOCKS,
         InitFlags::FUSE_FLOCK_LOCKS,

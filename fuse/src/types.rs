@@ -151,12 +151,14 @@ pub struct SetAttributes {
 }
 
 /// How a file is opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenFlags {
     /// Reads are meant.
     pub read: bool,
     /// Writes are meant.
     pub write: bool,
+    /// Writes go to the end.
+    pub append: bool,
     /// The caller wants no cache.
     pub direct: bool,
     /// The name must be new.

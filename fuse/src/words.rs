@@ -104,6 +104,7 @@ pub(crate) fn flags_in(flags: i32) -> OpenFlags {
     OpenFlags {
         read: access != 1,
         write: access != 0,
+        append: flags & 0o2000 != 0,
         direct: flags & 0o40_000 != 0,
         exclusive: flags & 0o200 != 0,
     }
@@ -349,10 +350,11 @@ mod tests {
 
     #[test]
     fn open_flags_and_modes_are_read_as_the_kernel_writes_them() {
-        let read = OpenFlags { read: true, write: false, direct: false, exclusive: false };
+        let read = OpenFlags { read: true, ..OpenFlags::default() };
         assert_eq!(flags_in(0), read);
         assert_eq!(flags_in(1), OpenFlags { read: false, write: true, ..read });
         assert_eq!(flags_in(2 | 0o40_000), OpenFlags { write: true, direct: true, ..read });
+        assert_eq!(flags_in(0o2000), OpenFlags { append: true, ..read });
         assert_eq!(flags_in(0o300), OpenFlags { exclusive: true, ..read });
         assert_eq!(kind_in(0o100_644), Some(Kind::File));
         assert_eq!(kind_in(0o010_600), Some(Kind::Pipe));

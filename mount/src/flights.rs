@@ -23,6 +23,8 @@ const LAST_PAGES: u64 = 256;
 
 /// Bytes of a file, by their first and the one behind their last.
 pub(crate) type Range = (u64, u64);
+/// All pages of a file.
+pub(crate) const ALL: Range = (0, u64::MAX);
 
 #[derive(Clone, Copy, Debug)]
 struct Flight {

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, pin_mut, stream};
 use world::World;
 
 use crate::{
-    flights::{Flights, Range, around, free_page},
+    flights::{ALL, Flights, Range, around, free_page},
     known::Known,
     words::ino_out,
 };
@@ -22,8 +22,6 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// How long a READ or WRITE that is being answered may take before it is taken for one that waits for the lock
 /// which is on its way out.
 const WAITS: Duration = fs::HELD_BACK.saturating_mul(2);
-/// All pages of a file.
-const ALL: Range = (0, u64::MAX);
 /// Invalidations under way at once, when all is forgotten.
 const ABREAST: usize = 256;
 

@@ -7,23 +7,42 @@ use fuse::Ino;
 use parking_lot::Mutex;
 
 #[derive(Default)]
-pub(crate) struct Known(Mutex<BTreeMap<u64, u64>>);
+pub(crate) struct Known(Mutex<BTreeMap<u64, Node>>);
+
+#[derive(Default)]
+struct Node {
+    lookups: u64,
+    /// It was read since [`Known::take_read`].
+    read: bool,
+}
 
 impl Known {
     /// One more look-up is about to be answered.
     pub(crate) fn add(&self, ino: Ino) {
-        *self.0.lock().entry(ino.0).or_insert(0) += 1;
+        self.0.lock().entry(ino.0).or_default().lookups += 1;
     }
 
     /// The kernel gave look-ups back.
     pub(crate) fn take(&self, ino: Ino, count: u64) {
         let mut known = self.0.lock();
-        if let Some(left) = known.get_mut(&ino.0) {
+        if let Some(Node { lookups: left, .. }) = known.get_mut(&ino.0) {
             *left = left.saturating_sub(count);
             if *left == 0 {
                 known.remove(&ino.0);
             }
         }
+    }
+
+    /// The kernel is about to get bytes of a file.
+    pub(crate) fn note_read(&self, ino: Ino) {
+        if let Some(node) = self.0.lock().get_mut(&ino.0) {
+            node.read = true;
+        }
+    }
+
+    /// Whether it got any since this was asked last.
+    pub(crate) fn take_read(&self, ino: Ino) -> bool {
+        self.0.lock().get_mut(&ino.0).is_some_and(|node| std::mem::take(&mut node.read))
     }
 
     /// The root is always known: no look-up leads to it.

@@ -1,5 +1,8 @@
 //! The operations of the kernel as operations of the file system.
 
+mod open;
+mod write;
+
 use std::{
     future::pending,
     sync::{
@@ -14,24 +17,20 @@ use fs::{Claimant, Claimed, Fs, Patience};
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, Errno, FileLock, FileSystem, Found, Ino,
     Interrupted, NewNode, Notifier, OpenFlags, Opened, RenameFlags, Result, SetAttributes, Space,
-    Stale, Whence, WriteHow, XattrMode,
+    Whence, WriteHow, XattrMode,
 };
 use parking_lot::RwLock;
 use world::{Time, World};
 
 use crate::{
     claims::Claims,
-    flights::{Flights, Range},
-    kernel::tell_size,
+    flights::Flights,
     known::Known,
     words::{
         allocate_in, attributes_out, caller_in, claim_in, claimed_out, error_out, ino_in, ino_out,
         kind_in, kind_out, lock_kind_out, maker_in, set_in, xattr_mode_in,
     },
 };
-
-/// How long a page that an append left in the wrong place may take to be dropped.
-const PATIENCE: Duration = Duration::from_secs(180);
 
 pub(crate) struct System {
     pub(crate) world: World,
@@ -75,6 +74,11 @@ impl System {
         if self.keep_names.load(Ordering::Relaxed) { valid } else { Duration::ZERO }
     }
 
+    /// Whether the kernel drops its pages before it writes past them. All do that can be made to forget names.
+    fn drops_before_writing(&self) -> bool {
+        self.keep_names.load(Ordering::Relaxed)
+    }
+
     fn attributes(&self, entry: &fs::Entry) -> (Attributes, Duration) {
         (attributes_out(&entry.attributes), self.left(entry.valid_until))
     }
@@ -87,36 +91,6 @@ impl System {
         }
         Ok(done)
     }
-
-    /// Pages that are wrong once this request is answered: of an append that the kernel put where it
-    /// thought that the file ends, or of a write that a revocation passed over.
-    fn drop_later(&self, ino: Ino, (from, to): Range) {
-        let Some(notifier) = self.notifier.read().clone() else { return };
-        let (fs, flights) = (self.fs(), self.flights.clone());
-        self.world.spawn("drop-later", async move {
-            let flying = flights.within(ino, (0, u64::MAX));
-            tell_size(&notifier, ino, fs.size_of(ino_in(ino)), &flying).await;
-            // Not awaited by the request: it holds the very page.
-            let stale = Stale::pages(from, to);
-            if let Err(stuck) = notifier.forget(ino, stale, PATIENCE).await {
-                tracing::error!(%stuck, "a written page may be stale");
-            }
-        });
-    }
-}
-
-/// The pages that the kernel has are right as long as nobody told it to forget them. Only who may have
-/// written is told at close what became of it.
-fn opened(flags: OpenFlags, handle: u64) -> Opened {
-    Opened { handle, keep_cache: true, direct: flags.direct, skip_flush: !flags.write }
-}
-
-const DIRECTORY: OpenFlags =
-    OpenFlags { read: true, write: false, direct: false, exclusive: false };
-
-/// Whether a file opened so can be mapped and written through the mapping, of which the kernel says nothing.
-fn can_map(flags: OpenFlags) -> bool {
-    flags.read && flags.write
 }
 
 impl FileSystem for System {
@@ -177,17 +151,7 @@ impl FileSystem for System {
         new: NewNode,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let mode = u32::from(new.mode);
-        let made = match self.fs().create(ino_in(parent), name, mode, maker_in(&new)).await {
-            // Another mount was faster. At this word the kernel looks the name up again, and opens what it finds.
-            Err(fs::Error::Exists) if !flags.exclusive => return Err(Errno::STALE),
-            made => self.settled(made).await?,
-        };
-        if can_map(flags) {
-            // The kernel has no page of it yet.
-            self.fs().map(made.attributes.ino);
-        }
-        Ok((self.entry(&made), opened(flags, self.claims.handle())))
+        self.create_file(parent, name, new, flags).await
     }
 
     async fn symlink(
@@ -227,18 +191,12 @@ impl FileSystem for System {
     }
 
     async fn open(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        let ino = ino_in(ino);
-        if can_map(flags) {
-            self.fs().open_mapped(ino).await.map_err(error_out)?;
-        } else {
-            self.fs().open(ino, false).await.map_err(error_out)?;
-        }
-        Ok(opened(flags, self.claims.handle()))
+        self.open_file(ino, flags).await
     }
 
     async fn release(&self, ino: Ino, _handle: u64, flags: OpenFlags) -> Result<()> {
         let ino = ino_in(ino);
-        if can_map(flags) {
+        if open::can_map(flags) {
             self.fs.read().unmap(ino);
         }
         self.fs.read().release(ino);
@@ -247,6 +205,7 @@ impl FileSystem for System {
 
     async fn read(&self, ino: Ino, _handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let length = u64::from(length);
+        self.known.note_read(ino);
         let _flight = self.flights.begin(self.world.clock.now(), ino, offset, length, false);
         self.fs().read(ino_in(ino), offset, length).await.map_err(error_out)
     }
@@ -254,39 +213,16 @@ impl FileSystem for System {
     async fn write(
         &self,
         ino: Ino,
-        _handle: u64,
+        handle: u64,
         offset: u64,
         bytes: Bytes,
         how: WriteHow,
     ) -> Result<u64> {
-        let length = bytes.len() as u64;
-        let flight = self.flights.begin(self.world.clock.now(), ino, offset, length, true);
-        if how.strip {
-            self.fs().strip(ino_in(ino)).await.map_err(error_out)?;
-        }
-        let written = if how.append {
-            self.fs().append(ino_in(ino), bytes).await
-        } else if how.mapped {
-            self.fs().write_mapped(ino_in(ino), offset, bytes).await.map(|()| offset)
+        if open::is_direct(handle) && !how.mapped {
+            self.write_direct(ino, offset, bytes, how).await
         } else {
-            self.fs().write(ino_in(ino), offset, bytes).await.map(|()| offset)
-        };
-        let written = match written {
-            Ok(at) if how.sync || self.synchronous => {
-                self.fs().fsync(ino_in(ino)).await.map(|()| at)
-            }
-            written => written,
-        };
-        let passed_over = flight.land();
-        if written.as_ref().is_ok_and(|at| *at != offset) {
-            self.drop_later(ino, (0, u64::MAX));
-        } else if let Some(range) = passed_over {
-            self.drop_later(ino, range);
+            self.write_through(ino, offset, bytes, how).await
         }
-        if how.mapped && written.is_err() {
-            self.fs().mourn();
-        }
-        written.map_err(error_out)
     }
 
     async fn flush(&self, ino: Ino, _handle: u64) -> Result<()> {
@@ -344,7 +280,7 @@ impl FileSystem for System {
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
         self.fs().open(ino_in(ino), false).await.map_err(error_out)?;
-        Ok(opened(DIRECTORY, self.claims.handle()))
+        Ok(self.opened(OpenFlags::default(), false))
     }
 
     async fn readdir(

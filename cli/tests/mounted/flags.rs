@@ -2,12 +2,14 @@
 
 use std::{
     fs,
-    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    os::unix::process::CommandExt as _,
     path::Path,
+    process::Command,
     time::Duration,
 };
 
-use rustix::fs::OFlags;
+use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 
 use crate::harness::{Cluster, eventually, kill};
 
@@ -108,4 +110,21 @@ fn a_file_has_sixteen_tebibytes_of_room_and_says_when_there_is_no_more() {
     assert_eq!(refused.raw_os_error(), Some(EFBIG), "{refused}");
     other.set_len(5).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 5);
+}
+
+#[test]
+fn the_kernel_does_not_remember_the_set_user_id_bit_of_a_program_that_was_appended_to() {
+    const NOBODY: u32 = 65534;
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let file = open(&cluster.path("mnt/program"), OFlags::APPEND);
+    file.set_permissions(fs::Permissions::from_mode(0o4777)).unwrap();
+    let mut echo = Command::new("/bin/echo");
+    if rustix::process::geteuid().is_root() {
+        echo.uid(NOBODY);
+    }
+    assert!(echo.stdout(file.try_clone().unwrap()).status().unwrap().success());
+    // For the mode alone, as when a program is started: who wants the size, too, makes the kernel ask anew.
+    let mode = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::MODE).unwrap().stx_mode;
+    assert_eq!(mode & 0o7777, 0o777);
 }

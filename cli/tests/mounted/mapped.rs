@@ -66,3 +66,28 @@ fn tight_loops_on_two_mounts_over_one_page_do_not_undo_each_other() {
 fn nor_do_they_over_several_pages_in_opposite_orders() {
     count(false, [&[0, 20 * PAGE, 63 * PAGE], &[63 * PAGE + 1, 20 * PAGE + 1, 1]]);
 }
+
+/// Writes past the kernel's pages, and looks through a mapping which another process keeps filling.
+const BESIDE: &str = "
+import mmap, os, sys
+maker = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
+os.write(maker, bytes(16))
+numbers = memoryview(mmap.mmap(os.open(sys.argv[1], os.O_RDWR | os.O_APPEND), 0)).cast('Q')
+parent = os.getpid()
+if os.fork() == 0:
+    while os.getppid() == parent: numbers[0]
+    os._exit(0)
+for number in range(3000):
+    os.pwrite(maker, number.to_bytes(8, sys.byteorder), 0)
+    assert (numbers[0], numbers[1]) == (number, number), (number, list(numbers))
+    numbers[1] += 1
+";
+
+#[test]
+fn a_mapping_and_writes_past_the_kernels_pages_see_each_other() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let output =
+        Command::new("python3").args(["-c", BESIDE]).arg(cluster.path("mnt/f")).output().unwrap();
+    assert!(output.status.success(), "{}", said(&output));
+}

@@ -62,6 +62,26 @@ fn appends_of_two_mounts_are_whole_and_none_is_lost() {
 }
 
 #[test]
+fn an_append_is_not_cut_in_two_where_a_page_ends() {
+    const RECORD: usize = 3000;
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_again();
+    std::thread::scope(|scope| {
+        for (mount, reads) in [("mnt", false), ("mnt2", true)] {
+            let path = cluster.path(mount).join("log");
+            let mut file =
+                fs::File::options().read(reads).append(true).create(true).open(path).unwrap();
+            let record = [u8::from(reads); RECORD];
+            scope.spawn(move || (0..3000).for_each(|_| file.write_all(&record).unwrap()));
+        }
+    });
+    let all = fs::read(cluster.path("mnt/log")).unwrap();
+    let torn = all.chunks(RECORD).filter(|record| **record != [record[0]; RECORD]).count();
+    assert_eq!((all.len(), torn), (6000 * RECORD, 0));
+}
+
+#[test]
 fn a_file_that_two_mounts_make_at_once_is_made_once_and_opened_by_both() {
     let cluster = Cluster::new();
     cluster.start(&[]);

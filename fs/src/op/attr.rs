@@ -54,17 +54,31 @@ impl Fs {
         })
         .await
     }
-}
 
-impl Fs {
-    /// Takes the set-user-id bit away from a file that somebody writes to, and what goes with it.
+    /// Takes its capabilities away from a file that somebody writes to, and with `bits` also the set-user-id and set-group-id
+    /// bits. Says whether it lost any of these bits.
     ///
     /// # Errors
     /// [`Error::Stale`].
-    pub async fn strip(&self, ino: InodeNo) -> Result<(), Error> {
-        let set = SetAttributes { strip: true, ..SetAttributes::default() };
-        self.setattr(ino, set).await.map(|_| ())
+    pub async fn strip(&self, ino: InodeNo, bits: bool) -> Result<bool, Error> {
+        self.run_io(|tx| {
+            tx.hold(ino.lock(), Mode::Exclusive)?;
+            let mode = tx.live(ino)?.mode;
+            tx.drop_capabilities(ino)?;
+            let loses = bits && stripped(mode) != mode;
+            if loses {
+                tx.inode_mut(ino)?.mode = stripped(mode);
+            }
+            Ok(loses)
+        })
+        .await
     }
+}
+
+/// `mode` without what lets a program run as somebody else.
+const fn stripped(mode: u32) -> u32 {
+    // Without the right to execute, set-group-id means mandatory locks and stays.
+    mode & !(SETUID | if mode & 0o010 != 0 { SETGID } else { 0 })
 }
 
 impl Tx<'_> {
@@ -80,9 +94,7 @@ impl Tx<'_> {
         if strips && self.live(ino)?.file_type() != Some(FileType::Directory) {
             self.drop_capabilities(ino)?;
             let inode = self.inode_mut(ino)?;
-            // Without the right to execute, set-group-id means mandatory locks and stays.
-            let group = if inode.mode & 0o010 != 0 { SETGID } else { 0 };
-            inode.mode &= !(SETUID | group);
+            inode.mode = stripped(inode.mode);
         }
         Ok(())
     }

@@ -134,7 +134,7 @@ async fn who_takes_a_program_over_or_writes_to_it_takes_its_rights_away() {
     assert_eq!(m.fs.setattr(ino, owner).await.unwrap().attributes.mode, 0o755);
     assert_eq!(errno(m.fs.getxattr(ino, b"security.capability").await), 61);
     m.fs.setattr(ino, mode(0o6745)).await.unwrap();
-    m.fs.strip(ino).await.unwrap();
+    assert!(m.fs.strip(ino, true).await.unwrap());
     assert_eq!(m.fs.getattr(ino).await.unwrap().attributes.mode, 0o2745, "no program of a group");
     let dir = m.dir(ROOT, "d").await;
     m.fs.setattr(dir, mode(0o2755)).await.unwrap();

@@ -1,0 +1,94 @@
+//! Writes, and what the kernel must forget because of them. One that came through the kernel's pages holds a page, so it cannot
+//! wait until that is dropped; one that went past them can, and does. When bytes reach the disk is not known here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuse::{Ino, Result, Stale, WriteHow};
+
+use super::System;
+use crate::{
+    flights::{ALL, Range},
+    kernel::tell_size,
+    words::{error_out, ino_in},
+};
+
+/// How long a page that a write has made wrong may take to be dropped.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+impl System {
+    /// A write that the kernel has put into its pages, or taken from them. Returns where it went.
+    pub(super) async fn write_through(
+        &self,
+        ino: Ino,
+        offset: u64,
+        bytes: Bytes,
+        how: WriteHow,
+    ) -> Result<u64> {
+        let flight =
+            self.flights.begin(self.world.clock.now(), ino, offset, bytes.len() as u64, true);
+        if how.strip {
+            self.fs().strip(ino_in(ino), true).await.map_err(error_out)?;
+        }
+        let written = self.put(ino, offset, bytes, how).await;
+        // The kernel has put an append where it thought that the file ends; or a revocation has passed this write over.
+        let misplaced = written.is_ok_and(|at| at != offset).then_some(ALL);
+        if let Some(range) = misplaced.or(flight.land()) {
+            self.world.spawn("drop-later", self.drop_pages(ino, range));
+        }
+        if how.mapped && written.is_err() {
+            self.fs().mourn();
+        }
+        written
+    }
+
+    /// A write past the kernel's pages, for which the kernel takes no rights of a program away. Returns where it went.
+    pub(super) async fn write_direct(
+        &self,
+        ino: Ino,
+        offset: u64,
+        bytes: Bytes,
+        how: WriteHow,
+    ) -> Result<u64> {
+        let length = bytes.len() as u64;
+        if self.fs().strip(ino_in(ino), how.strip).await.map_err(error_out)? {
+            // With the mode that it remembers the kernel would run the new bytes as their owner.
+            self.drop_pages(ino, ALL).await;
+        }
+        let at = self.put(ino, offset, bytes, how).await?;
+        // The kernel has dropped the pages at `offset` before it asked, but a read may have brought them back since.
+        if self.known.take_read(ino) || at != offset || !self.drops_before_writing() {
+            self.drop_pages(ino, (at, at + length)).await;
+        }
+        Ok(at)
+    }
+
+    async fn put(&self, ino: Ino, offset: u64, bytes: Bytes, how: WriteHow) -> Result<u64> {
+        let (fs, ino) = (self.fs(), ino_in(ino));
+        let written = if how.append {
+            fs.append(ino, bytes).await
+        } else if how.mapped {
+            fs.write_mapped(ino, offset, bytes).await.map(|()| offset)
+        } else {
+            fs.write(ino, offset, bytes).await.map(|()| offset)
+        };
+        let at = written.map_err(error_out)?;
+        if how.sync || self.synchronous {
+            fs.fsync(ino).await.map_err(error_out)?;
+        }
+        Ok(at)
+    }
+
+    /// Has the kernel forget some pages of a file, and its attributes.
+    fn drop_pages(&self, ino: Ino, (from, to): Range) -> impl Future<Output = ()> + use<> {
+        let (fs, flights, notifier) =
+            (self.fs(), self.flights.clone(), self.notifier.read().clone());
+        async move {
+            let Some(notifier) = notifier else { return };
+            tell_size(&notifier, ino, fs.size_of(ino_in(ino)), &flights.within(ino, ALL)).await;
+            if let Err(stuck) = notifier.forget(ino, Stale::pages(from, to), PATIENCE).await {
+                tracing::error!(%stuck, "a written page may be stale");
+            }
+        }
+    }
+}
