@@ -163,6 +163,8 @@ pub struct OpenFlags {
     pub direct: bool,
     /// The name must be new.
     pub exclusive: bool,
+    /// What the file has is to go. Said only when it is to be made: else the kernel changes its size.
+    pub truncate: bool,
 }
 
 /// How bytes are written.

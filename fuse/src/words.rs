@@ -107,6 +107,7 @@ pub(crate) fn flags_in(flags: i32) -> OpenFlags {
         append: flags & 0o2000 != 0,
         direct: flags & 0o40_000 != 0,
         exclusive: flags & 0o200 != 0,
+        truncate: flags & 0o1000 != 0,
     }
 }
 

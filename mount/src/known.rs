@@ -12,14 +12,24 @@ pub(crate) struct Known(Mutex<BTreeMap<u64, Node>>);
 #[derive(Default)]
 struct Node {
     lookups: u64,
+    /// Which of the files that have had its number the kernel was told of last.
+    generation: u64,
     /// It was read since [`Known::take_read`].
     read: bool,
 }
 
 impl Known {
     /// One more look-up is about to be answered.
-    pub(crate) fn add(&self, ino: Ino) {
-        self.0.lock().entry(ino.0).or_default().lookups += 1;
+    pub(crate) fn add(&self, ino: Ino, generation: u64) {
+        let mut known = self.0.lock();
+        let node = known.entry(ino.0).or_default();
+        node.lookups += 1;
+        node.generation = generation;
+    }
+
+    /// Whether the kernel means another file by this number.
+    pub(crate) fn is_other(&self, ino: Ino, generation: u64) -> bool {
+        self.0.lock().get(&ino.0).is_some_and(|node| node.generation != generation)
     }
 
     /// The kernel gave look-ups back.
@@ -70,8 +80,8 @@ mod tests {
     #[test]
     fn an_inode_is_known_until_as_many_look_ups_are_given_back_as_were_answered() {
         let known = Known::default();
-        known.add(Ino(7));
-        known.add(Ino(7));
+        known.add(Ino(7), 1);
+        known.add(Ino(7), 1);
         known.take(Ino(7), 1);
         assert!(known.has(Ino(7)));
         known.take(Ino(7), 1);

@@ -32,10 +32,11 @@ pub async fn serve(
     let flights = Arc::new(Flights::default());
     let system = Arc::new(System {
         world: world.clone(),
-        fs: RwLock::new(fs.clone()),
+        fs: Arc::new(RwLock::new(fs.clone())),
         known: known.clone(),
         flights: flights.clone(),
         claims: Claims::default(),
+        retries_until: world.clock.now().into(),
         attached: false.into(),
         keep_names: false.into(),
         notifier: None.into(),

@@ -19,7 +19,7 @@ use fuse::{
     Interrupted, NewNode, Notifier, OpenFlags, Opened, RenameFlags, Result, SetAttributes, Space,
     Whence, WriteHow, XattrMode,
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use world::{Time, World};
 
 use crate::{
@@ -35,10 +35,12 @@ use crate::{
 pub(crate) struct System {
     pub(crate) world: World,
     /// Another one when the mount has joined the cluster again. Who changes it has the kernel wait.
-    pub(crate) fs: RwLock<Arc<Fs>>,
+    pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
     pub(crate) known: Arc<Known>,
     pub(crate) flights: Arc<Flights>,
     pub(crate) claims: Claims,
+    /// Until when a look-up may be of a call that was told `ESTALE`.
+    pub(crate) retries_until: Mutex<Time>,
     /// Whether the kernel may keep anything: only once revocations reach it.
     pub(crate) attached: AtomicBool,
     /// Whether it may keep names: only if it can be made to forget them.
@@ -55,7 +57,7 @@ impl System {
     }
 
     fn entry(&self, entry: &fs::Entry) -> Entry {
-        self.known.add(ino_out(entry.attributes.ino));
+        self.known.add(ino_out(entry.attributes.ino), entry.attributes.generation);
         let valid = self.left(entry.valid_until);
         Entry {
             attributes: attributes_out(&entry.attributes),
@@ -85,7 +87,7 @@ impl System {
 
     /// What was done is on stable storage before it is answered, if the mount is synchronous.
     async fn settled<T>(&self, done: std::result::Result<T, fs::Error>) -> Result<T> {
-        let done = done.map_err(error_out)?;
+        let done = self.found(done)?;
         if self.synchronous {
             self.fs().sync_names().await.map_err(error_out)?;
         }
@@ -95,7 +97,7 @@ impl System {
 
 impl FileSystem for System {
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
-        match self.fs().lookup(ino_in(parent), name).await.map_err(error_out)? {
+        match self.find(parent, name).await? {
             fs::Lookup::Found(entry) => Ok(Found::Entry(self.entry(&entry))),
             fs::Lookup::Absent { valid_until } => {
                 let valid = self.left(valid_until);
@@ -110,7 +112,12 @@ impl FileSystem for System {
     }
 
     async fn getattr(&self, ino: Ino) -> Result<(Attributes, Duration)> {
-        let entry = self.fs().getattr(ino_in(ino)).await.map_err(error_out)?;
+        let entry = self.found(self.fs().getattr(ino_in(ino)).await)?;
+        // A working directory that another mount has removed, and whose number is another's by now. The kernel asks for its
+        // permissions before it does anything there.
+        if self.known.is_other(ino, entry.attributes.generation) {
+            return self.found(Err(fs::Error::Stale));
+        }
         Ok(self.attributes(&entry))
     }
 
@@ -130,7 +137,7 @@ impl FileSystem for System {
     }
 
     async fn readlink(&self, ino: Ino) -> Result<Bytes> {
-        self.fs().readlink(ino_in(ino)).await.map_err(error_out)
+        self.found(self.fs().readlink(ino_in(ino)).await)
     }
 
     async fn make(&self, parent: Ino, name: &[u8], new: NewNode) -> Result<Entry> {
@@ -279,7 +286,7 @@ impl FileSystem for System {
     }
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
-        self.fs().open(ino_in(ino), false).await.map_err(error_out)?;
+        self.found(self.fs().open(ino_in(ino), false).await)?;
         Ok(self.opened(OpenFlags::default(), false))
     }
 
@@ -323,7 +330,7 @@ impl FileSystem for System {
     }
 
     async fn getxattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
-        self.fs().getxattr(ino_in(ino), name).await.map_err(error_out)
+        self.found(self.fs().getxattr(ino_in(ino), name).await)
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {

@@ -23,6 +23,19 @@ impl Fs {
     /// # Errors
     /// [`Error::NotDirectory`] and the general ones; an absent name is no error.
     pub async fn lookup(&self, parent: InodeNo, name: &[u8]) -> Result<Lookup, Error> {
+        self.find(parent, name, false).await
+    }
+
+    /// As [`Fs::lookup`], and opens what is found in the same operation: no other mount can free it in between. See
+    /// [`Fs::release`].
+    ///
+    /// # Errors
+    /// As [`Fs::lookup`].
+    pub async fn lookup_open(&self, parent: InodeNo, name: &[u8]) -> Result<Lookup, Error> {
+        self.find(parent, name, true).await
+    }
+
+    async fn find(&self, parent: InodeNo, name: &[u8], open: bool) -> Result<Lookup, Error> {
         let dots = name == b"." || name == b"..";
         if !dots {
             check_name(name)?;
@@ -37,6 +50,7 @@ impl Fs {
             let Some(ino) = found else { return Ok(Lookup::Absent { valid_until }) };
             let entry = tx.entry(ino, valid_until)?;
             tx.after.push(After::Referenced(ino));
+            tx.after.extend(open.then_some(After::Opened(ino)));
             Ok(Lookup::Found(entry))
         })
         .await

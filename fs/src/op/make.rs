@@ -3,7 +3,7 @@
 use blockstore::{Offset, PAGE};
 use lockservice::Mode;
 
-use super::{PERMISSIONS, SETGID, type_of};
+use super::{PERMISSIONS, SETGID, SETUID, type_of};
 use crate::{
     attributes::{Caller, Entry, InodeNo, Kind, Node},
     dir::check_name,
@@ -68,6 +68,35 @@ impl Fs {
         .await
     }
 
+    /// As [`Fs::create`]; but if the name leads to a file that the caller owns and may read and write, that is opened, and
+    /// with `truncate` emptied. Of an owner the mode tells all; of others the groups are not known here.
+    ///
+    /// # Errors
+    /// [`Error::Exists`] if it leads to anything else.
+    pub async fn create_or_open(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        mode: u32,
+        caller: Caller,
+        truncate: bool,
+    ) -> Result<Entry, Error> {
+        check_name(name)?;
+        let node = Node::file(mode);
+        self.run(|tx| {
+            tx.changing()?;
+            tx.hold(parent.lock(), Mode::Exclusive)?;
+            let ino = match tx.find(parent, name)? {
+                None => tx.make(parent, name, &node, caller)?,
+                Some((ino, FileType::Regular)) => tx.take_own(ino, caller, truncate)?,
+                Some(_) => return Err(Error::Exists.into()),
+            };
+            tx.after.push(After::Opened(ino));
+            tx.made(ino, self)
+        })
+        .await
+    }
+
     /// Another name for `ino`.
     ///
     /// # Errors
@@ -108,6 +137,23 @@ impl Tx<'_> {
             return Err(Error::Exists.into());
         }
         if self.inode(parent)?.links == 0 { Err(Error::NotFound.into()) } else { Ok(()) }
+    }
+
+    /// File `ino` stands in for one that `caller` wanted to make, if nothing about it needs a closer look.
+    fn take_own(&mut self, ino: InodeNo, caller: Caller, truncate: bool) -> Result<InodeNo, Stop> {
+        self.hold(ino.lock(), Mode::Exclusive)?;
+        let inode = self.live(ino)?;
+        if inode.uid != caller.uid || inode.mode & (SETUID | SETGID | 0o600) != 0o600 {
+            return Err(Error::Exists.into());
+        }
+        if truncate {
+            self.can_resize(ino, 0)?;
+            let now = self.now();
+            let inode = self.inode_mut(ino)?;
+            (inode.mtime, inode.ctime) = (now, now);
+            self.resize(ino, 0)?;
+        }
+        Ok(ino)
     }
 
     fn make(

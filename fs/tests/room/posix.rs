@@ -394,3 +394,21 @@ async fn a_run_of_a_directory_that_went_is_taken_again_under_the_lock_of_the_nex
     assert_eq!(b.names(dir).await, ["seen"]);
     close(volume, a, b).await;
 }
+
+#[tokio::test]
+async fn who_comes_second_to_make_a_file_opens_it_only_if_it_is_plainly_his() {
+    let volume = Volume::new().await;
+    let m = volume.mount().await;
+    let ino = m.file(ROOT, "f", b"first").await;
+    let stranger = Caller { uid: ME.uid + 1, ..ME };
+    let refused = m.fs.create_or_open(ROOT, b"f", 0o644, stranger, true).await;
+    assert_eq!(refused.unwrap_err(), fs::Error::Exists);
+    for (truncate, left) in [(false, &b"first"[..]), (true, b"")] {
+        let opened = m.fs.create_or_open(ROOT, b"f", 0o600, ME, truncate).await.unwrap().attributes;
+        assert_eq!((opened.ino, opened.mode, opened.size), (ino, 0o644, left.len() as u64));
+        assert_eq!(m.content(ino).await, left);
+    }
+    m.fs.create(ROOT, b"sealed", 0o444, ME).await.unwrap();
+    let refused = m.fs.create_or_open(ROOT, b"sealed", 0o644, ME, true).await;
+    assert_eq!(refused.unwrap_err(), fs::Error::Exists);
+}

@@ -1,13 +1,21 @@
 //! Opening files, and how the kernel is to treat each: through its pages, or past them
 //! (`docs/decisions/0031-appends-go-past-the-kernels-pages.md`). What is then read and written is not known here.
+//!
+//! The kernel opens in two requests, a look-up and an open or a create, and another mount may remove or make the file in
+//! between. Told `ESTALE`, the kernel begins anew, but only once: so the second try must not be lost in the same way.
 
-use fuse::{Entry, Errno, Ino, NewNode, OpenFlags, Opened, Result};
+use std::{sync::Arc, time::Duration};
+
+use fuse::{Entry, Ino, NewNode, OpenFlags, Opened, Result};
 
 use super::System;
 use crate::words::{error_out, ino_in, maker_in};
 
 /// Set in the handle of a file that is read and written past the kernel's pages. Its flags do not tell: fcntl changes them.
 const DIRECT: u64 = 1 << 63;
+
+/// How long the kernel may take for its second try.
+const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) const fn is_direct(handle: u64) -> bool {
     handle & DIRECT != 0
@@ -31,11 +39,36 @@ impl System {
         Opened { handle, keep_cache: true, direct, skip_flush: !flags.write }
     }
 
+    /// The answer to a request about what the kernel has found by its name.
+    pub(super) fn found<T>(&self, answer: std::result::Result<T, fs::Error>) -> Result<T> {
+        if matches!(answer, Err(fs::Error::Stale)) {
+            *self.retries_until.lock() = self.world.clock.now() + RETRY;
+        }
+        answer.map_err(error_out)
+    }
+
+    /// Looks a name up. What a second try may have found is kept open until that must be over.
+    pub(super) async fn find(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
+        if self.world.clock.now() >= *self.retries_until.lock() {
+            return self.found(self.fs().lookup(ino_in(parent), name).await);
+        }
+        let found = self.found(self.fs().lookup_open(ino_in(parent), name).await)?;
+        if let fs::Lookup::Found(entry) = &found {
+            let (fs, ino) = (Arc::clone(&self.fs), entry.attributes.ino);
+            let over = self.world.clock.sleep(RETRY);
+            self.world.spawn("second try", async move {
+                over.await;
+                fs.read().release(ino);
+            });
+        }
+        Ok(found)
+    }
+
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
         let (fs, ino) = (self.fs(), ino_in(ino));
         let opened =
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await };
-        opened.map_err(error_out)?;
+        self.found(opened)?;
         Ok(self.opened(flags, false))
     }
 
@@ -46,15 +79,20 @@ impl System {
         new: NewNode,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let mode = u32::from(new.mode);
-        let made = match self.fs().create(ino_in(parent), name, mode, maker_in(&new)).await {
-            // Another mount was faster. At this word the kernel looks the name up again, and opens what it finds.
-            Err(fs::Error::Exists) if !flags.exclusive => return Err(Errno::STALE),
-            made => self.settled(made).await?,
+        let (fs, parent, mode) = (self.fs(), ino_in(parent), u32::from(new.mode));
+        let made = if flags.exclusive {
+            fs.create(parent, name, mode, maker_in(&new)).await
+        } else {
+            match fs.create_or_open(parent, name, mode, maker_in(&new), flags.truncate).await {
+                // Another mount was faster, and the kernel must see whether the caller may open what that made.
+                Err(fs::Error::Exists) => return self.found(Err(fs::Error::Stale)),
+                made => made,
+            }
         };
+        let made = self.settled(made).await?;
         if can_map(flags) {
-            // The kernel has no page of it yet.
-            self.fs().map(made.attributes.ino);
+            // Its lock is exclusive.
+            fs.map(made.attributes.ino);
         }
         Ok((self.entry(&made), self.opened(flags, true)))
     }
