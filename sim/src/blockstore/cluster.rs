@@ -69,6 +69,13 @@ pub(crate) struct Cluster {
     ended: Arc<Mutex<Vec<Place>>>,
 }
 
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // The network keeps the servers, which keep the network.
+        self.machines.keys().for_each(|id| self.net.detach(*id));
+    }
+}
+
 impl Cluster {
     /// `servers` servers, `copies` copies.
     pub(crate) fn new(mut dice: Dice, servers: u64, copies: u8, drift: bool) -> Self {

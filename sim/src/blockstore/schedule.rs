@@ -400,3 +400,19 @@ fn now(clock: &dyn Clock) -> Duration {
 fn at(sector: u64) -> String {
     format!("sector at {sector}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_machine_outlives_its_schedule() {
+        for seed in 0..10 {
+            let schedule = Schedule::new(seed, &Options::default());
+            // It tells for as long as anybody has a clock of this executor.
+            let running = schedule.cluster.executor.running();
+            schedule.run().0.unwrap();
+            assert_eq!(running(), None, "seed {seed}");
+        }
+    }
+}

@@ -85,6 +85,16 @@ impl Mount {
     }
 }
 
+/// A clerk and its file system keep each other. Dropped with the tasks of their machine, this parts them, as the end of a real
+/// process would.
+struct Parting(Arc<Clerk>);
+
+impl Drop for Parting {
+    fn drop(&mut self) {
+        self.0.attach(Arc::new(clerk::Nothing), None);
+    }
+}
+
 /// One try to mount.
 async fn start<F>(
     world: &World,
@@ -111,6 +121,11 @@ where
     let giver = Giver { fs: Arc::clone(&fs), eyes: eyes.clone() };
     let replay = Replay { recovery: Recovery::new(world.clone(), disk), by, eyes };
     clerk.attach(Arc::new(giver), Some(Arc::new(replay)));
+    let parting = Parting(Arc::clone(&clerk));
+    world.spawn("parting", async move {
+        let _parting = parting;
+        std::future::pending::<()>().await;
+    });
     let view = View::new(world, Arc::clone(&fs), keeps);
     fs.start().await?;
     view.walk().await?;

@@ -434,3 +434,19 @@ fn pace(dice: &mut Dice, drift: bool) -> Pace {
     let fast = if drift { 9_000 - dice.between(0, 18_000).cast_signed() } else { 0 };
     Pace { offset: dice.millis(0, 100_000), fast }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_machine_outlives_its_schedule() {
+        for seed in 0..10 {
+            let schedule = Schedule::new(seed, Scope::Cluster, &Options::default());
+            // It tells for as long as anybody has a clock of this executor.
+            let running = schedule.servers.executor.running();
+            schedule.run().0.unwrap();
+            assert_eq!(running(), None, "seed {seed}");
+        }
+    }
+}
