@@ -108,6 +108,14 @@ impl Coordinators {
         self.quorum.group.harm(dice, fault, victim, until);
     }
 
+    /// Whether none of them knows a dead session that is still to be recovered.
+    pub(super) fn are_all_recovered(&self) -> bool {
+        self.quorum.replicas.iter().all(|replica| {
+            let table = &replica.lock().table;
+            table.known_sessions().1.all(|session| table.lives(session))
+        })
+    }
+
     /// No more faults, and all are up.
     pub(super) fn heal(&mut self) {
         self.quorum.group.heal();

@@ -24,6 +24,10 @@ impl Schedule {
         if let Some(Err(error)) = seen {
             return Err(self.stuck(format!("the last client: {error}")));
         }
+        // A log that is left to the next mount would look like damage (seed 73372).
+        self.until("every dead session is recovered", |schedule| {
+            schedule.coordinators.are_all_recovered()
+        })?;
         self.close_all()?;
         self.check_volume()?;
         self.compare_copies()?;
