@@ -114,7 +114,8 @@ pub(super) fn tree(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
         git(&dir, &["commit", "-q", "-m", "all"])
     })?;
     let cold = |look: fn(&Path) -> Result<f64>| look(&place.cold()?.dir);
-    let looks = [status(&dir)?, grep(&dir)?, cold(status)?, cold(grep)?];
+    // `sync` does not reach a mount: only the first look from elsewhere makes it write back.
+    let looks = [status(&dir)?, grep(&dir)?, cold(status)?, cold(status)?, cold(grep)?];
     let remove = timed(|| succeed(Command::new("rm").arg("-rf").arg(&dir)))?;
     Ok([&[unpack, commit], &looks[..], &[remove]].concat())
 }

@@ -72,6 +72,7 @@ pub(super) const TESTS: &[Test] = &[
             less("git init, add, commit, s", Goal::Bindfs(1.5)),
             less("git status, warm, s", Goal::Bindfs(1.0)),
             less("grep -r, warm, s", Goal::Bindfs(1.0)),
+            less("git status, cold and not written back, s", Goal::Bindfs(1.0)),
             less("git status, cold, s", Goal::Bindfs(1.0)),
             less("grep -r, cold, s", Goal::Bindfs(1.0)),
             less("rm -rf, s", Goal::Bindfs(1.0)),

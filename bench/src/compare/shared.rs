@@ -115,7 +115,7 @@ pub(super) fn appends(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f6
     let mut ends = [open(&here)?, open(&other.path.join(name))?];
     let begun = Instant::now();
     for (number, end) in (0..APPENDS).zip([0, 1].into_iter().cycle()) {
-        writeln!(ends[end], "{number:08}")?;
+        ends[end].write_all(format!("{number:08}\n").as_bytes())?;
     }
     let took = begun.elapsed();
     let expected: String = (0..APPENDS).map(|number| format!("{number:08}\n")).collect();
