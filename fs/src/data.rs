@@ -2,7 +2,7 @@
 //! returned, loading it is the business of `load`, writing it back that of `writeout`.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Range,
 };
 
@@ -51,6 +51,8 @@ pub(crate) struct Delta {
 #[derive(Default)]
 pub(crate) struct FilePages {
     pages: BTreeMap<u64, FilePage>,
+    /// Those that are dirty: a sync of a few must not look through all.
+    unwritten: BTreeSet<u64>,
     bytes: u64,
     dirty: u64,
     /// Where a sequential reader would go on, and how far to load ahead of it.
@@ -89,6 +91,9 @@ impl FilePages {
         self.bytes += new.cost();
         if dirty.is_some() {
             self.dirty += new.cost();
+            self.unwritten.insert(page);
+        } else {
+            self.unwritten.remove(&page);
         }
         if let Some(old) = self.pages.insert(page, new) {
             self.bytes -= old.cost();
@@ -107,11 +112,12 @@ impl FilePages {
     /// The disk has what write number `number` made of `page`.
     pub(crate) fn written(&mut self, page: u64, number: u64) -> Delta {
         let old = self.dirty;
-        if let Some(page) = self.pages.get_mut(&page)
-            && page.dirty == Some(number)
+        if let Some(found) = self.pages.get_mut(&page)
+            && found.dirty == Some(number)
         {
-            page.dirty = None;
-            self.dirty -= page.cost();
+            found.dirty = None;
+            self.dirty -= found.cost();
+            self.unwritten.remove(&page);
         }
         self.delta(self.bytes, old)
     }
@@ -130,6 +136,7 @@ impl FilePages {
     /// Removes everything from byte `size` on.
     pub(crate) fn cut(&mut self, size: u64) -> Delta {
         let (old_bytes, old_dirty) = (self.bytes, self.dirty);
+        self.unwritten.split_off(&size.div_ceil(PAGE));
         for page in self.pages.split_off(&size.div_ceil(PAGE)).into_values() {
             self.bytes -= page.cost();
             if page.dirty.is_some() {
@@ -156,6 +163,7 @@ impl FilePages {
         let (old_bytes, old_dirty) = (self.bytes, self.dirty);
         let gone: Vec<u64> = self.pages.range(range).map(|(page, _)| *page).collect();
         for page in gone {
+            self.unwritten.remove(&page);
             let Some(page) = self.pages.remove(&page) else { continue };
             self.bytes -= page.cost();
             if page.dirty.is_some() {
@@ -167,20 +175,24 @@ impl FilePages {
 
     /// The first dirty page from `page` on.
     pub(crate) fn next_dirty(&self, page: u64) -> Option<u64> {
-        self.pages.range(page..).find(|(_, page)| page.dirty.is_some()).map(|(page, _)| *page)
+        self.unwritten.range(page..).next().copied()
     }
 
     /// Removes everything.
     pub(crate) fn clear(&mut self) -> Delta {
         let delta = Delta { bytes: -(self.bytes as i64), dirty: -(self.dirty as i64) };
         self.pages.clear();
+        self.unwritten.clear();
         (self.bytes, self.dirty) = (0, 0);
         delta
     }
 
     /// The dirty pages: place, bytes, number of the write.
     pub(crate) fn dirty_pages(&self) -> impl Iterator<Item = (u64, &Bytes, u64)> {
-        self.pages.iter().filter_map(|(page, p)| Some((*page, &p.bytes, p.dirty?)))
+        self.unwritten.iter().filter_map(|page| {
+            let found = self.pages.get(page)?;
+            Some((*page, &found.bytes, found.dirty?))
+        })
     }
 
     fn delta(&self, bytes: u64, dirty: u64) -> Delta {

@@ -18,7 +18,7 @@ pub trait KernelCache: Send + Sync {
     /// believed, and then the kernel must not go on with a size that is older than the lock.
     async fn drop_pages(&self, ino: InodeNo, size: Option<u64>);
 
-    /// Forget every name in `directory`, present and absent, and its cached listing.
+    /// Forget every name in `directory`, present and absent. Its listing goes with its pages.
     async fn drop_names(&self, directory: InodeNo);
 
     /// Forget everything of everything: names, attributes and pages. For many inodes at once, and

@@ -126,7 +126,13 @@ impl Fs {
         };
         let count = NEIGHBOURS * many.clamp(1, MANY as u32 / NEIGHBOURS);
         let first = ino.index() / count * count;
-        self.load_neighbours((ino.segment(), first..first + count), &ticket, Some(ino)).await
+        let is_held = |index: &u32| {
+            let other = InodeNo::new(ino.segment(), *index);
+            other.is_some_and(|other| self.locks.held(other.lock(), Mode::Shared).is_some())
+        };
+        let from = (first..ino.index()).find(is_held).unwrap_or(ino.index());
+        let last = (ino.index()..first + count).rfind(is_held).unwrap_or(ino.index());
+        self.load_neighbours((ino.segment(), from..last + 1), &ticket, Some(ino)).await
     }
 
     /// Brings many inodes into memory, those that may be used without waiting for a lock.
@@ -307,13 +313,14 @@ impl Fs {
         let pages = bytes.chunks(PAGE as usize).map(Bytes::copy_from_slice);
         let pages: Vec<(u64, Bytes)> = stretch.pages().zip(pages).collect();
         let mut state = self.state.lock();
+        let Some(slot) = state.inodes.get(&ino) else { return };
+        if slot.stamp != stamp || !self.still(&state, ticket, ino.lock()) {
+            return;
+        }
+        let size = slot.inode.size;
         for (page, mut bytes) in pages {
-            let Some(slot) = state.inodes.get(&ino) else { return };
-            if slot.stamp != stamp || !self.still(&state, ticket, ino.lock()) {
-                return;
-            }
             // What lies behind the end on the disk is not the file's.
-            bytes.truncate(slot.inode.size.saturating_sub(page * PAGE).min(PAGE) as usize);
+            bytes.truncate(size.saturating_sub(page * PAGE).min(PAGE) as usize);
             state.put_loaded(ino, page, bytes);
         }
     }

@@ -24,6 +24,8 @@ use crate::{
 
 /// So many files with something to write back are few.
 const FEW: usize = 4;
+/// So many bytes of a file that nobody has asked for yet are written along.
+const SMALL: u64 = 64 << 10;
 /// Who has wanted so many inodes in a beat, of each of which something had to be written first, will want more.
 const GOES_ON: usize = 16;
 
@@ -104,6 +106,10 @@ impl Fs {
         let dirty = self.state.lock().dirty_around(span);
         if !dirty.is_empty() && !bug::on(Bug::ReleaseUnwritten) {
             let _ = self.write_out(dirty).await;
+        }
+        // The log is on its way while the kernel forgets.
+        if self.state.lock().changed_in(span) {
+            self.signals.push.notify_one();
         }
     }
 
@@ -213,13 +219,15 @@ impl State {
         self.dirty.values().map(|(ino, _)| *ino).filter(|ino| span.contains(ino.lock())).collect()
     }
 
-    /// The same, and if only a few files are dirty at all, all of them: who looks at a directory looks at what is new in it
+    /// The same, and if only a few files are dirty at all, the small ones of them: who looks at a directory looks at what is new in it
     /// next.
     fn dirty_around(&self, span: Span) -> Vec<InodeNo> {
         if self.dirty.len() > FEW {
             return self.dirty_in(span);
         }
-        let well = |ino: &InodeNo| self.inodes.get(ino).is_some_and(|slot| slot.failed.is_none());
+        let is_quick =
+            |slot: &Slot| slot.failed.is_none() && !slot.writing && slot.data.dirty() <= SMALL;
+        let well = |ino: &InodeNo| self.inodes.get(ino).is_some_and(is_quick);
         let all = self.dirty.values().map(|(ino, _)| *ino);
         all.filter(|ino| span.contains(ino.lock()) || well(ino)).collect()
     }
@@ -286,6 +294,14 @@ impl State {
                 self.drop_inode(ino);
             }
         }
+        // The lock of a segment's bitmaps is the first of its names.
+        let last = Name(span.end().0 - 1);
+        if span.contains(Name::new(last.kind(), last.segment(), 0)) {
+            self.forget_segments(span);
+        }
+    }
+
+    fn forget_segments(&mut self, span: Span) {
         let maps: Vec<blockstore::Offset> = self
             .pages
             .iter()

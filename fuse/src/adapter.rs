@@ -73,11 +73,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self,
         _request: &Request,
         ino: INodeNo,
-        _handle: Option<FileHandle>,
+        handle: Option<FileHandle>,
         reply: ReplyAttr,
     ) {
-        let system = self.system.clone();
-        self.runner.run(async move { system.getattr(Ino(ino.0)).await }, move |answer| {
+        let (system, handle) = (self.system.clone(), handle.map(|handle| handle.0));
+        self.runner.run(async move { system.getattr(Ino(ino.0), handle).await }, move |answer| {
             reply_attr(reply, answer);
         });
     }

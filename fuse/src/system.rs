@@ -24,10 +24,12 @@ pub trait FileSystem: Send + Sync + 'static {
     /// The kernel gives back `count` look-ups of an inode.
     fn forget(&self, ino: Ino, count: u64);
 
-    /// The attributes of an inode, and for how long the kernel may use them.
+    /// The attributes of an inode, and for how long the kernel may use them. It names a handle when it is about to read
+    /// through that, or to seek its end.
     fn getattr(
         &self,
         ino: Ino,
+        handle: Option<u64>,
     ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send;
 
     /// Changes attributes. A change of the owner, and a change of the size by anybody but root, takes the

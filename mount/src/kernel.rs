@@ -111,7 +111,6 @@ impl fs::KernelCache for Kernel {
         let directory = ino_out(directory);
         if self.known.has(directory) {
             self.notifier.forget_all_names();
-            self.pages(directory, None).await;
         }
     }
 

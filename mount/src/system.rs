@@ -111,8 +111,11 @@ impl FileSystem for System {
         self.fs.read().forget(ino_in(ino), count);
     }
 
-    async fn getattr(&self, ino: Ino) -> Result<(Attributes, Duration)> {
-        let entry = self.found(self.fs().getattr(ino_in(ino)).await)?;
+    async fn getattr(&self, ino: Ino, handle: Option<u64>) -> Result<(Attributes, Duration)> {
+        let entry = self.found(match handle {
+            Some(_) => self.fs().getattr_to_read(ino_in(ino)).await,
+            None => self.fs().getattr(ino_in(ino)).await,
+        })?;
         // A working directory that another mount has removed, and whose number is another's by now. The kernel asks for its
         // permissions before it does anything there.
         if self.known.is_other(ino, entry.attributes.generation) {
@@ -210,11 +213,16 @@ impl FileSystem for System {
         Ok(())
     }
 
-    async fn read(&self, ino: Ino, _handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
+    async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let length = u64::from(length);
         self.known.note_read(ino);
         let _flight = self.flights.begin(self.world.clock.now(), ino, offset, length, false);
-        self.fs().read(ino_in(ino), offset, length).await.map_err(error_out)
+        let (fs, ino) = (self.fs(), ino_in(ino));
+        let pieces = fs.read(ino, offset, length).await.map_err(error_out)?;
+        if !open::is_direct(handle) {
+            fs.drop_behind(ino, offset, length);
+        }
+        Ok(pieces)
     }
 
     async fn write(

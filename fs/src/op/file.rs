@@ -7,7 +7,7 @@ use lockservice::Mode;
 
 use crate::{
     attributes::InodeNo,
-    data::{ZEROS, patch, slice},
+    data::{Delta, ZEROS, patch, slice},
     error::Error,
     fs::Fs,
     layout::{geometry::MAX_SIZE, inode::FileType},
@@ -18,6 +18,8 @@ use crate::{
 /// The least and the most pages that are loaded ahead of a sequential reader.
 const LEAST_AHEAD: u64 = 32;
 const MOST_AHEAD: u64 = 1024;
+/// Who has read a file in order up to here is streaming it.
+const STREAM: u64 = 8 << 20;
 /// Seconds.
 const DAY: i64 = 24 * 3600;
 
@@ -56,6 +58,20 @@ impl Fs {
             });
         }
         Ok(pieces)
+    }
+
+    /// The caller keeps what it has just read. If that is part of a stream it leaves the cache, from which it would push what is
+    /// used again, and its memory serves for what comes next.
+    pub fn drop_behind(&self, ino: InodeNo, offset: u64, length: u64) {
+        if offset < STREAM {
+            return;
+        }
+        let mut state = self.state.lock();
+        let slot = state.inodes.get_mut(&ino).filter(|slot| slot.data.window == MOST_AHEAD);
+        let Some(slot) = slot else { return };
+        let pages = offset / PAGE..offset.saturating_add(length).min(slot.size) / PAGE;
+        let bytes = pages.filter_map(|page| slot.data.evict(page)).map(|gone| gone.bytes).sum();
+        state.account(Delta { bytes, dirty: 0 });
     }
 
     /// Writes all of `data` at `offset`.

@@ -76,6 +76,20 @@ impl Fs {
         self.run(|tx| tx.entry(ino, self.valid_until())).await
     }
 
+    /// The attributes, for who will read the file next: a lock that must be asked for is the one that reading takes.
+    ///
+    /// # Errors
+    /// As [`Fs::getattr`].
+    pub async fn getattr_to_read(&self, ino: InodeNo) -> Result<Entry, Error> {
+        self.run(|tx| {
+            if tx.state.mapped.contains_key(&ino) && !tx.is_held(ino.lock(), Mode::Shared) {
+                tx.hold(ino.lock(), Mode::Exclusive)?;
+            }
+            tx.entry(ino, self.valid_until())
+        })
+        .await
+    }
+
     /// Where a symbolic link points to.
     ///
     /// # Errors

@@ -137,3 +137,21 @@ async fn what_is_being_read_ahead_is_not_read_a_second_time() {
     let read = reader.disk.traffic().read_bytes - before;
     assert!((SIZE..SIZE + PIECE).contains(&read), "{read} bytes for a file of {SIZE}");
 }
+
+#[tokio::test]
+async fn a_stream_that_its_reader_keeps_leaves_the_cache_but_for_what_is_not_written_back() {
+    const MIB: u64 = 1 << 20;
+    let volume = Volume::new().await;
+    let m = volume.mount().await;
+    let mut content = vec![7; 32 << 20];
+    let ino = m.file(ROOT, "long", &content).await;
+    m.fs.fsync(ino).await.unwrap();
+    m.fs.write(ino, 20 * MIB, vec![8].into()).await.unwrap();
+    content[20 << 20] = 8;
+    for at in (0..32).map(|mib| mib * MIB) {
+        m.fs.read(ino, at, MIB).await.unwrap();
+        m.fs.drop_behind(ino, at, MIB);
+    }
+    assert_eq!(m.fs.numbers().cached_bytes / MIB, 8, "its beginning stays");
+    assert!(m.content(ino).await == content);
+}

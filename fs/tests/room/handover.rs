@@ -174,3 +174,13 @@ async fn a_file_to_which_two_mounts_append_in_turn_is_handed_over_with_few_reque
     );
     close(volume, a, b).await;
 }
+
+#[tokio::test]
+async fn who_lists_a_directory_does_not_wait_for_a_large_file_that_is_being_written_elsewhere() {
+    let (volume, a, b) = two().await;
+    let dir = a.dir(ROOT, "dir").await;
+    a.file(dir, "large", &vec![7; 4 << 20]).await;
+    assert_eq!(b.names(ROOT).await, ["dir"]);
+    assert!(a.fs.numbers().dirty_bytes >= 4 << 20);
+    close(volume, a, b).await;
+}

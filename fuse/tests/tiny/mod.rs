@@ -110,7 +110,7 @@ impl FileSystem for Tiny {
 
     fn forget(&self, _ino: Ino, _count: u64) {}
 
-    async fn getattr(&self, ino: Ino) -> Result<(Attributes, Duration)> {
+    async fn getattr(&self, ino: Ino, _: Option<u64>) -> Result<(Attributes, Duration)> {
         if self.slow_getattr.load(Ordering::SeqCst) {
             self.gate.acquire().await.map_err(|_| Errno::IO)?.forget();
         }
