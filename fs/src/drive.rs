@@ -53,7 +53,7 @@ impl Fs {
         self.drive(Access::Io, &mut op).await
     }
 
-    /// As [`Fs::run`], for write-back.
+    /// As [`Fs::run`], through the gates that `access` passes.
     pub(crate) async fn run_inner<T: Send>(
         &self,
         access: Access,

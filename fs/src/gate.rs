@@ -108,6 +108,13 @@ impl Gates {
         passes
     }
 
+    /// As [`Gates::pass`], for one that is not to be held back.
+    pub(crate) fn force(&mut self, name: Name) {
+        for gate in self.gates.iter_mut().filter(|gate| gate.is_open_for(name)) {
+            gate.passed.insert(name);
+        }
+    }
+
     /// Reads and writes wait at gate `id`, though it is open, until [`Gates::let_through`] or until it closes.
     pub(crate) fn hold_back(&mut self, id: u64) {
         if let Some(gate) = self.gate(id) {

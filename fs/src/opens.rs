@@ -59,6 +59,15 @@ impl Fs {
         *self.state.lock().mapped.entry(ino).or_default() += 1;
     }
 
+    /// Whether the kernel may have pages of `ino` that were changed through a mapping.
+    #[must_use]
+    pub fn may_be_stored_to(&self, ino: InodeNo) -> bool {
+        let state = self.state.lock();
+        state.mapped.contains_key(&ino)
+            && !state.gates.shut(ino.lock(), Mode::Exclusive, true)
+            && self.locks.held(ino.lock(), Mode::Exclusive).is_some()
+    }
+
     /// A possible mapping of `ino` ended.
     pub fn unmap(&self, ino: InodeNo) {
         let mut state = self.state.lock();

@@ -128,7 +128,7 @@ pub(crate) const MAX_CHANGED: u64 = 3 << 20;
 pub(crate) enum Access {
     /// An operation: none.
     Operation,
-    /// A read or write of a file: those that are still open.
+    /// A read, write or truncation of a file: those that are still open.
     Io,
     /// The plan of a write-back, which a revocation may wait for: those of inodes.
     Plan,

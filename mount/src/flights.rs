@@ -17,7 +17,7 @@ use fuse::Ino;
 use parking_lot::Mutex;
 use world::Time;
 
-const PAGE: u64 = 4096;
+pub(crate) const PAGE: u64 = 4096;
 /// As many as make 1 MiB.
 const LAST_PAGES: u64 = 256;
 
@@ -26,11 +26,20 @@ pub(crate) type Range = (u64, u64);
 /// All pages of a file.
 pub(crate) const ALL: Range = (0, u64::MAX);
 
+/// What is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Request {
+    Read,
+    Write,
+    /// A write that does not wait for a revocation, of pages which a mapping may have changed: these are not left out.
+    Prompt,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Flight {
     id: u64,
     range: Range,
-    write: bool,
+    request: Request,
     begun: Time,
     tainted: bool,
 }
@@ -51,7 +60,7 @@ impl Guard {
     /// The request is answered. Tells what must still be dropped, because it was passed over by a revocation.
     pub(crate) fn land(self) -> Option<Range> {
         let flight = self.flights.flying.lock().remove(&self.key)?;
-        (flight.write && flight.tainted).then_some(flight.range)
+        (flight.request != Request::Read && flight.tainted).then_some(flight.range)
     }
 }
 
@@ -68,12 +77,12 @@ impl Flights {
         ino: Ino,
         from: u64,
         length: u64,
-        write: bool,
+        request: Request,
     ) -> Guard {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let range =
             (from / PAGE * PAGE, from.saturating_add(length).div_ceil(PAGE).saturating_mul(PAGE));
-        let flight = Flight { id, range, write, begun: now, tainted: false };
+        let flight = Flight { id, range, request, begun: now, tainted: false };
         self.flying.lock().insert((ino, id), flight);
         Guard { flights: self.clone(), key: (ino, id) }
     }
@@ -89,12 +98,12 @@ impl Flights {
         Self::on(&flying, ino).filter(meets).map(|flight| (flight.id, flight.range)).collect()
     }
 
-    /// Whether a request is still under way; if so its page will be dropped when it ends.
+    /// If a request is still under way, its page will be dropped when it ends. Whether that is soon enough.
     pub(crate) fn taint(&self, ino: Ino, id: u64) -> bool {
         match self.flying.lock().get_mut(&(ino, id)) {
             Some(flight) => {
                 flight.tainted = true;
-                true
+                flight.request != Request::Prompt
             }
             None => false,
         }
@@ -146,16 +155,16 @@ mod tests {
     use fuse::Ino;
     use world::Time;
 
-    use super::{Flights, around, free_page};
+    use super::{Flights, Request, around, free_page};
 
     const ALL: (u64, u64) = (0, u64::MAX);
 
     #[test]
     fn what_is_under_way_is_left_out_by_whole_pages() {
         let flights = Arc::new(Flights::default());
-        let write = flights.begin(Time::ZERO, Ino(7), 5000, 10, true);
-        let _read = flights.begin(Time::ZERO, Ino(7), 16384, 4096, false);
-        let _other = flights.begin(Time::ZERO, Ino(8), 0, 1, false);
+        let write = flights.begin(Time::ZERO, Ino(7), 5000, 10, Request::Write);
+        let _read = flights.begin(Time::ZERO, Ino(7), 16384, 4096, Request::Read);
+        let _other = flights.begin(Time::ZERO, Ino(8), 0, 1, Request::Read);
         let holes = flights.within(Ino(7), ALL);
         assert_eq!(around(ALL, &holes), [(0, 4096), (8192, 16384), (20480, u64::MAX)]);
         assert_eq!(around((4096, 8192), &holes), []);
@@ -176,13 +185,13 @@ mod tests {
     #[test]
     fn only_a_write_that_was_passed_over_has_its_page_dropped_when_it_ends() {
         let flights = Arc::new(Flights::default());
-        let write = flights.begin(Time(5), Ino(7), 0, 10, true);
-        let read = flights.begin(Time(5), Ino(7), 0, 10, false);
+        let write = flights.begin(Time(5), Ino(7), 0, 10, Request::Write);
+        let read = flights.begin(Time(5), Ino(7), 0, 10, Request::Read);
         assert!(!flights.taint_since(Ino(7), Time(4)));
         assert!(flights.taint_since(Ino(7), Time(5)));
         assert_eq!(read.land(), None);
         assert_eq!(write.land(), Some((0, 4096)));
-        let fresh = flights.begin(Time(6), Ino(7), 0, 10, true);
+        let fresh = flights.begin(Time(6), Ino(7), 0, 10, Request::Write);
         assert_eq!(fresh.land(), None);
     }
 }

@@ -24,7 +24,7 @@ use world::{Time, World};
 
 use crate::{
     claims::Claims,
-    flights::Flights,
+    flights::{Flights, Request},
     known::Known,
     words::{
         allocate_in, attributes_out, caller_in, claim_in, claimed_out, error_out, ino_in, ino_out,
@@ -216,7 +216,8 @@ impl FileSystem for System {
     async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let length = u64::from(length);
         self.known.note_read(ino);
-        let _flight = self.flights.begin(self.world.clock.now(), ino, offset, length, false);
+        let _flight =
+            self.flights.begin(self.world.clock.now(), ino, offset, length, Request::Read);
         let (fs, ino) = (self.fs(), ino_in(ino));
         let pieces = fs.read(ino, offset, length).await.map_err(error_out)?;
         if !open::is_direct(handle) {

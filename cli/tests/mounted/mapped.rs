@@ -7,16 +7,17 @@ use std::{
 
 use crate::harness::{Cluster, said};
 
-/// Counts the numbers at some places of a mapping up for two seconds, under a lock if it is told to, and says how often.
+/// Counts the numbers at some places of a mapping up for two seconds, with a statement before and one after each count, and says how often.
 const COUNTER: &str = "
 import fcntl, mmap, os, sys, time
-file, locks, places = os.open(sys.argv[1], os.O_RDWR), sys.argv[2] == 'true', list(map(int, sys.argv[3:]))
-numbers = memoryview(mmap.mmap(file, 0)).cast('Q')
+file, places = os.open(sys.argv[1], os.O_RDWR), list(map(int, sys.argv[4:]))
+before, after = (compile(statement, 'statement', 'exec') for statement in sys.argv[2:4])
+numbers = memoryview(mmap.mmap(file, 64 * 4096)).cast('Q')
 counted, end = 0, time.monotonic() + 2
 while time.monotonic() < end:
-    if locks: fcntl.lockf(file, fcntl.LOCK_EX, 8)
+    exec(before)
     for place in places: numbers[place] += 1
-    if locks: fcntl.lockf(file, fcntl.LOCK_UN, 8)
+    exec(after)
     counted += 1
 print(counted)
 ";
@@ -24,7 +25,7 @@ print(counted)
 const PAGE: usize = 512;
 
 /// Has a counter run on each mount, each at its places, and compares the file with what they say.
-fn count(locks: bool, places: [&[usize]; 2]) {
+fn count(around: [&str; 2], places: [&[usize]; 2]) {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_again();
@@ -33,7 +34,7 @@ fn count(locks: bool, places: [&[usize]; 2]) {
     fs::write(&paths[0], vec![0; size_of_val(&expected[..])]).unwrap();
     let counters = [0, 1].map(|which| {
         let mut python = Command::new("python3");
-        python.args(["-c", COUNTER]).arg(&paths[which]).arg(locks.to_string());
+        python.args(["-c", COUNTER]).arg(&paths[which]).args(around);
         python.args(places[which].iter().map(usize::to_string));
         python.stdout(Stdio::piped()).spawn().unwrap()
     });
@@ -54,17 +55,30 @@ fn count(locks: bool, places: [&[usize]; 2]) {
 
 #[test]
 fn a_counter_in_a_mapping_under_a_lock_on_its_bytes_loses_no_count() {
-    count(true, [&[0], &[0]]);
+    count(
+        ["fcntl.lockf(file, fcntl.LOCK_EX, 8)", "fcntl.lockf(file, fcntl.LOCK_UN, 8)"],
+        [&[0], &[0]],
+    );
 }
 
 #[test]
 fn tight_loops_on_two_mounts_over_one_page_do_not_undo_each_other() {
-    count(false, [&[0], &[1]]);
+    count(["", ""], [&[0], &[1]]);
 }
 
 #[test]
 fn nor_do_they_over_several_pages_in_opposite_orders() {
-    count(false, [&[0, 20 * PAGE, 63 * PAGE], &[63 * PAGE + 1, 20 * PAGE + 1, 1]]);
+    count(["", ""], [&[0, 20 * PAGE, 63 * PAGE], &[63 * PAGE + 1, 20 * PAGE + 1, 1]]);
+}
+
+#[test]
+fn a_mapped_page_does_not_outlive_its_lock_because_a_write_to_it_is_under_way() {
+    count(["", "os.pwrite(file, b'x', 100)"], [&[0], &[1]]);
+}
+
+#[test]
+fn a_truncation_and_the_revocation_of_a_changed_mapping_do_not_wait_for_each_other() {
+    count(["", "os.ftruncate(file, (64 + counted % 2) * 4096)"], [&[0], &[1]]);
 }
 
 /// Writes past the kernel's pages, and looks through a mapping which another process keeps filling.

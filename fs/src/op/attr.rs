@@ -15,7 +15,7 @@ use crate::{
         inode::FileType,
     },
     state::State,
-    tx::{After, Need, Stop, Tx},
+    tx::{Access, After, Need, Stop, Tx},
 };
 
 impl Fs {
@@ -27,7 +27,9 @@ impl Fs {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
             return Err(Error::TooLarge);
         }
-        self.run(|tx| {
+        // While it waits for a change of size the kernel gives no mapped page back, and a revocation may wait for one.
+        let access = if set.size.is_some() { Access::Io } else { Access::Operation };
+        self.run_inner(access, |tx| {
             tx.changing()?;
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.live(ino)?;
@@ -50,7 +52,8 @@ impl Fs {
             if let Some(size) = set.size {
                 tx.resize(ino, size)?;
             }
-            tx.entry(ino, self.valid_until())
+            let is_going = tx.state.gates.shut(ino.lock(), Mode::Shared, false);
+            tx.entry(ino, if is_going { self.world.clock.now() } else { self.valid_until() })
         })
         .await
     }

@@ -81,9 +81,7 @@ impl Fs {
     /// file and was told to nobody yet.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.told(ino)?;
-        self.run_io(|tx| tx.pass(ino).and_then(|()| tx.write(ino, Some(offset), &data)))
-            .await
-            .map(drop)
+        self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
     }
 
     /// As [`Fs::write`], for what a mapping has made of a page. The kernel may be giving it back in order to forget it, so this
@@ -103,7 +101,7 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.told(ino)?;
-        self.run_io(|tx| tx.pass(ino).and_then(|()| tx.write(ino, None, &data))).await
+        self.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
 }
 
@@ -156,6 +154,24 @@ impl Tx<'_> {
             Some(FileType::Directory) => Err(Error::IsDirectory.into()),
             _ => Err(Error::Invalid.into()),
         }
+    }
+
+    /// The write of a program. One that is shorter than a page gives the kernel no new page, and the one that it has may have
+    /// been changed through a mapping: so it is not held back, and a revocation needs to know only if it keeps the kernel waiting.
+    fn write_through_gates(
+        &mut self,
+        ino: InodeNo,
+        offset: Option<u64>,
+        data: &Bytes,
+    ) -> Result<u64, Stop> {
+        if data.len() as u64 >= PAGE {
+            self.pass(ino)?;
+        }
+        let written = self.write(ino, offset, data);
+        if matches!(written, Err(Stop::Need(_))) {
+            self.state.gates.force(ino.lock());
+        }
+        written
     }
 
     /// Writes at `offset`, or at the end; returns where.

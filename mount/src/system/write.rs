@@ -8,7 +8,7 @@ use fuse::{Ino, Result, Stale, WriteHow};
 
 use super::System;
 use crate::{
-    flights::{ALL, Range},
+    flights::{ALL, PAGE, Range, Request},
     kernel::tell_size,
     words::{error_out, ino_in},
 };
@@ -25,8 +25,10 @@ impl System {
         bytes: Bytes,
         how: WriteHow,
     ) -> Result<u64> {
-        let flight =
-            self.flights.begin(self.world.clock.now(), ino, offset, bytes.len() as u64, true);
+        let length = bytes.len() as u64;
+        let is_prompt = (how.mapped || length < PAGE) && self.fs().may_be_stored_to(ino_in(ino));
+        let request = if is_prompt { Request::Prompt } else { Request::Write };
+        let flight = self.flights.begin(self.world.clock.now(), ino, offset, length, request);
         if how.strip {
             self.fs().strip(ino_in(ino), true).await.map_err(error_out)?;
         }
