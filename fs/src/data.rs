@@ -149,7 +149,7 @@ impl FilePages {
             && page.bytes.len() > keep
         {
             let gone = (page.bytes.len() - keep) as u64;
-            page.bytes.truncate(keep);
+            page.bytes = Bytes::copy_from_slice(&page.bytes[..keep]);
             self.bytes -= gone;
             if page.dirty.is_some() {
                 self.dirty -= gone;

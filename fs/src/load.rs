@@ -320,7 +320,10 @@ impl Fs {
         let size = slot.inode.size;
         for (page, mut bytes) in pages {
             // What lies behind the end on the disk is not the file's.
-            bytes.truncate(size.saturating_sub(page * PAGE).min(PAGE) as usize);
+            let left = size.saturating_sub(page * PAGE);
+            if left < PAGE {
+                bytes = Bytes::copy_from_slice(&bytes[..left as usize]);
+            }
             state.put_loaded(ino, page, bytes);
         }
     }

@@ -179,3 +179,8 @@ pub(crate) fn eventually<T>(
         std::thread::sleep(Duration::from_millis(20));
     }
 }
+
+/// How many operations a test makes: few in CI, many in a soak.
+pub(crate) fn operations(few: u64) -> u64 {
+    std::env::var("PLUMERIA_OPERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(few)
+}

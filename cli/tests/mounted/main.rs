@@ -15,6 +15,7 @@ mod harness;
 mod jobs;
 mod locks;
 mod mapped;
+mod memory;
 mod names;
 mod posix;
 mod raft;

@@ -13,7 +13,7 @@ use rustix::fs::{
     fallocate, getxattr, listxattr, mknodat, open, removexattr, renameat_with, seek, setxattr,
 };
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, operations};
 
 /// Small, and the same every time.
 struct Dice(u64);
@@ -26,11 +26,6 @@ impl Dice {
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (z ^ (z >> 31)) % limit
     }
-}
-
-/// How many operations a random test makes: few in CI, many in a soak.
-fn operations(few: u64) -> u64 {
-    std::env::var("PLUMERIA_OPERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(few)
 }
 
 #[test]

@@ -213,12 +213,14 @@ impl Tx<'_> {
         while at < end {
             let (page, from) = (at / PAGE, (at % PAGE) as usize);
             let take = (PAGE - at % PAGE).min(end - at);
-            let piece = data.slice((at - offset) as usize..(at - offset + take) as usize);
+            let piece = &data[(at - offset) as usize..(at - offset + take) as usize];
             let old = state.inodes[&ino].data.get(page).map(|page| page.bytes.clone());
             let bytes = match old {
-                Some(old) if from > 0 || piece.len() < old.len() => patch(&old, from, &piece),
-                None if from > 0 => patch(&[], from, &piece),
-                _ => piece,
+                Some(old) if from > 0 || piece.len() < old.len() => patch(&old, from, piece),
+                None if from > 0 => patch(&[], from, piece),
+                _ if take == length => data.clone(),
+                // A page that shared the memory of a long write would keep all of it, and be counted as one page.
+                _ => Bytes::copy_from_slice(piece),
             };
             state.put_dirty(ino, page, bytes, number);
             at += take;
