@@ -26,6 +26,7 @@ test: ## everything that CI runs
 	@$(NEXT)
 	cargo xtask verify
 	@./scripts/mounted-tests
+	@./scripts/oracles 5000
 	@./scripts/programs 5
 	@./scripts/page-in-browser
 	@./scripts/readme-commands

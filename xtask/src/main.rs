@@ -263,7 +263,7 @@ fn soak() -> Result<()> {
     jobs()
 }
 
-/// The judgement of others on a mount, and the random tests of two mounts, at full count.
+/// The judgement of others on a mount, the model, and the tests of two mounts and of memory, at full count.
 fn files() -> Result<()> {
     build("plumeria", &[])?;
     let mut oracles = Command::new(root().join("scripts/oracles"));
@@ -272,10 +272,17 @@ fn files() -> Result<()> {
     let mut programs = Command::new(root().join("scripts/programs"));
     programs.arg("400");
     run(programs)?;
-    let test = ["test", "--release", "--quiet", "--workspace", "--test", "mounted"];
-    let mut mounted = cargo(&test);
-    mounted.arg("posix::").env("PLUMERIA_OPERATIONS", "200000");
-    run(mounted)
+    let test = |binary| cargo(&["test", "--release", "--quiet", "--workspace", "--test", binary]);
+    // Of each of six kinds.
+    let mut model = test("model");
+    model.env("PLUMERIA_MODEL_RUNS", "3400");
+    run(model)?;
+    for (filter, count) in [("posix::", "200000"), ("memory::a_directory", "1000000"), ("memory::a_stream", "96000")] {
+        let mut mounted = test("mounted");
+        mounted.arg(filter).env("PLUMERIA_OPERATIONS", count);
+        run(mounted)?;
+    }
+    Ok(())
 }
 
 /// Splitting and scheduling of jobs at full count, a coordinator lost in each of its calls, the seven classic behaviours a
