@@ -155,7 +155,9 @@ async fn a_check_makes_mounts_write_back_and_they_go_on_in_the_segments_behind()
     a.file(crate::common::ROOT, "one", &[1; 300_000]).await;
     let disk = volume.odd(&fsck, 0, 0);
     let report = check(Arc::clone(&disk) as _, Some(&*fsck)).await.unwrap();
-    assert_eq!((report.findings.as_slice(), report.counts.files), (&[][..], 1));
+    // A live mount cuts its log when that is worth a write, not when a lock goes.
+    let is_in_use = |finding: &Finding| matches!(finding, Finding::LogInUse { .. });
+    assert!(report.findings.iter().all(is_in_use) && report.counts.files == 1, "{report:?}");
 
     // A check of a slow disk: whoever needs a segment waits for its end, and passes none by.
     disk.reads.forget_permits(Semaphore::MAX_PERMITS);
@@ -168,7 +170,7 @@ async fn a_check_makes_mounts_write_back_and_they_go_on_in_the_segments_behind()
     assert!(early.is_err(), "a segment was taken while the volume was at rest");
     disk.reads.add_permits(1 << 20);
     let (report, ino) = tokio::join!(checking, second);
-    assert_eq!(report.unwrap().findings, []);
+    assert!(report.unwrap().findings.iter().all(is_in_use));
     assert!(ino.segment().get() < 3, "segments were passed by: {ino}");
     fsck.close().await.unwrap();
     close(volume, a, b).await;
