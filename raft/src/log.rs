@@ -158,7 +158,7 @@ impl Log {
 
     /// Adds an entry that follows the last one.
     pub(crate) fn append(&mut self, entry: Entry) {
-        debug_assert_eq!(entry.index, self.last().index.next());
+        assert_eq!(entry.index, self.last().index.next());
         self.bytes += entry.size();
         self.configurations.extend(configuration(&entry));
         self.entries.push_back(entry);

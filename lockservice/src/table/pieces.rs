@@ -165,7 +165,7 @@ impl Pieces {
             at = end;
             match hold {
                 Hold::Exclusive(holder, _) => {
-                    debug_assert_eq!(*holder, owner.session, "a conflicting grant");
+                    assert_eq!(*holder, owner.session, "a conflicting grant");
                 }
                 Hold::Shared(owners) if owner.mode == Mode::Shared => {
                     owners.entry(owner.session).or_insert_with(|| {
@@ -175,7 +175,7 @@ impl Pieces {
                     });
                 }
                 Hold::Shared(owners) => {
-                    debug_assert!(
+                    assert!(
                         owners.keys().all(|holder| *holder == owner.session),
                         "a conflicting grant"
                     );

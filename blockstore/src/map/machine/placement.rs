@@ -257,7 +257,7 @@ impl Map {
         over.sort_unstable_by(|a, b| b.cmp(a));
         for (had, from) in over {
             for (has, to) in under.iter().take_while(|(has, _)| *has < had) {
-                debug_assert!(*has < had);
+                assert!(*has < had);
                 if from != *to
                     && let Some(group) = self.movable(tally, from, *to)
                 {
