@@ -28,6 +28,12 @@ impl Hashes {
     /// All of them.
     pub const ALL: Self = Self { first: 0, last: u64::MAX };
 
+    /// Whether both have one in common.
+    #[must_use]
+    pub fn meets(self, other: Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
     /// Whether `hash` is one of them.
     #[must_use]
     pub fn contains(self, hash: u64) -> bool {

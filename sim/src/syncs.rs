@@ -181,6 +181,7 @@ fn open(world: &World, dir: &Path) -> Result<Engine, String> {
     let config = EngineConfig {
         // Emptying the journal, and commits by themselves are to be struck too.
         noted: 2,
+        light: 32 << 10,
         dirty_limit: 256 << 10,
         ..EngineConfig::new(dir.to_owned(), 7, ServerId(1))
     };

@@ -71,6 +71,11 @@ pub trait File: Send + Sync {
     /// # Errors
     /// As the operating system reports them.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// A hint that these bytes, which are synced, need not stay in memory.
+    fn uncache(&self, offset: u64, length: u64) {
+        let _ = (offset, length);
+    }
+
     /// A hint that these bytes will be synced soon: the device may begin with them while more are written. It promises nothing;
     /// what goes wrong is told by the sync.
     fn begin_sync(&self, offset: u64, length: u64) {

@@ -1,15 +1,16 @@
-//! The committer: one thread that brings changes to stable storage, many at a time. Small ones are durable in the journal with one
-//! sync, and come to slots beside later ones; everything else goes there at once, and takes along what the journal has. A
-//! failure of the disk ends it. How changes come to their slots is not known here.
+//! The committer: one thread that brings changes to stable storage, many at a time. Light ones are durable in the journal with
+//! one sync. Heavy ones go to slots in a round, which takes along what the journal has; one round is under way at a time, beside
+//! light commits of other chunks. A failure of the disk ends it. How changes come to their slots is not known here.
 
-use std::{io, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
-    End, Inner, Queue, State, Waiter, index,
-    journal::{Filling, Journal},
+    Heavy, Inner, State, failed, index,
+    journal::Journal,
+    queue::{Ask, Work},
     settle::Settler,
 };
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
     message::checksum,
     store::{
         Hashes, StoreError,
-        overlay::{Dirty, Key, Layer, Look, PAGE_BYTES, Page, Sweep, lay_over, look_through},
+        overlay::{Dirty, Key, Layer, Look, PAGE_BYTES, Page, lay_over, look_through},
     },
 };
 
@@ -25,8 +26,6 @@ use crate::{
 const ALWAYS: u64 = 4;
 /// Bytes of a commit that nobody waits for, so that those who come meanwhile wait less.
 const PIECE: u64 = 16 << 20;
-/// How long the committer waits for work before it looks for idle work.
-const IDLE: Duration = Duration::from_millis(50);
 /// After so many idle waits, what nobody flushed is committed too.
 const IDLE_WAITS: u32 = 100;
 
@@ -34,147 +33,164 @@ pub(super) struct Committer {
     inner: Arc<Inner>,
     journal: Journal,
     settler: Arc<Mutex<Settler>>,
+    /// Who is not served yet: those who need a round, or the end of the one that is under way.
+    asks: Vec<Ask>,
+    /// A round was left to the settler, and nobody is sent to work at it yet.
+    left: bool,
     /// Waits without work, one after the other.
     idle: u32,
 }
 
-/// What a wait for work ended with.
-enum Work {
-    Asked(Vec<Hashes>, Vec<Waiter>),
-    Much,
-    Idle,
-    /// With those who asked for a commit before.
-    End(End, Vec<Waiter>),
-}
-
-impl Queue {
-    /// What is to be done next.
-    fn next(&mut self) -> Option<Work> {
-        if let Some(end) = &mut self.end {
-            let waiting = std::mem::take(&mut self.waiting).into_iter();
-            let waiters = waiting.map(|(_, waiter)| waiter).collect();
-            // The mark stays: nothing is queued any more.
-            return Some(Work::End(std::mem::replace(end, End::Abrupt), waiters));
-        }
-        if !self.waiting.is_empty() {
-            let (scopes, waiters): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut self.waiting).into_iter().unzip();
-            let mut scope: Vec<Hashes> = scopes.into_iter().flatten().collect();
-            scope.sort_unstable();
-            scope.dedup();
-            return Some(Work::Asked(scope, waiters));
-        }
-        std::mem::take(&mut self.kick).then_some(Work::Much)
-    }
-}
-
-pub(super) fn failed(error: &io::Error) -> StoreError {
-    StoreError::Stopped(format!("the disk failed: {error}"))
-}
-
 impl Committer {
     pub(super) fn new(inner: Arc<Inner>, settler: Settler, journal: Journal) -> Self {
-        Self { inner, journal, settler: Arc::new(Mutex::new(settler)), idle: 0 }
+        let settler = Arc::new(Mutex::new(settler));
+        Self { inner, journal, settler, asks: Vec::new(), left: false, idle: 0 }
     }
 
     /// Works until the engine ends.
     pub(super) fn run(mut self) {
-        loop {
-            let work = self.wait();
-            if !self.perform(work) {
-                return;
+        while self.perform(self.inner.queue.wait()) {
+            if let Some(round) = self.take_round() {
+                self.inner.world.tasks.blocking(Box::new(round));
             }
         }
     }
 
     /// Does what there is to do, if anything, and does not wait for more.
-    pub(super) fn step(&mut self) {
-        let work = self.inner.queue.lock().next();
-        if let Some(work) = work {
-            self.perform(work);
-        }
+    pub(super) fn step(shared: Arc<Mutex<Self>>) {
+        let mut this = shared.lock();
+        let goes_on = this.inner.queue.next().is_some_and(|work| this.perform(work));
+        let Some(round) = this.take_round().filter(|_| goes_on) else { return };
+        let tasks = Arc::clone(&this.inner.world.tasks);
+        // The world may do it here and now.
+        drop(this);
+        tasks.blocking(Box::new(move || {
+            round();
+            Self::step(shared);
+        }));
+    }
+
+    /// The work at the round that was left, if one was.
+    fn take_round(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+        let settler = std::mem::take(&mut self.left).then(|| Arc::clone(&self.settler))?;
+        // A failure ends the engine, which others hear of.
+        Some(move || drop(settler.lock().work()))
     }
 
     /// Does one piece of work; whether there can be more.
     fn perform(&mut self, work: Work) -> bool {
         self.idle = if matches!(work, Work::Idle) { self.idle + 1 } else { 0 };
-        let (done, waiters, end) = match work {
-            Work::Asked(scope, waiters) => {
-                (self.commit(|layer| layer.freeze(&scope)), waiters, None)
+        let ended = match work {
+            Work::Asked(asks) => {
+                self.asks.extend(asks);
+                self.serve().err().map(Err)
             }
-            Work::Much => (self.commit(|layer| layer.freeze_some(PIECE)), Vec::new(), None),
-            Work::Idle => (self.idle(), Vec::new(), None),
-            // Who waits hears of it, because nobody is left to answer.
-            Work::End(End::Abrupt, _) => return false,
-            Work::End(End::Orderly(clean, waiter), mut waiters) => {
-                let done = self.commit(|layer| layer.freeze(&[Hashes::ALL]));
-                let done = match done.and_then(|()| self.settle(&[], Vec::new())) {
-                    Ok(()) if clean => self.inner.dir.end(&self.inner.world),
-                    done => done,
-                };
-                waiters.push(waiter);
-                (done, waiters, Some("it was closed"))
+            Work::Idle => self.idle().err().map(Err),
+            Work::Close(clean, asks) => {
+                self.asks.extend(asks);
+                Some(self.close(clean))
+            }
+            Work::Abort => {
+                self.asks.clear();
+                return false;
             }
         };
-        if let Err(error) = &done {
-            self.inner.fail(error);
-        } else if let Some(reason) = end {
-            self.inner.state.lock().stopped = Some(reason.to_owned());
-        }
-        let goes_on = done.is_ok() && end.is_none();
-        for waiter in waiters {
-            // Who does not wait any more needs no answer.
-            let _ = waiter.send(done.clone());
-        }
-        if !goes_on {
-            return false;
-        }
-        // Nobody waits now for what was just committed.
-        let done = self.relieve(self.inner.config.noted * ALWAYS);
-        done.inspect_err(|error| self.inner.fail(error)).is_ok()
+        let Some(ended) = ended else { return true };
+        self.inner.answer(self.asks.drain(..).map(|ask| ask.waiter), &ended);
+        false
     }
 
-    /// Has slots take what the journal has, if that is more than so many pages, beside what there is to do here.
-    fn relieve(&mut self, pages: u64) -> Result<(), StoreError> {
-        let long = self.journal.is_long();
-        let settler = Arc::clone(&self.settler);
-        // Those of the time before are still on their way, which is waited for only if the journal grows too long.
-        if !long && (self.noted() <= pages || settler.try_lock().is_none()) {
-            return Ok(());
+    /// Commits what is light, and begins a round if one is due and can begin.
+    fn serve(&mut self) -> Result<(), StoreError> {
+        if self.journal.is_long() {
+            // It must not grow on while slots take what it had before.
+            self.settler.lock().work()?;
         }
-        let mut free = settler.lock();
-        free.work()?;
-        let (noted, filling) = self.turn()?;
-        free.leave(noted, filling);
-        drop(free);
-        // A failure ends the engine, which others hear of.
-        self.inner.world.tasks.blocking(Box::new(move || drop(settler.lock().work())));
+        // Asked before: a round that ends later brings the committer back, and may leave nothing heavy to those who wait.
+        let is_free = self.inner.state.lock().round.is_none();
+        self.serve_light()?;
+        let config = &self.inner.config;
+        if !is_free {
+            Ok(())
+        } else if !self.asks.is_empty() {
+            let scope = scope_of(&self.asks);
+            self.begin_round(|layer| layer.freeze(&scope))
+        } else if self.inner.state.lock().current.bytes > config.dirty_limit {
+            self.begin_round(|layer| layer.freeze_some(PIECE))
+        } else if self.journal.is_long() || self.noted() > config.noted * ALWAYS {
+            self.begin_round(|_| Layer::default())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn serve_light(&mut self) -> Result<(), StoreError> {
+        let (asks, frozen) = {
+            let mut state = self.inner.state.lock();
+            // In the journal nothing may overtake what a round has of the same chunk: it builds on that, and vouches for it.
+            let is_light = |ask: &mut Ask| {
+                !state.round.as_ref().is_some_and(|heavy| heavy.meets(&ask.scope))
+                    && state.current.is_light(&ask.scope, self.inner.config.light)
+            };
+            let asks: Vec<Ask> = self.asks.extract_if(.., is_light).collect();
+            let frozen = state.freeze(|layer| layer.freeze(&scope_of(&asks)));
+            (asks, frozen)
+        };
+        let done = if frozen.is_empty() { Ok(()) } else { self.commit_light(&frozen) };
+        self.inner.answer(asks.into_iter().map(|ask| ask.waiter), &done);
+        done
+    }
+
+    fn commit_light(&mut self, frozen: &Layer) -> Result<(), StoreError> {
+        let changes = self.note(frozen, true)?;
+        let mut state = self.inner.state.lock();
+        let noted = Arc::make_mut(&mut state.noted);
+        changes.into_iter().for_each(|(key, dirty)| noted.absorb(key, dirty));
+        state.committing = Arc::default();
+        state.commits += 1;
+        self.inner.tell_dirty(&state);
         Ok(())
     }
 
-    /// Has the next filling of the journal begin, and slots take the one that ends; slots must have those before.
-    fn turn(&mut self) -> Result<(Arc<Layer>, Filling), StoreError> {
-        let filling = self.journal.turn().map_err(|error| failed(&error))?;
-        let noted = self.inner.turn(|state| {
-            state.settling = std::mem::take(&mut state.noted);
-            Arc::clone(&state.settling)
-        });
-        Ok((noted, filling))
-    }
-
-    /// Brings to slots what the journal has, and over it what is newer.
-    fn settle(&mut self, sweeps: &[Sweep], newer: Vec<(Key, Dirty)>) -> Result<(), StoreError> {
+    /// Leaves a round to the settler: what the journal has, and over it what `freeze` takes. All who ask are answered by its end.
+    fn begin_round(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Result<(), StoreError> {
         let settler = Arc::clone(&self.settler);
         let mut settler = settler.lock();
+        // The next filling goes where the one before lies: slots must have that.
         settler.work()?;
-        if sweeps.is_empty() && newer.is_empty() && self.noted() == 0 {
+        let frozen = self.inner.state.lock().freeze(freeze);
+        if frozen.is_empty() && self.asks.is_empty() && self.noted() == 0 {
             return Ok(());
         }
-        let (noted, filling) = self.turn()?;
-        let mut all = Layer::clone(&noted);
-        sweeps.iter().for_each(|sweep| all.sweep(*sweep));
-        newer.into_iter().for_each(|(key, dirty)| all.absorb(key, dirty));
-        settler.settle(&all, filling)
+        let changes = self.note(&frozen, false)?;
+        let filling = self.journal.turn().map_err(|error| failed(&error))?;
+        let heavy = Heavy { scope: frozen.scope(), bytes: frozen.bytes };
+        let all = self.inner.turn(|state| {
+            let mut all = Arc::unwrap_or_clone(std::mem::take(&mut state.noted));
+            frozen.sweeps.iter().for_each(|sweep| all.sweep(*sweep));
+            changes.into_iter().for_each(|(key, dirty)| all.absorb(key, dirty));
+            (state.settling, state.committing) = (Arc::new(all), Arc::default());
+            state.round = Some(heavy);
+            Arc::clone(&state.settling)
+        });
+        settler.leave(all, filling, self.asks.drain(..).map(|ask| ask.waiter).collect());
+        self.left = true;
+        Ok(())
+    }
+
+    /// The changes as whole pages. The journal has them afterwards: `all`, or those that will be written over what they replace.
+    fn note(&mut self, frozen: &Layer, all: bool) -> Result<Vec<(Key, Dirty)>, StoreError> {
+        let mut changes = Vec::with_capacity(frozen.blocks.len());
+        for (key, dirty) in &frozen.blocks {
+            let mut whole = self.whole(*key, dirty)?;
+            if all || dirty.is_small() && self.hides(*key, dirty)? {
+                whole.noted = whole.mask();
+            }
+            changes.push((*key, whole));
+        }
+        let noted = changes.iter().filter(|(_, dirty)| dirty.noted != 0);
+        self.journal.append(noted).map_err(|error| failed(&error))?;
+        Ok(changes)
     }
 
     /// Pages that only the journal has.
@@ -182,64 +198,28 @@ impl Committer {
         self.inner.state.lock().noted.bytes / PAGE
     }
 
-    fn wait(&self) -> Work {
-        let mut queue = self.inner.queue.lock();
-        loop {
-            if let Some(work) = queue.next() {
-                return work;
-            }
-            if self.inner.wake.wait_for(&mut queue, IDLE).timed_out() {
-                return Work::Idle;
-            }
-        }
-    }
-
     fn idle(&mut self) -> Result<(), StoreError> {
-        let long = self.idle.is_multiple_of(IDLE_WAITS);
-        if long {
-            self.commit(|layer| layer.freeze_some(PIECE))?;
+        if !self.asks.is_empty() || self.inner.state.lock().round.is_some() {
+            Ok(())
+        } else if self.idle.is_multiple_of(IDLE_WAITS) {
+            self.begin_round(|layer| layer.freeze_some(PIECE))
+        } else if self.noted() > self.inner.config.noted {
+            self.begin_round(|_| Layer::default())
+        } else {
+            Ok(())
         }
-        self.relieve(if long { 0 } else { self.inner.config.noted })
     }
 
-    /// Makes what `freeze` takes durable.
-    fn commit(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Result<(), StoreError> {
-        let frozen = {
-            let mut state = self.inner.state.lock();
-            let frozen = Arc::new(freeze(&mut state.current));
-            state.committing = Arc::clone(&frozen);
-            frozen
-        };
-        if frozen.is_empty() {
-            return Ok(());
+    /// Brings everything to slots. Those who ask are not answered yet.
+    fn close(&mut self, clean: bool) -> Result<(), StoreError> {
+        let asks = std::mem::take(&mut self.asks);
+        let begun = self.begin_round(|layer| layer.freeze(&[Hashes::ALL]));
+        self.asks = asks;
+        begun.and_then(|()| self.settler.lock().work())?;
+        if clean {
+            self.inner.dir.end(&self.inner.world)?;
         }
-        let light = frozen.sweeps.is_empty() && frozen.blocks.values().all(Dirty::is_small);
-        let mut changes = Vec::with_capacity(frozen.blocks.len());
-        for (key, dirty) in &frozen.blocks {
-            let mut whole = self.whole(*key, dirty)?;
-            // What is about to be written over where it lies must be in the journal before.
-            if dirty.is_small() && (light || self.hides(*key, dirty)?) {
-                whole.noted = whole.mask();
-            }
-            changes.push((*key, whole));
-        }
-        let small = changes.iter().filter(|(_, dirty)| dirty.noted != 0);
-        self.journal.append(small).map_err(|error| failed(&error))?;
-        if !light {
-            // Who reads a page of which only sectors changed would look for the rest in its slot, which is being written over.
-            let (blocks, sweeps) = (changes.iter().cloned().collect(), frozen.sweeps.clone());
-            let whole = Arc::new(Layer { blocks, sweeps, bytes: frozen.bytes });
-            self.inner.state.lock().committing = whole;
-            self.settle(&frozen.sweeps, changes)?;
-            self.inner.finish(&mut self.inner.state.lock());
-            return Ok(());
-        }
-        let mut state = self.inner.state.lock();
-        let noted = Arc::make_mut(&mut state.noted);
-        for (key, dirty) in changes {
-            noted.absorb(key, dirty);
-        }
-        self.inner.finish(&mut state);
+        self.inner.state.lock().stopped = Some("it was closed".to_owned());
         Ok(())
     }
 
@@ -296,32 +276,18 @@ impl Committer {
     }
 }
 
-impl Inner {
-    /// After a failure nothing is tried again: what the disk has is unknown.
-    pub(super) fn fail(&self, error: &StoreError) {
-        let mut state = self.state.lock();
-        if state.failed {
-            return;
-        }
-        tracing::error!(%error, "the block engine stops");
-        state.stopped = Some(error.to_string());
-        state.failed = true;
-        drop(state);
-        let mut queue = self.queue.lock();
-        queue.end = Some(End::Abrupt);
-        queue.waiting.clear();
-        drop(queue);
-        self.dirty.send_replace(0);
-    }
+/// All chunks that these ask for.
+fn scope_of(asks: &[Ask]) -> Vec<Hashes> {
+    let mut scope: Vec<Hashes> = asks.iter().flat_map(|ask| &ask.scope).copied().collect();
+    scope.sort_unstable();
+    scope.dedup();
+    scope
+}
 
-    /// What was being committed is.
-    pub(super) fn finish(&self, state: &mut State) {
-        state.committing = Arc::default();
-        state.commits += 1;
-        let current = state.current.bytes;
-        self.dirty.send_replace(current);
-        if current > self.config.dirty_limit {
-            self.queue.lock().kick = true;
-        }
+impl State {
+    /// What `freeze` takes is being committed from now on.
+    fn freeze(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Arc<Layer> {
+        self.committing = Arc::new(freeze(&mut self.current));
+        Arc::clone(&self.committing)
     }
 }

@@ -5,14 +5,13 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use world::{File, OpenMode, World};
 
 use crate::{
     disk::PAGE,
     message::checksum,
-    place::{BlockId, BlockVersion, ChainVersion, Order, Volume},
-    store::overlay::{Dirty, Key, Layer, PAGE_BYTES, PAGES, Page},
+    store::overlay::{Dirty, Key, Layer, PAGE_BYTES, Page},
 };
 
 mod head;
@@ -234,32 +233,16 @@ impl Journal {
     }
 
     fn read(&self, place: Place) -> Option<Record> {
-        let Head { front, bytes } = self.head(place)?;
-        let at = place.at + front.extent().next_multiple_of(PAGE_BYTES) as u64;
-        let next = Place { number: place.number + 1, at, after: front.sum, ..place };
-        let mut head = bytes.slice(FRONT..);
-        let mut record = Record { head: bytes, blocks: Vec::new(), whole: true, next };
-        while head.has_remaining() {
-            let id = BlockId {
-                volume: Volume(head.try_get_u64_le().ok()?),
-                block: head.try_get_u64_le().ok()?,
-            };
-            let version = BlockVersion {
-                chain: ChainVersion(head.try_get_u64_le().ok()?),
-                order: Order(head.try_get_u64_le().ok()?),
-            };
-            let noted = head.try_get_u16_le().ok()?;
-            let mut dirty = Dirty { version, noted, ..Dirty::default() };
-            for page in (0..PAGES).filter(|page| noted & (1 << page) != 0) {
-                let (there, sum) = (head.try_get_u8().ok()?, head.try_get_u32_le().ok()?);
-                let found = if there == 0 { None } else { Some(self.page(&mut record.next, sum)) };
-                record.whole &= found != Some(None);
-                let found = found.flatten().map(|bytes| Page::Whole { bytes, sum });
-                dirty.pages[page] = Some(found.unwrap_or(Page::Lost));
-            }
-            record.blocks.push((Key::of(id), dirty));
-        }
-        Some(record)
+        let head = self.head(place)?;
+        let at = place.at + head.front.extent().next_multiple_of(PAGE_BYTES) as u64;
+        let mut next = Place { number: place.number + 1, at, after: head.front.sum, ..place };
+        let mut whole = true;
+        let blocks = head.blocks(|sum| {
+            let page = self.page(&mut next, sum);
+            whole &= page.is_some();
+            page
+        })?;
+        Some(Record { head: head.bytes, blocks, whole, next })
     }
 
     /// The page at a place, which moves on, if it has this checksum.

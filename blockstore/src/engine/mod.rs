@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 use world::World;
 
@@ -30,6 +30,7 @@ mod commit;
 mod dir;
 mod index;
 mod journal;
+mod queue;
 mod read;
 #[cfg(feature = "engine")]
 mod rocks;
@@ -42,6 +43,7 @@ mod tests;
 
 pub use index::{Batch, Index, Rows};
 use journal::Journal;
+use queue::{Ask, Queue, Waiter};
 use settle::Settler;
 use slots::Files;
 
@@ -61,6 +63,9 @@ pub struct EngineConfig {
     pub dirty_limit: u64,
     /// Pages kept in the journal from which on idle time is used to bring them to their slots.
     pub noted: u64,
+    /// Bytes up to which a commit goes to the journal however they are spread over blocks: to write them twice costs less than
+    /// the second sync that slots and index need.
+    pub light: u64,
 }
 
 impl EngineConfig {
@@ -68,7 +73,15 @@ impl EngineConfig {
     #[must_use]
     pub fn new(dir: PathBuf, cluster: u128, server: ServerId) -> Self {
         let versions = wire::VERSIONS;
-        Self { dir, cluster, server, versions, dirty_limit: 32 << 20, noted: 1024 }
+        Self {
+            dir,
+            cluster,
+            server,
+            versions,
+            dirty_limit: 32 << 20,
+            noted: 1024,
+            light: 256 << 10,
+        }
     }
 }
 
@@ -99,8 +112,10 @@ struct State {
     committing: Arc<Layer>,
     /// What is durable in the journal alone.
     noted: Arc<Layer>,
-    /// What was, and is coming to slots.
+    /// What is coming to slots: what was noted before, and heavy changes over it.
     settling: Arc<Layer>,
+    /// Those heavy changes, perhaps none, while their round is under way.
+    round: Option<Heavy>,
     /// Rises before slots are written over and before they are given again.
     turns: u64,
     /// Commits that were completed.
@@ -118,25 +133,26 @@ impl State {
     fn layers(&self) -> [&Layer; 4] {
         [&self.settling, &self.noted, &self.committing, &self.current]
     }
+
+    /// Bytes that are not durable.
+    fn dirty(&self) -> u64 {
+        self.current.bytes
+            + self.committing.bytes
+            + self.round.as_ref().map_or(0, |heavy| heavy.bytes)
+    }
 }
 
-/// Who waits for a commit.
-type Waiter = oneshot::Sender<Result<(), StoreError>>;
-
-/// The end of the committer.
-enum End {
-    /// At once.
-    Abrupt,
-    /// After a commit of everything, with the mark of a clean stop if the flag says so.
-    Orderly(bool, Waiter),
+/// What is not durable until a round has ended.
+struct Heavy {
+    scope: Vec<Hashes>,
+    bytes: u64,
 }
 
-#[derive(Default)]
-struct Queue {
-    waiting: Vec<(Vec<Hashes>, Waiter)>,
-    /// Too much is dirty: commit some of it.
-    kick: bool,
-    end: Option<End>,
+impl Heavy {
+    fn meets(&self, scope: &[Hashes]) -> bool {
+        !world::is_seeded("journal-overtakes")
+            && scope.iter().any(|asked| self.scope.iter().any(|own| own.meets(*asked)))
+    }
 }
 
 struct Inner {
@@ -147,8 +163,7 @@ struct Inner {
     /// Read-locked by who looks at slots; the committer passes through it before slots are reused.
     gate: RwLock<()>,
     state: Mutex<State>,
-    queue: Mutex<Queue>,
-    wake: Condvar,
+    queue: Queue,
     /// Bytes that are dirty, for those who wait for room. Sent while `state` is locked.
     dirty: watch::Sender<u64>,
     /// Last, because fields are dropped in order: the lock goes when the index is closed.
@@ -196,6 +211,7 @@ impl Engine {
             committing: Arc::default(),
             noted: newer,
             settling: Arc::clone(&older),
+            round: None,
             turns: 0,
             commits: 0,
             stopped: None,
@@ -210,13 +226,15 @@ impl Engine {
             files,
             gate: RwLock::new(()),
             state: Mutex::new(state),
-            queue: Mutex::default(),
-            wake: Condvar::new(),
+            queue: Queue::default(),
             dirty: watch::channel(0).0,
         });
         let mut settler = Settler::new(Arc::clone(&inner), slots);
-        if !older.is_empty() {
-            settler.leave(older, journal.filling());
+        // Also if that filling was empty: a start looks no further than at the one after that which the index names.
+        if journal.filling() != filling
+            && !(older.is_empty() && world::is_seeded("empty-filling-stays"))
+        {
+            settler.leave(older, journal.filling(), Vec::new());
         }
         let committer = commit::Committer::new(Arc::clone(&inner), settler, journal);
         let stepped = match drive {
@@ -229,22 +247,17 @@ impl Engine {
         Ok(Self { inner, stepped })
     }
 
-    /// Has the committer look at the queue.
-    fn wake(&self) {
-        match &self.stepped {
-            None => {
-                self.inner.wake.notify_one();
-            }
-            Some(committer) => {
-                let committer = Arc::clone(committer);
-                self.inner.world.tasks.blocking(Box::new(move || committer.lock().step()));
-            }
+    /// Has a committer without a thread look at the queue.
+    fn step(&self) {
+        if let Some(committer) = self.stepped.clone() {
+            self.inner.world.tasks.blocking(Box::new(move || commit::Committer::step(committer)));
         }
     }
 
     fn change(&self, change: impl FnOnce(&mut Layer)) -> Result<(), StoreError> {
         if self.inner.change(change)? {
-            self.wake();
+            self.inner.queue.kick();
+            self.step();
         }
         Ok(())
     }
@@ -260,23 +273,25 @@ impl Drop for Engine {
     fn drop(&mut self) {
         let inner = &self.inner;
         inner.state.lock().stopped.get_or_insert_with(|| "it was dropped".to_owned());
-        let mut queue = inner.queue.lock();
-        queue.end.get_or_insert(End::Abrupt);
         // Who waits has the engine in hand, and would keep it and its directory.
-        queue.waiting.clear();
+        inner.queue.abort();
         if self.stepped.is_some() {
             return;
         }
-        inner.wake.notify_all();
         // The committer and readers let go soon; then the index is closed here and not by a thread that
         // the end of the process may overtake, which RocksDB answers with an abort.
         for _ in 0..LINGER {
             if Arc::strong_count(inner) == 1 {
                 break;
             }
-            inner.wake.wait_for(&mut queue, Duration::from_millis(1));
+            inner.queue.pause(Duration::from_millis(1));
         }
     }
+}
+
+/// What ends an engine whose disk gave this error.
+fn failed(error: &std::io::Error) -> StoreError {
+    StoreError::Stopped(format!("the disk failed: {error}"))
 }
 
 impl Inner {
@@ -292,14 +307,36 @@ impl Inner {
             return Err(StoreError::Stopped(reason.clone()));
         }
         change(&mut state.current);
-        let current = state.current.bytes;
-        // Under the lock: an old number that comes last would hold writers back.
-        self.dirty.send_replace(current + state.committing.bytes);
-        drop(state);
-        if current <= self.config.dirty_limit {
-            return Ok(false);
+        self.tell_dirty(&state);
+        // The end of a round brings the committer back anyway.
+        Ok(state.current.bytes > self.config.dirty_limit && state.round.is_none())
+    }
+
+    /// Called under the lock: an old number that comes last would hold writers back.
+    fn tell_dirty(&self, state: &State) {
+        self.dirty.send_replace(if state.failed { 0 } else { state.dirty() });
+    }
+
+    /// Tells what became of a commit. After a failure nothing is tried again: what the disk has is unknown.
+    fn answer(&self, waiters: impl IntoIterator<Item = Waiter>, done: &Result<(), StoreError>) {
+        if let Err(error) = done {
+            self.fail(error);
         }
-        Ok(!std::mem::replace(&mut self.queue.lock().kick, true))
+        for waiter in waiters {
+            // Who does not wait any more needs no answer.
+            let _ = waiter.send(done.clone());
+        }
+    }
+
+    fn fail(&self, error: &StoreError) {
+        let mut state = self.state.lock();
+        if !std::mem::replace(&mut state.failed, true) {
+            tracing::error!(%error, "the block engine stops");
+            state.stopped = Some(error.to_string());
+            self.tell_dirty(&state);
+            drop(state);
+            self.queue.abort();
+        }
     }
 }
 
@@ -324,15 +361,8 @@ impl Store for Engine {
     fn commit(&self, scope: Vec<Hashes>) -> Committing {
         let (sender, receiver) = oneshot::channel();
         let inner = Arc::clone(&self.inner);
-        {
-            let mut queue = inner.queue.lock();
-            if queue.end.is_some() {
-                drop(queue);
-                return futures_util::future::ready(Err(inner.stopped())).boxed();
-            }
-            queue.waiting.push((scope, sender));
-        }
-        self.wake();
+        inner.queue.ask(Ask { scope, waiter: sender });
+        self.step();
         async move { receiver.await.unwrap_or_else(|_| Err(inner.stopped())) }.boxed()
     }
 
@@ -377,9 +407,8 @@ impl Store for Engine {
         let little = disk().free < inner.config.dirty_limit * LITTLE;
         let (slots, dirty, changes) = {
             let state = inner.state.lock();
-            let layers = [&*state.committing, &state.current];
             let changes = if little { state.coming() } else { BTreeMap::new() };
-            (state.slots, layers.iter().map(|layer| layer.bytes).sum(), changes)
+            (state.slots, state.dirty(), changes)
         };
         let beyond = inner.beyond(changes);
         let (used, count) = slots;
@@ -401,18 +430,10 @@ impl Store for Engine {
 
     fn close(&self, clean: bool) -> Result<(), StoreError> {
         let (sender, receiver) = oneshot::channel();
-        {
-            let mut queue = self.inner.queue.lock();
-            if queue.end.is_some() {
-                drop(queue);
-                return Err(self.inner.stopped());
-            }
-            queue.end = Some(End::Orderly(clean, sender));
-        }
-        match &self.stepped {
+        self.inner.queue.close(clean, sender);
+        if let Some(committer) = self.stepped.clone() {
             // Here and now: nobody else would do it while this waits.
-            Some(committer) => committer.lock().step(),
-            None => self.wake(),
+            commit::Committer::step(committer);
         }
         receiver.blocking_recv().unwrap_or_else(|_| Err(self.inner.stopped()))
     }

@@ -10,10 +10,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Inner, State,
-    commit::failed,
+    Inner, State, failed,
     index::{self, Batch},
     journal::Filling,
+    queue::Waiter,
     rows::{self, Entry, Slot},
     slots::{Files, Reach, Slots},
 };
@@ -33,8 +33,8 @@ const STAGE: usize = 1 << 20;
 pub(super) struct Settler {
     inner: Arc<Inner>,
     slots: Slots,
-    /// What slots are to have next, and the filling of the journal that counts then.
-    next: Option<(Arc<Layer>, Filling)>,
+    /// What slots are to have next, the filling of the journal that counts then, and who waits for it.
+    next: Option<(Arc<Layer>, Filling, Vec<Waiter>)>,
 }
 
 /// What is on its way to the slots.
@@ -42,6 +42,8 @@ pub(super) struct Settler {
 struct Round {
     batch: Batch,
     files: BTreeSet<u64>,
+    /// Slots of blocks that another server has brought, which shall not push out of memory what clients read.
+    brought: Vec<Slot>,
     stage: Vec<u8>,
     /// Where what is staged begins: slot and page.
     stage_at: Option<(Slot, usize)>,
@@ -52,27 +54,29 @@ impl Settler {
         Self { inner, slots, next: None }
     }
 
-    /// Leaves changes that the journal has to whoever works next.
-    pub(super) fn leave(&mut self, noted: Arc<Layer>, filling: Filling) {
-        self.next = Some((noted, filling));
+    /// Leaves changes to whoever works next.
+    pub(super) fn leave(&mut self, all: Arc<Layer>, filling: Filling, waiters: Vec<Waiter>) {
+        self.next = Some((all, filling, waiters));
     }
 
     /// Does what was left, if nobody has yet.
     pub(super) fn work(&mut self) -> Result<(), StoreError> {
+        let next = self.next.take();
         // What the disk has after a failure is unknown.
         if self.inner.state.lock().failed {
             return Err(self.inner.stopped());
         }
-        let Some((noted, filling)) = self.next.take() else { return Ok(()) };
-        let done = self.settle(&noted, filling);
-        if let Err(error) = &done {
-            self.inner.fail(error);
-        }
+        let Some((all, filling, waiters)) = next else { return Ok(()) };
+        let done = self.settle(&all, filling);
+        self.inner.answer(waiters, &done);
+        // Before the next round can begin, and take memory of its own.
+        drop(all);
+        self.inner.queue.kick();
         done
     }
 
     /// Brings changes to slots and index; then the journal counts from this filling on.
-    pub(super) fn settle(&mut self, all: &Layer, filling: Filling) -> Result<(), StoreError> {
+    fn settle(&mut self, all: &Layer, filling: Filling) -> Result<(), StoreError> {
         let mut round = Round::default();
         for (key, dirty) in &all.blocks {
             self.block(&mut round, *key, dirty)?;
@@ -143,6 +147,7 @@ impl Settler {
             Some(old) if !moves => old.slot,
             _ => self.slots.take(&self.inner.files).map_err(|error| failed(&error))?,
         };
+        round.brought.extend(dirty.replaced.then_some(slot));
         let mut entry = Entry { slot, version, valid: kept | changed, sums };
         for (page, change) in dirty.pages.iter().enumerate() {
             let (bytes, sum) = match (change, &old) {
@@ -181,6 +186,7 @@ impl Settler {
         for file in round.files.iter().filter(|_| !world::is_seeded("extents-unsynced")) {
             self.inner.files.sync(*file).map_err(|error| failed(&error))?;
         }
+        self.inner.files.uncache(&round.brought).map_err(|error| failed(&error))?;
         for (unit, bits) in self.slots.rows() {
             round.batch.put(&rows::unit_key(unit), rows::unit_value(&bits).to_vec());
         }
@@ -190,6 +196,10 @@ impl Settler {
             slots.release();
             state.settling = Arc::default();
             state.slots = (slots.used(), slots.count());
+            if state.round.take().is_some_and(|heavy| !heavy.scope.is_empty()) {
+                state.commits += 1;
+                self.inner.tell_dirty(state);
+            }
         });
         Ok(())
     }
@@ -242,8 +252,12 @@ impl State {
     /// All changes that are to come to slots.
     pub(super) fn coming(&self) -> BTreeMap<Key, Coming> {
         let mut all = BTreeMap::<Key, Coming>::new();
-        for key in self.settling.blocks.keys().chain(self.noted.blocks.keys()) {
-            all.entry(*key).or_default();
+        for (key, dirty) in self.settling.blocks.iter().chain(&self.noted.blocks) {
+            if dirty.mask() != 0 {
+                let (coming, heavy) = (all.entry(*key).or_default(), dirty.mask() & !dirty.noted);
+                coming.dirty += u64::from(heavy.count_ones()) * PAGE;
+                coming.moves |= heavy != 0;
+            }
         }
         for layer in [&*self.committing, &self.current] {
             for (key, dirty) in layer.blocks.iter().filter(|(_, dirty)| dirty.mask() != 0) {

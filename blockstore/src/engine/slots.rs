@@ -98,6 +98,15 @@ impl Files {
         Ok(())
     }
 
+    /// Lets these slots, which are synced, leave memory.
+    pub(crate) fn uncache(&self, slots: &[Slot]) -> io::Result<()> {
+        for run in slots.chunk_by(|a, b| a.0 + 1 == b.0 && Self::number(*a) == Self::number(*b)) {
+            let file = self.file(Self::number(run[0]))?;
+            file.uncache(run[0].0 % FILE_SLOTS * BLOCK, run.len() as u64 * BLOCK);
+        }
+        Ok(())
+    }
+
     /// The number of the file of a slot.
     pub(crate) fn number(slot: Slot) -> u64 {
         slot.0 / FILE_SLOTS

@@ -24,8 +24,13 @@ fn on_runtime(test: impl FnOnce(&World, &Path)) {
     test(&World::real(), dir.path());
 }
 
+/// With these a few pages are enough to go to slots at once.
+fn settings(dir: &Path) -> EngineConfig {
+    EngineConfig { light: 0, ..EngineConfig::new(dir.to_owned(), 5, ServerId(1)) }
+}
+
 fn open(world: &World, dir: &Path) -> Engine {
-    Engine::open(world, EngineConfig::new(dir.to_owned(), 5, ServerId(1))).unwrap()
+    Engine::open(world, settings(dir)).unwrap()
 }
 
 fn version(order: u64) -> BlockVersion {
@@ -110,7 +115,7 @@ fn reopen(world: &World, config: &EngineConfig) -> Result<Engine, StoreError> {
 }
 
 fn reopened(world: &World, dir: &Path) -> Engine {
-    reopen(world, &EngineConfig::new(dir.to_owned(), 5, ServerId(1))).unwrap()
+    reopen(world, &settings(dir)).unwrap()
 }
 
 #[test]
@@ -134,6 +139,23 @@ fn sectors_are_merged_with_the_page_below_them_wherever_it_is() {
         let page = read(&engine, CHUNK, 4096);
         assert_eq!(page[1024..1536], [7; 512]);
         assert_eq!(page[..1024], [0; 1024]);
+    });
+}
+
+#[test]
+fn whole_blocks_are_durable_in_the_journal_if_their_commit_is_light() {
+    on_runtime(|world, dir| {
+        let config = EngineConfig { light: 2 * BLOCK, ..settings(dir) };
+        let engine = Engine::open(world, config.clone()).unwrap();
+        write(&engine, 0, &pattern(2 * BLOCK, 1), 1);
+        commit(&engine);
+        assert_eq!(engine.usage().slots, 0);
+        drop(engine);
+        let engine = reopen(world, &config).unwrap();
+        assert_eq!(read(&engine, 0, 2 * BLOCK as usize), pattern(2 * BLOCK, 1));
+        write(&engine, CHUNK, &pattern(2 * BLOCK + PAGE, 2), 2);
+        commit(&engine);
+        assert_eq!(engine.usage().slots, 5, "a heavy one takes them along");
     });
 }
 
@@ -297,7 +319,7 @@ fn a_block_is_fetched_and_installed_with_its_version() {
 fn a_directory_of_another_owner_is_refused_with_a_sentence() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
-        let again = Engine::open(world, EngineConfig::new(dir.to_owned(), 5, ServerId(1)));
+        let again = Engine::open(world, settings(dir));
         let Err(StoreError::Unusable(told)) = again else { panic!("it is in use") };
         assert!(told.contains("in use"), "{told}");
         drop(engine);
@@ -324,7 +346,7 @@ fn a_directory_is_taken_over_by_the_next_release_and_refused_by_the_one_before()
         let mut engine = open(world, dir);
         write(&engine, 0, &[7; PAGE as usize], 1);
         commit(&engine);
-        let mut config = EngineConfig::new(dir.to_owned(), 5, ServerId(1));
+        let mut config = settings(dir);
         config.versions = config.versions.next();
         for _ in 0..2 {
             drop(engine);
@@ -332,7 +354,7 @@ fn a_directory_is_taken_over_by_the_next_release_and_refused_by_the_one_before()
             assert_eq!(read(&engine, 0, PAGE as usize), [7; PAGE as usize]);
         }
         drop(engine);
-        let old = EngineConfig::new(dir.to_owned(), 5, ServerId(1));
+        let old = settings(dir);
         let Err(StoreError::Unusable(told)) = reopen(world, &old) else { panic!("it is too new") };
         assert!(told.contains("run the release that wrote it"), "{told}");
     });
@@ -351,7 +373,7 @@ fn a_commit_of_nothing_is_done_at_once_and_costs_no_sync() {
 /// Reads with `look` while pages are written, committed and brought to slots, each time with a higher version.
 fn while_written(look: impl Fn(&Engine) + Sync) {
     on_runtime(|world, dir| {
-        let config = EngineConfig { noted: 1, ..EngineConfig::new(dir.to_owned(), 5, ServerId(1)) };
+        let config = EngineConfig { noted: 1, ..settings(dir) };
         let engine = Engine::open(world, config).unwrap();
         let done = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -425,7 +447,7 @@ fn an_index_whose_rows_are_damaged_is_not_opened_again() {
             }
         }
         assert!(spoilt > 0);
-        let config = EngineConfig::new(dir.to_owned(), 5, ServerId(1));
+        let config = settings(dir);
         if let Ok(engine) = reopen(world, &config) {
             let read = engine.read(VOLUME, 0, 4096);
             assert!(matches!(read, Err(StoreError::Stopped(_))), "{read:?}");

@@ -128,6 +128,8 @@ struct Inner {
     /// Turns to count what a joiner lacks, and to bring it.
     surveys: Semaphore,
     syncs: Semaphore,
+    /// Turns to have blocks under way to joiners.
+    windows: Semaphore,
     /// Bytes a second for joiners; zero: no limit.
     rate: AtomicU64,
     /// When the next bytes may go to a joiner.
@@ -190,6 +192,7 @@ impl Server {
             equalizers: Semaphore::new(8),
             surveys: Semaphore::new(sync::ABREAST),
             syncs: Semaphore::new(sync::ABREAST),
+            windows: Semaphore::new(sync::WINDOWS),
             rate: AtomicU64::new(0),
             next: Mutex::default(),
             mending: Mutex::default(),

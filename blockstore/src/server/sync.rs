@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{Inner, Seat};
@@ -24,11 +24,15 @@ use crate::{
     place::{BlockId, ChainVersion, ServerId},
 };
 
-/// Joiners that one head brings up to date at the same time: it reads for one while the other writes.
+/// Joiners that one head brings up to date at the same time: it compares lists with one while the other writes.
 pub(super) const ABREAST: usize = 2;
-/// Blocks under way to one joiner, which answers when they are on its disk. A client's sync there waits for them: with four times
-/// as many a server is filled little faster, and clients wait several times as long.
-const WINDOW: usize = 16;
+/// Windows that one head has under way. A joiner answers when they are on its disk, and a client's sync of that disk waits for
+/// them: with more a server is filled little faster, and clients wait much longer.
+pub(super) const WINDOWS: usize = 3;
+/// Bytes that are read for a joiner at a time.
+const WINDOW: usize = 1 << 20;
+/// What a block of few pages counts for: it is a write of its own there.
+const LEAST: usize = 16 << 10;
 /// Rounds after which a chain that changes faster than it can be copied takes the joiner in anyway.
 const ROUNDS: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -132,15 +136,34 @@ impl Inner {
             }
             let mut pages = Pages::new(2);
             while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
-                for some in plan(&standings, &part).chunks(WINDOW) {
-                    let own = self.sound(some.iter().map(|bring| bring.block).collect()).await;
-                    let give =
-                        |(bring, own)| self.give(seat, (*version, joiner), &members, bring, own);
-                    try_join_all(some.iter().zip(own).map(give)).await?;
-                }
+                self.give_all(seat, (*version, joiner), &members, &plan(&standings, &part)).await?;
             }
         }
         Ok(())
+    }
+
+    /// Reads window after window, and sends each while the joiner still writes those before.
+    async fn give_all(
+        &self,
+        seat: &Seat,
+        target: (ChainVersion, &Member),
+        members: &[Member],
+        plan: &[Bring],
+    ) -> Result<(), (Member, Refusal)> {
+        let windows = stream::unfold(0, |from| async move {
+            let rest = Some(&plan[from..]).filter(|rest| !rest.is_empty())?;
+            let turn = self.windows.acquire().await;
+            let own = self.sound(rest).await;
+            let next = from + own.len();
+            Some((Ok((turn, from, own)), next))
+        });
+        let given = windows.try_for_each_concurrent(None, |(turn, from, own)| async move {
+            let give = |(at, own)| self.give(seat, target, members, &plan[at], own);
+            try_join_all((from..).zip(own).map(give)).await?;
+            drop(turn);
+            Ok(())
+        });
+        given.boxed().await
     }
 
     /// Waits for one of `turns`; refused if the chain has another joiner by then, or none.
@@ -156,12 +179,20 @@ impl Inner {
         }
     }
 
-    /// This server's copies of these blocks, where it has one without damage; read by one thread, in order.
-    async fn sound(&self, blocks: Vec<BlockId>) -> Vec<Option<BlockContent>> {
+    /// This server's copies of the first blocks, a window of them, where it has one without damage; read by one thread, in order.
+    async fn sound(&self, blocks: &[Bring]) -> Vec<Option<BlockContent>> {
         let store = Arc::clone(&self.store);
-        let fetch =
-            move |block| store.fetch(block).ok().filter(|own| own.pages != 0 && own.lost == 0);
-        self.world.blocking(move || blocks.into_iter().map(fetch).collect()).await
+        let blocks: Vec<BlockId> =
+            blocks.iter().take(WINDOW / LEAST).map(|bring| bring.block).collect();
+        let mut bytes = 0;
+        let fetch = move |block| {
+            (bytes < WINDOW).then(|| {
+                let own = store.fetch(block).ok().filter(|own| own.pages != 0 && own.lost == 0);
+                bytes += own.as_ref().map_or(BLOCK as usize, |own| own.body.len().max(LEAST));
+                own
+            })
+        };
+        self.world.blocking(move || blocks.into_iter().map_while(fetch).collect()).await
     }
 
     async fn give(

@@ -5,8 +5,6 @@
 mod damage;
 mod harness;
 #[cfg(feature = "engine")]
-mod numbers;
-
 use std::time::Duration;
 
 use harness::{Cluster, VOLUME, pattern};

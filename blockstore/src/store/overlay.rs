@@ -248,14 +248,34 @@ impl Layer {
         if self.swept(key) & (1 << page) != 0 { Look::Zero } else { Look::Below(Vec::new()) }
     }
 
+    /// The chunks that it has changes of.
+    pub(crate) fn scope(&self) -> Vec<Hashes> {
+        let chunks = self.blocks.keys().map(|key| Hashes { first: key.hash, last: key.hash });
+        let mut scope: Vec<Hashes> =
+            chunks.chain(self.sweeps.iter().map(|sweep| sweep.group)).collect();
+        scope.dedup();
+        scope
+    }
+
+    /// Whether a journal takes the changes of `scope`: all of them are small, or they are `most` bytes together.
+    pub(crate) fn is_light(&self, scope: &[Hashes], most: u64) -> bool {
+        let is_met = |sweep: &Sweep| scope.iter().any(|hashes| hashes.meets(sweep.group));
+        let (mut bytes, mut small) = (0, true);
+        let mut blocks = scope.iter().flat_map(|hashes| self.blocks.range(Key::span(*hashes)));
+        !self.sweeps.iter().any(is_met)
+            && blocks.all(|(_, dirty)| {
+                (bytes, small) = (bytes + dirty.bytes(), small && dirty.is_small());
+                small || dirty.is_plain() && bytes <= most
+            })
+    }
+
     /// Moves what concerns the hashes of `scope` to a layer of its own, widened where a sweep
     /// concerns more: a sweep and what came after it go together.
     pub(crate) fn freeze(&mut self, scope: &[Hashes]) -> Self {
         let mut scope = scope.to_vec();
-        let touches = |a: Hashes, b: Hashes| a.first <= b.last && b.first <= a.last;
         let mut frozen = Self::default();
         self.sweeps.retain(|sweep| {
-            let touched = scope.iter().any(|hashes| touches(*hashes, sweep.group));
+            let touched = scope.iter().any(|hashes| hashes.meets(sweep.group));
             if touched {
                 scope.push(sweep.group);
                 frozen.sweeps.push(*sweep);
@@ -351,9 +371,14 @@ impl Dirty {
         }
     }
 
-    /// Whether a journal takes it: a few pages, and nothing that must be discarded.
+    /// Whether a journal can take it: pages, and nothing that must be discarded.
+    fn is_plain(&self) -> bool {
+        !self.replaced && self.cleared == 0 && self.mask() != 0
+    }
+
+    /// Whether a journal takes it, however much else is committed with it.
     pub(crate) fn is_small(&self) -> bool {
-        !self.replaced && self.cleared == 0 && (1..=SMALL).contains(&self.mask().count_ones())
+        self.is_plain() && self.mask().count_ones() <= SMALL
     }
 
     /// Bytes of the pages that have changes.

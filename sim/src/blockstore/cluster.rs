@@ -53,6 +53,8 @@ struct Machine {
     slot: Slot,
     /// Pages that its engine keeps in the journal before it brings them to slots.
     noted: u64,
+    /// Bytes of a commit that its journal takes in any case.
+    light: u64,
     /// Blocks that a joiner may lack when it is taken in.
     few: usize,
 }
@@ -128,8 +130,10 @@ impl Cluster {
         };
         let world = World { disk: Arc::new(disk.clone()), tasks: Arc::new(tasks), ..world };
         let noted = [0, 1, 1000][self.dice.pick(3)];
+        let light = [0, 32 << 10, 256 << 10][self.dice.pick(3)];
         let few = [0, 1, 32][self.dice.pick(3)];
-        let machine = Machine { id: machine, world, disk, slow, slot: Slot::default(), noted, few };
+        let machine =
+            Machine { id: machine, world, disk, slow, slot: Slot::default(), noted, light, few };
         self.machines.insert(id, machine);
     }
 
@@ -197,6 +201,7 @@ impl Cluster {
         let config = EngineConfig {
             dirty_limit: DIRTY,
             noted: machine.noted,
+            light: machine.light,
             ..EngineConfig::new(PathBuf::from("/data"), CLUSTER, ServerId(id))
         };
         let link = Arc::new(self.map_client(id, &world));

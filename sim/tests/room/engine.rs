@@ -37,6 +37,7 @@ impl Machine {
     fn open(&self) -> Result<Engine, StoreError> {
         let config = EngineConfig {
             noted: 2,
+            light: 32 << 10,
             dirty_limit: 256 << 10,
             ..EngineConfig::new(PathBuf::from("/data"), 7, ServerId(1))
         };

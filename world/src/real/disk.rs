@@ -3,12 +3,13 @@
 use std::{
     fs,
     io::{self, IoSliceMut},
+    num::NonZeroU64,
     os::{fd::AsRawFd, unix::fs::FileExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 
 use crate::disk::{Disk, File, Look, OpenMode, Space, What};
@@ -110,6 +111,11 @@ impl File for RealFile {
             // Too little, or nothing: whoever reads with patience learns why.
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
+    }
+
+    fn uncache(&self, offset: u64, length: u64) {
+        // A hint that is not taken does no harm.
+        let _ = fadvise(&self.0, offset, NonZeroU64::new(length), Advice::DontNeed);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

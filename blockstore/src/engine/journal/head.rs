@@ -13,7 +13,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::{
     message::checksum,
-    store::overlay::{Dirty, Key, Page},
+    place::{BlockId, BlockVersion, ChainVersion, Order, Volume},
+    store::overlay::{Dirty, Key, PAGES, Page},
 };
 
 /// Bytes in front of what a head says of blocks.
@@ -86,6 +87,29 @@ impl Head {
         let sum = checksum(&head[4..]);
         head[..4].copy_from_slice(&sum.to_le_bytes());
         Ok(Self { front: Front { sum, length, name, copied }, bytes: head.into() })
+    }
+
+    /// The changes that it tells of. `next` gives one page of the record after the other, if it has the checksum.
+    pub(super) fn blocks(
+        &self,
+        mut next: impl FnMut(u32) -> Option<Bytes>,
+    ) -> Option<Vec<(Key, Dirty)>> {
+        let (mut rest, mut blocks) = (&self.bytes[FRONT..], Vec::new());
+        while rest.has_remaining() {
+            let mut number = || rest.try_get_u64_le().ok();
+            let id = BlockId { volume: Volume(number()?), block: number()? };
+            let version = BlockVersion { chain: ChainVersion(number()?), order: Order(number()?) };
+            let noted = rest.try_get_u16_le().ok()?;
+            let mut dirty = Dirty { version, noted, ..Dirty::default() };
+            for page in (0..PAGES).filter(|page| noted & (1 << page) != 0) {
+                let (there, sum) = (rest.try_get_u8().ok()?, rest.try_get_u32_le().ok()?);
+                let found = if there == 0 { None } else { next(sum) };
+                dirty.pages[page] =
+                    Some(found.map_or(Page::Lost, |bytes| Page::Whole { bytes, sum }));
+            }
+            blocks.push((Key::of(id), dirty));
+        }
+        Some(blocks)
     }
 
     /// Takes a head off the beginning of `bytes`, if there is a sound one.

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
     task::{Context, Poll, Wake, Waker},
@@ -20,8 +20,10 @@ type Deed = Box<dyn FnOnce() + Send>;
 struct Deeds {
     /// Before the first row that is gone through, when it is settled which rows there are.
     row: Mutex<Option<Deed>>,
-    /// Before a batch is written.
+    /// Before a batch of blocks is written.
     write: Mutex<Option<Deed>>,
+    /// It is not written then.
+    fails: AtomicBool,
     /// Rows that were gone through.
     seen: AtomicU64,
 }
@@ -60,7 +62,13 @@ impl Index for Watched {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        perform(&self.1.write);
+        // Each has the row that names the journal's filling.
+        if batch.0.len() > 1 {
+            perform(&self.1.write);
+            if self.1.fails.load(Ordering::Relaxed) {
+                return Err(StoreError::Stopped("the power is gone".to_owned()));
+            }
+        }
         self.0.write(batch)
     }
 }
@@ -71,7 +79,7 @@ fn watched(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Deeds>) {
         let rocks = rocks::Rocks::open(&world.disk, path)?;
         Ok(Arc::new(Watched(rocks, Arc::clone(&deeds))) as Arc<dyn Index>)
     };
-    let config = EngineConfig::new(dir.to_owned(), 5, ServerId(1));
+    let config = settings(dir);
     (Arc::new(Engine::over(world, config, index, Drive::Thread).unwrap()), deeds)
 }
 
@@ -119,25 +127,85 @@ fn a_wide_discard_counts_for_a_block_that_is_being_committed() {
     });
 }
 
+/// A heavy commit of the first block, which stands before its last step until it is told to go on.
+fn held_up(engine: &Engine, deeds: &Deeds) -> (Committing, mpsc::Sender<()>) {
+    let ((begin, begun), (go, gone)) = (mpsc::channel(), mpsc::channel());
+    *deeds.write.lock() = Some(Box::new(move || {
+        begin.send(()).unwrap();
+        gone.recv().unwrap();
+    }));
+    write(engine, 0, &pattern(LARGE, 1), 1);
+    let commit = engine.commit(vec![Hashes::ALL]);
+    begun.recv().unwrap();
+    (commit, go)
+}
+
+fn commit_chunk(engine: &Engine, chunk: u64) -> Committing {
+    let hash = chunk_hash(VOLUME, chunk);
+    engine.commit(vec![Hashes { first: hash, last: hash }])
+}
+
+fn in_time(commit: Committing) {
+    let answer = tokio::time::timeout(Duration::from_secs(30), commit);
+    tokio::runtime::Handle::current().block_on(answer).expect("it is answered").unwrap();
+}
+
+#[test]
+fn light_commits_outlive_two_crashes_in_the_midst_of_heavy_ones() {
+    on_runtime(|world, dir| {
+        for chunk in [1, 2] {
+            let (engine, deeds) = watched(world, dir);
+            deeds.fails.store(true, Ordering::Relaxed);
+            let (heavy, go) = held_up(&engine, &deeds);
+            write(&engine, chunk * CHUNK, &pattern(PAGE, 2), 2);
+            in_time(commit_chunk(&engine, chunk));
+            go.send(()).unwrap();
+            tokio::runtime::Handle::current().block_on(heavy).unwrap_err();
+        }
+        let engine = reopened(world, dir);
+        for chunk in [1, 2] {
+            assert!(
+                read(&engine, chunk * CHUNK, PAGE as usize) == pattern(PAGE, 2),
+                "chunk {chunk}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk() {
+    on_runtime(|world, dir| {
+        let (engine, deeds) = watched(world, dir);
+        let (heavy, go) = held_up(&engine, &deeds);
+        let [mut same, other] = [0, 1].map(|chunk| {
+            write(&engine, chunk * CHUNK + BLOCK, &pattern(PAGE, 2), 2 + chunk);
+            commit_chunk(&engine, chunk)
+        });
+        in_time(other);
+        assert_eq!((&mut same).now_or_never(), None, "it vouches for the heavy one");
+        assert_eq!(engine.usage().dirty, LARGE + PAGE);
+        go.send(()).unwrap();
+        [heavy, same].into_iter().for_each(in_time);
+        drop(engine);
+        let engine = reopened(world, dir);
+        assert_eq!(read(&engine, 0, LARGE as usize), pattern(LARGE, 1));
+        for at in [BLOCK, CHUNK + BLOCK] {
+            assert_eq!(read(&engine, at, PAGE as usize), pattern(PAGE, 2));
+        }
+    });
+}
+
 /// The answer to a flush that was asked for while another was under way, and before the engine ended.
 fn a_waiting_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(), StoreError> {
     let mut answer = None;
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
-        let (begin, begun) = mpsc::channel();
-        let (go, gone) = mpsc::channel::<()>();
-        *deeds.write.lock() = Some(Box::new(move || {
-            begin.send(()).unwrap();
-            gone.recv().unwrap();
-        }));
-        write(&engine, 0, &pattern(LARGE, 1), 1);
-        let first = engine.commit(vec![Hashes::ALL]);
-        begun.recv().unwrap();
+        let (first, go) = held_up(&engine, &deeds);
         write(&engine, 0, &pattern(LARGE, 2), 2);
         let second = engine.commit(vec![Hashes::ALL]);
         let inner = Arc::clone(&engine.inner);
         let ended = std::thread::spawn(move || end(engine));
-        while inner.queue.lock().end.is_none() {
+        while !inner.queue.has_ended() {
             std::thread::yield_now();
         }
         drop(inner);

@@ -52,7 +52,7 @@ fn what_the_next_commit_takes_is_not_free() {
         let world = World { disk: Arc::new(Small(Arc::clone(&world.disk))), ..world.clone() };
         let index =
             |path: &Path| Ok(Arc::new(rocks::Rocks::open(&world.disk, path)?) as Arc<dyn Index>);
-        let config = EngineConfig::new(dir.to_owned(), 5, ServerId(1));
+        let config = settings(dir);
         // Without idle work nothing is committed meanwhile.
         let engine = Engine::over(&world, config, index, Drive::Stepped).unwrap();
         let left = || {

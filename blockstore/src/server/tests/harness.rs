@@ -69,6 +69,8 @@ impl Cluster {
     async fn engine(&self, dir: PathBuf, server: u64) -> Arc<dyn Store> {
         use crate::engine::{Engine, EngineConfig};
         let config = EngineConfig::new(dir.join(server.to_string()), 7, ServerId(server));
+        // Whole blocks go to slots at once, where tests can damage them.
+        let config = EngineConfig { light: 0, ..config };
         for _ in 0..1000 {
             // The engine of the server that crashed may still hold the directory.
             match Engine::open(&self.world, config.clone()) {
@@ -85,11 +87,6 @@ impl Cluster {
     #[cfg(not(feature = "engine"))]
     async fn engine(&self, _dir: PathBuf, _server: u64) -> Arc<dyn Store> {
         panic!("built without the engine")
-    }
-
-    #[cfg(feature = "engine")]
-    pub(super) fn client_parts(&self) -> (MapClient, Arc<dyn Dial>) {
-        (self.map.clone(), Arc::new(self.lines.clone()))
     }
 
     pub(super) fn server(&self, server: u64) -> &Server {
