@@ -7,6 +7,7 @@ mod rebuild;
 mod shares;
 
 use std::{
+    num::NonZeroU32,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -42,6 +43,9 @@ pub(crate) struct Options {
     /// MiB that are written in order, read again, and rebuilt.
     #[arg(long, default_value_t = 512)]
     mib: u64,
+    /// How often a server is lost and filled again; the medians count.
+    #[arg(long, default_value = "3")]
+    rebuilds: NonZeroU32,
     /// Measure only one: inside, sizes, small, shares, load or rebuild.
     #[arg(long)]
     only: Option<String>,
@@ -89,7 +93,7 @@ async fn measure(dir: &Path, options: &Options) -> Result<Numbers> {
         // On servers of its own, so that it is known how much they have.
         let mut cluster = Processes::start(&world, &dir.join("rebuild")).await?;
         in_order(&cluster.way.open(1).await?, options.mib).await?;
-        rebuild::measure(&mut cluster, dir, options.mib, &mut numbers).await?;
+        rebuild::measure(&mut cluster, dir, options, &mut numbers).await?;
     }
     if !["sizes", "small", "shares", "load"].into_iter().any(wanted) {
         return Ok(numbers);
@@ -170,10 +174,13 @@ async fn small(
             async move { anyhow::Ok(disk.write(offset, vec![page], Durability::Now).await?) }
         }
     };
-    let local = middle(synced_writes(beside, time / 2)?);
+    let local = middle(synced_writes(beside, 1, time / 2)?);
     let one = middle(drive(1, time, flagged(SCATTERED)).await?);
-    let local = (local + middle(synced_writes(beside, time / 2)?)) / 2;
+    let local = (local + middle(synced_writes(beside, 1, time / 2)?)) / 2;
     put(numbers, "local_synced_4k_us", local.as_micros() as u64);
+    // What three servers on this one disk take before they have done anything else.
+    let three = middle(synced_writes(beside, 3, time / 2)?);
+    put(numbers, "three_synced_4k_of_local", short(three.as_secs_f64() / local.as_secs_f64()));
     put(numbers, "flagged_4k_us", one.as_micros() as u64);
     put(numbers, "flagged_4k_of_local", short(one.as_secs_f64() / local.as_secs_f64()));
     for (name, stride) in [

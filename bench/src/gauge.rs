@@ -54,10 +54,25 @@ pub(crate) fn written(path: &Path, mib: u64) -> Result<f64> {
     Ok((mib << 20) as f64 / 1e6 / begun.elapsed().as_secs_f64())
 }
 
-/// How long one thread takes each time to write 4 KiB into a file that has its space, and to sync it.
-pub(crate) fn synced_writes(path: &Path, time: Duration) -> Result<Vec<Duration>> {
-    const SIZE: u64 = 64 << 20;
-    written(path, SIZE >> 20)?;
+/// Bytes of a file that small writes are spread over.
+const SIZE: u64 = 64 << 20;
+
+/// How long each of so many threads takes each time to write 4 KiB into a file of its own that has its space, and to sync it.
+pub(crate) fn synced_writes(path: &Path, threads: u32, time: Duration) -> Result<Vec<Duration>> {
+    let paths: Vec<PathBuf> =
+        (0..threads).map(|number| path.with_extension(number.to_string())).collect();
+    for path in paths.iter().filter(|path| !path.exists()) {
+        written(path, SIZE >> 20)?;
+    }
+    std::thread::scope(|scope| {
+        let all: Vec<_> =
+            paths.iter().map(|path| scope.spawn(|| write_and_sync(path, time))).collect();
+        let times = all.into_iter().map(|one| one.join().ok().context("a writer ended badly")?);
+        Ok(times.collect::<Result<Vec<_>>>()?.concat())
+    })
+}
+
+fn write_and_sync(path: &Path, time: Duration) -> Result<Vec<Duration>> {
     let file = fs::File::options().write(true).open(path)?;
     let (begun, mut times) = (Instant::now(), Vec::new());
     while begun.elapsed() < time {

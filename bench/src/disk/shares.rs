@@ -24,6 +24,9 @@ use super::{
 };
 use crate::gauge::used_by;
 
+/// Members are asked in turn, so often: the pace of a machine changes from second to second.
+const TURNS: u32 = 30;
+
 type Counts = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 /// Counts the reads that each server answers.
@@ -81,8 +84,8 @@ async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
     let soon = way.world.clock.now() + Duration::from_secs(5);
     let chart = way.map.chart(0, soon).await?.context("a chart")?;
     let chain = chart.chain(chart.group_of(VOLUME, 0)).context("a chain")?;
-    let mut costs = Vec::new();
-    for member in &chain.members {
+    let mut sums = vec![(Duration::ZERO, 0); chain.members.len()];
+    for (place, member) in (0..TURNS).flat_map(|_| chain.members.iter().enumerate()) {
         let service = way.lines.dial(member.server, &member.address);
         let (group, version, world) = (chain.group, chain.version, way.world.clone());
         let read = move |at: u64| {
@@ -104,10 +107,13 @@ async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
         };
         let pid = pids.get(&member.server.0).context("it runs")?;
         let (before, begun) = (used_by(*pid)?, Instant::now());
-        let reads = drive(32, time, read).await?.len();
+        let reads = drive(32, time / TURNS, read).await?.len();
         let used = used_by(*pid)? - before;
         ensure!(begun.elapsed() < time * 3, "the reads were held up");
-        costs.push(short(used.as_secs_f64() * 1e6 / reads as f64));
+        sums[place] = (sums[place].0 + used, sums[place].1 + reads);
     }
-    Ok(costs)
+    Ok(sums
+        .into_iter()
+        .map(|(used, reads)| short(used.as_secs_f64() * 1e6 / reads as f64))
+        .collect())
 }
