@@ -65,8 +65,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         });
     }
 
-    fn forget(&self, _request: &Request, ino: INodeNo, count: u64) {
+    fn forget(&self, request: &Request, ino: INodeNo, count: u64) {
         self.system.forget(Ino(ino.0), count);
+        self.runner.listeners.linger(request.unique().0);
     }
 
     fn getattr(

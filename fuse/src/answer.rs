@@ -30,7 +30,7 @@ pub(crate) struct Runner {
     runtime: Option<Handle>,
     windows: Arc<Windows>,
     waiting: Arc<Waiting>,
-    listeners: Arc<Listeners>,
+    pub(crate) listeners: Arc<Listeners>,
     within: Duration,
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Listeners {
     vain: AtomicU32,
     /// When the last look ended in vain, in the clock's nanoseconds.
     since: AtomicU64,
+    /// The last request that had no answer.
+    unanswered: AtomicU64,
 }
 
 /// How the threads that have had a request are placed. One of them always listens, unless all have a large one.
@@ -96,6 +98,7 @@ impl Listeners {
             called: Condvar::new(),
             vain: AtomicU32::new(0),
             since: AtomicU64::new(0),
+            unanswered: AtomicU64::new(0),
         })
     }
 
@@ -168,6 +171,17 @@ impl Listeners {
                 self.rest();
             }
         });
+    }
+
+    /// This thread is done with a part of a `request` that has no answer, such as follows every unlink. It looks for the next
+    /// one after the first part, which mostly is the only one; it cannot rest, since more may follow.
+    pub(crate) fn linger(&self, request: u64) {
+        if self.unanswered.swap(request, Ordering::Relaxed) != request
+            && let Some(device) = self.device.get()
+        {
+            let alone = self.seats.lock().listening == 1;
+            self.look(device, alone);
+        }
     }
 
     /// Only who listens alone looks longer than once: of two, each would be woken by what the other takes.

@@ -29,19 +29,16 @@ use crate::{
 #[error("the kernel did not forget inode {0:?} in time: a request on it is not answered")]
 pub struct Stuck(pub Ino);
 
-/// How many inodes, and how many names, may wait at once.
+/// How many inodes may wait at once.
 const LIMIT: usize = 4096;
 /// One that is blocked on a page must not keep the others waiting: two mounts could wait for each other so.
 const PAGE_THREADS: usize = 4;
-/// How long a name is waited for before the epoch is stepped instead.
-const NAME_PATIENCE: Duration = Duration::from_millis(20);
 /// How long a busy machine may take to begin to tell a size.
 const SIZE_PATIENCE: Duration = Duration::from_secs(1);
 /// How long the end of a notification in progress is waited for when the notifier is disarmed.
 const DISARM_PATIENCE: Duration = Duration::from_secs(1);
 
 const CODE_INODE: i32 = 2;
-const CODE_ENTRY: i32 = 3;
 const CODE_EPOCH: i32 = 8;
 
 /// Tells the kernel what to forget. Cheap to clone. Never await it from a request that the kernel
@@ -55,7 +52,6 @@ struct Shared {
     world: World,
     pages: Queue<Ino, Wanted>,
     sizes: Queue<Ino, (Size, Arc<AtomicBool>)>,
-    names: Queue<(Ino, Vec<u8>), ()>,
     /// For what is sent without a thread because it cannot block.
     direct: OwnedFd,
     windows: Arc<Windows>,
@@ -136,7 +132,6 @@ impl Notifier {
             world: world.clone(),
             pages: Queue::new(LIMIT),
             sizes: Queue::new(LIMIT),
-            names: Queue::new(LIMIT),
             direct: device.try_clone()?,
             windows,
             has_epoch: AtomicBool::new(true),
@@ -149,9 +144,6 @@ impl Notifier {
             let (sizes, for_sizes) = (device.try_clone()?, shared.clone());
             world.tasks.thread("fuse-sizes", Box::new(move || for_sizes.serve_sizes(&sizes)));
         }
-        let names = device.try_clone()?;
-        let for_names = shared.clone();
-        world.tasks.thread("fuse-names", Box::new(move || for_names.serve_names(&names)));
         Ok(Self { shared })
     }
 
@@ -225,21 +217,6 @@ impl Notifier {
         }
     }
 
-    /// The kernel forgets one name, or, if that cannot be had soon (a request in that directory
-    /// waits for us), all names of the mount.
-    pub async fn forget_name(&self, parent: Ino, name: &[u8]) {
-        match self.shared.names.push(&(parent, name.to_vec()), (), |(), ()| ()) {
-            Err(Refused::Stopped) => {}
-            Err(Refused::Full) => self.forget_all_names(),
-            Ok(done) => {
-                let deadline = self.shared.world.clock.now() + NAME_PATIENCE;
-                if self.shared.world.until(deadline, done).await.is_err() {
-                    self.forget_all_names();
-                }
-            }
-        }
-    }
-
     /// The kernel forgets all names of the mount. Never blocks. A look-up that is being answered
     /// meanwhile is forgotten too: the kernel stamps it with the epoch in which it was asked.
     pub fn forget_all_names(&self) {
@@ -254,22 +231,19 @@ impl Notifier {
     pub(crate) fn pause(&self) {
         self.shared.pages.pause(DISARM_PATIENCE);
         self.shared.sizes.pause(DISARM_PATIENCE);
-        self.shared.names.pause(DISARM_PATIENCE);
     }
 
     /// Goes on: the mount lives.
     pub(crate) fn resume(&self) {
         self.shared.pages.resume();
         self.shared.sizes.resume();
-        self.shared.names.resume();
     }
 
-    /// Nothing is sent any more; whoever waits is released. Blocks for at most three seconds, if a notification is stuck.
+    /// Nothing is sent any more; whoever waits is released. Blocks for at most two seconds, if a notification is stuck.
     pub(crate) fn disarm(&self) {
         self.shared.armed.store(false, Ordering::Relaxed);
         self.shared.pages.stop(DISARM_PATIENCE);
         self.shared.sizes.stop(DISARM_PATIENCE);
-        self.shared.names.stop(DISARM_PATIENCE);
     }
 }
 
@@ -300,19 +274,6 @@ impl Shared {
         self.sizes.serve(|ino, (size, begun)| {
             begun.store(true, Ordering::Relaxed);
             report("size", size::tell(device, *ino, size.free_page, size.bytes));
-        });
-    }
-
-    fn serve_names(&self, device: &OwnedFd) {
-        self.names.serve(|(parent, name), ()| {
-            self.windows.pass();
-            let mut payload = Vec::with_capacity(17 + name.len());
-            payload.extend_from_slice(&parent.0.to_ne_bytes());
-            payload.extend_from_slice(&u32::try_from(name.len()).unwrap_or(0).to_ne_bytes());
-            payload.extend_from_slice(&[0; 4]);
-            payload.extend_from_slice(name);
-            payload.push(0);
-            report("name", send(device, CODE_ENTRY, &payload));
         });
     }
 }

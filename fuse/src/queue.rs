@@ -9,7 +9,10 @@ use tokio::sync::oneshot;
 /// Items waiting for the thread that serves them.
 pub(crate) struct Queue<K, V> {
     state: Mutex<State<K, V>>,
+    /// For the threads that serve: one is woken for each item.
     changed: Condvar,
+    /// For who waits until none is busy.
+    done: Condvar,
     limit: usize,
 }
 
@@ -40,7 +43,7 @@ impl<K: Ord + Clone, V> Queue<K, V> {
             paused: false,
             stopped: false,
         };
-        Self { state: Mutex::new(state), changed: Condvar::new(), limit }
+        Self { state: Mutex::new(state), changed: Condvar::new(), done: Condvar::new(), limit }
     }
 
     /// Adds an item, or merges it into the one that waits under the same key. The receiver hears when
@@ -66,7 +69,7 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         }
         state.items.insert(key.clone(), (value, vec![sender]));
         state.order.push_back(key.clone());
-        self.changed.notify_all();
+        self.changed.notify_one();
         Ok(receiver)
     }
 
@@ -91,7 +94,7 @@ impl<K: Ord + Clone, V> Queue<K, V> {
             drop(state);
             work(&key, value);
             self.state.lock().busy -= 1;
-            self.changed.notify_all();
+            self.done.notify_all();
             for sender in senders {
                 // A waiter that has gone needs no answer.
                 let _ = sender.send(());
@@ -104,7 +107,7 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         let mut state = self.state.lock();
         state.paused = true;
         if state.busy > 0 {
-            self.changed.wait_while_for(&mut state, |state| state.busy > 0, limit);
+            self.done.wait_while_for(&mut state, |state| state.busy > 0, limit);
         }
     }
 
@@ -122,7 +125,7 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         state.order.clear();
         self.changed.notify_all();
         if state.busy > 0 {
-            self.changed.wait_while_for(&mut state, |state| state.busy > 0, limit);
+            self.done.wait_while_for(&mut state, |state| state.busy > 0, limit);
         }
     }
 }

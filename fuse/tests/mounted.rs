@@ -164,7 +164,7 @@ fn an_operation_that_must_wait_is_answered_later_and_blocks_nobody() {
         let stuck = mount.runtime.block_on(notifier.forget(ino, all(), Duration::from_millis(100)));
         assert!(stuck.is_err());
         // Names still can be.
-        mount.runtime.block_on(notifier.forget_name(Ino::ROOT, b"other"));
+        notifier.forget_all_names();
         mount.tiny.gate.add_permits(1000);
         for reader in readers {
             assert_eq!(reader.join().unwrap(), b"slow data");
@@ -194,15 +194,14 @@ fn what_changed_elsewhere_is_seen_after_it_was_forgotten_and_served_from_the_ker
     assert!(fs::metadata(mount.path("absent")).is_err());
     mount.tiny.put("absent", b"now here");
     assert!(fs::metadata(mount.path("absent")).is_err(), "an absence is remembered");
-    mount.runtime.block_on(notifier.forget_name(Ino::ROOT, b"absent"));
-    assert_eq!(fs::read(mount.path("absent")).unwrap(), b"now here");
-
-    mount.tiny.take("absent");
-    assert!(fs::metadata(mount.path("absent")).is_ok());
     if notifier.can_forget_names() {
         notifier.forget_all_names();
+        assert_eq!(fs::read(mount.path("absent")).unwrap(), b"now here");
+        mount.tiny.take("absent");
+        assert!(fs::metadata(mount.path("absent")).is_ok());
+        notifier.forget_all_names();
         assert!(fs::metadata(mount.path("absent")).is_err());
-        assert_eq!(notifier.epochs(), 1);
+        assert_eq!(notifier.epochs(), 2);
     }
     // A warm look at things asks the file system nothing.
     fs::metadata(mount.path("file")).unwrap();
