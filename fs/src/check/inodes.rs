@@ -10,6 +10,7 @@ use crate::{
         bitmap::Bitmap,
         geometry::{BITS, INODE, InodeNo, LOG_SLOTS, SEGMENTS, SegmentNo, run_start},
         inode::{FileType, Inode},
+        version::Version,
     },
 };
 
@@ -36,7 +37,8 @@ impl Check<'_> {
                 let map = self.bitmap(segment.inode_map(), map);
                 let orphans = self.bitmap(segment.orphan_map(), orphans);
                 if map.count() == 0 && orphans.count() == 0 {
-                    blank += 1;
+                    // One that was emptied says nothing of those behind it.
+                    blank = if map.version() == Version::ZERO { blank + 1 } else { 0 };
                 } else {
                     blank = 0;
                     self.report.counts.inode_segments += 1;

@@ -319,3 +319,20 @@ async fn a_large_directory_of_split_pages_is_walked_whole() {
     let report = volume.check().await;
     assert_eq!((report.damage, report.is_clean()), (3, false));
 }
+
+/// After some ten million files had been deleted, the check ended before those that were made later.
+#[tokio::test]
+async fn inodes_behind_many_emptied_segments_are_checked() {
+    const EMPTIED: u32 = 500;
+    let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
+    format(&World::real(), &disk, ROOT).await.unwrap();
+    for number in 1..=EMPTIED + 1 {
+        let mut map = Bitmap::blank();
+        map.put(1, number > EMPTIED);
+        map.set_version(V);
+        let (at, page) =
+            (SegmentNo::new(number).unwrap().inode_map(), Bytes::copy_from_slice(map.bytes()));
+        disk.write(at, vec![page], Durability::Now).await.unwrap();
+    }
+    assert_eq!(check(disk, None).await.unwrap().counts.inode_segments, 2);
+}
