@@ -67,20 +67,26 @@ impl Fs {
         access: Access,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
     ) -> Result<T, Error> {
-        let need = match self.attempt(access, op, None)? {
-            Ok(done) => return Ok(done),
-            Err(need) => need,
-        };
+        match self.attempt(access, op, None)? {
+            Ok(done) => Ok(done),
+            // On the heap: every hit would else carry, and copy from call to call, the room that a miss needs.
+            Err(need) => Box::pin(self.drive_on(access, op, need)).await,
+        }
+    }
+
+    async fn drive_on<T: Send>(
+        &self,
+        access: Access,
+        op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
+        mut need: Need,
+    ) -> Result<T, Error> {
         let mut hands = Hands::default();
-        let mut need = Some(need);
         loop {
-            if let Some(need) = need.take() {
-                hands.attempts += 1;
-                self.provide(need, access, &mut hands).await?;
-            }
+            hands.attempts += 1;
+            self.provide(need, access, &mut hands).await?;
             match self.attempt(access, op, Some(&mut hands))? {
                 Ok(done) => return Ok(done),
-                Err(missing) => need = Some(missing),
+                Err(missing) => need = missing,
             }
         }
     }

@@ -35,7 +35,7 @@ impl Grants {
     }
 }
 
-/// Writes in place that are flagged each for itself.
+/// Writes in place that may be flagged each for itself.
 const FEW: usize = 8;
 /// So many files that were renamed before they were written go into the record with their data.
 const FEW_FILES: usize = 200;
@@ -267,8 +267,10 @@ impl Fs {
         // With nothing to be written, cutting the log may have failed the last time.
         let Some((images, pages)) = away else { return self.cut(&log).await };
         let images = pieces(images);
-        // A few writes need no flush of their own: whoever waits for a lock waits for one request less.
-        let few = images.len() + pages.len() <= FEW && !bug::on(Bug::TrimEarly);
+        // A flagged write saves a request. But each is a sync of its own on every server, so several are flagged only where a
+        // flush would wait for the data of files, too.
+        let most = if self.state.lock().jobs == 0 { 1 } else { FEW };
+        let few = images.len() + pages.len() <= most && !bug::on(Bug::TrimEarly);
         let when = if few { Durability::Now } else { Durability::Later };
         try_join(self.write_images(images, when), self.land(pages, when)).await?;
         if !few && !bug::on(Bug::TrimEarly) {

@@ -145,8 +145,8 @@ async fn files_that_were_made_in_many_directories_in_turn_are_taken_together_too
     close(volume, maker, other).await;
 }
 
-/// A hand-over waits for its writes one after the other: of the log, and in place. No flush, and nothing is discarded that is
-/// written over anyway.
+/// A hand-over waits for its writes one after the other: of the log, and in place, where one flush covers inode and data.
+/// Nothing is discarded that is written over anyway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_to_which_two_mounts_append_in_turn_is_handed_over_with_few_requests() {
     const APPENDS: u64 = 100;
@@ -155,15 +155,16 @@ async fn a_file_to_which_two_mounts_append_in_turn_is_handed_over_with_few_reque
     b.fs.append(ino, Bytes::from_static(b"b")).await.unwrap();
     let spent = || {
         let [a, b] = [&a, &b].map(|mount| mount.disk.traffic());
-        (a.flushes + b.flushes + a.discards + b.discards, a.writes + b.writes)
+        [a.flushes + b.flushes, a.discards + b.discards, a.writes + b.writes]
     };
     let before = spent();
     for number in 0..APPENDS {
         let mount = if number % 2 == 0 { &a } else { &b };
         mount.fs.append(ino, Bytes::from(vec![b'0' + (number % 10) as u8; 64])).await.unwrap();
     }
-    let (others, writes) = (spent().0 - before.0, spent().1 - before.1);
-    assert!(others < APPENDS / 10, "{others} flushes and discards for {APPENDS} hand-overs");
+    let [flushes, discards, writes] = std::array::from_fn(|kind| spent()[kind] - before[kind]);
+    assert!(flushes < APPENDS + APPENDS / 10, "{flushes} flushes for {APPENDS} hand-overs");
+    assert!(discards < APPENDS / 10, "{discards} discards for {APPENDS} hand-overs");
     assert!(writes < 5 * APPENDS, "{writes} writes for {APPENDS} hand-overs");
 
     let content = a.content(ino).await;
