@@ -215,7 +215,8 @@ impl Fs {
         kind: PageKind,
         access: Access,
     ) -> Result<(), Error> {
-        let dir = InodeNo::of_lock(lock).filter(|_| matches!(kind, PageKind::Directory));
+        let dir = InodeNo::of_lock(lock)
+            .filter(|_| matches!(kind, PageKind::Directory | PageKind::Listing));
         let many = dir.map_or(1, |dir| self.walked(dir, access));
         match dir {
             // If it is no first page, it is missed again, and then it is read alone.

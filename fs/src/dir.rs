@@ -14,7 +14,7 @@ use crate::{
         version::Version,
     },
     state::Content,
-    tx::{Found, Stop, Tx},
+    tx::{Found, Need, PageKind, Stop, Tx},
 };
 
 /// The deepest page.
@@ -47,7 +47,8 @@ impl Tx<'_> {
 
     /// The leaf that has, or would have, names with `hash`; `None` in a directory without pages.
     fn leaf(&mut self, dir: InodeNo, hash: NameHash) -> Result<Option<(u8, Offset)>, Stop> {
-        for depth in 0..=LAST_DEPTH {
+        let known = self.split.filter(|(of, to, _)| (*of, *to) == (dir, hash));
+        for depth in known.map_or(0, |(.., depth)| depth)..=LAST_DEPTH {
             let Some(run) = self.inode(dir)?.run(depth as usize) else {
                 if depth == 0 {
                     return Ok(None);
@@ -56,6 +57,7 @@ impl Tx<'_> {
             };
             let at = page_at(run, hash.prefix(depth));
             if !self.directory(at, dir.lock())?.is_split() {
+                self.split = Some((dir, hash, depth));
                 return Ok(Some((depth, at)));
             }
         }
@@ -175,7 +177,7 @@ impl Tx<'_> {
         let mut all = Vec::new();
         let mut from = *first;
         while all.len() < max {
-            let Some((depth, at)) = self.leaf(dir, from)? else { break };
+            let Some((depth, at)) = self.leaf(dir, from).map_err(listing)? else { break };
             let page = self.directory(at, dir.lock())?;
             all.extend(page.entries_from(from).take(max - all.len()).map(|entry| Listed {
                 hash: entry.hash,
@@ -193,6 +195,14 @@ impl Tx<'_> {
             }
         }
         Ok(all)
+    }
+}
+
+/// Says of a page that is missing that those behind it will be, too.
+fn listing(stop: Stop) -> Stop {
+    match stop {
+        Stop::Need(Need::Page(at, lock, _)) => Need::Page(at, lock, PageKind::Listing).into(),
+        other => other,
     }
 }
 

@@ -214,8 +214,13 @@ impl Fs {
     ) -> Result<(), Error> {
         let count = {
             let state = self.state.lock();
-            let goes_on = matches!(kind, PageKind::Directory)
-                && state.pages.contains_key(&Offset(at.0.saturating_sub(PAGE)));
+            let wanted = match kind {
+                PageKind::Listing => true,
+                // Names lie by their hashes: the next page is as likely to be needed as any that it would push out.
+                PageKind::Directory => state.cached < self.config.cache_bytes / 2,
+                PageKind::Map | PageKind::Text => false,
+            };
+            let goes_on = wanted && state.pages.contains_key(&Offset(at.0.saturating_sub(PAGE)));
             if goes_on { state.pages_from(at, lock).clamp(1, PAGES) } else { 1 }
         };
         let pages = (0..count).map(|page| (Offset(at.0 + page * PAGE), lock));

@@ -67,6 +67,8 @@ pub(crate) struct Found {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PageKind {
     Directory,
+    /// A directory that is gone through from page to page.
+    Listing,
     Map,
     Text,
 }
@@ -144,6 +146,8 @@ pub(crate) struct Tx<'a> {
     pub after: Vec<After>,
     /// What a directory said last.
     pub found: Option<Found>,
+    /// Down to which depth the pages of a directory were last seen to be split on the way to a hash. They stay so.
+    pub split: Option<(InodeNo, NameHash, u8)>,
     inodes: Vec<(InodeNo, Inode, bool)>,
     pages: Vec<(Offset, Name, Content, bool)>,
     now: Option<Wall>,
@@ -161,6 +165,7 @@ impl<'a> Tx<'a> {
             used: Vec::new(),
             after: Vec::new(),
             found: None,
+            split: None,
             inodes: Vec::new(),
             pages: Vec::new(),
             now: None,
@@ -517,7 +522,7 @@ impl State {
 /// The content of a page that the disk or the log gave.
 pub(crate) fn decode_page(bytes: &[u8], kind: PageKind) -> Result<Content, Damaged> {
     Ok(match kind {
-        PageKind::Directory => Content::Directory(DirPage::decode(bytes)?),
+        PageKind::Directory | PageKind::Listing => Content::Directory(DirPage::decode(bytes)?),
         PageKind::Map => Content::Map(Bitmap::decode(bytes)?),
         PageKind::Text => Content::Text(TextPage::decode(bytes)?),
     })

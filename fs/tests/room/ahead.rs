@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use fs::{InodeNo, Kind};
+use fs::{Config, InodeNo, Kind};
 
 use crate::common::{Mount, ROOT, Volume, two};
 
@@ -154,4 +154,25 @@ async fn a_stream_that_its_reader_keeps_leaves_the_cache_but_for_what_is_not_wri
     }
     assert_eq!(m.fs.numbers().cached_bytes / MIB, 8, "its beginning stays");
     assert!(m.content(ino).await == content);
+}
+
+#[tokio::test]
+async fn of_a_directory_that_the_cache_cannot_hold_only_a_listing_reads_ahead() {
+    let volume = Volume::new().await;
+    let maker = volume.mount().await;
+    let file = maker.file(ROOT, "f", b"").await;
+    for number in 0..4000 {
+        maker.fs.link(file, ROOT, format!("{number:0200}").as_bytes()).await.unwrap();
+    }
+    maker.fs.close().await.unwrap();
+    let small = volume.mount_with(Config { cache_bytes: 1 << 20, ..Config::default() }).await;
+    assert!(small.names(ROOT).await.len() > 4000);
+    let listed = small.disk.traffic();
+    assert!(listed.read_bytes > listed.reads * 3 * 4096, "{listed:?}");
+    for number in 0..500 {
+        assert!(small.find(ROOT, &number.to_string()).await.is_none());
+    }
+    let now = small.disk.traffic();
+    assert!(now.reads > listed.reads + 100);
+    assert_eq!(now.read_bytes - listed.read_bytes, (now.reads - listed.reads) * 4096);
 }
