@@ -17,6 +17,7 @@ use crate::{
     layout::geometry::log_lock,
     log::Log,
     mkfs,
+    op::statfs::Census,
     state::State,
     writeout::{Cut, Signals},
 };
@@ -52,6 +53,8 @@ pub struct Fs {
     pub(crate) reaping: tokio::sync::Mutex<()>,
     /// One write-out of metadata at a time. Taken before `log_turn`.
     pub(crate) home_turn: tokio::sync::Mutex<()>,
+    /// One counts inodes at a time.
+    pub(crate) census: tokio::sync::Mutex<Census>,
     log: OnceLock<Arc<Log>>,
 }
 
@@ -79,6 +82,7 @@ impl Fs {
             log_turn: tokio::sync::Mutex::default(),
             reaping: tokio::sync::Mutex::default(),
             home_turn: tokio::sync::Mutex::default(),
+            census: tokio::sync::Mutex::default(),
             log: OnceLock::new(),
         })
     }

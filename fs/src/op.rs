@@ -10,6 +10,7 @@ mod make;
 mod remove;
 mod rename;
 mod space;
+pub(crate) mod statfs;
 mod sync;
 mod xattr;
 

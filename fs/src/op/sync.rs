@@ -1,14 +1,12 @@
-//! Making things durable, and telling how much space there is.
+//! Making things durable.
 
-use blockstore::PAGE;
 use lockservice::Mode;
 
 use crate::{
-    attributes::{InodeNo, Statfs},
+    attributes::InodeNo,
     bug::{self, Bug},
     error::Error,
     fs::Fs,
-    layout::{dirpage::MAX_NAME, geometry::BITS},
 };
 
 impl Fs {
@@ -51,7 +49,7 @@ impl Fs {
     }
 
     /// Has the lock of `ino`: a mount that changed it writes that out before it shares it.
-    async fn share(&self, ino: InodeNo) -> Result<(), Error> {
+    pub(crate) async fn share(&self, ino: InodeNo) -> Result<(), Error> {
         self.run_io(|tx| tx.hold(ino.lock(), Mode::Shared)).await
     }
 
@@ -80,22 +78,5 @@ impl Fs {
         let mut failed =
             slots.filter(|slot| slot.needs_write_back()).filter_map(|slot| slot.failed.as_ref());
         failed.next().map_or(Ok(()), |error| Err(error.clone()))
-    }
-
-    /// Space and limits.
-    ///
-    /// # Errors
-    /// If the virtual disk does not answer.
-    pub async fn statfs(&self) -> Result<Statfs, Error> {
-        let space = self.disk.space().await?;
-        let inodes = u64::from(BITS - 1) << 16;
-        Ok(Statfs {
-            block_size: PAGE as u32,
-            blocks: space.total / PAGE,
-            free: space.free / PAGE,
-            inodes,
-            free_inodes: inodes,
-            name_max: MAX_NAME as u32,
-        })
     }
 }

@@ -3,6 +3,7 @@
 use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
 use fs::{InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, path};
+use lockservice::Locks as _;
 use world::Wall;
 
 #[tokio::test]
@@ -276,4 +277,19 @@ async fn appends_go_to_the_end_and_paths_are_walked() {
     assert!(path::list(&m.fs, "/").await.unwrap().is_empty());
     m.fs.close().await.unwrap();
     volume.check().await;
+}
+
+#[tokio::test]
+async fn statfs_counts_the_inodes_of_all_mounts_and_asks_for_no_lock() {
+    let volume = Volume::new().await;
+    let (a, b) = (volume.mount().await, volume.mount().await);
+    let (here, there) = (a.dir(ROOT, "a").await, b.dir(ROOT, "b").await);
+    b.file(there, "f", b"").await;
+    b.fs.close().await.unwrap();
+    let used = async || a.fs.statfs().await.map(|told| told.inodes - told.free_inodes).unwrap();
+    let before = a.clerk.messages();
+    assert_eq!(used().await, 4);
+    assert_eq!(a.clerk.messages(), before);
+    a.file(here, "f", b"").await;
+    assert_eq!(used().await, 5, "its own count before they are written");
 }
