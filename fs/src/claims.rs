@@ -3,9 +3,11 @@
 //!
 //! Nobody else can while this mount holds the inode's lock exclusively, and its open name (see `opens`) as well: whoever
 //! had the file open would have said so before the inode's lock came here. What is kept is told to the service before
-//! that lock goes; and when a process must wait, since who waits for whom is known only there.
+//! that lock goes; and when a process must wait, since who waits for whom is known only there. Locks that
+//! several mounts take in tight loops go round in `turns`.
 
 mod kept;
+mod turns;
 
 use std::{
     future::{Future, pending},
@@ -17,14 +19,16 @@ use lockservice::{
     advisory::{Claim, Claimant, Claimed, Patience, Stretch},
 };
 
-use crate::{Error, Fs, InodeNo, revoke::inodes, writeout::REST};
+use crate::{Error, Fs, InodeNo, revoke::inodes, state::State, writeout::REST};
 
 pub(crate) use kept::Claims;
-use kept::Step;
+use kept::{Hold, Step};
 
 /// How often the service is told of a lock that somebody else still has there, who closes the file just now.
 const TRIES: u32 = 25;
-/// How long an inode's lock is kept here to learn who has the file open.
+/// Who locks a file again within this part of a turn is in a tight loop.
+const TIGHT: u32 = 16;
+/// How long another mount is waited for to learn who has a file open, or whether it is still locked.
 const SHORT: Duration = Duration::from_millis(100);
 
 /// A claim on its way to the service; whatever becomes of who waits for it, it is counted off.
@@ -54,13 +58,38 @@ impl Fs {
         back: impl Future<Output = ()> + Send,
     ) -> Result<Claimed, Error> {
         let ino = InodeNo(claim.file);
+        let is_shared = self.locks.held(ino.lock(), Mode::Shared).is_some();
+        let mut claimed = self.claim_once(claim, patience, back).await?;
+        if !is_shared
+            && patience != Patience::Wait
+            && let Claimed::Busy(held) = claimed
+            && (held.stretch, held.mode) == (Stretch::WHOLE, Mode::Exclusive)
+        {
+            // It may be unlocked within a turn, which its mount tells before it shares the inode.
+            let _ = self.world.until(self.world.clock.now() + SHORT, self.share(ino)).await;
+            claimed = self.claim_once(claim, patience, pending()).await?;
+        }
+        if claimed == Claimed::Done {
+            let until = self.world.clock.now() + self.config.lock_turn / TIGHT;
+            self.state.lock().claims.turns.granted(&claim, until);
+        }
+        Ok(claimed)
+    }
+
+    async fn claim_once(
+        &self,
+        claim: Claim,
+        patience: Patience,
+        back: impl Future<Output = ()> + Send,
+    ) -> Result<Claimed, Error> {
+        let ino = InodeNo(claim.file);
+        let is_due =
+            self.state.lock().claims.turns.is_due(&claim, patience, self.world.clock.now());
         let number = loop {
             let step = {
                 let mut state = self.state.lock();
-                let alone = !state.gates.shut(ino.lock(), Mode::Exclusive, false)
-                    && self.locks.held(ino.lock(), Mode::Exclusive).is_some()
-                    && self.is_sole(ino);
-                state.claims.claim(&claim, patience, alone)
+                let hold = self.hold_of(&state, ino);
+                state.claims.claim(&claim, patience, hold)
             };
             match step {
                 Step::Answer(claimed) => return Ok(claimed),
@@ -70,14 +99,41 @@ impl Fs {
                     }
                     break number;
                 }
-                Step::Tell => self.tell_claims(ino).await?,
-                Step::Wait => self.settled(|state| !state.claims.is_being_told(ino)).await?,
+                Step::Tell(file) => self.tell_claims(file).await?,
+                Step::Wait(file) => self.settled(|state| !state.claims.is_being_told(file)).await?,
             }
         };
         let mut sent = Sent { fs: self, claim, number, done: false };
         let claimed = self.locks.claim(claim, patience, Box::pin(back)).await?;
         sent.done = claimed == Claimed::Done;
+        if sent.done && is_due {
+            self.begin_turn(&claim, number);
+        }
         Ok(claimed)
+    }
+
+    fn hold_of(&self, state: &State, ino: InodeNo) -> Hold {
+        let is_exclusive = !state.gates.shut(ino.lock(), Mode::Exclusive, false)
+            && self.locks.held(ino.lock(), Mode::Exclusive).is_some();
+        match is_exclusive {
+            false => Hold::Nothing,
+            true if self.is_sole(ino) => Hold::Sole,
+            true => Hold::Exclusive,
+        }
+    }
+
+    /// Lets a turn begin, and sees to its end.
+    fn begin_turn(&self, claim: &Claim, number: u64) {
+        self.state.lock().claims.begin_turn(claim, number);
+        let (me, ino) = (self.me.clone(), InodeNo(claim.file));
+        let over = self.world.clock.sleep(self.config.lock_turn);
+        self.world.spawn("turn at a lock", async move {
+            over.await;
+            let Some(fs) = me.upgrade() else { return };
+            if fs.state.lock().claims.turns.end(ino).is_some() {
+                fs.tell_claims_in(Span::one(ino.lock())).await;
+            }
+        });
     }
 
     /// If this mount may change a file that it did not make, it asks whether nobody else has it open: the next claims may

@@ -15,6 +15,8 @@ pub struct Config {
     pub patience: Duration,
     /// At most this long may the kernel keep names and attributes without asking.
     pub keep_at_most: Duration,
+    /// How long a process that locks, changes and unlocks a file in a tight loop goes before others who wait for that lock.
+    pub lock_turn: Duration,
     /// Refuse every change.
     pub read_only: bool,
 }
@@ -27,6 +29,7 @@ impl Default for Config {
             data_push_after: Duration::from_secs(30),
             patience: Duration::from_secs(60),
             keep_at_most: Duration::from_secs(3600),
+            lock_turn: Duration::from_millis(8),
             read_only: false,
         }
     }

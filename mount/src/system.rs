@@ -27,8 +27,8 @@ use crate::{
     flights::{Flights, Request},
     known::Known,
     words::{
-        allocate_in, attributes_out, caller_in, claim_in, claimed_out, error_out, ino_in, ino_out,
-        kind_in, kind_out, lock_kind_out, maker_in, set_in, xattr_mode_in,
+        LAST_BYTE, allocate_in, attributes_out, caller_in, claim_in, claimed_out, error_out,
+        ino_in, ino_out, kind_in, kind_out, lock_kind_out, maker_in, set_in, xattr_mode_in,
     },
 };
 
@@ -254,7 +254,7 @@ impl FileSystem for System {
                 owner: 0,
                 process: found.process,
                 first: found.stretch.first(),
-                last: found.stretch.last(),
+                last: found.stretch.last().min(LAST_BYTE),
                 kind: lock_kind_out(found.mode),
             })),
             other => claimed_out(other).map(|()| None),

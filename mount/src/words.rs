@@ -21,9 +21,13 @@ pub(crate) fn error_out(error: fs::Error) -> Errno {
     Errno::from_raw_os_error(number)
 }
 
+/// Where a lock ends for the kernel that goes on however long its file becomes.
+pub(crate) const LAST_BYTE: u64 = i64::MAX.unsigned_abs();
+
 /// An advisory lock as the lock service knows it. The number of the file is that of its inode.
 pub(crate) fn claim_in(ino: Ino, lock: &FileLock) -> Result<Claim, Errno> {
-    let stretch = Stretch::new(lock.first, lock.last).ok_or(Errno::INVAL)?;
+    let last = if lock.last == LAST_BYTE { Stretch::WHOLE.last() } else { lock.last };
+    let stretch = Stretch::new(lock.first, last).ok_or(Errno::INVAL)?;
     let mode = match lock.kind {
         LockKind::Read => Some(Mode::Shared),
         LockKind::Write => Some(Mode::Exclusive),

@@ -9,6 +9,7 @@ use std::{
 use lockservice::advisory::{Claim, Claimant, Claimed, Holdings, InTheWay, Patience, Stretch};
 use world::Time;
 
+use super::turns::Turns;
 use crate::layout::geometry::InodeNo;
 
 /// The most parts of a file that are kept here: the service has a bound for all.
@@ -24,10 +25,21 @@ pub(super) enum Step {
     Answer(Claimed),
     /// The service answers; then comes [`Claims::answered`] with this number.
     Ask(u64),
-    /// The service must first be told what is kept here; the file is marked for it.
-    Tell,
+    /// The service must first be told what is kept here of a file, which is marked for it.
+    Tell(InodeNo),
     /// That is under way.
-    Wait,
+    Wait(InodeNo),
+}
+
+/// What this mount has of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Hold {
+    /// Others may look at it without this mount's knowing.
+    Nothing,
+    /// They cannot.
+    Exclusive,
+    /// Nor can they have it open.
+    Sole,
 }
 
 /// A claimant that may have locks at the service.
@@ -57,6 +69,7 @@ impl File {
 #[derive(Default)]
 pub(crate) struct Claims {
     files: BTreeMap<InodeNo, File>,
+    pub(super) turns: Turns,
     /// Claims that the service was asked.
     asked: u64,
     /// Open files of which this mount wanted to know that nobody else has them open; when it may ask again, and how long
@@ -65,14 +78,23 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Somebody claims something of a file; `alone` if no other mount can have it open.
-    pub(super) fn claim(&mut self, claim: &Claim, patience: Patience, alone: bool) -> Step {
+    /// Somebody claims something of a file.
+    pub(super) fn claim(&mut self, claim: &Claim, patience: Patience, hold: Hold) -> Step {
         let ino = InodeNo(claim.file);
-        let file = self.files.entry(ino).or_default();
-        if file.telling {
-            return Step::Wait;
+        if self.is_being_told(ino) {
+            return Step::Wait(ino);
         }
-        let here = alone && file.known.is_empty() && file.kept.len() < MOST;
+        if self.turns.grant(claim, patience, hold >= Hold::Exclusive) {
+            return Step::Answer(Claimed::Done);
+        }
+        // A lock that seems to be held would be in the way here, and elsewhere could close a circle of waiters.
+        let untold = self.turns.untold().find(|(file, by)| *file == ino || *by == claim.by);
+        if let Some((file, _)) = untold {
+            let is_told = std::mem::replace(&mut self.files.entry(file).or_default().telling, true);
+            return if is_told { Step::Wait(file) } else { Step::Tell(file) };
+        }
+        let file = self.files.entry(ino).or_default();
+        let here = hold == Hold::Sole && file.known.is_empty() && file.kept.len() < MOST;
         let in_the_way = file.kept.in_the_way(claim.by, claim).next();
         let step = match in_the_way {
             None if here => {
@@ -86,7 +108,7 @@ impl Claims {
             }
             _ if !file.kept.is_empty() => {
                 file.telling = true;
-                Step::Tell
+                Step::Tell(ino)
             }
             _ => {
                 self.asked += 1;
@@ -118,11 +140,22 @@ impl Claims {
         }
     }
 
+    /// The claim of this number was granted, and begins a turn, unless its claimant has claimed something else meanwhile.
+    pub(super) fn begin_turn(&mut self, claim: &Claim, number: u64) {
+        let ino = InodeNo(claim.file);
+        let known = self.files.get(&ino).and_then(|file| file.known.get(&claim.by));
+        if known.is_some_and(|known| known.last == number && known.open.len() == 1) {
+            self.turns.begin(ino, claim.by);
+        }
+    }
+
     /// A file from `from` to `to` of which something is kept, and whether the caller is to tell the service; else that is
     /// under way.
     pub(super) fn next_to_tell(&mut self, from: InodeNo, to: InodeNo) -> Option<(InodeNo, bool)> {
         let mut files = self.files.range_mut(from..to);
-        let (ino, file) = files.find(|(_, file)| file.telling || !file.kept.is_empty())?;
+        let is_untold = |ino| self.turns.untold().any(|(file, _)| file == ino);
+        let (ino, file) =
+            files.find(|(ino, file)| file.telling || !file.kept.is_empty() || is_untold(**ino))?;
         Some((*ino, !std::mem::replace(&mut file.telling, true)))
     }
 
@@ -131,8 +164,11 @@ impl Claims {
         self.files.get(&ino).is_some_and(|file| file.telling)
     }
 
-    /// A lock on a file that is kept here.
-    pub(super) fn kept(&self, ino: InodeNo) -> Option<Claim> {
+    /// A claim on a file that the service is to be told of.
+    pub(super) fn kept(&mut self, ino: InodeNo) -> Option<Claim> {
+        if let Some(unlocking) = self.turns.end(ino) {
+            return Some(unlocking);
+        }
         let (by, InTheWay { stretch, mode, process }) = self.files.get(&ino)?.kept.iter().next()?;
         Some(Claim { file: ino.0, by, process, stretch, mode: Some(mode) })
     }
@@ -140,6 +176,11 @@ impl Claims {
     /// The service has it now.
     pub(super) fn moved(&mut self, claim: &Claim) {
         let Some(file) = self.files.get_mut(&InodeNo(claim.file)) else { return };
+        if claim.mode.is_none() {
+            self.turns.told(InodeNo(claim.file), claim.by);
+            file.known.remove(&claim.by);
+            return;
+        }
         file.kept.set(claim.by, &Claim { mode: None, ..*claim });
         file.known.entry(claim.by).or_default();
     }
@@ -192,7 +233,7 @@ mod tests {
     }
 
     fn ask(claims: &mut Claims, claim: &Claim) -> u64 {
-        match claims.claim(claim, Patience::Try, false) {
+        match claims.claim(claim, Patience::Try, Hold::Nothing) {
             Step::Ask(number) => number,
             other => panic!("{other:?}"),
         }
@@ -202,15 +243,15 @@ mod tests {
     fn what_nobody_else_can_claim_is_answered_here_and_told_before_anybody_waits() {
         let mut claims = Claims::default();
         let (one, two) = (claim(1, Some(Mode::Exclusive)), claim(2, Some(Mode::Shared)));
-        assert_eq!(claims.claim(&one, Patience::Try, true), Step::Answer(Claimed::Done));
-        let busy = claims.claim(&two, Patience::Try, true);
+        assert_eq!(claims.claim(&one, Patience::Try, Hold::Sole), Step::Answer(Claimed::Done));
+        let busy = claims.claim(&two, Patience::Try, Hold::Sole);
         assert!(matches!(busy, Step::Answer(Claimed::Busy(_))), "{busy:?}");
-        assert_eq!(claims.claim(&two, Patience::Wait, true), Step::Tell);
-        assert_eq!(claims.claim(&two, Patience::Try, true), Step::Wait);
+        assert_eq!(claims.claim(&two, Patience::Wait, Hold::Sole), Step::Tell(INO));
+        assert_eq!(claims.claim(&two, Patience::Try, Hold::Sole), Step::Wait(INO));
         assert_eq!(claims.kept(INO), Some(one));
         claims.moved(&one);
         claims.told(INO);
-        assert!(matches!(claims.claim(&two, Patience::Wait, true), Step::Ask(_)));
+        assert!(matches!(claims.claim(&two, Patience::Wait, Hold::Sole), Step::Ask(_)));
     }
 
     #[test]
@@ -223,10 +264,10 @@ mod tests {
         claims.answered(&leave, left, true);
         claims.answered(&take, taken, true);
         let left = ask(&mut claims, &leave);
-        assert!(matches!(claims.claim(&claim(2, None), Patience::Try, true), Step::Ask(_)));
+        assert!(matches!(claims.claim(&claim(2, None), Patience::Try, Hold::Sole), Step::Ask(_)));
         claims.answered(&leave, left, true);
         assert!(claims.files.is_empty());
-        assert_eq!(claims.claim(&take, Patience::Try, true), Step::Answer(Claimed::Done));
+        assert_eq!(claims.claim(&take, Patience::Try, Hold::Sole), Step::Answer(Claimed::Done));
         // An inode whose lock goes is told of once.
         assert_eq!(claims.next_to_tell(INO, InodeNo(8)), Some((INO, true)));
         assert_eq!(claims.next_to_tell(INO, InodeNo(8)), Some((INO, false)));

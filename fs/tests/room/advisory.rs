@@ -4,7 +4,7 @@
 use std::{future::pending, time::Duration};
 
 use bytes::Bytes;
-use fs::InodeNo;
+use fs::{Config, InodeNo};
 use lockservice::{
     Locks, Mode,
     advisory::{Claim, Claimant, Claimed, Holdings, Patience, Stretch},
@@ -73,6 +73,93 @@ async fn a_lock_that_was_kept_to_a_mount_is_waited_for_by_another() {
     let (b, claimed) = waits.await.unwrap();
     assert_eq!(claimed, Claimed::Done);
     close(volume, a, b).await;
+}
+
+/// A turn that no test sees the end of.
+const LONG: Duration = Duration::from_secs(3600);
+
+impl Mount {
+    /// Locks a file, changes it and unlocks it.
+    async fn update(&self, ino: InodeNo) {
+        assert_eq!(
+            self.claim(whole(ino, 1, Some(Mode::Exclusive)), Patience::Wait).await,
+            Claimed::Done
+        );
+        self.fs.write(ino, 0, Bytes::from_static(b"new")).await.unwrap();
+        assert_eq!(self.claim(whole(ino, 1, None), Patience::Try).await, Claimed::Done);
+    }
+}
+
+/// Two mounts that have two files open. The first mount has unlocked the first file in a turn: the service does not know.
+async fn in_turn(lock_turn: Duration) -> (Volume, [Mount; 2], [InodeNo; 2]) {
+    let volume = Volume::new().await;
+    let a = volume.mount_with(Config { lock_turn, ..Config::default() }).await;
+    let b = volume.mount().await;
+    let files = [a.file(ROOT, "f", b"").await, a.file(ROOT, "g", b"").await];
+    for ino in files {
+        a.fs.open(ino, false).await.unwrap();
+        b.fs.open(ino, false).await.unwrap();
+    }
+    for _ in 0..100 {
+        let before = a.clerk.messages();
+        a.update(files[0]).await;
+        if a.clerk.messages() == before {
+            return (volume, [a, b], files);
+        }
+    }
+    panic!("each round of a tight loop costs messages");
+}
+
+#[tokio::test]
+async fn a_lock_that_was_given_up_within_a_turn_is_free_for_whoever_tries() {
+    for (place, patience) in [(0, Patience::Try), (1, Patience::Try), (1, Patience::Test)] {
+        let (_volume, mounts, [ino, _]) = in_turn(LONG).await;
+        let other = whole(ino, 2, Some(Mode::Exclusive));
+        assert_eq!(mounts[place].claim(other, patience).await, Claimed::Done);
+        let again = mounts[0].claim(whole(ino, 1, Some(Mode::Exclusive)), Patience::Try).await;
+        assert_eq!(again == Claimed::Done, patience == Patience::Test, "{again:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_was_taken_within_a_turn_is_in_the_way_of_others() {
+    let (_volume, [a, b], [ino, _]) = in_turn(LONG).await;
+    a.claim(whole(ino, 1, Some(Mode::Exclusive)), Patience::Wait).await;
+    let shared = whole(ino, 2, Some(Mode::Shared));
+    for mount in [&a, &b] {
+        assert!(matches!(mount.claim(shared, Patience::Try).await, Claimed::Busy(_)));
+    }
+    a.claim(whole(ino, 1, None), Patience::Try).await;
+    assert_eq!(b.claim(shared, Patience::Try).await, Claimed::Done);
+}
+
+#[tokio::test]
+async fn who_waits_has_the_lock_after_a_turn_whether_the_loop_goes_on_or_not() {
+    for goes_on in [false, true] {
+        let (_volume, [a, b], [ino, _]) = in_turn(Duration::from_millis(200)).await;
+        let others = async {
+            loop {
+                a.update(ino).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            () = b.update(ino) => {}
+            _ = others, if goes_on => {}
+            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the turn has no end"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_was_given_up_within_a_turn_closes_no_circle_of_waiters() {
+    let (_volume, [a, b], [first, second]) = in_turn(LONG).await;
+    b.claim(whole(second, 1, Some(Mode::Exclusive)), Patience::Try).await;
+    let there = async {
+        b.update(first).await;
+        b.claim(whole(second, 1, None), Patience::Try).await;
+    };
+    tokio::join!(there, a.update(second));
 }
 
 /// Numbers that look random.
