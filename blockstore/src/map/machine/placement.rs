@@ -138,6 +138,11 @@ impl Map {
         }
     }
 
+    /// Whether more servers are to keep a group than there should be copies.
+    pub(super) fn has_too_many(&self, group: usize) -> bool {
+        self.rows.get(group).is_some_and(|row| keepers(row).count() > usize::from(self.replication))
+    }
+
     /// Dismisses the replicas that groups have too many.
     pub(super) fn thin(&mut self) {
         let mut tally = Tally::of(&self.rows);

@@ -213,12 +213,17 @@ impl Map {
         self.version += 1;
         self.thin();
         self.place();
+        self.let_go();
+        Ok(self.version)
+    }
+
+    /// Of each chain that can do without them, one of those that are to leave does.
+    fn let_go(&mut self) {
         for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.equal) {
-            if row.let_one_go(copies) {
+            if row.let_one_go(self.replication) {
                 row.raise(group, &self.servers, self.version);
             }
         }
-        Ok(self.version)
     }
 
     /// A server has registered; `fresh`: it never held anything.
@@ -280,6 +285,11 @@ impl Map {
             }
         }
         if self.version == next {
+            // While all members of a group are down, each may be the last that has its data, and none is dismissed.
+            if groups.iter().any(|(group, _)| self.has_too_many(group.0 as usize)) {
+                self.thin();
+                self.let_go();
+            }
             // Whoever has left may be taken again, and a row that could not be filled or moved
             // because of that now can.
             self.refill(groups.iter().map(|(group, _)| group.0 as usize));

@@ -439,3 +439,21 @@ fn a_server_hears_of_the_groups_that_others_took_until_it_has_given_them_up() {
     let left = heard(&map);
     assert!(!left.is_empty() && left.iter().all(|chain| chain.spare.contains(&server)), "{left:?}");
 }
+
+/// They kept their copies for ever, and since they were never settled, servers were not levelled any more (`sim blockstore`, seed 14747).
+#[test]
+fn groups_whose_members_were_all_down_when_fewer_copies_were_wanted_shed_them_later() {
+    let mut map = running();
+    map.handle(Command::Expire(three().into_iter().map(|id| (id, Incarnation(1))).collect()))
+        .unwrap();
+    let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
+    map.handle(Command::Change(add)).unwrap();
+    map.handle(Command::Register(start(4, 1, true))).unwrap();
+    map.handle(Command::Change(Change::Replicate(1))).unwrap();
+    assert!(map.rows.iter().all(|row| row.chain.iter().filter(|seat| !seat.leaving).count() == 3));
+    for server in 1..=3 {
+        map.handle(Command::Register(start(server, 2, false))).unwrap();
+    }
+    finish(&mut map);
+    assert!(map.rows.iter().all(|row| row.is_settled(1)), "{:?}", map.rows);
+}
