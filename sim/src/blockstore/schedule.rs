@@ -185,9 +185,9 @@ impl Schedule {
             turns += 1;
             let calm = self.dice.millis(20, 1500);
             self.pass(calm)?;
-            match self.sure.pop_if(|_| turns > strikes) {
-                Some(fault) => self.strike_with(fault, 1),
-                None => self.strike(),
+            match self.sure.last() {
+                Some(fault) if turns > strikes => self.strike_surely(*fault),
+                _ => self.strike(),
             }
         }
         self.heal()?;

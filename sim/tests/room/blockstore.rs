@@ -52,3 +52,10 @@ fn without_faults_a_schedule_of_the_virtual_disk_is_tame_and_fails() {
     let options = Options { without: Fault::ALL.to_vec(), ..Options::default() };
     assert_eq!(Blockstore::run(5, &options).unwrap_err().invariant(), "faults that strike");
 }
+
+#[test]
+fn a_schedule_in_which_little_struck_is_made_wild_without_ending_an_only_copy() {
+    for seed in [15_275, 46_528] {
+        Blockstore::run(seed, &Options::default()).unwrap();
+    }
+}

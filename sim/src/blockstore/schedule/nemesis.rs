@@ -52,6 +52,21 @@ impl Schedule {
         }
     }
 
+    /// A fault of messages, whether all is calm or not; the next time another.
+    pub(super) fn strike_surely(&mut self, fault: Fault) {
+        self.sure.rotate_right(1);
+        if !self.lossy {
+            // It may cost servers their leases, and leave the only copy to one whose disk is about to end it.
+            self.cluster
+                .disks()
+                .filter(|(_, disk)| disk.is_armed())
+                .for_each(|(_, disk)| disk.disarm());
+        }
+        self.disturbed = self.now();
+        self.say(|| format!("{} strikes, since so little has", fault.name()));
+        self.strike_with(fault, 1);
+    }
+
     fn pick_server(&mut self) -> Place {
         let servers: Vec<Place> =
             self.cluster.servers().into_iter().filter(|id| !self.removed.contains(id)).collect();
@@ -70,7 +85,7 @@ impl Schedule {
             && self.is_whole()
     }
 
-    pub(super) fn strike_with(&mut self, fault: Fault, victim: Place) {
+    fn strike_with(&mut self, fault: Fault, victim: Place) {
         match fault {
             Fault::Loss => self.cluster.net.lose(self.dice.between(1, 20)),
             Fault::Delay => self.cluster.net.delay(self.dice.between(1, 20)),
