@@ -18,6 +18,7 @@ use blockstore::{Durability, Offset, VirtualDisk, client::Client};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Map, Value, json};
+use tokio::runtime::Builder;
 use world::World;
 
 use crate::gauge::{Scratch, middle, peak_of, synced_writes, written};
@@ -51,6 +52,12 @@ pub(crate) struct Options {
     only: Option<String>,
 }
 
+impl Options {
+    fn wants(&self, name: &str) -> bool {
+        self.only.as_deref().is_none_or(|only| only == name)
+    }
+}
+
 type Numbers = Map<String, Value>;
 
 fn put(numbers: &mut Numbers, name: &str, value: impl Into<Value>) {
@@ -65,30 +72,40 @@ fn short(value: f64) -> f64 {
 /// Measures and prints one object of JSON.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let scratch = Scratch::new(&options.dir)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let numbers = runtime.block_on(measure(&scratch.0, options))?;
+    let runtime =
+        |workers| Builder::new_multi_thread().worker_threads(workers).enable_all().build();
+    let processors = std::thread::available_parallelism()?.get();
+    let mut numbers = Numbers::new();
+    if options.wants("inside") {
+        let own = runtime(processors)?.block_on(inside(&scratch.0, options))?;
+        numbers.extend(own.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
+    }
+    // The clients leave half of the processors to the three servers that are measured.
+    numbers.extend(runtime(processors.div_ceil(2))?.block_on(over_tcp(&scratch.0, options))?);
     println!("{:#}", Value::Object(numbers));
     Ok(())
 }
 
-async fn measure(dir: &Path, options: &Options) -> Result<Numbers> {
+async fn inside(dir: &Path, options: &Options) -> Result<Numbers> {
+    let inside = Inside::start(&World::real(), &dir.join("inside")).await?;
+    let disk = inside.way.open(1).await?;
+    let (written, read) = in_order(&disk, options.mib).await?;
+    let mut numbers = Numbers::new();
+    put(&mut numbers, "write_mb_s", short(written));
+    put(&mut numbers, "read_mb_s", short(read));
+    put(&mut numbers, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
+    let time = Duration::from_secs(options.seconds);
+    small(&disk, &dir.join("small"), (options.mib, time), &mut numbers).await?;
+    drop(disk);
+    inside.stop().await?;
+    Ok(numbers)
+}
+
+async fn over_tcp(dir: &Path, options: &Options) -> Result<Numbers> {
     let world = World::real();
     let time = Duration::from_secs(options.seconds);
-    let wanted = |name: &str| options.only.as_deref().is_none_or(|only| only == name);
+    let wanted = |name: &str| options.wants(name);
     let mut numbers = Numbers::new();
-    if wanted("inside") {
-        let inside = Inside::start(&world, &dir.join("inside")).await?;
-        let disk = inside.way.open(1).await?;
-        let (written, read) = in_order(&disk, options.mib).await?;
-        let mut own = Numbers::new();
-        put(&mut own, "write_mb_s", short(written));
-        put(&mut own, "read_mb_s", short(read));
-        put(&mut own, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
-        small(&disk, &dir.join("small"), (options.mib, time), &mut own).await?;
-        numbers.extend(own.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
-        drop(disk);
-        inside.stop().await?;
-    }
     if wanted("rebuild") {
         // On servers of its own, so that it is known how much they have.
         let mut cluster = Processes::start(&world, &dir.join("rebuild")).await?;

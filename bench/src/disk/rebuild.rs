@@ -88,6 +88,9 @@ async fn round(
     })
     .await?;
     let rate = per_second(mib * MIB, begun.elapsed());
+    // Not before: a disk may be busy for a while with space that was given back.
+    fs::remove_file(dir.join("copy"))?;
+    clock.sleep(Duration::from_secs(1)).await;
     let [calm, busy] = [calm, busy].map(|time| time.as_micros() as f64);
     Ok([copy, rate, rate / copy, calm, busy, busy / calm])
 }
@@ -129,9 +132,7 @@ fn copied(dir: &Path, mib: u64) -> Result<f64> {
         to.sync_data()?;
         paths.iter().try_for_each(|path| uncache(path))?;
     }
-    let rate = per_second(mib * MIB, begun.elapsed());
-    fs::remove_file(&paths[1])?;
-    Ok(rate)
+    Ok(per_second(mib * MIB, begun.elapsed()))
 }
 
 /// Has the kernel drop what it keeps of the files at and below `path`: of a server's disk hardly anything is in memory.

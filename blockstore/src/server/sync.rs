@@ -28,7 +28,7 @@ use crate::{
 pub(super) const ABREAST: usize = 2;
 /// Windows that one head has under way. A joiner answers when they are on its disk, and a client's sync of that disk waits for
 /// them: with more a server is filled little faster, and clients wait much longer.
-pub(super) const WINDOWS: usize = 3;
+pub(super) const WINDOWS: usize = 4;
 /// Bytes that are read for a joiner at a time.
 const WINDOW: usize = 1 << 20;
 /// What a block of few pages counts for: it is a write of its own there.
