@@ -1,7 +1,7 @@
 //! From the disk into memory, under locks: what was read is kept only if the lock was held all the
 //! time and nobody, this mount's own write-out included, may have changed the disk meanwhile.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -96,6 +96,14 @@ impl Fs {
         state.homed == ticket.homed && self.still(state, ticket, lock)
     }
 
+    /// Which of these locks are here before the disk is asked. One that comes while its answer is on the way is too late: the
+    /// last holder may have written in between.
+    fn held_before(&self, ticket: &Ticket, locks: impl Iterator<Item = Name>) -> BTreeSet<Name> {
+        let state = self.state.lock();
+        let any = world::is_seeded("keep-early-loads");
+        locks.filter(|lock| any || self.still(&state, ticket, *lock)).collect()
+    }
+
     fn still(&self, state: &State, ticket: &Ticket, lock: Name) -> bool {
         let gates = &state.gates;
         let free = match ticket.access {
@@ -174,12 +182,15 @@ impl Fs {
         }
         let begun = self.loading(&mut self.state.lock(), at, length);
         let Some(_loading) = begun else { return self.loaded(at).await };
+        let inos = indices.clone().filter_map(|index| InodeNo::new(segment, index));
+        let held = self.held_before(ticket, inos.map(InodeNo::lock));
         let bytes = self.disk.read(at, length).await?;
         let mut state = self.state.lock();
         for (index, block) in indices.zip(bytes.chunks_exact(INODE as usize)) {
             let Some(no) = InodeNo::new(segment, index) else { continue };
             if state.inodes.contains_key(&no)
                 || state.in_log(no.address()).is_some()
+                || !held.contains(&no.lock())
                 || !self.keeps(&state, ticket, no.lock())
             {
                 continue;
@@ -245,6 +256,7 @@ impl Fs {
             self.loading(&mut state, *first, length).map(|loading| (ticket, loading))
         };
         let Some((ticket, _loading)) = begun else { return self.loaded(*first).await };
+        let held = self.held_before(&ticket, pages.iter().map(|(_, lock)| *lock));
         let bytes = self.disk.read(*first, length).await?;
         for (at, lock) in pages {
             let from = (at.0 - first.0) as usize;
@@ -257,6 +269,7 @@ impl Fs {
             if !state.pages.contains_key(at)
                 && state.in_log(*at).is_none()
                 && state.is_page_of(*at, *lock)
+                && held.contains(lock)
                 && self.keeps(&state, &ticket, *lock)
             {
                 state.add_page(*at, content, *lock);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::common::{Kernel, ME, ROOT, Volume, close, two};
 use bytes::Bytes;
 use fs::{Config, Node, RenameMode, SetAttributes, XattrMode};
-use lockservice::Locks;
+use lockservice::{Locks, Mode, Span};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_sizes_data_and_attributes_are_seen_at_once() {
@@ -199,5 +199,30 @@ async fn a_tree_that_another_mount_goes_through_is_written_in_large_batches() {
     }
     let writes = a.disk.traffic().writes - before;
     assert!(writes < FILES, "{writes} writes");
+    close(volume, a, b).await;
+}
+
+/// The mount went on with the old inode, and wrote it over what the other had synced (`sim fs`, seed 1292).
+#[tokio::test]
+async fn an_inode_that_was_read_along_before_its_lock_came_is_not_believed() {
+    let volume = Volume::new().await;
+    let a = volume.mount().await;
+    let (b, disk) = volume.mount_odd_with(Config::default()).await;
+    let left = a.file(ROOT, "left", b"").await;
+    let between = a.file(ROOT, "between", b"").await;
+    let right = a.file(ROOT, "right", b"").await;
+    b.fs.getattr(left).await.unwrap();
+    let (slow, reads) = (disk.answers.lock().await, b.disk.traffic().reads);
+    let meanwhile = async {
+        while b.disk.traffic().reads == reads {
+            tokio::task::yield_now().await;
+        }
+        a.fs.write(between, 0, Bytes::from_static(b"new")).await.unwrap();
+        let lock = Span::one(between.lock());
+        drop(b.clerk.acquire(lock, lock, Mode::Shared).await.unwrap());
+        drop(slow);
+    };
+    tokio::join!(b.fs.getattr(right), meanwhile).0.unwrap();
+    assert_eq!(b.content(between).await, b"new");
     close(volume, a, b).await;
 }

@@ -98,6 +98,7 @@ impl Volume {
             begun: watch::Sender::new(0),
             go: Semaphore::new(discards),
             reads: Semaphore::new(Semaphore::MAX_PERMITS),
+            answers: tokio::sync::Mutex::default(),
             writes: Semaphore::new(Semaphore::MAX_PERMITS),
             reserve,
             refuses: false.into(),
@@ -212,6 +213,8 @@ pub(crate) struct Odd {
     pub go: Semaphore,
     /// Reads that may go on.
     pub reads: Semaphore,
+    /// While this is locked, what was read is on its way.
+    pub answers: tokio::sync::Mutex<()>,
     /// Writes that may go on.
     pub writes: Semaphore,
     /// Free space that it does not tell of: what servers keep back for logs and metadata.
@@ -226,7 +229,9 @@ pub(crate) struct Odd {
 impl VirtualDisk for Odd {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, DiskError> {
         self.reads.acquire().await.unwrap().forget();
-        self.disk.read(at, length).await
+        let read = self.disk.read(at, length).await;
+        drop(self.answers.lock().await);
+        read
     }
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), DiskError> {
         self.writes.acquire().await.unwrap().forget();
