@@ -7,7 +7,13 @@ use mapreduce::{
     Partitioner, Program, Programs, Record, Reducer, Rule, Submission, Summary, Text, TextLines,
     Values, Watch, WholeFile, run_local,
 };
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use world::World;
 
@@ -220,6 +226,41 @@ fn a_function_that_never_returns_fails_its_attempt_and_its_record_or_key_is_left
             assert_eq!(summary.failures, 2);
         }
     }
+}
+
+/// Fails on the key `endless` the first time, and never returns from it afterwards.
+#[derive(Clone, Default)]
+struct Worsens(Arc<AtomicBool>);
+
+impl Reducer for Worsens {
+    type Key = Text;
+    type Value = ();
+    type OutKey = Text;
+    type OutValue = ();
+
+    fn reduce(
+        &mut self,
+        key: &str,
+        values: &mut Values<'_, ()>,
+        out: &mut Emitter<'_, Text, ()>,
+    ) -> Result<(), Error> {
+        if key == "endless" && !self.0.swap(true, Ordering::Relaxed) {
+            return Err(Error::Job("no luck".to_owned()));
+        }
+        Passes(Endless("reduce"), "reduce").reduce(key, values, out)
+    }
+}
+
+/// The second attempt hangs for so long that it gets a backup, which is not told to leave anything out.
+#[test]
+fn a_backup_does_not_run_into_a_key_that_is_left_out_by_now() {
+    let reducer = Worsens::default();
+    let make = move |_: &[String]| Ok(Job::of(Endless("reduce"), reducer.clone()).into());
+    let change = |spec: &mut JobSpec| {
+        (spec.timeout, spec.skip_groups) = (Duration::from_secs(3), 1);
+    };
+    let (summary, parts) = run(make, &[("a", b"first\nendless\n")], change).unwrap();
+    assert_eq!((parts.concat().as_str(), summary.failures), ("first\n", 2));
 }
 
 struct Wrong;

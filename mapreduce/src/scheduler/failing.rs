@@ -82,6 +82,10 @@ impl Scheduler {
         tasks.end_attempt(number, worker, attempt);
         tasks.note_failed_on(number, worker);
         let excused = lost || record.is_some_and(|record| tasks.note_bad(number, record, skip));
+        if excused && !lost && record.is_some_and(|record| tasks.skips(number, record)) {
+            // They began before it was left out: they would fail on it, too, and the task be blamed.
+            self.cancel_others(now, task, effects);
+        }
         if !excused && let Some(known) = self.workers.get_mut(&worker) {
             known.failures += 1;
             self.set_aside(worker);
