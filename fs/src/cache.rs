@@ -1,11 +1,21 @@
 //! Who leaves memory when the cap is reached: a clock over inodes, metadata pages and file pages.
 //! Only what is clean can leave; each call looks at a bounded number of things.
+//!
+//! What cannot leave has shares of the cap. Write-out begins when unwritten files take a quarter of it, changed metadata an eighth,
+//! or logged metadata an eighth. Writers wait when files take three quarters, and all changes when these three take seven eighths.
+//! How anything is written is not known here.
+
+use std::pin::pin;
 
 use blockstore::Offset;
+use futures_util::future::select;
 
 use crate::{
+    error::Error,
+    fs::Fs,
     layout::geometry::InodeNo,
-    state::{INODE_COST, State},
+    state::{INODE_COST, PAGE_COST, State},
+    writeout::Cut,
 };
 
 /// A thing that can leave.
@@ -24,10 +34,48 @@ const MOST_STEPS: u64 = 8192;
 /// Keys that may be in the clock without a thing to them before they are swept out.
 const STALE: usize = 4096;
 
+impl Fs {
+    /// Starts the write-out of whatever has more than its share.
+    pub(crate) fn relieve(&self, state: &State) {
+        let cap = self.config.cache_bytes;
+        if state.data_presses(cap) {
+            self.signals.data.notify_one();
+        }
+        if state.changed_cost() > cap / 8 {
+            self.signals.push.notify_one();
+        }
+        if state.logged_cost() > cap / 8 {
+            self.signals.home.notify_one();
+        }
+    }
+
+    /// Waits until the cache has room for writes.
+    pub(crate) async fn make_room(&self) -> Result<(), Error> {
+        let cap = self.config.cache_bytes;
+        self.signals.data.notify_one();
+        self.signals.home.notify_one();
+        self.settled(move |state| {
+            // What was used since is passed over by a first round.
+            (state.evict(cap) || state.evict(cap)) && state.unwritten_cost() <= cap / 2
+        })
+        .await
+    }
+
+    /// Brings all metadata through the log into its place, and waits for that as long as it overflows.
+    pub(crate) async fn place_metadata(&self) -> Result<(), Error> {
+        let placed = pin!(async {
+            self.push().await?;
+            self.write_home(Cut::Later).await
+        });
+        let fits = pin!(self.settled(|state| !state.metadata_overflows(self.config.cache_bytes)));
+        select(fits, placed).await.factor_first().0
+    }
+}
+
 impl State {
     /// Makes room until `cap` is kept, as far as a bounded effort goes; says whether it is kept.
     pub(crate) fn evict(&mut self, cap: u64) -> bool {
-        let over = (self.cached + self.home_bytes()).saturating_sub(cap);
+        let over = self.memory().saturating_sub(cap);
         if over == 0 {
             return true;
         }
@@ -43,7 +91,7 @@ impl State {
             if stays {
                 self.clock.push_back(key);
             }
-            if self.cached + self.home_bytes() <= cap {
+            if self.memory() <= cap {
                 return true;
             }
         }
@@ -78,9 +126,41 @@ impl State {
         self.sweep > 0
     }
 
-    /// Bytes of images that wait to be written in place.
-    pub(crate) fn home_bytes(&self) -> u64 {
-        (self.home.len() + self.homing.len()) as u64 * 1024 + self.inline.bytes()
+    /// Bytes that count against the cap. A changed page is there a second time, as the log knows it.
+    pub(crate) fn memory(&self) -> u64 {
+        self.cached + self.changed_pages.len() as u64 * PAGE_COST + self.logged_cost()
+    }
+
+    /// Bytes that stay until files are written back.
+    fn unwritten_cost(&self) -> u64 {
+        self.dirty_bytes + self.dirty.len() as u64 * INODE_COST
+    }
+
+    /// Bytes that stay until the log is pushed.
+    fn changed_cost(&self) -> u64 {
+        self.changed_inodes.len() as u64 * INODE_COST
+            + self.changed_pages.len() as u64 * 2 * PAGE_COST
+    }
+
+    /// Bytes that stay until what the log has is written in place.
+    fn logged_cost(&self) -> u64 {
+        self.home.cost() + self.homing.cost() + self.inline.bytes()
+    }
+
+    /// Whether files are to be written back before their time.
+    pub(crate) fn data_presses(&self, cap: u64) -> bool {
+        self.unwritten_cost() > cap / 4
+    }
+
+    /// Whether a write of `length` bytes must wait for [`Fs::make_room`].
+    pub(crate) fn data_overflows(&self, length: u64, cap: u64) -> bool {
+        self.unwritten_cost() + length > cap / 4 * 3
+    }
+
+    /// Whether a change must wait for [`Fs::place_metadata`]. Not on a full disk: it may be the one that makes space.
+    pub(crate) fn metadata_overflows(&self, cap: u64) -> bool {
+        let left = (cap / 8 * 7).saturating_sub(self.unwritten_cost());
+        !self.full && self.changed_cost() + self.logged_cost() > left.max(cap / 8)
     }
 
     fn inode_stays(&mut self, ino: InodeNo) -> bool {

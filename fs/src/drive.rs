@@ -133,15 +133,10 @@ impl Fs {
                 self.signals.push.notify_one();
             }
         }
-        if state.dirty_bytes > self.config.cache_bytes / 4 {
-            self.signals.data.notify_one();
-        }
         if !state.orphans.is_empty() || !state.trims.is_empty() {
             self.signals.reap.notify_one();
         }
-        if state.home_bytes() > self.config.cache_bytes / 8 {
-            self.signals.home.notify_one();
-        }
+        self.relieve(state);
     }
 
     async fn provide(&self, need: Need, access: Access, hands: &mut Hands) -> Result<(), Error> {
@@ -184,6 +179,11 @@ impl Fs {
                 self.in_time(deadline, "a write-back", self.write_back(vec![ino])).await
             }
             Need::Room => self.in_time(deadline, "a write-back", self.make_room()).await,
+            Need::Placing => {
+                // The log may wait for write-backs, and these for locks.
+                hands.pins.clear();
+                self.in_time(deadline, "the log", self.place_metadata()).await
+            }
             Need::Space(bytes) => {
                 self.in_time(deadline, "the virtual disk", self.ask_space(bytes)).await
             }
@@ -288,18 +288,6 @@ impl Fs {
             }
             notified.await;
         }
-    }
-
-    /// Waits until the cache has room.
-    async fn make_room(&self) -> Result<(), Error> {
-        let cap = self.config.cache_bytes;
-        self.signals.data.notify_one();
-        self.signals.home.notify_one();
-        self.settled(move |state| {
-            // What was used since is passed over by a first round.
-            (state.evict(cap) || state.evict(cap)) && state.dirty_bytes <= cap / 2
-        })
-        .await
     }
 
     /// The moment until which an answer under the locks held now may be believed.

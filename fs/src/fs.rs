@@ -204,13 +204,13 @@ impl Fs {
     #[must_use]
     pub fn numbers(&self) -> Numbers {
         let state = self.state.lock();
-        let home = state.home.values().chain(state.homing.values());
         Numbers {
             dirty_bytes: state.dirty_bytes,
             dirty_metadata: state.changed_bytes
-                + home.map(|h| h.image.len() as u64).sum::<u64>()
+                + state.home.bytes()
+                + state.homing.bytes()
                 + state.inline.bytes(),
-            cached_bytes: state.cached,
+            cached_bytes: state.memory(),
             operations: state.counters.operations,
             waits: state.counters.waits,
             pushes: state.counters.pushes,

@@ -18,6 +18,7 @@ mod drive;
 mod error;
 mod fs;
 mod gate;
+mod home;
 mod inline;
 mod kernel;
 pub mod layout;

@@ -275,15 +275,13 @@ impl State {
             return false;
         }
         // Changes that are being pushed right now are not marked any more, so: anything at all.
-        self.changed_bytes > 0
-            || self.home.values().chain(self.homing.values()).any(|home| span.contains(home.lock))
+        self.changed_bytes > 0 || self.home.any_in(span) || self.homing.any_in(span)
     }
 
     /// Something under `span` is in the log and not in place.
     fn away_from_home(&self, span: Span) -> bool {
-        let mut home = self.home.values().chain(self.homing.values());
         self.dead.is_none()
-            && (home.any(|home| span.contains(home.lock)) || self.inline.is_away(span))
+            && (self.home.any_in(span) || self.homing.any_in(span) || self.inline.is_away(span))
     }
 
     /// Forgets everything that is cached under `span`.

@@ -21,6 +21,7 @@ use crate::{
     data::{Delta, FilePages, on_disk, runs_from},
     error::Error,
     gate::Gates,
+    home::Homes,
     inline::InlinePages,
     layout::{
         bitmap::Bitmap,
@@ -28,7 +29,7 @@ use crate::{
         geometry::{InodeNo, SegmentNo, Use},
         hash::HashKey,
         inode::{FileType, Inode},
-        record::{Change, Lsn},
+        record::Change,
         text::TextPage,
         version::Version,
     },
@@ -146,17 +147,6 @@ pub(crate) struct Page {
     pub touched: bool,
 }
 
-/// A metadata block that is in the log and not in place.
-#[derive(Clone)]
-pub(crate) struct Home {
-    /// Where the first record of it begins that is not in place.
-    pub lsn: Lsn,
-    /// The lock that protects it.
-    pub lock: Name,
-    /// The block.
-    pub image: Bytes,
-}
-
 /// Segments that this mount allocates from, and where it looks first.
 #[derive(Default)]
 pub(crate) struct Segments {
@@ -189,8 +179,8 @@ pub(crate) struct State {
     pub inodes: BTreeMap<InodeNo, Slot>,
     pub pages: BTreeMap<Offset, Page>,
     /// Blocks in the log, not in place; those being written right now are in `homing`.
-    pub home: BTreeMap<Offset, Home>,
-    pub homing: BTreeMap<Offset, Home>,
+    pub home: Homes,
+    pub homing: Homes,
     /// Pages of files in the log, not in place.
     pub inline: InlinePages,
     /// Moves on whenever metadata was written in place: a read that began before is not kept.
@@ -290,8 +280,8 @@ impl State {
             closing: false,
             inodes: BTreeMap::new(),
             pages: BTreeMap::new(),
-            home: BTreeMap::new(),
-            homing: BTreeMap::new(),
+            home: Homes::default(),
+            homing: Homes::default(),
             inline: InlinePages::default(),
             homed: 0,
             home_beats: 0,
@@ -395,16 +385,9 @@ impl State {
         }
     }
 
-    /// A block is in the log and is to be written in place. If an earlier image of it waits for that, too, the log must
-    /// keep the earlier record: the later one says only what has changed since.
-    pub(crate) fn go_home(&mut self, at: Offset, home: Home) {
-        let lsn = self.home.get(&at).map_or(home.lsn, |earlier| earlier.lsn);
-        self.home.insert(at, Home { lsn, ..home });
-    }
-
     /// The block at `at`, if the log has it and its place has not.
     pub(crate) fn in_log(&self, at: Offset) -> Option<&Bytes> {
-        self.home.get(&at).or_else(|| self.homing.get(&at)).map(|home| &home.image)
+        self.home.get(at).or_else(|| self.homing.get(at)).map(|home| &home.image)
     }
 
     /// Notes that an inode that is in memory was changed.
@@ -545,23 +528,6 @@ mod tests {
         geometry::{RUNS, Run},
         inode::Body,
     };
-
-    /// Found by a simulated cluster (`sim fs`, seed 42): a block was logged twice while others were written in place,
-    /// and the log was cut before its second record, which was worth nothing without the first.
-    #[test]
-    fn the_log_is_kept_from_the_first_record_of_a_block_that_is_not_in_place() {
-        let mut state = State::new();
-        let (at, lock) = (Offset(4096), Name::new(1, 0, 1));
-        let home = |lsn, byte| Home { lsn: Lsn(lsn), lock, image: Bytes::from(vec![byte; 8]) };
-        state.go_home(at, home(100, 1));
-        state.go_home(at, home(200, 2));
-        assert_eq!(state.home[&at].lsn, Lsn(100));
-        assert_eq!(state.home[&at].image[0], 2);
-        // On its way now: what is logged from here on is on top of that.
-        state.homing = std::mem::take(&mut state.home);
-        state.go_home(at, home(300, 3));
-        assert_eq!(state.home[&at].lsn, Lsn(300));
-    }
 
     /// Found on reading: a page that is read ahead while its directory is removed would still be in memory when another
     /// directory has got its place.

@@ -41,8 +41,10 @@ pub(crate) enum Need {
     Quiet(InodeNo),
     /// The data of this inode on the disk.
     Clean(InodeNo),
-    /// Room in the cache.
+    /// Room in the cache for data.
     Room,
+    /// Room in the cache for metadata: what was changed, in its place.
+    Placing,
     /// So many bytes of space on the disk.
     Space(u64),
     /// The same for metadata, of which a full disk takes a little more.
@@ -356,6 +358,10 @@ impl<'a> Tx<'a> {
         }
         if self.state.changed_bytes > MAX_CHANGED {
             return Err(Need::Push.into());
+        }
+        let can_wait = matches!(self.access, Access::Operation | Access::Io);
+        if can_wait && self.state.metadata_overflows(self.fs.config.cache_bytes) {
+            return Err(Need::Placing.into());
         }
         Ok(())
     }

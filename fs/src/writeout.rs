@@ -259,7 +259,7 @@ impl Fs {
     fn due_data(&self, called: bool) -> Vec<InodeNo> {
         let now = self.world.clock.now();
         let state = self.state.lock();
-        let pressure = state.dirty_bytes > self.config.cache_bytes / 4;
+        let pressure = state.data_presses(self.config.cache_bytes);
         let mut bytes = 0;
         let mut due = Vec::new();
         for (ino, since) in state.dirty.values() {

@@ -187,8 +187,7 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        let cap = self.fs.config.cache_bytes;
-        if self.state.dirty_bytes + length > cap / 4 * 3 {
+        if self.state.data_overflows(length, self.fs.config.cache_bytes) {
             return Err(Need::Room.into());
         }
         if end > size {

@@ -14,13 +14,14 @@ use crate::{
     bug::{self, Bug},
     error::Error,
     fs::Fs,
+    home::{Home, Homes},
     layout::{
         geometry::InodeNo,
         record::{Change, Lsn, MAX_RECORD, Record},
         version::Version,
     },
     log::{Log, Purpose, RING, Refused, passes},
-    state::{Content, Home, Slot, State},
+    state::{Content, Slot, State},
 };
 
 /// The grants under which things were changed, and the newest that the mount has.
@@ -69,6 +70,7 @@ impl Fs {
         {
             let mut state = self.state.lock();
             state.pushed = state.pushed.max(serial);
+            self.relieve(&state);
         }
         drop(turn);
         self.signals.settled.notify_waiters();
@@ -151,7 +153,7 @@ impl Fs {
     /// Whether the record of the block at `at` is not on stable storage yet.
     pub(super) fn is_being_logged(&self, state: &State, at: Offset) -> bool {
         let Some(log) = self.log() else { return false };
-        state.home.get(&at).is_some_and(|home| home.lsn >= log.pushed())
+        state.home.get(at).is_some_and(|home| home.lsn >= log.pushed())
     }
 
     /// Appends those of `maps` that the log has not seen.
@@ -254,14 +256,13 @@ impl Fs {
     pub(super) async fn home_once(&self, cut: Cut) -> Result<(), Error> {
         let Some(log) = self.log() else { return Ok(()) };
         let _one = self.home_turn.lock().await;
-        let away: Option<(Vec<_>, _)> = {
+        let away = {
             let _pushed = self.log_turn.lock().await;
             let mut state = self.state.lock();
             let pages = state.inline.land();
             (!state.home.is_empty() || !pages.is_empty()).then(|| {
                 state.homing = std::mem::take(&mut state.home);
-                let images = state.homing.iter().map(|(at, home)| (*at, home.image.clone()));
-                (images.collect(), pages)
+                (state.homing.images(), pages)
             })
         };
         // With nothing to be written, cutting the log may have failed the last time.
@@ -278,7 +279,7 @@ impl Fs {
         }
         {
             let mut state = self.state.lock();
-            state.homing.clear();
+            state.homing = Homes::default();
             state.homed += 1;
             state.inline.landed();
         }
@@ -294,7 +295,7 @@ impl Fs {
         let keep = {
             let state = self.state.lock();
             // What the log has again since it was written in place begins later in it.
-            let home = state.home.values().map(|home| home.lsn).min();
+            let home = state.home.first();
             home.into_iter().chain(state.inline.first()).fold(log.pushed(), Lsn::min)
         };
         match log.trim(keep).await {
@@ -362,7 +363,7 @@ fn record_of(
         let image = slot.inode.encode();
         changes.push(Change::whole(at, lock, grant, &image));
         let image = Bytes::copy_from_slice(&image);
-        state.go_home(at, Home { lsn, lock, image });
+        state.home.put(at, Home { lsn, lock, image });
     }
     for at in pages {
         let Some(page) = state.pages.get_mut(&at) else { continue };
@@ -388,7 +389,7 @@ fn record_of(
         });
         let image = Bytes::copy_from_slice(bytes);
         let lock = page.lock;
-        state.go_home(at, Home { lsn, lock, image });
+        state.home.put(at, Home { lsn, lock, image });
     }
     Record { changes, inline: state.inline.log(lsn, |lock| grants.of(lock)) }
 }

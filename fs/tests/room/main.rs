@@ -8,6 +8,7 @@
 
 mod advisory;
 mod ahead;
+mod cap;
 mod coherence;
 mod common;
 mod durability;
