@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
-    load::{ABREAST, MANY},
+    load::{ABREAST, Form, MANY},
     state::{Slot, State},
     tx::{Access, Found, Need, PageKind, Stop, Tx},
 };
@@ -298,7 +298,7 @@ impl Fs {
             let read = |(ino, pages)| {
                 let fs = &fs;
                 // Failing to load ahead is no failure: the read that needs it will say so.
-                async move { fs.load_data(ino, 0, pages).await.unwrap_or_default() }
+                async move { fs.load_data(ino, 0..pages, Form::Pages).await.unwrap_or_default() }
             };
             stream::iter(near).for_each_concurrent(ABREAST, read).await;
         });

@@ -7,7 +7,7 @@
 
 use std::pin::pin;
 
-use blockstore::Offset;
+use blockstore::{Offset, PAGE};
 use futures_util::future::select;
 
 use crate::{
@@ -25,6 +25,8 @@ pub(crate) enum Key {
     Page(Offset),
     /// A page of a file, and the number that it got when it came.
     Data(InodeNo, u64, u64),
+    /// The same for an extent, by its first page.
+    Extent(InodeNo, u64, u64),
 }
 
 /// Things that one call looks at when the cap is kept but for a little; and at most: each is about
@@ -87,6 +89,7 @@ impl State {
                 Key::Inode(ino) => self.inode_stays(ino),
                 Key::Page(at) => self.page_stays(at),
                 Key::Data(ino, page, key) => self.data_stays(ino, page, key),
+                Key::Extent(ino, first, key) => self.extent_stays(ino, first, key),
             };
             if stays {
                 self.clock.push_back(key);
@@ -117,6 +120,10 @@ impl State {
                     let found = self.inodes.get(&ino).and_then(|slot| slot.data.get(page));
                     found.is_some_and(|page| page.key == key)
                 }
+                Key::Extent(ino, first, key) => self
+                    .inodes
+                    .get(&ino)
+                    .is_some_and(|slot| slot.data.extents().has(first * PAGE, key)),
             };
             if there {
                 self.clock.push_back(key);
@@ -189,6 +196,14 @@ impl State {
         }
         self.remove_page(at);
         false
+    }
+
+    fn extent_stays(&mut self, ino: InodeNo, first: u64, key: u64) -> bool {
+        let Some(slot) = self.inodes.get_mut(&ino) else { return false };
+        let delta = slot.data.evict_extent(first, key);
+        let stays = slot.data.extents().has(first * PAGE, key);
+        self.account(delta);
+        stays
     }
 
     fn data_stays(&mut self, ino: InodeNo, page: u64, key: u64) -> bool {

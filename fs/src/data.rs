@@ -9,9 +9,12 @@ use std::{
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
 
-use crate::layout::{
-    geometry::{locate, run_start},
-    inode::Inode,
+use crate::{
+    layout::{
+        geometry::{locate, run_start},
+        inode::Inode,
+    },
+    stream::{Cursor, Extents},
 };
 
 /// What a file page costs in memory besides its bytes, about.
@@ -55,9 +58,9 @@ pub(crate) struct FilePages {
     unwritten: BTreeSet<u64>,
     bytes: u64,
     dirty: u64,
-    /// Where a sequential reader would go on, and how far to load ahead of it.
-    pub next_read: u64,
-    pub window: u64,
+    /// Clean pages that have no memory of their own. Where `pages` has one of them too, the two are equal.
+    extents: Extents,
+    pub cursor: Cursor,
 }
 
 impl FilePages {
@@ -72,7 +75,16 @@ impl FilePages {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pages.is_empty()
+        self.pages.is_empty() && self.extents.is_empty()
+    }
+
+    pub(crate) fn extents(&self) -> &Extents {
+        &self.extents
+    }
+
+    /// Whether a page can be read from memory.
+    pub(crate) fn has(&self, page: u64) -> bool {
+        self.pages.contains_key(&page) || self.extents.meets(&bytes_of(page..page + 1))
     }
 
     pub(crate) fn get(&self, page: u64) -> Option<&FilePage> {
@@ -92,6 +104,9 @@ impl FilePages {
         if dirty.is_some() {
             self.dirty += new.cost();
             self.unwritten.insert(page);
+            if !world::is_seeded("keep-written-extent") {
+                self.bytes -= self.extents.remove(bytes_of(page..page + 1));
+            }
         } else {
             self.unwritten.remove(&page);
         }
@@ -107,6 +122,35 @@ impl FilePages {
     /// Puts a page in place that the disk gave, unless there is one.
     pub(crate) fn put_loaded(&mut self, page: u64, bytes: Bytes, key: u64) -> Option<Delta> {
         (!self.pages.contains_key(&page)).then(|| self.put(page, bytes, None, key))
+    }
+
+    /// Keeps whole pages that the disk gave as one extent, unless any of them is here: that one may be newer.
+    pub(crate) fn put_extent(&mut self, first: u64, bytes: Bytes, key: u64) -> Option<Delta> {
+        let pages = first..first + bytes.len() as u64 / PAGE;
+        if self.pages.range(pages.clone()).next().is_some() || self.extents.meets(&bytes_of(pages))
+        {
+            return None;
+        }
+        let old = self.bytes;
+        self.bytes += bytes.len() as u64;
+        self.extents.put(first * PAGE, bytes, key);
+        Some(self.delta(old, self.dirty))
+    }
+
+    /// The evictor has come to the extent that begins with page `first` and got `key`.
+    pub(crate) fn evict_extent(&mut self, first: u64, key: u64) -> Delta {
+        let old = self.bytes;
+        self.bytes -= self.extents.evict(first * PAGE, key);
+        self.delta(old, self.dirty)
+    }
+
+    /// Removes what is clean of these bytes, which their reader keeps.
+    pub(crate) fn drop_read(&mut self, bytes: Range<u64>) -> Delta {
+        let old = self.bytes;
+        let pages = bytes.start / PAGE..bytes.end / PAGE;
+        let clean = self.pages.extract_if(pages, |_, page| page.dirty.is_none());
+        self.bytes -= clean.map(|(_, page)| page.cost()).sum::<u64>() + self.extents.take(bytes);
+        self.delta(old, self.dirty)
     }
 
     /// The disk has what write number `number` made of `page`.
@@ -136,6 +180,7 @@ impl FilePages {
     /// Removes everything from byte `size` on.
     pub(crate) fn cut(&mut self, size: u64) -> Delta {
         let (old_bytes, old_dirty) = (self.bytes, self.dirty);
+        self.bytes -= self.extents.remove(size..u64::MAX);
         self.unwritten.split_off(&size.div_ceil(PAGE));
         for page in self.pages.split_off(&size.div_ceil(PAGE)).into_values() {
             self.bytes -= page.cost();
@@ -161,6 +206,7 @@ impl FilePages {
     /// Removes the pages of a range, dirty or not.
     pub(crate) fn remove(&mut self, range: Range<u64>) -> Delta {
         let (old_bytes, old_dirty) = (self.bytes, self.dirty);
+        self.bytes -= self.extents.remove(bytes_of(range.clone()));
         let gone: Vec<u64> = self.pages.range(range).map(|(page, _)| *page).collect();
         for page in gone {
             self.unwritten.remove(&page);
@@ -181,9 +227,7 @@ impl FilePages {
     /// Removes everything.
     pub(crate) fn clear(&mut self) -> Delta {
         let delta = Delta { bytes: -(self.bytes as i64), dirty: -(self.dirty as i64) };
-        self.pages.clear();
-        self.unwritten.clear();
-        (self.bytes, self.dirty) = (0, 0);
+        *self = Self::default();
         delta
     }
 
@@ -198,6 +242,11 @@ impl FilePages {
     fn delta(&self, bytes: u64, dirty: u64) -> Delta {
         Delta { bytes: self.bytes as i64 - bytes as i64, dirty: self.dirty as i64 - dirty as i64 }
     }
+}
+
+/// The bytes of these pages of a file.
+pub(crate) fn bytes_of(pages: Range<u64>) -> Range<u64> {
+    pages.start * PAGE..pages.end * PAGE
 }
 
 /// `length` bytes of a page from `from` on.

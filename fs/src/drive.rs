@@ -12,6 +12,7 @@ use world::Time;
 use crate::{
     error::Error,
     fs::Fs,
+    load::Form,
     state::State,
     tx::{Access, MAX_CHANGED, Need, Stop, Tx},
 };
@@ -168,7 +169,8 @@ impl Fs {
             }
             Need::Data(ino, first, count) => {
                 self.read_around(ino);
-                self.in_time(deadline, "the virtual disk", self.load_data(ino, first, count)).await
+                let load = self.load_data(ino, first..first + count, Form::Pages);
+                self.in_time(deadline, "the virtual disk", load).await
             }
             Need::Quiet(ino) => {
                 let quiet = self

@@ -32,6 +32,7 @@ mod recover;
 mod rejoin;
 mod revoke;
 mod state;
+mod stream;
 mod tx;
 mod writeout;
 

@@ -10,7 +10,8 @@ use lockservice::{Mode, Name};
 
 use crate::{
     bug::{self, Bug},
-    data::address,
+    cache::Key,
+    data::{address, bytes_of},
     error::Error,
     fs::Fs,
     gate::Seen,
@@ -36,6 +37,15 @@ const PAGES: u64 = 16;
 /// The most bytes of a file that are read at once, and where the pieces of a longer stretch begin: who reads on goes on with
 /// the first of them while the others are on their way.
 const REQUEST: u64 = 1 << 20;
+
+/// How what is loaded of a file is kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// Each page by itself: it can be changed, and is evicted alone.
+    Pages,
+    /// As it comes, where that can be: to be read once.
+    Extents,
+}
 
 /// When a load began.
 #[derive(Clone)]
@@ -278,19 +288,23 @@ impl Fs {
         Ok(())
     }
 
-    /// Brings `count` pages of file `ino` from `first` on into memory. What somebody else is bringing is not read a second
+    /// Brings these `pages` of file `ino` into memory. What somebody else is bringing is not read a second
     /// time: if that is all of it, this waits for the first page.
     pub(crate) async fn load_data(
         &self,
         ino: InodeNo,
-        first: u64,
-        count: u64,
+        pages: Range<u64>,
+        form: Form,
     ) -> Result<(), Error> {
+        let first = pages.start;
         let (ticket, stamp, loads, at) = {
             let mut state = self.state.lock();
-            self.load_logged(&mut state, ino, first..first + count);
+            self.load_logged(&mut state, ino, pages.clone());
+            if form == Form::Pages {
+                state.single_out(ino, first);
+            }
             let Some(slot) = state.inodes.get(&ino) else { return Ok(()) };
-            let missing = (first..first + count).filter(|page| slot.is_missing(*page));
+            let missing = pages.filter(|page| slot.is_missing(*page));
             let stretches = stretches(&slot.inode, missing, |at| state.is_loading(at));
             let (stamp, at) = (slot.stamp, address(&slot.inode, first));
             // All are begun before one is waited for: whoever gives up gives all up.
@@ -309,7 +323,10 @@ impl Fs {
             let ticket = &ticket;
             async move {
                 let bytes = self.disk.read(stretch.at, stretch.count * PAGE).await?;
-                self.keep_data(ino, (ticket, stamp), &stretch, &bytes);
+                if form == Form::Pages || !self.keep_extent(ino, (ticket, stamp), &stretch, &bytes)
+                {
+                    self.keep_pages(ino, (ticket, stamp), &stretch, &bytes);
+                }
                 drop(loading);
                 Ok::<_, Error>(())
             }
@@ -319,23 +336,37 @@ impl Fs {
         try_join_all(reads).await.map(drop)
     }
 
-    /// Puts what was read of a file in its place, if it is still what the disk has.
-    fn keep_data(
+    /// The size that the disk has of a file, if it still has what was read since then.
+    fn unchanged(
         &self,
+        state: &State,
         ino: InodeNo,
         (ticket, stamp): (&Ticket, u64),
+    ) -> Option<u64> {
+        let slot = state.inodes.get(&ino)?;
+        (slot.stamp == stamp && self.still(state, ticket, ino.lock())).then_some(slot.inode.size)
+    }
+
+    /// Keeps what was read of a file in one piece, if all of it is still the file's. Says whether it did.
+    fn keep_extent(
+        &self,
+        ino: InodeNo,
+        since: (&Ticket, u64),
         stretch: &Stretch,
         bytes: &Bytes,
-    ) {
+    ) -> bool {
+        let mut state = self.state.lock();
+        self.unchanged(&state, ino, since).is_some_and(|size| bytes_of(stretch.pages()).end <= size)
+            && state.put_extent(ino, stretch.first, bytes.clone())
+    }
+
+    /// Puts what was read of a file in its place, if it is still what the disk has.
+    fn keep_pages(&self, ino: InodeNo, since: (&Ticket, u64), stretch: &Stretch, bytes: &Bytes) {
         // Each page has memory of its own, since each is evicted alone; copied before the state is held up.
         let pages = bytes.chunks(PAGE as usize).map(Bytes::copy_from_slice);
         let pages: Vec<(u64, Bytes)> = stretch.pages().zip(pages).collect();
         let mut state = self.state.lock();
-        let Some(slot) = state.inodes.get(&ino) else { return };
-        if slot.stamp != stamp || !self.still(&state, ticket, ino.lock()) {
-            return;
-        }
-        let size = slot.inode.size;
+        let Some(size) = self.unchanged(&state, ino, since) else { return };
         for (page, mut bytes) in pages {
             // What lies behind the end on the disk is not the file's.
             let left = size.saturating_sub(page * PAGE);
@@ -361,6 +392,36 @@ impl Fs {
         });
         for (page, bytes) in logged.collect::<Vec<_>>() {
             state.put_loaded(ino, page, bytes);
+        }
+    }
+}
+
+impl State {
+    /// Puts a file page that the disk gave into memory.
+    fn put_loaded(&mut self, ino: InodeNo, page: u64, bytes: Bytes) {
+        let key = self.number();
+        let Some(slot) = self.inodes.get_mut(&ino) else { return };
+        if let Some(delta) = slot.data.put_loaded(page, bytes, key) {
+            self.clock.push_back(Key::Data(ino, page, key));
+            self.account(delta);
+        }
+    }
+
+    /// The same for an extent; says whether it is kept.
+    fn put_extent(&mut self, ino: InodeNo, first: u64, bytes: Bytes) -> bool {
+        let key = self.number();
+        let Some(slot) = self.inodes.get_mut(&ino) else { return false };
+        let Some(delta) = slot.data.put_extent(first, bytes, key) else { return false };
+        self.clock.push_back(Key::Extent(ino, first, key));
+        self.account(delta);
+        true
+    }
+
+    /// Gives a page that an extent has memory of its own, for who will change a part of it.
+    fn single_out(&mut self, ino: InodeNo, page: u64) {
+        let extents = self.inodes.get(&ino).map(|slot| slot.data.extents());
+        if let Some(bytes) = extents.and_then(|extents| extents.get(bytes_of(page..page + 1))) {
+            self.put_loaded(ino, page, Bytes::copy_from_slice(&bytes));
         }
     }
 }

@@ -87,7 +87,7 @@ impl Slot {
 
     /// Whether a page is not in memory, and the disk may have it.
     pub(crate) fn is_missing(&self, page: u64) -> bool {
-        self.data.get(page).is_none() && self.on_disk(page)
+        !self.data.has(page) && self.on_disk(page)
     }
 
     /// Whether something must be written back.

@@ -2,12 +2,10 @@
 //! what is missing, and collects changes that are made all together or not at all.
 
 use blockstore::{Offset, PAGE, SECTOR};
-use bytes::Bytes;
 use lockservice::{Mode, Name};
 use world::Wall;
 
 use crate::{
-    cache::Key,
     error::Error,
     fs::Fs,
     layout::{
@@ -512,16 +510,6 @@ impl State {
             self.dirty.remove(&number);
         }
         self.account(delta);
-    }
-
-    /// Puts a file page that the disk gave into memory.
-    pub(crate) fn put_loaded(&mut self, ino: InodeNo, page: u64, bytes: Bytes) {
-        let key = self.number();
-        let Some(slot) = self.inodes.get_mut(&ino) else { return };
-        if let Some(delta) = slot.data.put_loaded(page, bytes, key) {
-            self.clock.push_back(Key::Data(ino, page, key));
-            self.account(delta);
-        }
     }
 }
 

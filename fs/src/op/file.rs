@@ -1,25 +1,24 @@
 //! Reading and writing files. What is in memory is served from there; a page that is overwritten
 //! whole, or lies where the disk has nothing, is never read.
 
+use std::ops::Range;
+
 use blockstore::PAGE;
 use bytes::Bytes;
 use lockservice::Mode;
 
 use crate::{
     attributes::InodeNo,
-    data::{Delta, ZEROS, patch, slice},
+    data::{ZEROS, patch, slice},
     error::Error,
     fs::Fs,
     layout::{geometry::MAX_SIZE, inode::FileType},
+    load::Form,
     state::Slot,
+    stream::LEAST_AHEAD,
     tx::{Need, Stop, Tx},
 };
 
-/// The least and the most pages that are loaded ahead of a sequential reader.
-const LEAST_AHEAD: u64 = 32;
-const MOST_AHEAD: u64 = 1024;
-/// Who has read a file in order up to here is streaming it.
-const STREAM: u64 = 8 << 20;
 /// Seconds.
 const DAY: i64 = 24 * 3600;
 
@@ -45,16 +44,16 @@ impl Fs {
                     return Ok(Vec::new());
                 }
                 let pieces = gather(slot, ino, offset, end)?;
-                ahead = read_ahead(slot, offset, end);
+                ahead = read_ahead(slot, offset..end, self.config.cache_bytes);
                 Ok(pieces)
             })
             .await?;
-        if let Some((first, count)) = ahead
+        if let Some((pages, form)) = ahead
             && let Some(fs) = self.me.upgrade()
         {
             // Failing to load ahead is no failure: the read that needs it will say so.
             self.world.spawn("read ahead", async move {
-                let _ = fs.load_data(ino, first, count).await;
+                let _ = fs.load_data(ino, pages, form).await;
             });
         }
         Ok(pieces)
@@ -63,15 +62,13 @@ impl Fs {
     /// The caller keeps what it has just read. If that is part of a stream it leaves the cache, from which it would push what is
     /// used again, and its memory serves for what comes next.
     pub fn drop_behind(&self, ino: InodeNo, offset: u64, length: u64) {
-        if offset < STREAM {
-            return;
-        }
         let mut state = self.state.lock();
-        let slot = state.inodes.get_mut(&ino).filter(|slot| slot.data.window == MOST_AHEAD);
-        let Some(slot) = slot else { return };
-        let pages = offset / PAGE..offset.saturating_add(length).min(slot.size) / PAGE;
-        let bytes = pages.filter_map(|page| slot.data.evict(page)).map(|gone| gone.bytes).sum();
-        state.account(Delta { bytes, dirty: 0 });
+        if let Some(slot) = state.inodes.get_mut(&ino)
+            && slot.data.cursor.streams(offset, self.config.cache_bytes)
+        {
+            let delta = slot.data.drop_read(offset..offset.saturating_add(length));
+            state.account(delta);
+        }
     }
 
     /// Writes all of `data` at `offset`.
@@ -110,6 +107,11 @@ fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<By
     let mut pieces = Vec::with_capacity(((end - offset) / PAGE + 2) as usize);
     let mut at = offset;
     while at < end {
+        if let Some(piece) = slot.data.extents().get(at..end) {
+            at += piece.len() as u64;
+            pieces.push(piece);
+            continue;
+        }
         let page = at / PAGE;
         let from = (at % PAGE) as usize;
         let want = (PAGE - at % PAGE).min(end - at) as usize;
@@ -118,7 +120,7 @@ fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<By
             slice(&found.bytes, from, want, &mut pieces);
         } else if slot.on_disk(page) {
             let last = (end - 1) / PAGE;
-            let sequential = offset == slot.data.next_read || offset == 0;
+            let sequential = slot.data.cursor.is_at(offset) || offset == 0;
             let window = if sequential { LEAST_AHEAD } else { 0 };
             return Err(Need::Data(ino, page, last - page + 1 + window).into());
         } else {
@@ -129,21 +131,14 @@ fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<By
     Ok(pieces)
 }
 
-/// What to load ahead after a read from `offset` to `end`, if the reader is sequential. The kernel has several reads under
-/// way for one reader, and they may come in another order.
-fn read_ahead(slot: &mut Slot, offset: u64, end: u64) -> Option<(u64, u64)> {
-    let (length, next) = (end - offset, slot.data.next_read);
-    if offset.abs_diff(next) > length {
-        (slot.data.next_read, slot.data.window) = (end, 0);
-        return None;
-    }
-    let window = (slot.data.window * 2).max(2 * length / PAGE).clamp(LEAST_AHEAD, MOST_AHEAD);
-    (slot.data.next_read, slot.data.window) = (end.max(next), window);
-    let from = slot.data.next_read.div_ceil(PAGE);
-    // Loads begin where half of the window is used up, so that they overlap with the reader. Who reads a little at the start
-    // may want no more.
-    let goes_on = offset > 0 || length >= LEAST_AHEAD * PAGE;
-    (goes_on && slot.is_missing(from + window / 2)).then_some((from, window))
+/// What to load ahead after a read of these `bytes`, if the reader is sequential.
+fn read_ahead(slot: &mut Slot, bytes: Range<u64>, cap: u64) -> Option<(Range<u64>, Form)> {
+    let pages = slot.data.cursor.advance(bytes, cap)?;
+    let pages = pages.start..pages.end.min(slot.size.div_ceil(PAGE));
+    let streams = slot.data.cursor.streams(pages.start * PAGE, cap);
+    let is_missing =
+        !pages.is_empty() && (slot.is_missing(pages.start) || slot.is_missing(pages.end - 1));
+    is_missing.then_some((pages, if streams { Form::Extents } else { Form::Pages }))
 }
 
 impl Tx<'_> {

@@ -14,6 +14,7 @@ mod drive;
 mod model;
 mod plan;
 mod shared;
+mod stream;
 
 use std::time::Duration;
 
@@ -180,6 +181,13 @@ async fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
 async fn two_mounts_at_one_time_each_see_their_own_names_right() {
     for seed in seeds(80) {
         one("at one time", seed, shared::run(seed)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_shows_what_is_changed_ahead_of_its_reader() {
+    for seed in seeds(60) {
+        one("stream", seed, stream::run(seed)).await;
     }
 }
 

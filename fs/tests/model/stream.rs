@@ -1,0 +1,62 @@
+//! One file that is read in order, while this mount and another change what was loaded ahead of the reader, or is on its way.
+
+use bytes::Bytes;
+use fs::{Allocate, Caller, Fs, InodeNo, SetAttributes};
+
+use crate::{OPERATIONS, cluster::Cluster, plan::Dice};
+
+const SIZE: u64 = 3 << 20;
+
+pub(crate) async fn run(seed: u64) {
+    let (cluster, mut dice) = (Cluster::new(seed).await, Dice(seed ^ 0x57_4ea4));
+    let mounts = (cluster.mount("a").await, cluster.mount("b").await);
+    let (reader, other) = (&mounts.0.fs, &mounts.1.fs);
+    let made = other.create(InodeNo::ROOT, b"f", 0o644, Caller::default()).await.unwrap();
+    let ino = made.attributes.ino;
+    let mut model: Vec<u8> = (0..SIZE / 8).flat_map(u64::to_le_bytes).collect();
+    for piece in model.chunks(64 << 10) {
+        other.append(ino, Bytes::copy_from_slice(piece)).await.unwrap();
+    }
+    let mut at = 0;
+    for _ in 0..OPERATIONS {
+        let end = SIZE.min(at + 1 + dice.below(100_000));
+        let read = reader.read(ino, at, end - at).await.unwrap().concat();
+        assert!(read == model[at as usize..end as usize], "bytes {at} to {end}");
+        if dice.below(2) == 0 {
+            reader.drop_behind(ino, at, end - at);
+        }
+        at = end % SIZE;
+        let ahead = (at + dice.below(150_000)) % SIZE;
+        match dice.below(16) {
+            0 => change(other, (ino, ahead), &mut model, &mut dice).await,
+            1..=4 => change(reader, (ino, ahead), &mut model, &mut dice).await,
+            5 => reader.fsync(ino).await.unwrap(),
+            _ => {}
+        }
+    }
+    reader.close().await.unwrap();
+    other.close().await.unwrap();
+    cluster.check().await;
+}
+
+/// Changes the file from `at` on, but not its size.
+async fn change(fs: &Fs, (ino, at): (InodeNo, u64), model: &mut [u8], dice: &mut Dice) {
+    let rest = &mut model[at as usize..];
+    let length = rest.len().min(1 + dice.below(20_000) as usize);
+    match dice.below(20) {
+        0 => {
+            rest.fill(0);
+            for size in [at, SIZE].map(Some) {
+                fs.setattr(ino, SetAttributes { size, ..SetAttributes::default() }).await.unwrap();
+            }
+        }
+        1..=6 => {
+            rest[..length].fill(0);
+            fs.allocate(ino, at, length as u64, Allocate::Punch).await.unwrap();
+        }
+        _ => {
+            rest[..length].fill(dice.roll() as u8);
+            fs.write(ino, at, Bytes::copy_from_slice(&rest[..length])).await.unwrap();
+        }
+    }
+}
