@@ -9,6 +9,7 @@ mod alloc;
 mod attributes;
 pub mod bug;
 mod cache;
+mod census;
 pub mod check;
 mod claims;
 mod config;

@@ -31,7 +31,6 @@ use crate::{
         inode::{FileType, Inode},
         record::Change,
         text::TextPage,
-        version::Version,
     },
 };
 
@@ -130,7 +129,7 @@ impl Content {
 
     /// Whether this is a bitmap that was never in the log and has no bit set.
     pub(crate) fn is_blank(&self) -> bool {
-        matches!(self, Self::Map(map) if map.version() == Version::ZERO && map.count() == 0)
+        matches!(self, Self::Map(map) if map.is_blank())
     }
 }
 
@@ -527,6 +526,7 @@ mod tests {
     use crate::layout::{
         geometry::{RUNS, Run},
         inode::Body,
+        version::Version,
     };
 
     /// Found on reading: a page that is read ahead while its directory is removed would still be in memory when another

@@ -1,21 +1,20 @@
 //! The first pass of a check: inode bitmaps, orphan bitmaps and every inode. What names them is
 //! not known yet.
 
-use blockstore::{Offset, PAGE};
+use blockstore::Offset;
 
 use super::{Check, Finding, Node};
 use crate::{
+    census::{Maps, Walk},
     error::Error,
     layout::{
+        Damaged,
         bitmap::Bitmap,
-        geometry::{BITS, INODE, InodeNo, LOG_SLOTS, SEGMENTS, SegmentNo, run_start},
+        geometry::{BITS, INODE, InodeNo, SegmentNo, run_start},
         inode::{FileType, Inode},
-        version::Version,
     },
 };
 
-/// Segments whose bitmaps are read at a time.
-const BATCH: u32 = 128;
 /// Inodes read past the last whose bit is set, to find some whose bit is wrongly clear.
 const BEYOND: u32 = 256;
 /// Inodes read at a time.
@@ -25,33 +24,23 @@ impl Check<'_> {
     /// Looks at every inode segment until there were so many blank ones that no used one can
     /// follow.
     pub(super) async fn inodes(&mut self) -> Result<(), Error> {
-        let mut blank = 0;
-        let mut at = 0;
-        while at < SEGMENTS && blank <= LOG_SLOTS {
-            self.rest.inodes(at..at + BATCH).await?;
-            let start = segment(at).inode_map();
-            let pages = self.disk.read(start, u64::from(BATCH) * 2 * PAGE).await?;
-            for (i, maps) in pages.chunks_exact(2 * PAGE as usize).enumerate() {
-                let segment = segment(at + i as u32);
-                let (map, orphans) = maps.split_at(PAGE as usize);
-                let map = self.bitmap(segment.inode_map(), map);
+        let mut walk = Walk::default();
+        while let Some(segments) = walk.ahead() {
+            self.rest.inodes(segments).await?;
+            for Maps { segment, inodes, orphans } in walk.read(&*self.disk).await? {
+                let map = self.bitmap(segment.inode_map(), inodes);
                 let orphans = self.bitmap(segment.orphan_map(), orphans);
-                if map.count() == 0 && orphans.count() == 0 {
-                    // One that was emptied says nothing of those behind it.
-                    blank = if map.version() == Version::ZERO { blank + 1 } else { 0 };
-                } else {
-                    blank = 0;
+                if map.count() > 0 || orphans.count() > 0 {
                     self.report.counts.inode_segments += 1;
                     self.segment(segment, &map, &orphans).await?;
                 }
             }
-            at += BATCH;
         }
         Ok(())
     }
 
-    pub(super) fn bitmap(&mut self, at: Offset, page: &[u8]) -> Bitmap {
-        Bitmap::decode(page).unwrap_or_else(|damaged| {
+    pub(super) fn bitmap(&mut self, at: Offset, read: Result<Bitmap, Damaged>) -> Bitmap {
+        read.unwrap_or_else(|damaged| {
             self.report.add(Finding::BadBlock { at, what: damaged.0 });
             Bitmap::blank()
         })

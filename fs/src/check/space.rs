@@ -6,6 +6,7 @@ use super::{Check, Finding, inodes::segment};
 use crate::{
     error::Error,
     layout::{
+        bitmap::Bitmap,
         geometry::{LAST_CLASS, Run, SEGMENTS, SegmentNo, Use},
         version::head,
     },
@@ -68,7 +69,7 @@ impl Check<'_> {
         if owned.is_empty() && matches!(head(page), Ok(None)) {
             return false;
         }
-        let bits = self.bitmap(at, page);
+        let bits = self.bitmap(at, Bitmap::decode(page));
         for (run, ino) in &owned {
             if !bits.get(run.slot()) {
                 self.report.add(Finding::RunNotInMap { run: *run, ino: *ino });

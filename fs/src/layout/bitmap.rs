@@ -50,6 +50,12 @@ impl Bitmap {
         Ok(bitmap)
     }
 
+    /// Whether it was never in a log and has no bit set.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.version() == Version::ZERO && self.set == 0
+    }
+
     /// The bytes of the page.
     #[must_use]
     pub fn bytes(&self) -> &[u8; PAGE as usize] {

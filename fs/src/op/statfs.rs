@@ -10,19 +10,16 @@ use world::Time;
 
 use crate::{
     attributes::Statfs,
+    census::{Maps, Walk},
     error::Error,
     fs::Fs,
     layout::{
-        bitmap::Bitmap,
         dirpage::MAX_NAME,
-        geometry::{BITS, LOG_SLOTS, SEGMENTS, SegmentNo},
-        version::Version,
+        geometry::{BITS, SEGMENTS, SegmentNo},
     },
     state::{Content, State},
 };
 
-/// Segments whose bitmaps are read at a time.
-const BATCH: u32 = 128;
 /// How long bitmaps are waited for, and how long a count is good.
 const MOMENT: Duration = Duration::from_secs(1);
 
@@ -68,23 +65,12 @@ impl Fs {
         census.counts.values().copied().map(u64::from).sum()
     }
 
-    /// Mounts take the lowest segment that is free: none is in use behind more blank ones than there can be mounts.
     async fn count_inodes(&self) -> Result<Counts, Error> {
-        let (mut counts, mut blank) = (Counts::new(), 0);
-        let mut batches = (0..SEGMENTS).step_by(BATCH as usize).filter_map(SegmentNo::new);
-        while let Some(first) = batches.next().filter(|_| blank <= LOG_SLOTS) {
-            let start = first.inode_map();
-            let pages = self.disk.read(start, u64::from(BATCH) * 2 * PAGE).await?;
-            for (number, page) in (0..).zip(pages.chunks_exact(PAGE as usize)).step_by(2) {
-                blank += 1;
-                // Damage is for fsck to tell.
-                if let Some(map) =
-                    Bitmap::decode(page).ok().filter(|map| map.version() != Version::ZERO)
-                {
-                    counts.insert(Offset(start.0 + number * PAGE), map.count());
-                    blank = 0;
-                }
-            }
+        let (mut walk, mut counts) = (Walk::default(), Counts::new());
+        while walk.ahead().is_some() {
+            // Damage is for fsck to tell.
+            let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));
+            counts.extend(walk.read(&*self.disk).await?.into_iter().filter_map(count));
         }
         Ok(counts)
     }
