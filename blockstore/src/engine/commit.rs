@@ -2,7 +2,7 @@
 //! one sync. Heavy ones go to slots in a round, which takes along what the journal has; one round is under way at a time, beside
 //! light commits of other chunks. A failure of the disk ends it. How changes come to their slots is not known here.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -128,10 +128,14 @@ impl Committer {
         let (asks, frozen) = {
             let mut state = self.inner.state.lock();
             // In the journal nothing may overtake what a round has of the same chunk: it builds on that, and vouches for it.
-            let is_light = |ask: &mut Ask| {
-                !state.round.as_ref().is_some_and(|heavy| heavy.meets(&ask.scope))
-                    && state.current.is_light(&ask.scope, self.inner.config.light)
+            let judge = |scope: &Vec<Hashes>| {
+                !state.round.as_ref().is_some_and(|heavy| heavy.meets(scope))
+                    && state.current.is_light(scope, self.inner.config.light)
             };
+            // Many ask for the same chunk, and judging walks over its blocks while writes wait.
+            let mut judged = BTreeMap::new();
+            let is_light =
+                |ask: &mut Ask| *judged.entry(ask.scope.clone()).or_insert_with_key(judge);
             let asks: Vec<Ask> = self.asks.extract_if(.., is_light).collect();
             let frozen = state.freeze(|layer| layer.freeze(&scope_of(&asks)));
             (asks, frozen)
