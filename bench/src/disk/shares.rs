@@ -26,6 +26,8 @@ use crate::gauge::used_by;
 
 /// Members are asked in turn, so often: the pace of a machine changes from second to second.
 const TURNS: u32 = 30;
+/// A turn that is so much too long has measured something else than reads.
+const HELD_UP: Duration = Duration::from_secs(1);
 
 type Counts = Arc<Mutex<BTreeMap<u64, u64>>>;
 
@@ -109,7 +111,7 @@ async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
         let (before, begun) = (used_by(*pid)?, Instant::now());
         let reads = drive(32, time / TURNS, read).await?.len();
         let used = used_by(*pid)? - before;
-        ensure!(begun.elapsed() < time * 3, "the reads were held up");
+        ensure!(begun.elapsed() < time / TURNS + HELD_UP, "the reads were held up");
         sums[place] = (sums[place].0 + used, sums[place].1 + reads);
     }
     Ok(sums
