@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(1);
 /// The most inodes that are taken along with one.
 const MOST: usize = 1024;
-/// The most names of a directory that are looked through for them.
+/// The most names of a directory that are looked through for them, and the most inodes with those between them.
 const NAMES: usize = 4 * MOST;
 /// The most pages of a directory that are read for that.
 const PAGES: usize = 256;
@@ -109,6 +109,7 @@ impl Fs {
         near.dedup();
         near.truncate(window);
         let left = window - near.len();
+        let near = self.with_between(near, mode);
         if self.lock_all(&near, mode, 1).await.is_ok()
             && self.load_inodes(near.clone()).await.is_ok()
         {
@@ -184,9 +185,24 @@ impl Fs {
         inos.iter().filter(|ino| !is_here(ino)).copied().collect()
     }
 
+    /// `inos`, and for who only looks what is lacking between those that lie near to each other. In a tree that is what is
+    /// below them; it comes with the same reads, and could not be kept without its locks.
+    fn with_between(&self, inos: Vec<InodeNo>, mode: Mode) -> Vec<InodeNo> {
+        if mode != Mode::Shared {
+            return inos;
+        }
+        let mut names: Vec<Name> = inos.iter().map(|ino| ino.lock()).collect();
+        names.sort_unstable();
+        let names =
+            stretches(&names, NEAR).into_iter().flat_map(|span| span.start().0..span.end().0);
+        let all: Vec<InodeNo> = names.map(Name).filter_map(InodeNo::of_lock).collect();
+        if all.len() > NAMES { inos } else { self.lacking(&all, mode) }
+    }
+
     /// Locks that are missing are asked for in one message that waits for nobody; inodes that are missing in memory are
     /// read together.
-    pub(crate) async fn bring(&self, mut inos: Vec<InodeNo>, mode: Mode) -> Result<(), Error> {
+    pub(crate) async fn bring(&self, inos: Vec<InodeNo>, mode: Mode) -> Result<(), Error> {
+        let mut inos = self.with_between(inos, mode);
         self.lock_all(&inos, mode, FEW).await?;
         {
             let state = self.state.lock();

@@ -79,6 +79,8 @@ async fn who_lists_a_tree_does_not_wait_in_each_directory() {
     let before = other.fs.numbers().waits;
     let files = walk(&other).await;
     assert_eq!(files, DIRECTORIES * DIRECTORIES * FILES);
+    let (read, there) = (other.disk.traffic().read_bytes, files * 512 + files / FILES * 4096);
+    assert!(read < there * 3 / 2, "{read} bytes were read for {there} of inodes and directories");
     assert_few(other.fs.numbers().waits - before);
     other.fs.close().await.unwrap();
 }
