@@ -311,6 +311,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_request_without_an_answer_is_followed_by_one_look_however_many_parts_it_has() {
+        let (listeners, _kernel) = mounted();
+        listeners.seats.lock().listening = 1;
+        [7, 7, 7, 8].into_iter().for_each(|request| listeners.linger(request));
+        assert_eq!(listeners.vain.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test]
     async fn who_rests_ends_with_who_listens() {
         let (listeners, _kernel) = mounted();
         let first = other(&listeners, |listeners| {
