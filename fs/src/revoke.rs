@@ -28,6 +28,9 @@ const FEW: usize = 4;
 const SMALL: u64 = 64 << 10;
 /// Who has wanted so many inodes in a beat, of each of which something had to be written first, will want more.
 const GOES_ON: usize = 16;
+/// So many files are then written ahead together, but none with more than so many bytes: the others would wait for it.
+const TOGETHER: usize = 1024;
+const LARGE: u64 = 1 << 20;
 
 #[async_trait]
 impl Holder for Fs {
@@ -88,16 +91,30 @@ impl Holder for Fs {
 }
 
 impl Fs {
-    /// Another mount goes through a tree that was made here: all that waits is written in large batches, since an inode at
+    /// Another mount goes through a tree that was made here: what waits is written in large batches, since an inode at
     /// a time costs several writes each.
     fn write_ahead(&self) {
         let Some(fs) = self.me.upgrade() else { return };
         self.world.spawn("write ahead", async move {
             // What fails will fail again when its lock goes.
-            if fs.sync().await.is_ok() {
-                let _ = fs.write_home(Cut::Now).await;
-            }
+            let _ = fs.place_small_files().await;
         });
+    }
+
+    /// Oldest first, and not all at once: the other mount goes on with the first while the next are written.
+    async fn place_small_files(&self) -> Result<(), Error> {
+        let files: Vec<InodeNo> = {
+            let state = self.state.lock();
+            let is_small = |ino: &InodeNo| {
+                state.inodes.get(ino).is_some_and(|slot| slot.data.dirty() <= LARGE)
+            };
+            state.dirty.values().map(|(ino, _)| *ino).filter(is_small).collect()
+        };
+        for some in files.chunks(TOGETHER) {
+            self.write_back(some.to_vec()).await?;
+        }
+        self.push().await?;
+        self.write_home(Cut::Now).await
     }
 
     /// Writes most of what is dirty, so that little is left when the gate is closed. An error will
@@ -216,6 +233,12 @@ fn segment_in(span: Span, kind: u8, segment: SegmentNo) -> bool {
 impl State {
     /// Files under `span` with something to write back.
     fn dirty_in(&self, span: Span) -> Vec<InodeNo> {
+        let Some((from, to)) = inodes(span) else { return Vec::new() };
+        // Mostly one inode is wanted, and there may be a hundred thousand that are dirty.
+        if to.0 - from.0 < self.dirty.len() as u64 {
+            let slots = self.inodes.range(from..to);
+            return slots.filter_map(|(ino, slot)| slot.dirty.and(Some(*ino))).collect();
+        }
         self.dirty.values().map(|(ino, _)| *ino).filter(|ino| span.contains(ino.lock())).collect()
     }
 
@@ -234,11 +257,17 @@ impl State {
 
     /// Notes that another mount wants `span`. Whether it is seen by this to go through many inodes.
     fn goes_on(&mut self, span: Span) -> bool {
-        let Some((ino, _)) = inodes(span) else { return false };
-        let unwritten = |slot: &Slot| slot.changed || slot.needs_write_back();
-        let waits =
-            self.inodes.get(&ino).is_some_and(unwritten) || self.in_log(ino.address()).is_some();
-        waits && self.wanted.insert(ino) && self.wanted.len() == GOES_ON
+        let Some((from, to)) = inodes(span).filter(|_| self.wanted.len() < GOES_ON) else {
+            return false;
+        };
+        for ino in (from.0..to.0).take(GOES_ON).map(InodeNo).filter(|ino| ino.is_valid()) {
+            let unwritten = |slot: &Slot| slot.changed || slot.needs_write_back();
+            if self.inodes.get(&ino).is_some_and(unwritten) || self.in_log(ino.address()).is_some()
+            {
+                self.wanted.insert(ino);
+            }
+        }
+        self.wanted.len() >= GOES_ON
     }
 
     /// Data under `span` could not be written back because the disk is full.

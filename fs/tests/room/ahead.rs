@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use fs::{Config, InodeNo, Kind};
 
-use crate::common::{Mount, ROOT, Volume, two};
+use crate::common::{Mount, ROOT, Volume, close, two};
 
 const DIRECTORIES: u64 = 12;
 const FILES: u64 = 10;
@@ -177,4 +177,26 @@ async fn of_a_directory_that_the_cache_cannot_hold_only_a_listing_reads_ahead() 
     let now = small.disk.traffic();
     assert!(now.reads > listed.reads + 100);
     assert_eq!(now.read_bytes - listed.read_bytes, (now.reads - listed.reads) * 4096);
+}
+
+#[tokio::test]
+async fn small_files_are_written_ahead_of_who_looks_at_one_after_the_other_and_a_large_one_is_not()
+{
+    const MIB: u64 = 1 << 20;
+    let (volume, maker, reader) = two().await;
+    for number in 0..2000 {
+        maker.file(ROOT, &number.to_string(), &[7; 4096]).await;
+    }
+    maker.file(ROOT, "large", &vec![7; 2 * MIB as usize]).await;
+    for number in 0..100 {
+        assert!(reader.find(ROOT, &number.to_string()).await.is_some());
+    }
+    let written = async {
+        while maker.fs.numbers().dirty_bytes >= 3 * MIB || maker.fs.numbers().dirty_metadata > 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Config::default().data_push_after / 2, written).await.unwrap();
+    assert_eq!(maker.fs.numbers().dirty_bytes / MIB, 2);
+    close(volume, maker, reader).await;
 }
