@@ -109,11 +109,7 @@ impl Fs {
         near.dedup();
         near.truncate(window);
         let left = window - near.len();
-        let near = self.with_between(near, mode);
-        if self.lock_all(&near, mode, 1).await.is_ok()
-            && self.load_inodes(near.clone()).await.is_ok()
-        {
-            self.load_tops(&near).await;
+        if self.bring_stretches(&near, mode, 1).await.is_ok() {
             self.bring_tree(found.dir, mode, left).await;
         }
     }
@@ -146,7 +142,7 @@ impl Fs {
                 let mut missing = self.lacking(&level, mode);
                 missing.truncate(left);
                 left -= missing.len();
-                self.bring(missing, mode).await?;
+                self.bring(&missing, mode).await?;
             }
             let parent = self.state.lock().inodes.get(&top).map(|slot| slot.inode.parent);
             match parent {
@@ -187,23 +183,34 @@ impl Fs {
 
     /// `inos`, and for who only looks what is lacking between those that lie near to each other. In a tree that is what is
     /// below them; it comes with the same reads, and could not be kept without its locks.
-    fn with_between(&self, inos: Vec<InodeNo>, mode: Mode) -> Vec<InodeNo> {
+    fn with_between(&self, inos: &[InodeNo], mode: Mode) -> Vec<InodeNo> {
         if mode != Mode::Shared {
-            return inos;
+            return inos.to_vec();
         }
-        let mut names: Vec<Name> = inos.iter().map(|ino| ino.lock()).collect();
-        names.sort_unstable();
-        let names =
-            stretches(&names, NEAR).into_iter().flat_map(|span| span.start().0..span.end().0);
+        let names = stretches(&locks_of(inos), NEAR)
+            .into_iter()
+            .flat_map(|span| span.start().0..span.end().0);
         let all: Vec<InodeNo> = names.map(Name).filter_map(InodeNo::of_lock).collect();
-        if all.len() > NAMES { inos } else { self.lacking(&all, mode) }
+        if all.len() > NAMES { inos.to_vec() } else { self.lacking(&all, mode) }
     }
 
     /// Locks that are missing are asked for in one message that waits for nobody; inodes that are missing in memory are
     /// read together.
-    pub(crate) async fn bring(&self, inos: Vec<InodeNo>, mode: Mode) -> Result<(), Error> {
-        let mut inos = self.with_between(inos, mode);
-        self.lock_all(&inos, mode, FEW).await?;
+    pub(crate) async fn bring(&self, inos: &[InodeNo], mode: Mode) -> Result<(), Error> {
+        self.bring_stretches(inos, mode, FEW).await
+    }
+
+    /// The same, and of what another mount holds the stretches of at least `least` names. What only lies between is taken if it is
+    /// free: nobody is disturbed for it.
+    async fn bring_stretches(
+        &self,
+        wanted: &[InodeNo],
+        mode: Mode,
+        least: u64,
+    ) -> Result<(), Error> {
+        let mut inos = self.with_between(wanted, mode);
+        self.lock_free(&inos, mode).await?;
+        self.lock_held(wanted, mode, least).await;
         {
             let state = self.state.lock();
             let is_held = |ino: &InodeNo| self.locks.held(ino.lock(), Mode::Shared).is_some();
@@ -362,22 +369,20 @@ impl Fs {
         names.retain(|name| !is_held(name) || is_shut(&state, name));
     }
 
-    /// Asks for the locks of many inodes: in one message for what is free; and for what another mount holds, because it
-    /// made these files, in one request for each stretch of at least `least` names, all at once, so that it flushes once
-    /// and not once a file. There may be some that are not got.
-    pub(crate) async fn lock_all(
-        &self,
-        inos: &[InodeNo],
-        mode: Mode,
-        least: u64,
-    ) -> Result<(), Error> {
-        let mut missing: Vec<Name> = inos.iter().map(|ino| ino.lock()).collect();
-        missing.sort_unstable();
+    /// Asks in one message for those locks of `inos` that nobody else holds.
+    async fn lock_free(&self, inos: &[InodeNo], mode: Mode) -> Result<(), Error> {
+        let mut missing = locks_of(inos);
         self.keep_missing(&mut missing, mode);
-        if missing.is_empty() {
-            return Ok(());
+        if !missing.is_empty() {
+            self.locks.hint(&missing, mode).await?;
         }
-        self.locks.hint(&missing, mode).await?;
+        Ok(())
+    }
+
+    /// Asks for those that another mount holds, because it made these files: in one request for each stretch of at least `least`
+    /// names, all at once, so that it flushes once and not once a file. There may be some that are not got.
+    async fn lock_held(&self, inos: &[InodeNo], mode: Mode, least: u64) {
+        let mut missing = locks_of(inos);
         self.keep_missing(&mut missing, mode);
         let deadline = self.world.clock.now() + PATIENCE;
         let ask = |span: Span| async move {
@@ -387,8 +392,14 @@ impl Fs {
         let missing = stretches(&missing, NEAR).into_iter();
         let missing = missing.filter(|span| span.end().0 - span.start().0 >= least);
         stream::iter(missing).for_each_concurrent(None, ask).await;
-        Ok(())
     }
+}
+
+/// In their order.
+fn locks_of(inos: &[InodeNo]) -> Vec<Name> {
+    let mut names: Vec<Name> = inos.iter().map(|ino| ino.lock()).collect();
+    names.sort_unstable();
+    names
 }
 
 /// Names of which each is at most `near` from the next one, as spans.

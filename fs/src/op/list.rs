@@ -83,7 +83,7 @@ impl Fs {
         if found.len() < inos.len() {
             let last = entries.last().map_or(0, |entry| entry.cookie);
             let next = self.names(dir, last, AHEAD.saturating_sub(inos.len())).await?;
-            self.bring([&inos[..], &named(&next)].concat(), Mode::Shared).await?;
+            self.bring(&[&inos[..], &named(&next)].concat(), Mode::Shared).await?;
             self.walk_around(dir).await;
             found = self.present(&inos).await?;
         }

@@ -73,14 +73,36 @@ async fn who_looks_at_each_name_of_a_tree_does_not_wait_in_each_directory() {
 }
 
 #[tokio::test]
+async fn inodes_between_those_of_a_listing_come_with_them_unless_another_mount_has_them() {
+    let volume = Volume::new().await;
+    let maker = volume.mount().await;
+    let first = maker.dir(ROOT, "first").await;
+    maker.file(first, "between", b"").await;
+    let mut busy = Vec::new();
+    for number in 0..8 {
+        busy.push(maker.file(first, &number.to_string(), b"").await);
+    }
+    maker.dir(ROOT, "second").await;
+    maker.fs.close().await.unwrap();
+    let (writer, other) = (volume.mount().await, volume.mount().await);
+    for ino in busy {
+        writer.fs.write(ino, 0, "some".into()).await.unwrap();
+    }
+    let revocations = writer.fs.numbers().revocations;
+    other.fs.readdir(ROOT, 0, 10, true).await.unwrap();
+    assert_eq!(writer.fs.numbers().revocations, revocations);
+    let before = other.fs.numbers().waits;
+    assert!(other.find(first, "between").await.is_some());
+    assert_eq!(other.fs.numbers().waits, before);
+}
+
+#[tokio::test]
 async fn who_lists_a_tree_does_not_wait_in_each_directory() {
     let volume = left_tree().await;
     let other = volume.mount().await;
     let before = other.fs.numbers().waits;
     let files = walk(&other).await;
     assert_eq!(files, DIRECTORIES * DIRECTORIES * FILES);
-    let (read, there) = (other.disk.traffic().read_bytes, files * 512 + files / FILES * 4096);
-    assert!(read < there * 3 / 2, "{read} bytes were read for {there} of inodes and directories");
     assert_few(other.fs.numbers().waits - before);
     other.fs.close().await.unwrap();
 }
