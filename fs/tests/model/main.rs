@@ -22,6 +22,7 @@ use cluster::Cluster;
 use crash::History;
 use drive::Player;
 use plan::{Dice, Plan};
+use tokio::runtime::Builder;
 use world::World;
 
 const OPERATIONS: u32 = 100;
@@ -33,7 +34,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 }
 
 /// Runs one sequence; a panic in it tells the seed, and so does one that does not end.
-async fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
+fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
     struct Seed<'a>(&'a str, u64);
     impl Drop for Seed<'_> {
         fn drop(&mut self) {
@@ -43,14 +44,17 @@ async fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
         }
     }
     let _seed = Seed(name, seed);
-    let world = World::real();
-    let deadline = world.clock.now() + Duration::from_secs(60);
-    let ended = world.until(deadline, sequence).await;
+    // Of its own: what is left of a cluster would go on ticking beside all that follow.
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let ended = runtime.block_on(async {
+        let world = World::real();
+        world.until(world.clock.now() + Duration::from_secs(60), sequence).await
+    });
     assert!(ended.is_ok(), "the sequence did not end");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_mount_does_what_the_model_does() {
+#[test]
+fn one_mount_does_what_the_model_does() {
     for seed in seeds(400) {
         one("one mount", seed, async {
             let cluster = Cluster::new(seed).await;
@@ -63,13 +67,12 @@ async fn one_mount_does_what_the_model_does() {
             player.compare_all().await;
             player.close().await;
             cluster.check().await;
-        })
-        .await;
+        });
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_mounts_in_turn_do_what_the_model_does() {
+#[test]
+fn two_mounts_in_turn_do_what_the_model_does() {
     for seed in seeds(300) {
         one("two mounts", seed, async {
             let cluster = Cluster::new(seed).await;
@@ -83,13 +86,12 @@ async fn two_mounts_in_turn_do_what_the_model_does() {
             player.compare_all().await;
             player.close().await;
             cluster.check().await;
-        })
-        .await;
+        });
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_synced_survives_a_mount_and_all_power() {
+#[test]
+fn what_was_synced_survives_a_mount_and_all_power() {
     for seed in seeds(100) {
         one("crash", seed, async {
             let cluster = Cluster::new(seed).await;
@@ -110,13 +112,12 @@ async fn what_was_synced_survives_a_mount_and_all_power() {
             player.compare_all().await;
             player.close().await;
             cluster.check().await;
-        })
-        .await;
+        });
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mount_that_dies_takes_only_its_own_latest_work_with_it() {
+#[test]
+fn a_mount_that_dies_takes_only_its_own_latest_work_with_it() {
     for seed in seeds(50) {
         one("one of two dies", seed, async {
             let cluster = Cluster::new(seed).await;
@@ -139,13 +140,12 @@ async fn a_mount_that_dies_takes_only_its_own_latest_work_with_it() {
             player.compare_all().await;
             player.close().await;
             cluster.check().await;
-        })
-        .await;
+        });
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
+#[test]
+fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
     for seed in seeds(120) {
         one("cut", seed, async {
             let cluster = Cluster::new(seed).await;
@@ -172,22 +172,21 @@ async fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
             player.compare_all().await;
             player.close().await;
             cluster.check().await;
-        })
-        .await;
+        });
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_mounts_at_one_time_each_see_their_own_names_right() {
+#[test]
+fn two_mounts_at_one_time_each_see_their_own_names_right() {
     for seed in seeds(80) {
-        one("at one time", seed, shared::run(seed)).await;
+        one("at one time", seed, shared::run(seed));
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_shows_what_is_changed_ahead_of_its_reader() {
+#[test]
+fn a_stream_shows_what_is_changed_ahead_of_its_reader() {
     for seed in seeds(60) {
-        one("stream", seed, stream::run(seed)).await;
+        one("stream", seed, stream::run(seed));
     }
 }
 
