@@ -1,7 +1,7 @@
 //! Bugs that are made on purpose, each of which a test must catch. The table of docs/reliability.md says which test; it is
 //! the only place that does. The bugs that schedules of the simulator find are hunted by the simulator itself.
 
-use std::path::Path;
+use std::{path::Path, process::Command};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -43,12 +43,18 @@ fn rows(text: &str) -> Vec<Row> {
     rows
 }
 
+/// The tests that may catch a bug. Always of the whole workspace, or the crates of others would be compiled once more.
+fn seeded_tests() -> Command {
+    let mut command = cargo(&["nextest", "run", "--release", "--workspace", "--lib"]);
+    command.args(["--test", "room", "--test", "jobs", "--test", "model"]);
+    command.args(["--features", "plumeria-sim/seeded-bugs"]);
+    command
+}
+
 /// Runs one test, with a bug or without any; tells whether it passed.
 fn passes(test: &str, bug: Option<&str>) -> Result<bool> {
-    // Always of the whole workspace, or the crates of others would be compiled once more.
-    let mut command = cargo(&["nextest", "run", "--release", "--workspace", "--lib"]);
-    command.args(["--test", "room", "--test", "jobs", "--retries", "0", "--cargo-quiet"]);
-    command.args(["--features", "plumeria-sim/seeded-bugs", "--status-level", "none"]);
+    let mut command = seeded_tests();
+    command.args(["--retries", "0", "--cargo-quiet", "--status-level", "none"]);
     command.arg("-E").arg(format!("test(/(^|::){test}$/)"));
     command.envs(bug.map(|bug| ("PLUMERIA_BUG", bug)));
     let ended = command.output().with_context(|| format!("start {command:?}"))?;
@@ -69,8 +75,8 @@ pub(crate) fn check(root: &Path, only: &[String]) -> Result<()> {
         bail!("docs/reliability.md names no test that catches {odd:?}");
     }
     rows.retain(|row| only.is_empty() || only.contains(&row.bug));
-    let mut build = cargo(&["nextest", "run", "--release", "--workspace", "--lib", "--no-run"]);
-    build.args(["--test", "room", "--test", "jobs", "--features", "plumeria-sim/seeded-bugs"]);
+    let mut build = seeded_tests();
+    build.arg("--no-run");
     run(build)?;
     let mut missed = Vec::new();
     for Row { bug, test } in rows {

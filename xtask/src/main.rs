@@ -273,7 +273,7 @@ fn files() -> Result<()> {
     programs.arg("400");
     run(programs)?;
     let test = |binary| cargo(&["test", "--release", "--quiet", "--workspace", "--test", binary]);
-    // Of each of six kinds.
+    // Of each of seven kinds.
     let mut model = test("model");
     model.env("PLUMERIA_MODEL_RUNS", "3400");
     run(model)?;
