@@ -44,7 +44,7 @@ pub use attributes::{
 pub use config::{Config, Numbers};
 pub use error::Error;
 pub use fs::Fs;
-pub use kernel::{HELD_BACK, KernelCache};
+pub use kernel::{HELD_BACK, KernelCache, SizeNow};
 pub use lockservice::{
     Mode,
     advisory::{Claim, Claimant, Claimed, Patience, Stretch},

@@ -197,7 +197,7 @@ impl Fs {
         if let Some(kernel) = kernel.filter(|_| !lost.is_empty()) {
             self.world.spawn("forget what is lost", async move {
                 for ino in lost {
-                    kernel.drop_pages(ino, None).await;
+                    kernel.drop_pages(ino, &|| None).await;
                 }
             });
         }

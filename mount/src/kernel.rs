@@ -6,13 +6,14 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fuse::{Ino, Notifier, Size, Stale};
+use fuse::{Ino, Notifier, Stale};
 use futures_util::{StreamExt, pin_mut, stream};
 use world::World;
 
 use crate::{
-    flights::{ALL, Flights, Range, around, free_page},
+    flights::{ALL, Flights, Range, around},
     known::Known,
+    sizes::Sizes,
     words::ino_out,
 };
 
@@ -28,14 +29,15 @@ const ABREAST: usize = 256;
 pub(crate) struct Kernel {
     pub(crate) world: World,
     pub(crate) flights: Arc<Flights>,
+    pub(crate) sizes: Arc<Sizes>,
     pub(crate) notifier: Notifier,
     pub(crate) known: Arc<Known>,
 }
 
 impl Kernel {
-    async fn pages(&self, ino: Ino, size: Option<u64>) {
+    async fn pages(&self, ino: Ino, size: fs::SizeNow<'_>) {
         let flying = self.flights.within(ino, ALL);
-        tell_size(&self.notifier, ino, size, &flying).await;
+        self.sizes.tell(&self.notifier, ino, size, &flying).await;
         for rest in around(ALL, &flying) {
             self.forget(ino, rest).await;
         }
@@ -82,23 +84,9 @@ impl Kernel {
     }
 }
 
-/// The kernel learns the size of a file, unless requests hold every page of its end.
-pub(crate) async fn tell_size(
-    notifier: &Notifier,
-    ino: Ino,
-    size: Option<u64>,
-    flying: &[(u64, Range)],
-) {
-    if let Some(bytes) = size
-        && let Some(free_page) = free_page(bytes, flying)
-    {
-        notifier.tell_size(ino, Size { bytes, free_page }, WAITS).await;
-    }
-}
-
 #[async_trait]
 impl fs::KernelCache for Kernel {
-    async fn drop_pages(&self, ino: fs::InodeNo, size: Option<u64>) {
+    async fn drop_pages(&self, ino: fs::InodeNo, size: fs::SizeNow<'_>) {
         let ino = ino_out(ino);
         if self.known.has(ino) {
             self.pages(ino, size).await;
@@ -117,6 +105,6 @@ impl fs::KernelCache for Kernel {
     async fn drop_all(&self) {
         self.notifier.forget_all_names();
         let all = self.known.all();
-        stream::iter(all).for_each_concurrent(ABREAST, |ino| self.pages(ino, None)).await;
+        stream::iter(all).for_each_concurrent(ABREAST, |ino| self.pages(ino, &|| None)).await;
     }
 }

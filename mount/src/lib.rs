@@ -10,6 +10,7 @@ mod flights;
 mod kernel;
 mod known;
 mod served;
+mod sizes;
 mod system;
 mod words;
 

@@ -35,6 +35,7 @@ pub async fn serve(
         fs: Arc::new(RwLock::new(fs.clone())),
         known: known.clone(),
         flights: flights.clone(),
+        sizes: Arc::default(),
         claims: Claims::default(),
         retries_until: world.clock.now().into(),
         attached: false.into(),
@@ -44,8 +45,13 @@ pub async fn serve(
     });
     let session = fuse::serve(world, system.clone(), path, options).await?;
     let notifier = session.notifier();
-    let kernel =
-        Arc::new(Kernel { world: world.clone(), flights, notifier: notifier.clone(), known });
+    let kernel = Arc::new(Kernel {
+        world: world.clone(),
+        flights,
+        sizes: system.sizes.clone(),
+        notifier: notifier.clone(),
+        known,
+    });
     fs.attach_kernel(kernel.clone());
     // Only now can a revocation reach the kernel; what was answered before had no time to keep.
     system.keep_names.store(notifier.can_forget_names(), std::sync::atomic::Ordering::SeqCst);

@@ -26,6 +26,7 @@ use crate::{
     claims::Claims,
     flights::{Flights, Request},
     known::Known,
+    sizes::Sizes,
     words::{
         LAST_BYTE, allocate_in, attributes_out, caller_in, claim_in, claimed_out, error_out,
         ino_in, ino_out, kind_in, kind_out, lock_kind_out, maker_in, set_in, xattr_mode_in,
@@ -38,6 +39,7 @@ pub(crate) struct System {
     pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
     pub(crate) known: Arc<Known>,
     pub(crate) flights: Arc<Flights>,
+    pub(crate) sizes: Arc<Sizes>,
     pub(crate) claims: Claims,
     /// Until when a look-up may be of a call that was told `ESTALE`.
     pub(crate) retries_until: Mutex<Time>,
@@ -135,6 +137,10 @@ impl FileSystem for System {
         let entry = self.settled(self.fs().setattr(ino_in(ino), set).await).await?;
         if resized && self.synchronous {
             self.fs().fsync(ino_in(ino)).await.map_err(error_out)?;
+        }
+        if resized && self.sizes.outwait().await {
+            // The lock may have gone meanwhile.
+            return Ok((attributes_out(&entry.attributes), Duration::ZERO));
         }
         Ok(self.attributes(&entry))
     }

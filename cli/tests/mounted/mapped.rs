@@ -105,3 +105,31 @@ fn a_mapping_and_writes_past_the_kernels_pages_see_each_other() {
         Command::new("python3").args(["-c", BESIDE]).arg(cluster.path("mnt/f")).output().unwrap();
     assert!(output.status.success(), "{}", said(&output));
 }
+
+/// Cuts a file off and stores to its last page, again and again, while another mount keeps looking at it.
+const CUT: &str = "
+import mmap, os, sys, time
+file = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
+os.ftruncate(file, 4096)
+page, parent, end = mmap.mmap(file, 4096), os.getpid(), time.monotonic() + 4
+if os.fork() == 0:
+    while os.getppid() == parent: os.stat(sys.argv[2])
+    os._exit(0)
+while time.monotonic() < end:
+    os.ftruncate(file, 65536)
+    os.ftruncate(file, 100)
+    assert os.lseek(file, 0, os.SEEK_END) == 100, 'the kernel has an old size'
+    page[0] = 1
+    page.flush()
+    assert os.fstat(file).st_size == 100, 'the file has grown'
+";
+
+#[test]
+fn a_size_from_before_a_truncation_does_not_come_back_with_a_revocation() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    cluster.mount_again();
+    let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
+    let output = Command::new("python3").args(["-c", CUT]).args(paths).output().unwrap();
+    assert!(output.status.success(), "{}", said(&output));
+}

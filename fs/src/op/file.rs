@@ -82,13 +82,19 @@ impl Fs {
     }
 
     /// As [`Fs::write`], for what a mapping has made of a page. The kernel may be giving it back in order to forget it, so this
-    /// is never held back.
+    /// is never held back. What lies behind the end of the file is left out, whatever end the kernel believes in.
     ///
     /// # Errors
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.told(ino)?;
-        self.run_io(|tx| tx.write(ino, Some(offset), &data)).await.map(drop)
+        self.run_io(|tx| {
+            tx.hold(ino.lock(), Mode::Exclusive)?;
+            tx.regular(ino)?;
+            let within = tx.state.inodes[&ino].size.saturating_sub(offset).min(data.len() as u64);
+            tx.write(ino, Some(offset), &data.slice(..within as usize)).map(drop)
+        })
+        .await
     }
 
     /// Writes all of `data` at the end of the file, wherever that is by then on any mount; returns

@@ -77,7 +77,7 @@ impl Fs {
             if kind.is_none_or(|kind| kind == FileType::Directory) {
                 kernel.drop_names(ino).await;
             }
-            kernel.drop_pages(ino, self.size_of(ino)).await;
+            kernel.drop_pages(ino, &|| self.size_of(ino)).await;
         };
         stream::iter(inos).for_each_concurrent(ABREAST, forget).await;
     }

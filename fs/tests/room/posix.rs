@@ -412,3 +412,15 @@ async fn who_comes_second_to_make_a_file_opens_it_only_if_it_is_plainly_his() {
     let refused = m.fs.create_or_open(ROOT, b"sealed", 0o644, ME, true).await;
     assert_eq!(refused.unwrap_err(), fs::Error::Exists);
 }
+
+/// Found by fsx: the kernel believed in a size from before a truncation, and gave the last page back whole.
+#[tokio::test]
+async fn a_page_of_a_mapping_does_not_make_its_file_longer() {
+    let volume = Volume::new().await;
+    let m = volume.mount().await;
+    let ino = m.file(ROOT, "f", b"old").await;
+    for offset in [0, PAGE] {
+        m.fs.write_mapped(ino, offset, vec![b'x'; PAGE as usize].into()).await.unwrap();
+    }
+    assert_eq!(m.content(ino).await, b"xxx");
+}

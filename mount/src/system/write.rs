@@ -9,7 +9,6 @@ use fuse::{Ino, Result, Stale, WriteHow};
 use super::System;
 use crate::{
     flights::{ALL, PAGE, Range, Request},
-    kernel::tell_size,
     words::{error_out, ino_in},
 };
 
@@ -83,11 +82,13 @@ impl System {
 
     /// Has the kernel forget some pages of a file, and its attributes.
     fn drop_pages(&self, ino: Ino, (from, to): Range) -> impl Future<Output = ()> + use<> {
-        let (fs, flights, notifier) =
-            (self.fs(), self.flights.clone(), self.notifier.read().clone());
+        let (fs, flights, sizes, notifier) =
+            (self.fs(), self.flights.clone(), self.sizes.clone(), self.notifier.read().clone());
         async move {
             let Some(notifier) = notifier else { return };
-            tell_size(&notifier, ino, fs.size_of(ino_in(ino)), &flights.within(ino, ALL)).await;
+            sizes
+                .tell(&notifier, ino, &|| fs.size_of(ino_in(ino)), &flights.within(ino, ALL))
+                .await;
             if let Err(stuck) = notifier.forget(ino, Stale::pages(from, to), PATIENCE).await {
                 tracing::error!(%stuck, "a written page may be stale");
             }

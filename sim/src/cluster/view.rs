@@ -55,7 +55,7 @@ pub(super) struct Kernel {
 
 #[async_trait]
 impl KernelCache for Kernel {
-    async fn drop_pages(&self, ino: InodeNo, _size: Option<u64>) {
+    async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
         self.world.clock.sleep(SLOW).await;
         self.kept.lock().forget(ino);
     }

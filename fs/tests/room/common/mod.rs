@@ -277,7 +277,7 @@ pub(crate) struct Kernel(pub Mutex<Vec<(InodeNo, &'static str)>>);
 
 #[async_trait]
 impl KernelCache for Kernel {
-    async fn drop_pages(&self, ino: InodeNo, _size: Option<u64>) {
+    async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
         self.0.lock().push((ino, "pages"));
     }
     async fn drop_names(&self, directory: InodeNo) {
