@@ -75,19 +75,20 @@ pub struct Stale {
     /// Pages, by the first byte and the one behind the last; only the attributes if there are none.
     pages: Option<(u64, u64)>,
     begun: Arc<AtomicBool>,
+    missed: Arc<AtomicBool>,
 }
 
 impl Stale {
     /// Pages and attributes.
     #[must_use]
     pub fn pages(from: u64, to: u64) -> Self {
-        Self { pages: Some((from, to)), begun: Arc::default() }
+        Self { pages: Some((from, to)), begun: Arc::default(), missed: Arc::default() }
     }
 
     /// Attributes only: the kernel never waits for a request on their account.
     #[must_use]
     pub fn attributes() -> Self {
-        Self { pages: None, begun: Arc::default() }
+        Self { pages: None, begun: Arc::default(), missed: Arc::default() }
     }
 
     /// Becomes true when the kernel is told; it forgets the attributes first, and may then wait for pages.
@@ -95,12 +96,19 @@ impl Stale {
     pub fn begun(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.begun)
     }
+
+    /// Becomes true if the kernel had no such inode: not any more, or not yet.
+    #[must_use]
+    pub fn missed(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.missed)
+    }
 }
 
-/// What is to be forgotten of an inode by one message, and who wants to know that it began.
+/// What is to be forgotten of an inode by one message, and who wants to know how it went.
 struct Wanted {
     pages: Option<(u64, u64)>,
     begun: Vec<Arc<AtomicBool>>,
+    missed: Vec<Arc<AtomicBool>>,
 }
 
 impl Wanted {
@@ -112,12 +120,13 @@ impl Wanted {
             (one, other) => one.or(other),
         };
         self.begun.extend(other.begun);
+        self.missed.extend(other.missed);
     }
 }
 
 impl From<Stale> for Wanted {
     fn from(stale: Stale) -> Self {
-        Self { pages: stale.pages, begun: vec![stale.begun] }
+        Self { pages: stale.pages, begun: vec![stale.begun], missed: vec![stale.missed] }
     }
 }
 
@@ -266,7 +275,11 @@ impl Shared {
             payload[..8].copy_from_slice(&ino.0.to_ne_bytes());
             payload[8..16].copy_from_slice(&offset.to_ne_bytes());
             payload[16..].copy_from_slice(&length.to_ne_bytes());
-            report("inode", send(device, CODE_INODE, &payload));
+            let sent = send(device, CODE_INODE, &payload);
+            for missed in &wanted.missed {
+                missed.store(sent == Err(Errno::NOENT), Ordering::Relaxed);
+            }
+            report("inode", sent);
         });
     }
 

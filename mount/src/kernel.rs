@@ -23,6 +23,9 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// How long a READ or WRITE that is being answered may take before it is taken for one that waits for the lock
 /// which is on its way out.
 const WAITS: Duration = fs::HELD_BACK.saturating_mul(2);
+/// How long the kernel may take to make an inode of which it was told, and how often it is asked meanwhile.
+const ARRIVAL: Duration = Duration::from_secs(2);
+const AGAIN: Duration = Duration::from_millis(1);
 /// Invalidations under way at once, when all is forgotten.
 const ABREAST: usize = 256;
 
@@ -56,10 +59,29 @@ impl Kernel {
         }
     }
 
+    /// The kernel makes an inode only when the process that has looked it up runs again, and then with the attributes of that
+    /// answer. So one that it has not, and has not given back, is waited for.
     async fn forget(&self, ino: Ino, range: Range) {
         let clock = &self.world.clock;
+        let end = clock.now() + ARRIVAL;
+        loop {
+            let stale = Stale::pages(range.0, range.1);
+            let missed = stale.missed();
+            self.forget_once(ino, stale).await;
+            if !missed.load(Ordering::Relaxed) || !self.known.has(ino) {
+                return;
+            }
+            if clock.now() >= end {
+                tracing::warn!(?ino, "the kernel has not taken an answer: attributes may be stale");
+                return;
+            }
+            clock.sleep(AGAIN).await;
+        }
+    }
+
+    async fn forget_once(&self, ino: Ino, stale: Stale) {
+        let clock = &self.world.clock;
         let start = clock.now();
-        let stale = Stale::pages(range.0, range.1);
         let begun = stale.begun();
         let forgotten = self.notifier.forget(ino, stale, PATIENCE);
         pin_mut!(forgotten);
@@ -87,10 +109,8 @@ impl Kernel {
 #[async_trait]
 impl fs::KernelCache for Kernel {
     async fn drop_pages(&self, ino: fs::InodeNo, size: fs::SizeNow<'_>) {
-        let ino = ino_out(ino);
-        if self.known.has(ino) {
-            self.pages(ino, size).await;
-        }
+        // Also if it is not known: the answer that makes it so may be just under way.
+        self.pages(ino_out(ino), size).await;
     }
 
     /// The epoch is stepped instead of naming each name: a name's invalidation would wait for whatever
