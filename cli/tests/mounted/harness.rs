@@ -16,6 +16,12 @@ pub(crate) fn plumeria(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).output().expect("the program starts")
 }
 
+/// Runs a Python `script` on these paths; it must end well.
+pub(crate) fn python(script: &str, paths: &[PathBuf]) {
+    let output = Command::new("python3").args(["-c", script]).args(paths).output().unwrap();
+    assert!(output.status.success(), "{}", said(&output));
+}
+
 /// What a process said, for a failing assertion.
 pub(crate) fn said(output: &Output) -> String {
     format!(

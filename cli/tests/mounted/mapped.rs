@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::{Cluster, said};
+use crate::harness::{Cluster, python, said};
 
 /// Counts the numbers at some places of a mapping up for two seconds, with a statement before and one after each count, and says how often.
 const COUNTER: &str = "
@@ -101,9 +101,7 @@ for number in range(3000):
 fn a_mapping_and_writes_past_the_kernels_pages_see_each_other() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    let output =
-        Command::new("python3").args(["-c", BESIDE]).arg(cluster.path("mnt/f")).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    python(BESIDE, &[cluster.path("mnt/f")]);
 }
 
 /// Cuts a file off and stores to its last page, again and again, while another mount keeps looking at it.
@@ -129,7 +127,5 @@ fn a_size_from_before_a_truncation_does_not_come_back_with_a_revocation() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_again();
-    let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
-    let output = Command::new("python3").args(["-c", CUT]).args(paths).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    python(CUT, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
 }

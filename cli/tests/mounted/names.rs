@@ -1,10 +1,10 @@
 //! Names that another mount removes or makes while the kernel is on its way through them.
 
-use std::{fs, io::ErrorKind, os::unix::fs::MetadataExt as _, process::Command};
+use std::{fs, io::ErrorKind, os::unix::fs::MetadataExt as _};
 
 use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 
-use crate::harness::{Cluster, said};
+use crate::harness::{Cluster, python};
 
 #[test]
 fn a_file_that_two_mounts_keep_making_and_removing_can_always_be_opened() {
@@ -72,7 +72,5 @@ fn an_invalidation_that_overtakes_the_first_look_up_of_a_file_is_not_lost() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     cluster.mount_again();
-    let mounts = [cluster.path("mnt"), cluster.path("mnt2")];
-    let output = Command::new("python3").args(["-c", FIRST_LOOK]).args(mounts).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    python(FIRST_LOOK, &[cluster.path("mnt"), cluster.path("mnt2")]);
 }
