@@ -46,7 +46,7 @@ fn rows(text: &str) -> Vec<Row> {
 /// The tests that may catch a bug. Always of the whole workspace, or the crates of others would be compiled once more.
 fn seeded_tests() -> Result<Command> {
     let mut command = seeded::Build::locate()?.cargo(&["nextest", "run", "--lib"]);
-    command.args(["--test", "room", "--test", "jobs", "--test", "model"]);
+    command.args(["--test", "integration", "--test", "jobs", "--test", "model"]);
     Ok(command)
 }
 
