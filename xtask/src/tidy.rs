@@ -111,7 +111,10 @@ fn source(file: &Path, text: &str, findings: &mut Vec<String>) {
         if line.trim_end() != line {
             findings.push(format!("{name}:{number}: trailing blanks"));
         }
-        if line.trim_start().starts_with("pub use") && line.contains("::*") {
+        // Compatibility aliases mirror whole modules under their released paths.
+        let is_alias = file.iter().any(|part| part == "compat.rs" || part == "compat")
+            || line.contains("compat::");
+        if !is_alias && line.trim_start().starts_with("pub use") && line.contains("::*") {
             findings.push(format!("{name}:{number}: `pub use ...::*` hides what is public"));
         }
         if marks.iter().any(|mark| line.contains(mark)) {
