@@ -1,114 +1,123 @@
-//! Bugs that can be switched on, to show that the simulation finds them. Without the feature
-//! `seeded-bugs` there is none, and the compiler removes every trace of the question.
+//! The seeded bugs of this crate, and the check that catches each. See [`world::bug`].
 
-/// A bug.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Bug {
-    /// The head answers before the members after it have the write.
-    AnswerBeforeTail,
-    /// A flush is answered without a commit.
-    FlushNothing,
-    /// A server that lost its memory says that it has everything.
-    RestartAsInSync,
-    /// A fence is confirmed with a write of its session under way.
-    ConfirmAtOnce,
-    /// A replica shows what the tail may not have yet.
-    ShowUncommitted,
-    /// A retry is taken for a new mutation.
-    ForgetSequences,
-    /// A server goes on without a lease.
-    IgnoreLease,
-    /// The map cuts a server off before its lease ran out.
-    CutTooEarly,
-    /// Requests of another chain version are served.
-    IgnoreVersion,
-    /// The highest version of a block wins, whoever has it.
-    HighestWins,
-    /// A new member serves without what it lacks.
-    JoinEmpty,
-    /// The sessions that are fenced are not looked up.
-    AdmitFenced,
+world::seeded_bugs! {
+    simulated {
+        AnswerBeforeTail(
+            "answer-before-tail",
+            "the head answers before the members after it have the write",
+            Simulation
+        ),
+        FlushNothing(
+            "flush-nothing",
+            "a flush is answered without a commit",
+            Simulation
+        ),
+        RestartAsInSync(
+            "restart-as-in-sync",
+            "a server that lost its memory says that it has everything",
+            Simulation
+        ),
+        ConfirmAtOnce(
+            "confirm-at-once",
+            "a fence is confirmed with a write of its session under way",
+            Simulation
+        ),
+        ShowUncommitted(
+            "show-uncommitted",
+            "a replica shows what the tail may not have yet",
+            Simulation
+        ),
+        ForgetSequences(
+            "forget-sequences",
+            "a retry is taken for a new mutation",
+            Simulation
+        ),
+        IgnoreLease(
+            "ignore-lease",
+            "a server goes on without a lease",
+            Simulation
+        ),
+        CutTooEarly(
+            "cut-too-early",
+            "the map cuts a server off before its lease ran out",
+            Simulation
+        ),
+        IgnoreVersion(
+            "ignore-version",
+            "requests of another chain version are served",
+            Simulation
+        ),
+        HighestWins(
+            "highest-wins",
+            "the highest version of a block wins, whoever has it",
+            Test("a_stale_replica_with_a_higher_version_is_replaced")
+        ),
+        JoinEmpty(
+            "join-empty",
+            "a new member serves without what it lacks",
+            Simulation
+        ),
+        AdmitFenced(
+            "admit-fenced",
+            "the sessions that are fenced are not looked up",
+            Simulation
+        ),
+    }
+    test_only {
+        FoundRecordUnsynced(
+            "found-record-unsynced",
+            "what a killed block server left in its journal passes for synced",
+            Test("a_record_that_a_killed_server_had_not_synced_outlives_a_power_loss_after_a_flush")
+        ),
+        JournalUnsynced(
+            "journal-unsynced",
+            "a small write is acknowledged before the block server's journal is on the disk",
+            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+        ),
+        SlotsGivenEarly(
+            "slots-given-early",
+            "a block is written over another that the index on the disk still needs",
+            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+        ),
+        FoundExtentUnsynced(
+            "found-extent-unsynced",
+            "so does the name of an extent file that it made",
+            Test("an_extent_file_whose_name_a_killed_server_had_not_synced_outlives_a_power_loss")
+        ),
+        ExtentsUnsynced(
+            "extents-unsynced",
+            "a block server's index says where blocks are before these are on the disk",
+            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+        ),
+        CleanMarkStays(
+            "clean-mark-stays",
+            "a block server that was killed passes for one that was stopped",
+            Test("what_was_committed_is_there_after_a_crash_and_what_was_not_is_gone")
+        ),
+        JournalOvertakes(
+            "journal-overtakes",
+            "a small write is acknowledged while earlier ones to its chunk are still on their way to slots",
+            Test("a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk")
+        ),
+        EmptyFillingStays(
+            "empty-filling-stays",
+            "after a start the index goes on naming an empty filling of the journal, and the next start misses the newest",
+            Test("light_commits_outlive_two_crashes_in_the_midst_of_heavy_ones")
+        ),
+    }
 }
 
 impl Bug {
-    /// All of them.
-    pub const ALL: [Self; 12] = [
-        Self::AnswerBeforeTail,
-        Self::FlushNothing,
-        Self::RestartAsInSync,
-        Self::ConfirmAtOnce,
-        Self::ShowUncommitted,
-        Self::ForgetSequences,
-        Self::IgnoreLease,
-        Self::CutTooEarly,
-        Self::IgnoreVersion,
-        Self::HighestWins,
-        Self::JoinEmpty,
-        Self::AdmitFenced,
-    ];
-
-    /// What it is called.
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `description`")]
     #[must_use]
-    pub fn name(self) -> &'static str {
-        self.words().0
-    }
-
-    /// What it does.
-    #[must_use]
-    pub fn what(self) -> &'static str {
-        self.words().1
-    }
-
-    fn words(self) -> (&'static str, &'static str) {
-        match self {
-            Self::AnswerBeforeTail => (
-                "answer-before-tail",
-                "the head answers before the members after it have the write",
-            ),
-            Self::FlushNothing => ("flush-nothing", "a flush is answered without a commit"),
-            Self::RestartAsInSync => {
-                ("restart-as-in-sync", "a server that lost its memory says that it has everything")
-            }
-            Self::ConfirmAtOnce => {
-                ("confirm-at-once", "a fence is confirmed with a write of its session under way")
-            }
-            Self::ShowUncommitted => {
-                ("show-uncommitted", "a replica shows what the tail may not have yet")
-            }
-            Self::ForgetSequences => ("forget-sequences", "a retry is taken for a new mutation"),
-            Self::IgnoreLease => ("ignore-lease", "a server goes on without a lease"),
-            Self::CutTooEarly => {
-                ("cut-too-early", "the map cuts a server off before its lease ran out")
-            }
-            Self::IgnoreVersion => {
-                ("ignore-version", "requests of another chain version are served")
-            }
-            Self::HighestWins => {
-                ("highest-wins", "the highest version of a block wins, whoever has it")
-            }
-            Self::JoinEmpty => ("join-empty", "a new member serves without what it lacks"),
-            Self::AdmitFenced => ("admit-fenced", "the sessions that are fenced are not looked up"),
-        }
+    pub const fn what(self) -> &'static str {
+        self.description()
     }
 }
 
-#[cfg(feature = "seeded-bugs")]
-std::thread_local! {
-    static ON: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
-}
-
-/// Switches a bug on for this thread, or none.
-#[cfg(feature = "seeded-bugs")]
+#[doc(hidden)]
+#[deprecated(note = "use `Bug::choose`")]
 pub fn seed(bug: Option<Bug>) {
-    ON.set(bug);
-}
-
-#[cfg(feature = "seeded-bugs")]
-pub(crate) fn on(bug: Bug) -> bool {
-    ON.get() == Some(bug) || world::is_seeded(bug.name())
-}
-
-#[cfg(not(feature = "seeded-bugs"))]
-pub(crate) const fn on(_: Bug) -> bool {
-    false
+    Bug::choose(bug);
 }

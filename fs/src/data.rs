@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use self::allocation::CachedMap;
 use crate::{
+    bug::{self, Bug},
     layout::{
         geometry::{locate, run_start},
         inode::Inode,
@@ -136,7 +137,7 @@ impl FilePages {
         if dirty.is_some() {
             self.dirty += new.cost();
             self.unwritten.insert(page);
-            if !world::is_seeded("keep-written-extent") {
+            if !bug::is_enabled(Bug::KeepWrittenExtent) {
                 self.bytes -= self.extents.remove(bytes_of(page..page + 1));
             }
         } else {

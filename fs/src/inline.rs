@@ -125,7 +125,7 @@ impl InlinePages {
         let live: Vec<Offset> =
             self.live.extract_if(from..to, |_, _| true).map(|(at, _)| at).collect();
         let takes = live.len() as u64 * OVERHEAD;
-        if !bug::on(Bug::KeepInline) {
+        if !bug::is_enabled(Bug::KeepInline) {
             self.cancelled.extend(live);
         }
         takes

@@ -112,14 +112,14 @@ impl Fs {
     /// last holder may have written in between.
     fn held_before(&self, ticket: &Ticket, locks: impl Iterator<Item = Name>) -> BTreeSet<Name> {
         let state = self.state.lock();
-        let any = world::is_seeded("keep-early-loads");
+        let any = bug::is_enabled(Bug::KeepEarlyLoads);
         locks.filter(|lock| any || self.still(&state, ticket, *lock)).collect()
     }
 
     fn still(&self, state: &State, ticket: &Ticket, lock: Name) -> bool {
         let gates = &state.gates;
         let free = match ticket.access {
-            _ if bug::on(Bug::KeepOldLoads) => true,
+            _ if bug::is_enabled(Bug::KeepOldLoads) => true,
             // The revocation waits for this very load: refusing it would stop both.
             Access::Finish => gates.kept_since(&ticket.gates, lock),
             Access::Operation | Access::Io | Access::Plan => {

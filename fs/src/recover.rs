@@ -58,7 +58,7 @@ impl Recovery {
         tracing::info!(session = dead.0, "recovering a dead session");
         // An incompatible feature may change the journal's format.
         features::check_supported(features::read(&self.disk).await?, false)?;
-        if !bug::on(Bug::RecoverUnfenced) {
+        if !bug::is_enabled(Bug::RecoverUnfenced) {
             self.disk.fence(Fence(dead.0)).await?;
         }
         self.world.pass("recovery: fenced").await;
@@ -71,11 +71,11 @@ impl Recovery {
             blocks += replay(&self.disk, found, held).await?;
             slots.push(slot);
         }
-        for segment in space_segments(held).filter(|_| !bug::on(Bug::SkipMark)) {
+        for segment in space_segments(held).filter(|_| !bug::is_enabled(Bug::SkipMark)) {
             mark(&self.disk, segment).await?;
         }
         self.world.pass("recovery: replayed").await;
-        if !world::is_seeded("log-blanked-early") {
+        if !bug::is_enabled(Bug::LogBlankedEarly) {
             self.disk.flush().await?;
         }
         self.world.pass("recovery: flushed").await;
@@ -236,7 +236,7 @@ async fn replay(
 /// Whether the session died with this very grant: under one that ended before, everything was flushed in place.
 fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
     let ours = |held: &Held| held.grant == grant && held.span.contains(lock);
-    exclusive(held).any(ours) || bug::on(Bug::ReplayAnyGrant)
+    exclusive(held).any(ours) || bug::is_enabled(Bug::ReplayAnyGrant)
 }
 
 /// Writes the bytes of files that travelled in the log in place; of each page the last word counts. Says how many pages.
@@ -298,7 +298,7 @@ async fn replay_group(disk: &Arc<dyn VirtualDisk>, group: Group) -> Result<usize
         // Also what is there already is written, by us: the dead session, or a recoverer that died, may have sent it and
         // not lived to flush it, and our flush is only of what we wrote. (With no log left, nobody could do it again.)
         let newer = apply_newer(&mut image[from..to], changes)?;
-        if !newer && world::is_seeded("only-news-written") {
+        if !newer && bug::is_enabled(Bug::OnlyNewsWritten) {
             continue;
         }
         changed += usize::from(newer);
@@ -320,7 +320,7 @@ fn apply_newer(block: &mut [u8], changes: &[Change]) -> Result<bool, Damaged> {
     let mut version = version_of(block)?;
     let before = version;
     for change in changes {
-        if change.version > version || bug::on(Bug::ReplayAnyVersion) {
+        if change.version > version || bug::is_enabled(Bug::ReplayAnyVersion) {
             change.apply(block)?;
             version = change.version;
         }

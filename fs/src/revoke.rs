@@ -131,7 +131,7 @@ impl Fs {
                 .retain(|ino| state.inodes.get(ino).is_some_and(|slot| slot.data.dirty() <= LARGE));
             dirty
         };
-        if !dirty.is_empty() && !bug::on(Bug::ReleaseUnwritten) {
+        if !dirty.is_empty() && !bug::is_enabled(Bug::ReleaseUnwritten) {
             let _ = self.write_out(dirty).await;
         }
         // The log is on its way while the kernel forgets.
@@ -154,7 +154,7 @@ impl Fs {
         let until = self.world.clock.now() + self.config.patience / 2;
         loop {
             let dirty = self.state.lock().dirty_in(span);
-            if dirty.is_empty() || bug::on(Bug::ReleaseUnwritten) {
+            if dirty.is_empty() || bug::is_enabled(Bug::ReleaseUnwritten) {
                 return Ok(());
             }
             self.write_out(dirty).await?;
@@ -182,7 +182,7 @@ impl Fs {
         }
         self.world.pass("revocation: written back").await;
         // What another write-out has under way counts as not in place.
-        while self.state.lock().away_from_home(span) && !bug::on(Bug::ReleaseUnflushed) {
+        while self.state.lock().away_from_home(span) && !bug::is_enabled(Bug::ReleaseUnflushed) {
             let written = pin!(self.write_home(Cut::Later));
             // What follows, cutting the log, is nothing that the lock has to wait for.
             let in_place = pin!(self.settled(|state| !state.away_from_home(span)));

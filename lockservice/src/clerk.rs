@@ -39,7 +39,7 @@ use world::{Task, Time, World};
 
 use crate::{
     advisory::{Claim, Claimed, Patience},
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     error::Error,
     group::Shard,
     locks::{Held, Holder, Locks, Pin, Recoverer},
@@ -501,7 +501,7 @@ impl Locks for Clerk {
     fn held(&self, name: Name, mode: Mode) -> Option<Held> {
         let now = self.shared.world.clock.now();
         let held = self.shared.state.lock().machine.held.touch(name, now)?;
-        let valid = self.shared.valid() || seeded(Bug::PausedUsesGrant);
+        let valid = self.shared.valid() || bug::is_enabled(Bug::PausedUsesGrant);
         (held.mode >= mode && valid).then_some(held)
     }
 

@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use world::{Task, Time, World};
 
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     engine::Engine,
     error::Error,
     group::{LockGroup, MoveId, Shard},
@@ -323,7 +323,7 @@ impl Service for Server {
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        if !seeded(Bug::ListenAtDeposed) {
+        if !bug::is_enabled(Bug::ListenAtDeposed) {
             self.engine.barrier(deadline).await?;
         }
         let mut inner = self.inner.lock();
@@ -353,7 +353,7 @@ impl Service for Server {
         if renewal.report.len() > MAX_REPORT {
             return Err(Error::Protocol(format!("a report of {} bytes", renewal.report.len())));
         }
-        if !seeded(Bug::RenewalByDeposed) {
+        if !bug::is_enabled(Bug::RenewalByDeposed) {
             self.engine.barrier(deadline).await?;
         }
         let mut inner = self.inner.lock();

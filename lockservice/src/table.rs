@@ -38,7 +38,7 @@ pub use checkpoint::Damaged;
 pub use locks::Mark;
 
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     group::{LockGroup, MoveId, Shard},
     locks::Held,
     message::{Ask, Client, Command, Event, Reply, Seq, Ticket},
@@ -220,7 +220,7 @@ impl Table {
 
     fn change(&mut self, session: SessionId, seq: Seq, ops: &[Op]) -> Reply {
         let Some(row) = self.live(session) else { return Reply::Expired };
-        if seq <= row.tree_seq && !seeded(Bug::ChangeTwice) {
+        if seq <= row.tree_seq && !bug::is_enabled(Bug::ChangeTwice) {
             // The answer to an older one has been given up by whoever asked.
             let again = row.tree_last.clone().filter(|_| seq == row.tree_seq);
             return again.map_or(Reply::Refused, Reply::Tree);
@@ -241,7 +241,7 @@ impl Table {
         else {
             return if unmet { Reply::Unmet } else { Reply::Expired };
         };
-        if seq <= row.seq && !seeded(Bug::BatchTwice) {
+        if seq <= row.seq && !bug::is_enabled(Bug::BatchTwice) {
             let again = row.refused.filter(|_| seq == row.seq);
             return again.map_or(Reply::Done, |(group, by)| Reply::Moved { group, by });
         }

@@ -9,6 +9,7 @@
 //! It knows no locks' internals, no Raft, no FUSE and nothing of how blocks are kept.
 
 mod api;
+pub mod bug;
 mod client;
 mod counters;
 mod error;

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use world::{File, OpenMode, Time, World};
 
 use crate::{
+    bug::{self, Bug},
     error::Error,
     history,
     proto::{Attempt, JobRow, Log},
@@ -136,7 +137,7 @@ impl JobStore {
             *known = term;
             self.cancel();
         }
-        term == *known || world::is_seeded("deposed-obeyed")
+        term == *known || bug::is_enabled(Bug::DeposedObeyed)
     }
 
     /// The newest coordinator that was heard of.

@@ -1,6 +1,6 @@
 //! Deliberate bugs: each changes one condition of this room, so that the simulator can show that it would find it.
 //!
-//! They exist only with the feature `seeded-bugs`, which no real program turns on; without it [`on`] is a constant and
+//! They exist only with the feature `seeded-bugs`, which no real program turns on; without it [`is_enabled`] is a constant and
 //! nothing of this file is left. One bug is in force on a thread at a time. This file says what each does; what finds
 //! it is no business of this room.
 
@@ -76,13 +76,13 @@ pub enum Bug {
 /// Whether this bug is in force.
 #[cfg(not(feature = "seeded-bugs"))]
 #[inline]
-pub(crate) const fn on(_: Bug) -> bool {
+pub(crate) const fn is_enabled(_: Bug) -> bool {
     false
 }
 
 /// Whether this bug is in force on this thread.
 #[cfg(feature = "seeded-bugs")]
-pub(crate) fn on(bug: Bug) -> bool {
+pub(crate) fn is_enabled(bug: Bug) -> bool {
     CHOSEN.get() == Some(bug)
 }
 

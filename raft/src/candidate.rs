@@ -46,7 +46,7 @@ impl Node {
         let mut need = self.need_all();
         let stage = Stage::Vote(need);
         let mut granted = BTreeSet::new();
-        if bug::on(Bug::OwnVoteUnsynced) {
+        if bug::is_enabled(Bug::OwnVoteUnsynced) {
             need = Sequence::ZERO;
             granted.insert(self.config.id);
         }

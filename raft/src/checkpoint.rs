@@ -59,10 +59,11 @@ impl Node {
     /// Whether the log here has everything that the checkpoint stands for; what follows it here may be committed and
     /// must stay (section 7).
     fn covered(&mut self, checkpoint: &Checkpoint) -> bool {
-        if self.log.has(checkpoint.last) && !bug::on(Bug::ForgetTail) {
+        if self.log.has(checkpoint.last) && !bug::is_enabled(Bug::ForgetTail) {
             self.commit = self.commit.max(checkpoint.last.index);
         }
-        let covered = checkpoint.last.index <= self.commit && !bug::on(Bug::OlderCheckpoint);
+        let covered =
+            checkpoint.last.index <= self.commit && !bug::is_enabled(Bug::OlderCheckpoint);
         if covered && self.incoming.as_ref().is_some_and(|i| i.checkpoint == *checkpoint) {
             self.incoming = None;
         }
@@ -101,7 +102,7 @@ impl Node {
             self.applied = last.index;
             self.reconfigure();
             self.restoring = self.need_all();
-            let early = bug::on(Bug::RestoreEarly);
+            let early = bug::is_enabled(Bug::RestoreEarly);
             let need = if early { Sequence::ZERO } else { self.restoring };
             self.outbox.hold(need, Effect::Restore(checkpoint));
         }

@@ -21,13 +21,13 @@ impl Node {
             State::Leader(leader) => Some(leader.heard(self)),
             _ => self.heard,
         };
-        !bug::on(Bug::DisregardLeader)
+        !bug::is_enabled(Bug::DisregardLeader)
             && heard.is_some_and(|heard| self.now < heard + self.config.election_min)
     }
 
     /// Somebody asks whether it would win in `term`.
     pub(crate) fn pre_vote_asked(&mut self, from: MemberId, term: Term, last: Position) {
-        let rebuilding = self.hard.rebuilding && !bug::on(Bug::EmptiedVotes);
+        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
         let free = !self.hears_leader() && !rebuilding;
         let granted = term > self.hard.term && free && last.covers(self.log.last());
         // A refusal bears this node's term, so that one who lags can catch up with it.
@@ -37,9 +37,10 @@ impl Node {
 
     /// Somebody campaigns in this term.
     pub(crate) fn vote_asked(&mut self, from: MemberId, last: Position) {
-        let free = self.hard.vote.is_none_or(|vote| vote == from || bug::on(Bug::VoteTwice));
+        let free =
+            self.hard.vote.is_none_or(|vote| vote == from || bug::is_enabled(Bug::VoteTwice));
         let waits = matches!(self.state, State::Follower(Follower { leader: None, .. }));
-        let rebuilding = self.hard.rebuilding && !bug::on(Bug::EmptiedVotes);
+        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
         let granted = free && waits && !rebuilding && last.covers(self.log.last());
         if granted {
             if self.hard.vote != Some(from) {
@@ -47,7 +48,8 @@ impl Node {
             }
             self.arm();
         }
-        let need = if bug::on(Bug::VoteUnsynced) { Sequence::ZERO } else { self.need_all() };
+        let need =
+            if bug::is_enabled(Bug::VoteUnsynced) { Sequence::ZERO } else { self.need_all() };
         self.send(from, Body::VoteReply { granted }, need);
     }
 
@@ -95,7 +97,7 @@ impl Node {
                 let outcome = Outcome::Accepted { matched: matched.min(stable) };
                 self.send_reply(from, round, outcome, self.need_hard());
             }
-            Outcome::Accepted { .. } if bug::on(Bug::AckUnsynced) => {
+            Outcome::Accepted { .. } if bug::is_enabled(Bug::AckUnsynced) => {
                 self.send_reply(from, round, outcome, self.need_hard());
             }
             Outcome::Accepted { .. } => self.send_reply(from, round, outcome, self.need_all()),
@@ -130,7 +132,7 @@ impl Node {
             }
             prev = base;
         }
-        let fits = if bug::on(Bug::MatchByIndex) {
+        let fits = if bug::is_enabled(Bug::MatchByIndex) {
             self.log.term(prev.index).is_some()
         } else {
             self.log.has(prev)
@@ -142,7 +144,9 @@ impl Node {
         for entry in entries {
             match self.log.term(entry.index) {
                 // A repeated or late message; what came after these entries must stay.
-                Some(term) if term == entry.term && !bug::on(Bug::TruncateAlways) => continue,
+                Some(term) if term == entry.term && !bug::is_enabled(Bug::TruncateAlways) => {
+                    continue;
+                }
                 Some(term) if entry.index <= self.commit && term != entry.term => {
                     self.halt("a leader lacks an entry that was committed");
                     return None;
@@ -153,7 +157,7 @@ impl Node {
             self.log.append(entry);
         }
         self.reconfigure();
-        let known = if bug::on(Bug::CommitUnmatched) { self.log.last().index } else { end };
+        let known = if bug::is_enabled(Bug::CommitUnmatched) { self.log.last().index } else { end };
         self.commit = self.commit.max(commit.min(known));
         Some(Outcome::Accepted { matched: end })
     }

@@ -57,12 +57,12 @@ impl Incoming {
         self.term = self.term.max(term);
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         let size = self.checkpoint.size;
-        if end > size || (chunk.offset > self.received && !bug::on(Bug::WrongOffset)) {
+        if end > size || (chunk.offset > self.received && !bug::is_enabled(Bug::WrongOffset)) {
             return Taken::Again;
         }
         let question = chunk.data.is_empty() && (size > 0 || self.whole.is_some());
         let follows = chunk.offset == self.received
-            || (chunk.offset > self.received && bug::on(Bug::WrongOffset));
+            || (chunk.offset > self.received && bug::is_enabled(Bug::WrongOffset));
         if follows && !question {
             self.received = end;
             self.whole = (end == size).then_some(sequence);

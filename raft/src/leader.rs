@@ -169,10 +169,14 @@ impl Node {
     /// with one of this term (section 5.4.2, figure 8).
     pub(crate) fn advance(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        let own =
-            if bug::on(Bug::CountUnsynced) { self.log.last().index } else { self.log.stable() };
+        let own = if bug::is_enabled(Bug::CountUnsynced) {
+            self.log.last().index
+        } else {
+            self.log.stable()
+        };
         let held = leader.agreed(self, own, |p| p.matched);
-        let own_term = bug::on(Bug::CommitOldTerm) || self.log.term(held) == Some(self.hard.term);
+        let own_term =
+            bug::is_enabled(Bug::CommitOldTerm) || self.log.term(held) == Some(self.hard.term);
         if held > self.commit && own_term {
             let done = self.log.bytes_between(self.commit, held);
             self.commit = held;

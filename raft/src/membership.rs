@@ -136,7 +136,7 @@ impl Node {
     fn go_to(&mut self, target: &Configuration) {
         let current = self.log.configuration().1.clone();
         let mut next = target.clone();
-        if next.voters != current.voters && !bug::on(Bug::NoJoint) {
+        if next.voters != current.voters && !bug::is_enabled(Bug::NoJoint) {
             next.outgoing.clone_from(&current.voters);
         }
         self.configure(next);
@@ -154,7 +154,7 @@ impl Node {
     pub(crate) fn advance_change(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let (configured, current) = self.log.configuration().clone();
-        let early = bug::on(Bug::LeaveJointEarly) && current.is_joint();
+        let early = bug::is_enabled(Bug::LeaveJointEarly) && current.is_joint();
         if (configured > self.commit && !early) || self.commit < leader.first {
             return;
         }

@@ -25,10 +25,10 @@ impl Position {
     /// Whether a log that ends here is at least as up to date as one that ends at `other` (section 5.4.1).
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
-        if bug::on(Bug::ShortLogElected) {
+        if bug::is_enabled(Bug::ShortLogElected) {
             return true;
         }
-        if bug::on(Bug::LongestLogElected) {
+        if bug::is_enabled(Bug::LongestLogElected) {
             return self.index >= other.index;
         }
         (self.term, self.index) >= (other.term, other.index)

@@ -83,7 +83,7 @@ impl Node {
     pub fn new(config: Config, seed: u64, stored: Stored) -> Result<Self, Error> {
         config.check()?;
         let mut hard = stored.hard;
-        if bug::on(Bug::ForgetVote) {
+        if bug::is_enabled(Bug::ForgetVote) {
             hard.vote = None;
         }
         let partial = stored.partial.clone();

@@ -19,7 +19,7 @@ pub(crate) struct Voters {
 impl Voters {
     pub(crate) fn new(configuration: &Configuration) -> Self {
         let Configuration { mut voters, outgoing, learners } = configuration.clone();
-        if bug::on(Bug::LearnerCounted) {
+        if bug::is_enabled(Bug::LearnerCounted) {
             voters.extend(learners);
             voters.sort_unstable();
         }
@@ -44,7 +44,7 @@ impl Voters {
     /// The largest value that a majority has reached, of the old and of the new group. Nobody agrees on nothing.
     pub(crate) fn agreed<T: Ord + Default + Copy>(&self, value: impl Fn(MemberId) -> T) -> T {
         let new = majority(&self.voters, &value);
-        if self.outgoing.is_empty() || bug::on(Bug::NewMajorityOnly) {
+        if self.outgoing.is_empty() || bug::is_enabled(Bug::NewMajorityOnly) {
             new
         } else {
             new.min(majority(&self.outgoing, &value))
@@ -67,7 +67,7 @@ fn majority<T: Ord + Default + Copy>(members: &[MemberId], value: impl Fn(Member
     }
     let values = &mut all[..count];
     values.sort_unstable();
-    let half = if bug::on(Bug::HalfIsMost) { count } else { count.saturating_sub(1) };
+    let half = if bug::is_enabled(Bug::HalfIsMost) { count } else { count.saturating_sub(1) };
     values.get(half / 2).copied().unwrap_or_default()
 }
 

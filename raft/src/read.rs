@@ -41,7 +41,7 @@ struct Batch {
 impl Reads {
     pub(crate) fn add(&mut self, asker: Asker) {
         match &mut self.asked {
-            Some(batch) if bug::on(Bug::ReadJoinsRound) => batch.askers.push(asker),
+            Some(batch) if bug::is_enabled(Bug::ReadJoinsRound) => batch.askers.push(asker),
             _ => self.waiting.push(asker),
         }
     }
@@ -59,8 +59,9 @@ impl Reads {
 
     /// A quorum answered this round: gives the followers to be told, and the index.
     pub(crate) fn confirm(&mut self, round: Round) -> Option<(Index, Vec<(MemberId, Serial)>)> {
-        let Batch { index, askers, .. } =
-            self.asked.take_if(|batch| batch.round <= round || bug::on(Bug::ReadUnproven))?;
+        let Batch { index, askers, .. } = self
+            .asked
+            .take_if(|batch| batch.round <= round || bug::is_enabled(Bug::ReadUnproven))?;
         let mut others = Vec::new();
         for asker in askers {
             match asker {
@@ -87,7 +88,9 @@ impl Reads {
 impl Node {
     /// Somebody wants an index from this leader.
     pub(crate) fn read_at_leader(&mut self, asker: Asker, mode: ReadMode) {
-        let runs = self.leased().is_some_and(|end| self.now < end || bug::on(Bug::LeaseWithoutEnd));
+        let runs = self
+            .leased()
+            .is_some_and(|end| self.now < end || bug::is_enabled(Bug::LeaseWithoutEnd));
         let leased = mode == ReadMode::Lease && runs;
         let (commit, State::Leader(leader)) = (self.commit, &mut self.state) else { return };
         match asker {
@@ -113,8 +116,11 @@ impl Node {
     /// Until when this leader needs no round to know that it leads, if it knows what is committed and has a lease.
     pub(crate) fn leased(&self) -> Option<Duration> {
         let State::Leader(leader) = &self.state else { return None };
-        let length =
-            if bug::on(Bug::LongLease) { self.config.election_max } else { self.config.lease() };
+        let length = if bug::is_enabled(Bug::LongLease) {
+            self.config.election_max
+        } else {
+            self.config.lease()
+        };
         leader.lease.end(length).filter(|_| self.commit >= leader.first)
     }
 
@@ -122,7 +128,7 @@ impl Node {
     pub(crate) fn begin_reads(&mut self) {
         let (commit, sent) = (self.commit, self.clock);
         let State::Leader(leader) = &mut self.state else { return };
-        let knows = commit >= leader.first || bug::on(Bug::ReadBeforeNoop);
+        let knows = commit >= leader.first || bug::is_enabled(Bug::ReadBeforeNoop);
         if leader.reads.wants_round() && knows {
             let round = leader.begin_round(sent);
             leader.urgent = true;
@@ -144,7 +150,7 @@ impl Node {
 
     /// Answers reads whose index the state machine has reached.
     pub(crate) fn release_reads(&mut self) {
-        if !self.outbox.is_done(self.restoring) && !bug::on(Bug::ReadBeforeRestore) {
+        if !self.outbox.is_done(self.restoring) && !bug::is_enabled(Bug::ReadBeforeRestore) {
             return;
         }
         self.release_asks();

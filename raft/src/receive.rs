@@ -43,7 +43,7 @@ impl Node {
                 _ => self.follow(term, None),
             }
         } else if term < self.hard.term
-            && !(bug::on(Bug::StaleAnswers) && matches!(body, Body::AppendReply(_)))
+            && !(bug::is_enabled(Bug::StaleAnswers) && matches!(body, Body::AppendReply(_)))
         {
             return self.answer_stale(from, &body);
         }

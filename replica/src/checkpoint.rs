@@ -23,6 +23,7 @@ use raft::{Checkpoint, Chunk, Configuration, Index, Position, Term, codec};
 use world::{Disk, File, OpenMode};
 
 use crate::{
+    bug::{self, Bug},
     config::GroupId,
     error::{Error, REBUILD},
     log::{Owner, check_version, seal_header, u64_at},
@@ -137,7 +138,7 @@ impl Files {
             let (size, digest) = out.finish()?;
             let checkpoint = Checkpoint { last, configuration, size, digest };
             file.write_all_at(&self.encode_header(&checkpoint), 0)?;
-            if !world::is_seeded("checkpoint-unsynced") {
+            if !bug::is_enabled(Bug::CheckpointUnsynced) {
                 file.sync()?;
             }
             Ok((checkpoint, file))

@@ -26,6 +26,7 @@
 //!   memory. A transfer that broke goes on where it stopped.
 
 mod apply;
+pub mod bug;
 mod checkpoint;
 mod client;
 mod command;

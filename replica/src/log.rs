@@ -26,7 +26,11 @@ use raft::{Entry, HardState, Index, Persist, Position};
 use wire::{ClusterId, NodeId, Versions};
 use world::{Disk, File, OpenMode};
 
-use crate::{config::GroupId, error::Error};
+use crate::{
+    bug::{self, Bug},
+    config::GroupId,
+    error::Error,
+};
 
 mod format;
 mod recover;
@@ -286,7 +290,7 @@ fn make_segment(
     file.write_all_at(&bytes, 0)?;
     file.sync()?;
     disk.rename(&beside, path)?;
-    if !world::is_seeded("log-name-unsynced") {
+    if !bug::is_enabled(Bug::LogNameUnsynced) {
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
     }
     Ok((file, end as u64))

@@ -42,9 +42,9 @@ macro_rules! seeded {
 seeded!(sim::raft::Raft, raft::Bug::ALL, raft::Bug::choose);
 seeded!(sim::lockservice::Lockservice, lockservice::bug::Bug::ALL, lockservice::bug::Bug::choose);
 seeded!(sim::shell::Shell, lockservice::bug::Bug::ALL, lockservice::bug::Bug::choose);
-seeded!(sim::blockstore::Blockstore, blockstore::bug::Bug::ALL, blockstore::bug::seed);
-seeded!(sim::cluster::Cluster, fs::bug::Bug::ALL, fs::bug::seed);
-seeded!(sim::cluster::Files, fs::bug::Bug::ALL, fs::bug::seed);
+seeded!(sim::blockstore::Blockstore, blockstore::bug::Bug::ALL, blockstore::bug::Bug::choose);
+seeded!(sim::cluster::Cluster, fs::bug::Bug::ALL, fs::bug::Bug::choose);
+seeded!(sim::cluster::Files, fs::bug::Bug::ALL, fs::bug::Bug::choose);
 
 /// Puts a bug in force on this thread; none if there is no name.
 ///

@@ -231,7 +231,7 @@ impl Machine {
 
     /// Whether this member is at chain version `chain`, whatever its phase.
     pub(crate) fn at(&self, chain: ChainVersion) -> Result<(), Refusal> {
-        let other = chain != self.version() && !bug::on(Bug::IgnoreVersion);
+        let other = chain != self.version() && !bug::is_enabled(Bug::IgnoreVersion);
         if self.chain.is_none() || other || self.phase == Phase::Out {
             return Err(Refusal::Stale(self.version()));
         }
@@ -441,7 +441,7 @@ impl Machine {
     /// nothing of it can come to be (it must be refused from now on).
     pub(crate) fn is_quiet(&mut self, session: Fence) -> bool {
         // While members are made equal nothing is read; what they are then, they stay.
-        if self.phase != Phase::Serving || !self.is_head() || bug::on(Bug::ConfirmAtOnce) {
+        if self.phase != Phase::Serving || !self.is_head() || bug::is_enabled(Bug::ConfirmAtOnce) {
             return true;
         }
         let of_session = |ticket: &Ticket| ticket.writer.session == session;

@@ -50,7 +50,7 @@ pub(crate) fn judges(standings: &[Standing]) -> Vec<usize> {
         let places = standings.iter().enumerate();
         places.filter(|(_, standing)| wanted.contains(standing)).map(|(place, _)| place).collect()
     };
-    if bug::on(Bug::HighestWins) {
+    if bug::is_enabled(Bug::HighestWins) {
         return (0..standings.len()).collect();
     }
     let fresh = of(&[Standing::Serving, Standing::Leaving]);
@@ -80,7 +80,9 @@ pub(crate) fn plan(standings: &[Standing], holdings: &[Holding]) -> Vec<Bring> {
         let to: Vec<usize> = places
             .clone()
             .filter(|place| standings[*place] != Standing::Leaving && has(*place, block) != version)
-            .filter(|place| standings[*place] != Standing::Syncing || !bug::on(Bug::JoinEmpty))
+            .filter(|place| {
+                standings[*place] != Standing::Syncing || !bug::is_enabled(Bug::JoinEmpty)
+            })
             .collect();
         if to.is_empty() {
             continue;

@@ -50,7 +50,7 @@ impl SeenTable {
         let record = self.writers.entry(ticket.writer).or_default();
         record.touched = clock;
         record.raise(ticket.floor);
-        let known = if bug::on(Bug::ForgetSequences) {
+        let known = if bug::is_enabled(Bug::ForgetSequences) {
             Known::New
         } else if ticket.sequence < record.floor {
             Known::Below

@@ -11,6 +11,7 @@ use wire::Version;
 use world::{File, OpenMode, World};
 
 use super::{EngineConfig, probe};
+use crate::bug::{self, Bug};
 use crate::store::StoreError;
 
 /// The names that a block server creates in its directory.
@@ -98,7 +99,7 @@ impl Dir {
     /// Takes the mark of the clean stop away: from now on there may be something to lose.
     pub(crate) fn begin(&self, world: &World) -> Result<(), StoreError> {
         let clean = self.path.join("clean");
-        if world.disk.exists(&clean) && !world::is_seeded("clean-mark-stays") {
+        if world.disk.exists(&clean) && !bug::is_enabled(Bug::CleanMarkStays) {
             world.disk.remove(&clean).map_err(|error| unusable(&clean, &error))?;
             world.disk.sync_dir(&self.path).map_err(|error| unusable(&self.path, &error))?;
         }

@@ -13,6 +13,7 @@ use super::{
     handles::{Handle, HandleCache},
     rows::{Slot, UNIT_SLOTS},
 };
+use crate::bug::{self, Bug};
 use crate::disk::BLOCK;
 
 /// Units of one extent file: 1 GiB.
@@ -42,7 +43,7 @@ impl Files {
     pub(crate) fn open(world: &World, dir: &Path) -> io::Result<Self> {
         world.disk.create_dir_all(dir)?;
         // A process that was killed may have made a file and not synced its name.
-        if !world::is_seeded("found-extent-unsynced") {
+        if !bug::is_enabled(Bug::FoundExtentUnsynced) {
             world.disk.sync_dir(dir)?;
         }
         let handles = HandleCache::new((world.disk.descriptor_limit() / 16).clamp(8, 1024));
@@ -155,7 +156,7 @@ impl<'a> Writer<'a> {
     /// Makes all writes so far durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         let unsynced = std::mem::take(&mut self.unsynced);
-        if world::is_seeded("extents-unsynced") {
+        if bug::is_enabled(Bug::ExtentsUnsynced) {
             return Ok(());
         }
         unsynced.into_values().try_for_each(|file| file.sync())

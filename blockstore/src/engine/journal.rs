@@ -9,6 +9,7 @@ use bytes::Bytes;
 use world::{File, OpenMode, World};
 
 use crate::{
+    bug::{self, Bug},
     disk::PAGE,
     message::checksum,
     store::overlay::{Dirty, Key, Layer, PAGE_BYTES, Page},
@@ -107,7 +108,7 @@ impl Journal {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
             // A process that was killed may have written a record and not synced it. What is read now passes for durable.
-            if !world::is_seeded("found-record-unsynced") {
+            if !bug::is_enabled(Bug::FoundRecordUnsynced) {
                 file.sync().map_err(named)?;
             }
             let size = file.size().map_err(named)? / PAGE * PAGE;
@@ -197,7 +198,7 @@ impl Journal {
             stage.extend_from_slice(bytes);
         }
         self.write(&stage, &mut next)?;
-        if !world::is_seeded("journal-unsynced") {
+        if !bug::is_enabled(Bug::JournalUnsynced) {
             self.files[next.file()].file.sync()?;
         }
         (self.next, self.last, self.stage) = (next, head.bytes, stage);

@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use world::{World, disk::Sharers};
 
 use crate::{
+    bug::{self, Bug},
     disk::Space,
     message::{BlockContent, Change},
     place::{BlockId, BlockVersion, ServerId, Volume},
@@ -153,7 +154,7 @@ struct Heavy {
 
 impl Heavy {
     fn meets(&self, scope: &[Hashes]) -> bool {
-        !world::is_seeded("journal-overtakes")
+        !bug::is_enabled(Bug::JournalOvertakes)
             && scope.iter().any(|asked| self.scope.iter().any(|own| own.meets(*asked)))
     }
 }
@@ -249,7 +250,7 @@ impl Engine {
         let mut settler = Settler::new(Arc::clone(&inner));
         // Also if that filling was empty: a start looks no further than at the one after that which the index names.
         if journal.filling() != filling
-            && !(older.is_empty() && world::is_seeded("empty-filling-stays"))
+            && !(older.is_empty() && bug::is_enabled(Bug::EmptyFillingStays))
         {
             settler.leave(older, journal.filling(), Vec::new());
         }

@@ -15,6 +15,7 @@ use super::{
     rows::{self, Entry, Slot},
 };
 use crate::{
+    bug::{self, Bug},
     disk::{BLOCK, PAGE},
     message::checksum,
     store::{
@@ -171,7 +172,7 @@ impl Settler {
     fn release(&self, slot: Slot) {
         let mut slots = self.inner.slots.lock();
         slots.free(slot);
-        if world::is_seeded("slots-given-early") {
+        if bug::is_enabled(Bug::SlotsGivenEarly) {
             slots.release();
         }
     }

@@ -87,7 +87,7 @@ pub(super) fn due(
     let mut due = Vec::new();
     let until = |one: &Acting| {
         let until = if one.heard { one.until } else { one.until.max(since + lease * UNHEARD) };
-        if bug::on(Bug::CutTooEarly) { until - lease / 2 } else { until }
+        if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until }
     };
     let leases: Vec<_> = acting.iter().map(|one| (one.start, until(one))).collect();
     let silent = over(&leases, now, lease);

@@ -167,7 +167,7 @@ impl Server {
         link: Arc<dyn MapLink>,
         dial: Arc<dyn Dial>,
     ) -> Result<Arc<Self>, LinkError> {
-        let whole = store.was_clean() || bug::on(Bug::RestartAsInSync);
+        let whole = store.was_clean() || bug::is_enabled(Bug::RestartAsInSync);
         let past = if whole && !store.was_clean() {
             Past::Unbroken
         } else if store.list(Hashes::ALL, None, 1).is_ok_and(|(blocks, _)| blocks.is_empty()) {
@@ -337,7 +337,7 @@ impl Inner {
             Freshness::Bounded(age) => now < authority.until + age,
             Freshness::Any => true,
         };
-        if fresh || bug::on(Bug::IgnoreLease) { Ok(()) } else { Err(Refusal::NotReady) }
+        if fresh || bug::is_enabled(Bug::IgnoreLease) { Ok(()) } else { Err(Refusal::NotReady) }
     }
 
     fn is_idle(&self) -> bool {

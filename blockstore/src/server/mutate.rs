@@ -143,8 +143,8 @@ impl Inner {
             let mut machine = seat.machine.lock();
             // Looked up under the lock: who learns of a fence passes through it afterwards.
             self.live()?;
-            let fenced =
-                self.fences.read().holds(ticket.writer.session) && !bug::on(Bug::AdmitFenced);
+            let fenced = self.fences.read().holds(ticket.writer.session)
+                && !bug::is_enabled(Bug::AdmitFenced);
             let version = |block| {
                 self.store.version(block).map_err(|error| {
                     unknown = Some(error);
@@ -172,7 +172,7 @@ impl Inner {
 
     /// Sees an ordered mutation through: committed here if it must be, and on all other members.
     async fn see_through(self: Arc<Self>, seat: Arc<Seat>, link: Link) {
-        if bug::on(Bug::AnswerBeforeTail) {
+        if bug::is_enabled(Bug::AnswerBeforeTail) {
             seat.machine.lock().settled(link.chain, link.order);
             seat.turn(link.order).notify_waiters();
         }

@@ -82,7 +82,8 @@ impl Inner {
         let (dirty, tail) = {
             let machine = seat.machine.lock();
             machine.serves(read.chain)?;
-            let shows = read.freshness != Freshness::Strong || bug::on(Bug::ShowUncommitted);
+            let shows =
+                read.freshness != Freshness::Strong || bug::is_enabled(Bug::ShowUncommitted);
             if shows || machine.is_tail() {
                 (None, None)
             } else {
@@ -119,7 +120,7 @@ impl Inner {
             scope.push(seat.hashes);
             last = *chain;
         }
-        if !bug::on(Bug::FlushNothing) {
+        if !bug::is_enabled(Bug::FlushNothing) {
             self.store.commit(scope).await.map_err(|error| self.refuse(&error))?;
         }
         for (group, chain) in groups {

@@ -143,7 +143,7 @@ impl Slot {
     /// Whether `page` is not known to be a hole on disk.
     pub(crate) fn may_have_data(&self, page: u64) -> bool {
         // These bugs leave other files' bytes in holes, and are detected only by reading there.
-        if bug::on(Bug::ReuseUndiscarded) || bug::on(Bug::SkipMark) {
+        if bug::is_enabled(Bug::ReuseUndiscarded) || bug::is_enabled(Bug::SkipMark) {
             return true;
         }
         self.next_allocated(page).is_some_and(|range| range.contains(&page))

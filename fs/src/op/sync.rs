@@ -23,7 +23,7 @@ impl Fs {
         };
         self.while_progressing(&mut deadline, "the virtual disk", write_back).await?;
         self.told(ino)?;
-        if bug::on(Bug::SyncUnlogged) {
+        if bug::is_enabled(Bug::SyncUnlogged) {
             return Ok(());
         }
         self.while_progressing(&mut deadline, "the log", self.push()).await

@@ -33,7 +33,7 @@ impl Fs {
     /// in a mapping would later be written over what others wrote.
     pub(super) async fn close_behind_kernel(&self, span: Span, gate: u64, mapped: bool) {
         let kernel = self.kernel.read().clone();
-        let Some(kernel) = kernel.filter(|_| !bug::on(Bug::KernelKeeps)) else { return };
+        let Some(kernel) = kernel.filter(|_| !bug::is_enabled(Bug::KernelKeeps)) else { return };
         for round in 0.. {
             tracing::debug!(?span, round, "the kernel is told to forget");
             if round >= FREE_ROUNDS {

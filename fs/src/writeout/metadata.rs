@@ -271,10 +271,10 @@ impl Fs {
         // A flagged write saves a request. But each is a sync of its own on every server, so several are flagged only where a
         // flush would wait for the data of files, too.
         let most = if self.state.lock().jobs == 0 { 1 } else { FEW };
-        let few = images.len() + pages.len() <= most && !bug::on(Bug::TrimEarly);
+        let few = images.len() + pages.len() <= most && !bug::is_enabled(Bug::TrimEarly);
         let when = if few { Durability::Now } else { Durability::Later };
         try_join(self.write_images(images, when), self.land(pages, when)).await?;
-        if !few && !bug::on(Bug::TrimEarly) {
+        if !few && !bug::is_enabled(Bug::TrimEarly) {
             self.insist(|| self.disk.flush()).await?;
         }
         {

@@ -81,8 +81,11 @@ impl Fs {
         let mut progress = Progress::new(self, cost, pieces.iter().map(length).sum());
         if let ([piece @ (at, data)], false) = (pieces, has_discards) {
             // One write needs no flush of its own: a small file's fsync is one request shorter.
-            let when =
-                if bug::on(Bug::ExposeUnflushed) { Durability::Later } else { Durability::Now };
+            let when = if bug::is_enabled(Bug::ExposeUnflushed) {
+                Durability::Later
+            } else {
+                Durability::Now
+            };
             self.insist(|| self.disk.write(*at, data.clone(), when)).await?;
             progress.report(length(piece));
             return Ok(());
@@ -116,7 +119,7 @@ impl Fs {
     }
 
     async fn flush_window(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
-        if !bug::on(Bug::ExposeUnflushed) {
+        if !bug::is_enabled(Bug::ExposeUnflushed) {
             self.insist(|| self.disk.flush()).await?;
         }
         progress.report(length);

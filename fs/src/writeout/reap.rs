@@ -104,7 +104,7 @@ impl Fs {
             .iter()
             .flat_map(|loss| loss.runs.iter().filter(is_discarded).map(|(_, run)| *run))
             .collect();
-        if !bug::on(Bug::FreeBeforeLog) {
+        if !bug::is_enabled(Bug::FreeBeforeLog) {
             self.push().await?;
         }
         if losses.iter().flat_map(|loss| &loss.runs).any(|(_, run)| run.use_() == Use::Metadata) {
@@ -112,7 +112,7 @@ impl Fs {
             // another's: it could be newer than what the other has in place.
             self.write_home(Cut::Now).await?;
         }
-        if !data.is_empty() && !bug::on(Bug::ReuseUndiscarded) {
+        if !data.is_empty() && !bug::is_enabled(Bug::ReuseUndiscarded) {
             let mut stretches = stretches(data);
             let files = losses.iter().map(|loss| (loss.ino, loss.whole));
             stretches.extend(self.unused_allocation_maps(files));

@@ -9,7 +9,7 @@ use world::Time;
 
 use super::{Shared, tasks};
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     error::Error,
     group::LockGroup,
     locks::Held,
@@ -24,7 +24,7 @@ pub(super) async fn of(
     dead: SessionId,
     home: Vec<Held>,
 ) -> Option<(Vec<Held>, Grant)> {
-    if shared.state.lock().machine.shards() == 1 || seeded(Bug::EstateOfHomeOnly) {
+    if shared.state.lock().machine.shards() == 1 || bug::is_enabled(Bug::EstateOfHomeOnly) {
         return Some((home, Grant(0)));
     }
     loop {

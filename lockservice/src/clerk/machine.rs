@@ -15,7 +15,7 @@ use world::Time;
 use super::held::Holdings;
 use crate::{
     advisory::Claimed,
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     error::Error,
     group::{self, LockGroup, Shard},
     locks::Held,
@@ -305,11 +305,11 @@ impl Machine {
     /// Whether the holder is just giving up something of `need`.
     fn is_going(&self, need: Span) -> bool {
         let mut running = self.revocations.values().flat_map(|r| r.running.iter().flatten());
-        running.any(|part| part.span.overlaps(need)) && !seeded(Bug::GoingIsPinned)
+        running.any(|part| part.span.overlaps(need)) && !bug::is_enabled(Bug::GoingIsPinned)
     }
 
     fn pinned(&self, span: Span) -> bool {
-        if seeded(Bug::PinIgnored) {
+        if bug::is_enabled(Bug::PinIgnored) {
             return false;
         }
         self.pins.values().any(|pinned| pinned.overlaps(span))

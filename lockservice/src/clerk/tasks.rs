@@ -11,7 +11,7 @@ use world::{Time, World};
 
 use super::{Attached, Lane, Shared, estate, machine::RevocationId, usable};
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     error::Error,
     locks::Held,
     name::{Mode, SessionId, Span},
@@ -121,7 +121,7 @@ pub(super) async fn renew(
         }
         match world.until(until, service.renew(shared.session, shared.renewal(), until)).await {
             Ok(Ok(())) => {
-                let late = world::is_seeded("lease-from-answer");
+                let late = bug::is_enabled(Bug::LeaseFromAnswer);
                 let from = if late { world.clock.now() } else { sent };
                 let valid = from + usable(shared.lease);
                 if world.clock.now() >= until || shared.over().is_some() {
@@ -171,7 +171,7 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
     if !shared.awake() {
         return;
     }
-    if seeded(Bug::ReleaseBeforeFlush) {
+    if bug::is_enabled(Bug::ReleaseBeforeFlush) {
         let effects = shared.state.lock().machine.revoked(id);
         shared.run(effects);
     }
@@ -191,7 +191,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
     let again = (shared.lease / 20).max(BACK_OFF);
     let Some((held, seen)) = estate::of(&shared, dead, held).await else { return };
     loop {
-        if seeded(Bug::RecoveredEarly) {
+        if bug::is_enabled(Bug::RecoveredEarly) {
             break;
         }
         match recoverer.recover(dead, held.clone()).await {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use world::Time;
 
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     message::{Renewal, SessionRow},
     name::SessionId,
 };
@@ -63,7 +63,7 @@ impl Leases {
         let mut over = Vec::new();
         let mut old = std::mem::take(&mut self.0);
         for &session in living {
-            let first = if seeded(Bug::NoFirstLease) { Duration::ZERO } else { lease };
+            let first = if bug::is_enabled(Bug::NoFirstLease) { Duration::ZERO } else { lease };
             let mut held = old.remove(&session).unwrap_or_else(|| Lease::new(now + first));
             if held.until < now {
                 held.expiring = true;
@@ -81,7 +81,7 @@ impl Leases {
     pub fn doom(&mut self, session: SessionId, now: Time) {
         if let Some(lease) = self.0.get_mut(&session).filter(|lease| !lease.expiring) {
             lease.expiring = true;
-            if seeded(Bug::DoomedAtOnce) {
+            if bug::is_enabled(Bug::DoomedAtOnce) {
                 lease.until = now;
             }
         }

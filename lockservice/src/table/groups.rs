@@ -13,7 +13,7 @@ use super::{
     slots::{Slot, Standing},
 };
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     group::{LockGroup, MoveId, Shard},
     locks::Held,
     message::{
@@ -104,7 +104,7 @@ impl Table {
 
     fn news(&mut self, news: News) -> GroupReply {
         self.newest = self.newest.max(news.newest);
-        if news.after.0 == self.next_session || seeded(Bug::LateNewsBelieved) {
+        if news.after.0 == self.next_session || bug::is_enabled(Bug::LateNewsBelieved) {
             for (session, lives) in news.fresh {
                 let state = if lives { State::Live } else { State::Dead { recoverer: None } };
                 self.sessions.insert(session, stranger(session, state));
@@ -198,7 +198,7 @@ impl Table {
         if named.any(|session| self.is_unmet(session)) {
             return GroupReply::Met(SessionId(self.next_session));
         }
-        if !seeded(Bug::NumbersFallOverAMove) {
+        if !bug::is_enabled(Bug::NumbersFallOverAMove) {
             self.newest = self.newest.max(part.newest);
         }
         for (span, mut owners) in part.pieces {
@@ -228,7 +228,7 @@ impl Table {
     fn begin_to_serve(&mut self, group: LockGroup, by: MoveId, waiters: BTreeMap<u64, Waiter>) {
         let mut needs = Vec::new();
         for waiter in waiters.into_values() {
-            if self.lives(waiter.session) && !seeded(Bug::WaitersLostInAMove) {
+            if self.lives(waiter.session) && !bug::is_enabled(Bug::WaitersLostInAMove) {
                 needs.push(waiter.ask.need);
                 self.queue.push(waiter);
             }

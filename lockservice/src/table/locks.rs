@@ -16,7 +16,7 @@ use super::{
     queue::{Line, Waiter},
 };
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     locks::Held,
     message::{Acquire, Ask, Event, Owner, Ticket},
     name::{Grant, Mode, Name, SessionId, Span},
@@ -74,7 +74,7 @@ impl Table {
             Ask::Able => self.able(session),
             Ask::At(..) => {}
             Ask::Seen(grant) => {
-                if !seeded(Bug::SeenIgnored) {
+                if !bug::is_enabled(Bug::SeenIgnored) {
                     self.newest = self.newest.max(grant);
                 }
             }
@@ -186,7 +186,7 @@ impl Table {
             return;
         }
         let mut revokes = self.wanted(session, &held);
-        if seeded(Bug::RevokeForgotten) {
+        if bug::is_enabled(Bug::RevokeForgotten) {
             revokes.clear();
         }
         self.tell(session, || Event::Granted { ticket, held });

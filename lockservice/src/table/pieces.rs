@@ -9,7 +9,7 @@ use super::{
     shares::Shares,
 };
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     group::is_border,
     locks::Held,
     message::Owner,
@@ -30,7 +30,7 @@ impl Hold {
     pub(crate) fn conflicts(&self, session: SessionId, mode: Mode) -> bool {
         match self {
             Self::Exclusive(owner, _) => *owner != session,
-            Self::Shared(_) if seeded(Bug::SharedIgnored) => false,
+            Self::Shared(_) if bug::is_enabled(Bug::SharedIgnored) => false,
             Self::Shared(owners) => {
                 mode == Mode::Exclusive && owners.keys().any(|owner| *owner != session)
             }
@@ -357,7 +357,7 @@ impl Pieces {
         let Some(piece) = self.map.get_mut(start) else { return };
         let rest = Piece { start: at, ..piece.clone() };
         piece.end = at;
-        if seeded(Bug::SplitLosesRange) {
+        if bug::is_enabled(Bug::SplitLosesRange) {
             return;
         }
         self.shares.cut(&rest.hold, at);

@@ -6,7 +6,7 @@
 
 use super::{Session, State, Table};
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     message::{Client, Event, Reply},
     name::{Grant, SessionId, Span},
 };
@@ -42,7 +42,7 @@ impl Table {
             return Reply::Expired;
         }
         self.die(session);
-        if seeded(Bug::NotRecovered) {
+        if bug::is_enabled(Bug::NotRecovered) {
             self.forget(session);
         }
         self.assign();
@@ -139,7 +139,8 @@ impl Table {
                 State::Live | State::Over => false,
                 State::Dead { recoverer: None } => true,
                 State::Dead { recoverer: Some(by) } => {
-                    !self.is_known(by) || (seeded(Bug::RecoveryReassigned) && !self.lives(by))
+                    !self.is_known(by)
+                        || (bug::is_enabled(Bug::RecoveryReassigned) && !self.lives(by))
                 }
             })
             .map(|(&session, _)| session)

@@ -13,7 +13,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::ballots::Term;
-use crate::{counters::Counters, error::Error, files::Files, input::plan::Split, scheduler::Event};
+use crate::{
+    bug::{self, Bug},
+    counters::Counters,
+    error::Error,
+    files::Files,
+    input::plan::Split,
+    scheduler::Event,
+};
 
 /// The format of the entries, and what the machine makes of them: whoever changes either raises it.
 const VERSION: u32 = 5;
@@ -99,7 +106,7 @@ impl Entry {
             return Ok(None);
         }
         let Some(text) = rest.get(..length) else { return Ok(None) };
-        if crc_fast::crc32_iscsi(text) != word(crc) && !world::is_seeded("damaged-entry-taken") {
+        if crc_fast::crc32_iscsi(text) != word(crc) && !bug::is_enabled(Bug::DamagedEntryTaken) {
             return Ok(None);
         }
         // Its checksum is right, so another program version has written it.

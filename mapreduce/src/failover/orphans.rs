@@ -12,6 +12,7 @@ use super::{
     ballots::{Ballots, Orphan},
     standby::Standbys,
 };
+use crate::bug::{self, Bug};
 
 /// Between two looks, and up to as much again.
 const EVERY: Duration = Duration::from_secs(5);
@@ -83,7 +84,7 @@ pub(super) async fn watch(
             }
         };
         let Some(standbys) = standbys.upgrade() else { return };
-        if world::is_seeded("orphans-left") {
+        if bug::is_enabled(Bug::OrphansLeft) {
             continue;
         }
         let (taken, is_more) = orphans.look(world.clock.now(), found, world.dice.roll());

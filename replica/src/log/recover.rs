@@ -14,6 +14,7 @@ use super::{
     make_segment, segment_path,
 };
 use crate::{
+    bug::{self, Bug},
     config::GroupId,
     error::{Error, REBUILD},
 };
@@ -95,7 +96,7 @@ impl Log {
         let file =
             cut_tail(disk.as_ref(), &path, end).map_err(|error| Error::file(&path, &error))?;
         // A process that was killed may have given a segment or a checkpoint its name and not synced that.
-        if !world::is_seeded("found-segment-unsynced") {
+        if !bug::is_enabled(Bug::FoundSegmentUnsynced) {
             disk.sync_dir(dir).map_err(|error| Error::file(dir, &error))?;
         }
         let Replay { groups, next_record, version } = replay;
@@ -224,7 +225,7 @@ fn cut_tail(disk: &dyn Disk, path: &Path, end: u64) -> io::Result<Arc<dyn world:
     let mut rest = vec![0; usize::try_from(size.saturating_sub(end)).unwrap_or(0)];
     file.read_exact_at(&mut rest, end)?;
     if let Some(used) = rest.iter().rposition(|byte| *byte != 0)
-        && !world::is_seeded("torn-end-stays")
+        && !bug::is_enabled(Bug::TornEndStays)
     {
         tracing::info!(path = %path.display(), bytes = used + 1, "cut a torn tail off the log");
         rest.truncate(used + 1);

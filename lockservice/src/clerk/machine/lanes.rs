@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, BATCH, Batch, Effect, Machine, Question};
 use crate::{
-    bug::{Bug, seeded},
+    bug::{self, Bug},
     clerk::held::Holdings,
     group::{LockGroup, MoveId, Shard},
     locks::Held,
@@ -56,7 +56,7 @@ impl Atlas {
 
     /// Whether what `shard` says of `span` still counts.
     pub(super) fn believes(&self, shard: Shard, span: Span) -> bool {
-        seeded(Bug::LoserBelieved) || self.view(LockGroup::of(span.start())).1 == shard
+        bug::is_enabled(Bug::LoserBelieved) || self.view(LockGroup::of(span.start())).1 == shard
     }
 
     /// Where a group can be asked for now.
