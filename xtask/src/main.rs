@@ -9,7 +9,6 @@
 
 mod bugs;
 mod seeded;
-mod table;
 mod tidy;
 
 use std::{

@@ -3,15 +3,14 @@
 //!
 //! The size of functions is checked by clippy (`too_many_lines`, 70 lines).
 
+mod dependencies;
+
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use anyhow::{Context as _, Result, bail};
-
-use crate::table::{self, Allowed};
 
 /// Lines that a source file may have.
 const LINES_MAX: usize = 600;
@@ -19,8 +18,8 @@ const LINES_MAX: usize = 600;
 /// Reports everything that is untidy under `root`.
 pub(crate) fn check(root: &Path) -> Result<()> {
     let files = tracked(root)?;
-    let mut findings = Vec::new();
-    dependencies(root, &table::read(root)?, &mut findings)?;
+    let members = dependencies::members(root)?;
+    let mut findings = dependencies::check(root, &members)?;
     for file in &files {
         let bytes =
             std::fs::read(root.join(file)).with_context(|| format!("read {}", file.display()))?;
@@ -51,45 +50,8 @@ fn tracked(root: &Path) -> Result<Vec<PathBuf>> {
     Ok(list.lines().map(PathBuf::from).filter(|file| root.join(file).is_file()).collect())
 }
 
-/// Every room stands in the table and names no room that the table does not grant it.
-fn dependencies(
-    root: &Path,
-    table: &BTreeMap<String, Allowed>,
-    findings: &mut Vec<String>,
-) -> Result<()> {
-    let workspace = manifest(&root.join("Cargo.toml"))?;
-    let members = workspace["workspace"]["members"].as_array().context("workspace.members")?;
-    let rooms: Vec<&str> = members.iter().filter_map(toml::Value::as_str).collect();
-    for room in &rooms {
-        let Some(allowed) = table.get(*room) else {
-            findings.push(format!("{room}: not in the table of ARCHITECTURE.md"));
-            continue;
-        };
-        let manifest = manifest(&root.join(room).join("Cargo.toml"))?;
-        for section in ["dependencies", "build-dependencies"] {
-            let Some(named) = manifest.get(section).and_then(toml::Value::as_table) else {
-                continue;
-            };
-            for name in named.keys().filter(|name| rooms.contains(&name.as_str())) {
-                if !allowed.permits(name) {
-                    findings.push(format!(
-                        "{room}/Cargo.toml: depends on `{name}`, which the table of ARCHITECTURE.md does not grant"
-                    ));
-                }
-            }
-        }
-    }
-    for room in table.keys().filter(|room| !rooms.contains(&room.as_str())) {
-        findings.push(format!("ARCHITECTURE.md: the table names `{room}`, which is no member"));
-    }
-    Ok(())
-}
-
-fn manifest(path: &Path) -> Result<toml::Value> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-    Ok(toml::Value::Table(
-        toml::from_str(&text).with_context(|| format!("parse {}", path.display()))?,
-    ))
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
 fn source(file: &Path, text: &str, findings: &mut Vec<String>) {

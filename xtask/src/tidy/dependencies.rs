@@ -1,0 +1,126 @@
+//! The allowed dependencies between workspace crates, checked against the manifests.
+//!
+//! ARCHITECTURE.md explains the layering; this table enforces it. Dev-dependencies are exempt.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+/// The workspace crates that a crate may depend on.
+enum Allowed {
+    Only(&'static [&'static str]),
+    AllExcept(&'static [&'static str]),
+}
+
+const ALLOWED: &[(&str, Allowed)] = &[
+    ("raft", Allowed::Only(&[])),
+    ("world", Allowed::Only(&[])),
+    ("wire", Allowed::Only(&["world"])),
+    ("replica", Allowed::Only(&["raft", "wire", "world"])),
+    ("lockservice", Allowed::Only(&["replica", "wire", "world"])),
+    ("blockstore", Allowed::Only(&["replica", "wire", "world"])),
+    ("fs", Allowed::Only(&["lockservice", "blockstore", "world"])),
+    ("fuse", Allowed::Only(&["world"])),
+    ("mount", Allowed::Only(&["fuse", "fs", "world"])),
+    ("mapreduce", Allowed::Only(&["fs", "lockservice", "wire", "world"])),
+    (
+        "client",
+        Allowed::Only(&[
+            "fs",
+            "mount",
+            "fuse",
+            "lockservice",
+            "blockstore",
+            "mapreduce",
+            "replica",
+            "wire",
+            "world",
+        ]),
+    ),
+    ("cli", Allowed::AllExcept(&["sim", "bench", "xtask"])),
+    ("sim", Allowed::AllExcept(&["cli", "bench", "xtask"])),
+    ("bench", Allowed::AllExcept(&[])),
+    // `xtask` must build even when the product does not.
+    ("xtask", Allowed::Only(&[])),
+];
+
+/// Named in findings, so that the reader knows where to change a rule.
+const THIS_FILE: &str = file!();
+
+impl Allowed {
+    fn permits(&self, dependency: &str) -> bool {
+        match self {
+            Self::Only(crates) => crates.contains(&dependency),
+            Self::AllExcept(crates) => !crates.contains(&dependency),
+        }
+    }
+}
+
+/// Returns the folder names of the workspace members.
+pub(super) fn members(root: &Path) -> Result<Vec<String>> {
+    let manifest = read_manifest(&root.join("Cargo.toml"))?;
+    let members = manifest.get("workspace").and_then(|workspace| workspace.get("members"));
+    let members = members.and_then(toml::Value::as_array).context("read workspace.members")?;
+    Ok(members.iter().filter_map(toml::Value::as_str).map(str::to_owned).collect())
+}
+
+/// Reports forbidden dependencies, members without a rule, and rules without a member.
+pub(super) fn check(root: &Path, members: &[String]) -> Result<Vec<String>> {
+    let mut findings = Vec::new();
+    for member in members {
+        let manifest = read_manifest(&root.join(member).join("Cargo.toml"))?;
+        findings.extend(check_manifest(member, &manifest, members));
+    }
+    for (name, _) in ALLOWED {
+        if !members.iter().any(|member| member == name) {
+            findings.push(format!("{THIS_FILE}: `{name}` is not a workspace member"));
+        }
+    }
+    Ok(findings)
+}
+
+fn check_manifest(member: &str, manifest: &toml::Table, members: &[String]) -> Vec<String> {
+    let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == member) else {
+        return vec![format!("{member}: no dependency rule in {THIS_FILE}")];
+    };
+    ["dependencies", "build-dependencies"]
+        .into_iter()
+        .filter_map(|section| manifest.get(section)?.as_table())
+        .flat_map(toml::Table::keys)
+        .filter(|name| members.contains(name) && !allowed.permits(name))
+        .map(|name| format!("{member}/Cargo.toml: must not depend on `{name}`; see {THIS_FILE}"))
+        .collect()
+}
+
+fn read_manifest(path: &Path) -> Result<toml::Table> {
+    toml::from_str(&super::read(path)?).with_context(|| format!("parse {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ALLOWED, check_manifest};
+
+    fn findings(member: &str, manifest: &str) -> Vec<String> {
+        let members: Vec<_> = ALLOWED.iter().map(|(name, _)| (*name).to_owned()).collect();
+        check_manifest(member, &toml::from_str(manifest).unwrap(), &members)
+    }
+
+    #[test]
+    fn allowed_dependencies_pass() {
+        let manifest = "[dependencies]\nworld = '1'\ntokio = '1'\n[dev-dependencies]\nfs = '1'";
+        assert_eq!(findings("wire", manifest), [""; 0]);
+        assert_eq!(findings("sim", "[dependencies]\nclient = '1'"), [""; 0]);
+    }
+
+    #[test]
+    fn forbidden_dependencies_are_reported() {
+        assert_eq!(findings("raft", "[dependencies]\nworld = '1'").len(), 1);
+        assert_eq!(findings("sim", "[dependencies]\ncli = '1'\nfs = '1'").len(), 1);
+        assert_eq!(findings("xtask", "[build-dependencies]\nworld = '1'").len(), 1);
+    }
+
+    #[test]
+    fn crate_without_a_rule_is_reported() {
+        assert_eq!(findings("unknown", "").len(), 1);
+    }
+}
