@@ -14,7 +14,6 @@ use crate::bug::{self, Bug};
 use crate::candidate::Candidate;
 use crate::config::Config;
 use crate::configuration::Configuration;
-use crate::dice::Dice;
 use crate::effect::{Effect, Event, HardState, Persist, Stored};
 use crate::follower::Follower;
 use crate::ids::{Index, MemberId, Sequence, Serial, Term};
@@ -24,6 +23,7 @@ use crate::log::Log;
 use crate::message::{Body, Entry, Message};
 use crate::outbox::Outbox;
 use crate::quorum::Voters;
+use crate::rng::Dice;
 use crate::status::{FollowerStatus, Role, Status};
 
 /// Entries in one [`Effect::Apply`], so that a long log does not become one long step.

@@ -14,11 +14,11 @@
 mod accept;
 pub mod bulk;
 mod channel;
-mod cut;
 mod error;
 mod identity;
 mod routes;
 mod server;
+mod shutdown;
 mod version;
 
 pub use accept::{Acceptor, Handshake};

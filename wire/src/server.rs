@@ -11,10 +11,10 @@ use world::{Address, Listener, Time, World};
 
 use crate::{
     accept::Acceptor,
-    cut::{CutStream, Stop},
     error::Error,
     identity::Identity,
     routes::{Routes, RoutesBuilder, ServiceError},
+    shutdown::{CutStream, Stop},
 };
 
 /// Refuses addresses that other machines can reach, unless the operator wrote `insecure`.

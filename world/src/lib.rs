@@ -9,10 +9,10 @@
 
 pub mod bug;
 pub mod clock;
-pub mod dice;
 pub mod disk;
 pub mod net;
 pub mod process;
+pub mod rng;
 pub mod task;
 
 mod real;
@@ -24,11 +24,11 @@ use futures_util::future::BoxFuture;
 
 pub use bug::is_seeded;
 pub use clock::{Clock, Elapsed, Time, Wall};
-pub use dice::Dice;
 pub use disk::{Disk, File, Look, OpenMode, What};
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process};
 pub use real::descriptors::raise_descriptor_limit;
+pub use rng::Dice;
 pub use task::{Task, Tasks};
 pub use until::Until;
 
@@ -57,7 +57,7 @@ impl World {
             net: Arc::new(real::net::RealNet),
             disk: Arc::new(real::disk::RealDisk { private: false }),
             tasks: Arc::new(real::task::RealTasks::current()),
-            dice: Arc::new(real::dice::RealDice),
+            dice: Arc::new(real::rng::RealDice),
         }
     }
 

@@ -7,12 +7,12 @@
 )]
 
 pub(crate) mod clock;
+pub(crate) mod crash;
 pub(crate) mod descriptors;
-pub(crate) mod dice;
 pub(crate) mod disk;
-pub(crate) mod fault;
 pub(crate) mod net;
 mod private;
 pub(crate) mod process;
+pub(crate) mod rng;
 mod sharing;
 pub(crate) mod task;

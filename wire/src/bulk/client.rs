@@ -21,9 +21,9 @@ use super::{
     serve::{UNIT, units},
 };
 use crate::{
-    cut::{CutStream, Stop},
     error::{Error, Happened},
     identity::Identity,
+    shutdown::{CutStream, Stop},
     version::Version,
 };
 

@@ -24,7 +24,7 @@ use tokio::{
 use world::World;
 
 use super::frame::{HANDSHAKE, HEADER, Header, Message, Type};
-use crate::{cut::CutStream, error::Error, version::Version};
+use crate::{error::Error, shutdown::CutStream, version::Version};
 
 /// What one read asks for while it looks for a header; payloads are read into their own buffer.
 const READ: usize = 64 << 10;

@@ -14,9 +14,9 @@ use super::{
 };
 use crate::{
     accept::{Acceptor, Handshake},
-    cut::{CutStream, Stop},
     identity::{Identity, Role},
     server::Serving,
+    shutdown::{CutStream, Stop},
 };
 
 /// Bytes of requests that one connection may have under way.

@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use super::fault::Watch;
+use super::crash::Watch;
 use crate::{
     process::{Command, Process},
     task::{Apart, Task, Tasks},

@@ -2,7 +2,7 @@
 
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 pub(crate) struct RealDice;
 
