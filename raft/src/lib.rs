@@ -45,6 +45,7 @@ mod bug;
 mod candidate;
 mod checkpoint;
 pub mod codec;
+mod compat;
 mod config;
 mod configuration;
 mod effect;
@@ -68,7 +69,6 @@ mod sending;
 mod status;
 mod transfer;
 
-#[cfg(feature = "seeded-bugs")]
 pub use bug::Bug;
 pub use config::Config;
 pub use configuration::Configuration;

@@ -3,7 +3,7 @@
 
 use std::{fmt, str::FromStr};
 
-use world::Dice;
+use world::Rng;
 
 use crate::version::{VERSIONS, Version, Versions};
 
@@ -15,9 +15,9 @@ pub struct ClusterId(pub u128);
 impl ClusterId {
     /// A fresh one.
     #[must_use]
-    pub fn fresh(dice: &dyn Dice) -> Self {
+    pub fn random(rng: &dyn Rng) -> Self {
         let mut bytes = [0; 16];
-        dice.fill(&mut bytes);
+        rng.fill(&mut bytes);
         Self(u128::from_le_bytes(bytes))
     }
 }

@@ -14,6 +14,7 @@
 mod accept;
 pub mod bulk;
 mod channel;
+mod compat;
 mod error;
 mod identity;
 mod routes;
@@ -26,5 +27,8 @@ pub use channel::{Channel, MESSAGE_LIMIT, channel, unary};
 pub use error::{Error, Happened};
 pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role};
 pub use routes::{ServiceError, peer};
-pub use server::{Server, Serving, check_exposure, listen};
+pub use server::{Server, ServerHandle, check_exposure, listen};
 pub use version::{VERSIONS, Version, Versions};
+
+#[doc(hidden)]
+pub use compat::*;

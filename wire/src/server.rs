@@ -82,14 +82,14 @@ impl Server {
     ///
     /// # Errors
     /// [`Error::Listen`].
-    pub async fn serve(self, address: &Address) -> Result<Serving, Error> {
+    pub async fn serve(self, address: &Address) -> Result<ServerHandle, Error> {
         let listener = listen(&self.world, address).await?;
         Ok(self.serve_on(listener))
     }
 
     /// Serves on a listener that is bound already.
-    pub fn serve_on(self, listener: Box<dyn Listener>) -> Serving {
-        let (serving, stopping, done) = Serving::new(&self.world, listener.address());
+    pub fn serve_on(self, listener: Box<dyn Listener>) -> ServerHandle {
+        let (serving, stopping, done) = ServerHandle::new(&self.world, listener.address());
         let routes = self.routes.build(self.me);
         let world = self.world.clone();
         self.world.spawn("grpc server", async move {
@@ -137,14 +137,14 @@ async fn accept_all(
 
 /// A running server. Dropping it stops it at once: its connections end.
 #[must_use = "dropping it stops the server"]
-pub struct Serving {
+pub struct ServerHandle {
     world: World,
     address: Address,
     stop: watch::Sender<Stop>,
     done: watch::Receiver<bool>,
 }
 
-impl Serving {
+impl ServerHandle {
     pub(crate) fn new(
         world: &World,
         address: Address,
@@ -172,7 +172,7 @@ impl Serving {
     }
 }
 
-impl Drop for Serving {
+impl Drop for ServerHandle {
     fn drop(&mut self) {
         self.stop.send_replace(Stop::Now);
     }

@@ -30,7 +30,7 @@ pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(5)
 impl Versions {
     /// Whether it is one of them.
     #[must_use]
-    pub fn know(self, version: Version) -> bool {
+    pub fn contains(self, version: Version) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 
@@ -49,7 +49,7 @@ impl Versions {
 
     /// Why something of `version` cannot be used, and the remedy.
     #[must_use]
-    pub fn refusal(self, version: Version) -> String {
+    pub fn explain_unsupported(self, version: Version) -> String {
         let remedy = if version > self.newest {
             "run the release that wrote it, or a newer one"
         } else {

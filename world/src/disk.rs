@@ -9,6 +9,10 @@ use std::{
     sync::Arc,
 };
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "aliases of old names")]
+pub use crate::compat::{Look, What};
+
 /// How [`Disk::open`] treats a file that is or is not there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -33,7 +37,7 @@ pub struct Space {
 
 /// What a name leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FileKind {
     /// An ordinary file.
     File,
     /// A directory.
@@ -42,11 +46,11 @@ pub enum What {
     Other,
 }
 
-/// What [`Disk::look`] tells.
+/// What [`Disk::stat`] tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct Metadata {
     /// What it is, links followed.
-    pub what: What,
+    pub what: FileKind,
     /// Bytes of a file.
     pub size: u64,
 }
@@ -164,9 +168,9 @@ pub trait Disk: Send + Sync {
     ///
     /// # Errors
     /// As the operating system reports them; `Unsupported` where only files are simulated.
-    fn look(&self, path: &Path) -> io::Result<Look> {
-        let _ = path;
-        Err(io::ErrorKind::Unsupported.into())
+    #[expect(deprecated, reason = "an implementation may override the old name")]
+    fn stat(&self, path: &Path) -> io::Result<Metadata> {
+        self.look(path)
     }
     /// Makes `link` a symbolic link to `target`.
     ///
@@ -258,5 +262,11 @@ pub trait Disk: Send + Sync {
             Some(parent) => self.sync_dir(parent),
             None => Ok(()),
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `stat`")]
+    fn look(&self, _path: &Path) -> io::Result<Metadata> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }

@@ -15,6 +15,7 @@ pub mod process;
 pub mod rng;
 pub mod task;
 
+mod compat;
 mod real;
 mod until;
 
@@ -24,13 +25,16 @@ use futures_util::future::BoxFuture;
 
 pub use bug::is_seeded;
 pub use clock::{Clock, Elapsed, Time, Wall};
-pub use disk::{Disk, File, Look, OpenMode, What};
+pub use disk::{Disk, File, FileKind, Metadata, OpenMode};
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process};
 pub use real::descriptors::raise_descriptor_limit;
-pub use rng::Dice;
+pub use rng::Rng;
 pub use task::{Task, Tasks};
 pub use until::Until;
+
+#[doc(hidden)]
+pub use compat::*;
 
 /// The handles through which a daemon reaches the operating system. Cheap to clone.
 #[derive(Clone)]
@@ -44,7 +48,7 @@ pub struct World {
     /// Tasks, blocking work and threads.
     pub tasks: Arc<dyn Tasks>,
     /// Random numbers for seeds and identifiers.
-    pub dice: Arc<dyn Dice>,
+    pub dice: Arc<dyn Rng>,
 }
 
 impl World {
@@ -57,8 +61,14 @@ impl World {
             net: Arc::new(real::net::RealNet),
             disk: Arc::new(real::disk::RealDisk { private: false }),
             tasks: Arc::new(real::task::RealTasks::current()),
-            dice: Arc::new(real::rng::RealDice),
+            dice: Arc::new(real::rng::RealRng),
         }
+    }
+
+    /// Returns the random number generator.
+    #[must_use]
+    pub fn rng(&self) -> &dyn Rng {
+        &*self.dice
     }
 
     /// The same world, except that only the owner can access the files and directories that its
@@ -79,8 +89,8 @@ impl World {
 
     /// A fault point: between two steps that seldom have anything between them, a simulated world lets time pass here. The real
     /// one never does.
-    pub async fn pass(&self, point: &'static str) {
-        if let Some(time) = self.dice.hold_up(point) {
+    pub async fn fault_point(&self, point: &'static str) {
+        if let Some(time) = self.rng().fault_delay(point) {
             self.clock.sleep(time).await;
         }
     }
@@ -96,17 +106,17 @@ impl World {
         done.await
     }
 
-    /// The same for work of others ([`Tasks::foreign`]).
+    /// The same for work of others ([`Tasks::run_user_code`]).
     ///
     /// # Errors
     /// The name of the signal that struck it.
-    pub async fn foreign<T, F>(&self, work: F) -> Result<T, &'static str>
+    pub async fn run_user_code<T, F>(&self, work: F) -> Result<T, &'static str>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
         let (work, done) = told(work);
-        let struck = self.tasks.foreign(work);
+        let struck = self.tasks.run_user_code(work);
         futures_util::pin_mut!(done);
         match futures_util::future::select(done, struck).await {
             futures_util::future::Either::Left((result, _)) => Ok(result),
@@ -116,7 +126,7 @@ impl World {
 
     /// Runs what `make` makes on a thread with a scheduler of its own, where busy tasks elsewhere
     /// cannot delay it. `make` gets a world whose tasks and sockets live there.
-    pub fn apart<F, R>(&self, name: &'static str, make: F)
+    pub fn spawn_dedicated<F, R>(&self, name: &'static str, make: F)
     where
         F: FnOnce(Self) -> R + Send + 'static,
         R: Future<Output = ()> + Send + 'static,
@@ -126,7 +136,7 @@ impl World {
             let tasks = tasks.unwrap_or_else(|| world.tasks.clone());
             Box::pin(make(Self { tasks, ..world }))
         };
-        self.tasks.apart(name, Box::new(work));
+        self.tasks.spawn_dedicated(name, Box::new(work));
     }
 
     /// Spawns `future` as a task named `name`.

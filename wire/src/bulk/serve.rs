@@ -15,7 +15,7 @@ use super::{
 use crate::{
     accept::{Acceptor, Handshake},
     identity::{Identity, Role},
-    server::Serving,
+    server::ServerHandle,
     shutdown::{CutStream, Stop},
 };
 
@@ -51,8 +51,8 @@ pub fn serve(
     me: Identity,
     listener: Box<dyn Listener>,
     service: Arc<dyn Service>,
-) -> Serving {
-    let (serving, stopping, done) = Serving::new(world, listener.address());
+) -> ServerHandle {
+    let (serving, stopping, done) = ServerHandle::new(world, listener.address());
     let context = world.clone();
     let clients = [bytes(CLIENTS.0), bytes(CLIENTS.1)];
     world.spawn("bulk server", async move {

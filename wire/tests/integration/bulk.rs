@@ -52,7 +52,7 @@ struct Rig {
     world: World,
     address: Address,
     echo: Arc<Echo>,
-    serving: Option<wire::Serving>,
+    serving: Option<wire::ServerHandle>,
     _dir: tempfile::TempDir,
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tonic::{Status, body::Body, server::NamedService};
 use tonic_prost::ProstCodec;
 use tower::Service;
-use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, Serving};
+use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, ServerHandle};
 use world::{Address, Time, World};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -82,7 +82,7 @@ fn identity(cluster: u128, role: Role) -> Identity {
 struct Rig {
     world: World,
     echo: Echo,
-    serving: Serving,
+    serving: ServerHandle,
     dir: tempfile::TempDir,
 }
 

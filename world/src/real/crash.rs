@@ -166,12 +166,15 @@ mod tests {
     #[tokio::test]
     async fn work_that_is_struck_is_told_and_other_work_goes_on() {
         let world = World::real();
-        assert_eq!(world.foreign(|| 7).await, Ok(7));
+        assert_eq!(world.run_user_code(|| 7).await, Ok(7));
         for _ in 0..2 {
-            assert_eq!(world.foreign(|| std::process::abort()).await, Err::<(), _>("SIGABRT"));
-            assert_eq!(world.foreign(|| forever(&[0; 1024])).await, Err("SIGSEGV"));
+            assert_eq!(
+                world.run_user_code(|| std::process::abort()).await,
+                Err::<(), _>("SIGABRT")
+            );
+            assert_eq!(world.run_user_code(|| forever(&[0; 1024])).await, Err("SIGSEGV"));
         }
-        assert_eq!(world.foreign(|| 7).await, Ok(7));
+        assert_eq!(world.run_user_code(|| 7).await, Ok(7));
     }
 
     #[tokio::test]
@@ -179,7 +182,7 @@ mod tests {
         let ((to, from), (end, ended)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
         let niceness = || rustix::process::getpriority_process(Some(rustix::thread::gettid()));
         let world = World::real();
-        let mut waits = Box::pin(world.foreign(move || {
+        let mut waits = Box::pin(world.run_user_code(move || {
             to.send(niceness()).unwrap();
             ended.recv().unwrap();
             to.send(niceness()).unwrap();
@@ -197,7 +200,7 @@ mod tests {
     async fn a_thread_that_is_not_watched_ends_the_process_as_ever() {
         const ROLE: &str = "PLUMERIA_STRUCK";
         if let Ok(how) = std::env::var(ROLE) {
-            assert_eq!(World::real().foreign(|| 7).await, Ok(7));
+            assert_eq!(World::real().run_user_code(|| 7).await, Ok(7));
             match how.as_str() {
                 "abort" => std::process::abort(),
                 _ => panic!("{}", forever(&[0; 1024])),

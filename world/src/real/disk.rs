@@ -16,7 +16,7 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flo
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::{descriptors, private, sharing::Membership};
-use crate::disk::{Disk, File, Look, OpenMode, Sharers, Space, What};
+use crate::disk::{Disk, File, FileKind, Metadata, OpenMode, Sharers, Space};
 
 pub(crate) struct RealDisk {
     /// New files and directories give no access to group and others.
@@ -78,14 +78,14 @@ impl Disk for RealDisk {
         path.exists()
     }
 
-    fn look(&self, path: &Path) -> io::Result<Look> {
+    fn stat(&self, path: &Path) -> io::Result<Metadata> {
         let found = fs::metadata(path)?;
         let what = match found.file_type() {
-            kind if kind.is_file() => What::File,
-            kind if kind.is_dir() => What::Directory,
-            _ => What::Other,
+            kind if kind.is_file() => FileKind::File,
+            kind if kind.is_dir() => FileKind::Directory,
+            _ => FileKind::Other,
         };
-        Ok(Look { what, size: found.len() })
+        Ok(Metadata { what, size: found.len() })
     }
 
     fn link(&self, target: &Path, link: &Path) -> io::Result<()> {
@@ -124,6 +124,11 @@ impl Disk for RealDisk {
 
     fn create_private_dir(&self, path: &Path, entries: &[&str]) -> io::Result<()> {
         private::create_dir(path, entries)
+    }
+
+    // Deprecated alias.
+    fn look(&self, path: &Path) -> io::Result<Metadata> {
+        self.stat(path)
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
 }
 
 /// Ends what works below `dir` and has `variable` in its environment.
-pub(crate) fn end_left(dir: &Path, variable: &str) -> io::Result<()> {
+pub(crate) fn kill_orphans(dir: &Path, variable: &str) -> io::Result<()> {
     let (dir, variable) = (dir.canonicalize()?, format!("{variable}="));
     for entry in std::fs::read_dir("/proc")? {
         let entry = entry?;
@@ -153,7 +153,7 @@ mod tests {
             command.spawn().unwrap()
         };
         let (mut left, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("LEFT_BY_NOBODY"));
-        super::end_left(dir.path(), "LEFT_BY_TEST").unwrap();
+        super::kill_orphans(dir.path(), "LEFT_BY_TEST").unwrap();
         assert_eq!(super::exit(left.wait().unwrap()), Exit::Signal(9));
         assert!(other.try_wait().unwrap().is_none());
         other.kill().unwrap();

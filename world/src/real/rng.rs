@@ -2,11 +2,11 @@
 
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::rng::Dice;
+use crate::rng::Rng;
 
-pub(crate) struct RealDice;
+pub(crate) struct RealRng;
 
-impl Dice for RealDice {
+impl Rng for RealRng {
     fn fill(&self, bytes: &mut [u8]) {
         let mut done = 0;
         while done < bytes.len() {

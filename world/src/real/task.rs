@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use super::crash::Watch;
 use crate::{
     process::{Command, Process},
-    task::{Apart, Task, Tasks},
+    task::{DedicatedWork, Task, Tasks},
 };
 
 pub(crate) struct RealTasks(Handle);
@@ -30,14 +30,14 @@ impl Tasks for RealTasks {
         self.0.spawn_blocking(work);
     }
 
-    fn foreign(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
+    fn run_user_code(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
         let watch = Watch::new();
         // None of the runtime's own threads: it would wait for one that stands still when it ends.
         self.thread("foreign", Box::new(watch.over(work)));
         Box::pin(watch.struck())
     }
 
-    fn apart(&self, name: &'static str, work: Apart) {
+    fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
         let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
@@ -71,7 +71,20 @@ impl Tasks for RealTasks {
         super::process::start(command)
     }
 
+    fn kill_orphans(&self, dir: &Path, variable: &str) -> io::Result<()> {
+        super::process::kill_orphans(dir, variable)
+    }
+
+    // Deprecated aliases.
+    fn foreign(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
+        self.run_user_code(work)
+    }
+
+    fn apart(&self, name: &'static str, work: DedicatedWork) {
+        self.spawn_dedicated(name, work);
+    }
+
     fn end_left(&self, dir: &Path, variable: &str) -> io::Result<()> {
-        super::process::end_left(dir, variable)
+        self.kill_orphans(dir, variable)
     }
 }

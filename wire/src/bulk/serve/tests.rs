@@ -66,7 +66,7 @@ fn frame(kind: Type, id: u64, message: &Message) -> Vec<u8> {
     [&header.encode(version)[..], &message.head, &message.body].concat()
 }
 
-async fn started(world: &World, service: Arc<dyn Service>) -> (tempfile::TempDir, Serving) {
+async fn started(world: &World, service: Arc<dyn Service>) -> (tempfile::TempDir, ServerHandle) {
     let dir = tempfile::tempdir().unwrap();
     let address = world::Address::Unix(dir.path().join("bulk"));
     let listener = crate::listen(world, &address).await.unwrap();
