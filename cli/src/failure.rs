@@ -64,6 +64,16 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
+impl From<client::Error> for Failure {
+    fn from(error: client::Error) -> Self {
+        let kind = match error {
+            client::Error::Unreachable { .. } => Kind::Unreachable,
+            client::Error::Failed { .. } | client::Error::Refused(_) => Kind::Failed,
+        };
+        Self { kind, error: error.into() }
+    }
+}
+
 /// Turns other errors into failures of a stated kind.
 pub(crate) trait OrFail<T> {
     /// `kind`, with `context` in front of the error.

@@ -4,9 +4,9 @@
 
 mod access;
 mod block;
+mod connection;
 mod coordinator;
 mod embedded;
-mod file_system;
 mod known;
 mod mounted;
 mod rows;
@@ -29,9 +29,9 @@ fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
 
 pub(crate) use access::{Access, Remote, change, chart, coordinators, servers, sessions};
 pub(crate) use block::BlockServer;
+pub(crate) use connection::ClientIdentity;
 pub(crate) use coordinator::{Coordinator, groups};
 pub(crate) use embedded::Embedded;
-pub(crate) use file_system::{FileSystem, Tie, disk};
 pub(crate) use known::{Known, registered};
 pub(crate) use mounted::Mounted;
 pub(crate) use rows::{CoordinatorRow, ServerRow, SessionRow};

@@ -19,7 +19,7 @@ use crate::{
     mountpoint,
     options::MountOptions,
     output::{self, Output},
-    role::{Embedded, Mounted, Tie},
+    role::{ClientIdentity, Embedded, Mounted},
     signals::Shutdown,
 };
 
@@ -51,13 +51,13 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
     let dir = DataDir::open(world, dev)?;
     let pid_file = prepare(&dir)?;
     let embedded = Embedded::start(world, &dir).await?;
-    let tie = Tie::mount(&mountpoint, true);
+    let identity = ClientIdentity::mount(&mountpoint, true);
     let mounted = Mounted::start(
         world,
         embedded.access(),
         &dir.client_file(),
         &mountpoint,
-        tie,
+        identity,
         &MountOptions::default(),
         timeout,
     )

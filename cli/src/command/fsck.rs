@@ -14,7 +14,7 @@ use crate::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::{self, Output},
-    role::{self, Access, FileSystem, Remote, Tie},
+    role::{Access, ClientIdentity, Remote},
 };
 
 /// The check keeps nothing under its locks, so it can let them go at any time; what it has read by
@@ -35,7 +35,8 @@ pub(crate) async fn run(
 ) -> Outcome {
     let client = Client::find(&cluster.cluster)?;
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let report = FileSystem::unless_refused(world, &access, check(world, &access, timeout)).await?;
+    let check = check(world, &access, timeout);
+    let report = client::abort_if_suspended(world, &access.services.map, check).await?;
     tell(&report, output);
     if report.is_clean() {
         return Ok(());
@@ -47,11 +48,11 @@ pub(crate) async fn run(
 }
 
 async fn check(world: &World, access: &Access, timeout: Duration) -> Outcome<Report> {
-    let tie = Tie::tool("fsck");
-    let clerk = world.until(world.clock.now() + timeout, FileSystem::clerk(world, access, &tie));
+    let open = access.services.open_session(world, ClientIdentity::tool("fsck").session());
+    let clerk = world.until(world.clock.now() + timeout, open);
     let silent = || "the cluster does not answer: is it running?".into();
     let clerk = clerk.await.or_fail(Kind::Unreachable, silent)??;
-    let disk = role::disk(world, access, (clerk.session().0, None)).await?;
+    let disk = access.services.open_disk(world, clerk.session(), None).await?;
     clerk.attach(Arc::new(Reader), Some(fs::Recovery::new(world.clone(), disk.clone())));
     let checked = fs::check::check(disk, Some(&*clerk)).await;
     let closed = world.until(world.clock.now() + timeout, clerk.close()).await;

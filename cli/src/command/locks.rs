@@ -83,7 +83,7 @@ pub(super) fn service(
     cluster: &Cluster,
 ) -> Outcome<std::sync::Arc<dyn lockservice::Service>> {
     let client = Client::find(&cluster.cluster)?;
-    Ok(role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).locks)
+    Ok(role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks)
 }
 
 const fn mode(mode: Mode) -> &'static str {

@@ -19,7 +19,7 @@ use crate::{
     logs, mountpoint,
     options::MountOptions,
     output::Output,
-    role::{Mounted, Remote, Tie},
+    role::{ClientIdentity, Mounted, Remote},
 };
 
 /// A checked request for a new mount.
@@ -99,9 +99,9 @@ async fn serve(
     world::raise_descriptor_limit();
     let remote = Remote::new(world, client, wire::Role::Mount, 0)?;
     let access = remote.access(world);
-    let tie = Tie::mount(mountpoint, of_dev);
+    let identity = ClientIdentity::mount(mountpoint, of_dev);
     let (mounted, mut shutdown) =
-        Mounted::start(world, &access, source, mountpoint, tie, options, timeout).await?;
+        Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;
     launch::tell_ready();
     if !launch::is_background() {
         output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));

@@ -14,7 +14,7 @@ use crate::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    role::{self, FileSystem, Tie},
+    role::{self, ClientIdentity},
 };
 
 /// Runs one of the subcommands under a session of its own, which ends with it.
@@ -26,8 +26,7 @@ pub(crate) async fn run(
 ) -> Outcome {
     let client = Client::find(command.cluster())?;
     let access = role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let tie = Tie::tool("registry");
-    let open = FileSystem::clerk(world, &access, &tie);
+    let open = access.services.open_session(world, ClientIdentity::tool("registry").session());
     let clerk: Arc<Clerk> = world
         .until(world.clock.now() + timeout, open)
         .await

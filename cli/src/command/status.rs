@@ -22,7 +22,7 @@ pub(crate) async fn run(
     let client = Client::find(&status.cluster)?;
     let coordinators = role::coordinators(world, &client, timeout).await?;
     let servers = role::servers(world, &client, timeout).await?;
-    let map = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).map;
+    let map = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.map;
     let map = map.status(world.clock.now() + timeout).await;
     let map = map.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?;
     let sessions = role::sessions(world, &client, timeout).await?;

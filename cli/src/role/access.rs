@@ -19,17 +19,10 @@ use crate::{
     role::rows::{CoordinatorRow, ServerRow, SessionRow},
 };
 
-/// Makes the lock service for another thread.
-pub(crate) type Apart = Arc<dyn Fn(&World) -> Arc<dyn Service> + Send + Sync>;
-
 /// What a client needs of a cluster.
 #[derive(Clone)]
 pub(crate) struct Access {
-    pub(crate) locks: Arc<dyn Service>,
-    /// The lock service again, with connections that live in the world that is given: leases are
-    /// renewed on a thread of their own.
-    pub(crate) apart: Apart,
-    pub(crate) map: MapClient,
+    pub(crate) services: client::Cluster,
     /// Block servers: function calls for those of this process, else the addresses that the map tells.
     pub(crate) lines: Lines,
     /// Workers, likewise.
@@ -85,12 +78,13 @@ impl Remote {
         };
         let locks = lockservice::Router::new(world.clone(), members(world));
         let router = Arc::clone(&locks);
-        let apart: Apart = Arc::new(move |world| router.apart(world.clone(), members(world)));
+        let renewal_locks: client::LockServiceFactory =
+            Arc::new(move |world| router.apart(world.clone(), members(world)));
+        let lines = Lines::new(world, self.me);
+        let block_servers = Arc::new(lines.clone());
         Access {
-            locks,
-            apart,
-            map: self.map(world),
-            lines: Lines::new(world, self.me),
+            services: client::Cluster { locks, renewal_locks, map: self.map(world), block_servers },
+            lines,
             peers: mapreduce::Peers::new(world, Some(self.me)),
             cache: self.client.cache.clone(),
         }
@@ -108,6 +102,7 @@ pub(crate) async fn sessions(
 ) -> Outcome<Vec<SessionRow>> {
     let access = Remote::new(world, client, Role::Tool, 0)?.access(world);
     let rows = access
+        .services
         .locks
         .sessions(world.clock.now() + timeout)
         .await

@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
-    link::Bygone,
     map::{Map, MapConfig, MapRpc, MapServer, MapService},
     place::{GroupBits, ServerId},
 };
@@ -106,7 +105,9 @@ impl Coordinator {
         let locks = serve_locks(world, me, config, &lock_hosts);
         let map = MapServer::open(world, map_host.clone(), map_config(config));
         let home = lock_hosts[0].clone();
-        map.follow(MapServer::MANY_FENCES, move || home.with(|table| bygone(table)));
+        map.follow(MapServer::MANY_FENCES, move || {
+            home.with(|table| client::fence_watermark(table))
+        });
         let service: Arc<dyn Service> = locks[0].clone();
         let serving = wire::Server::new(world, me)
             .service(mesh.service())
@@ -221,12 +222,6 @@ fn serve_locks(
         Server::join(&servers, &peers);
     }
     servers
-}
-
-/// The sessions that are over for good: all that there were, but those that the lock service still knows.
-fn bygone(table: &Table) -> Bygone {
-    let (newest, known) = table.known_sessions();
-    Bygone::but_known(newest.0, known.map(|session| session.0))
 }
 
 fn map_config(config: &config::Coordinator) -> MapConfig {

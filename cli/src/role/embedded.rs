@@ -34,13 +34,10 @@ impl Embedded {
             MapClient::new(world, coordinators.iter().map(|one| (one.node, one.map())).collect());
         let locks = coordinators.iter().map(|one| (one.node, one.locks())).collect();
         let locks = lockservice::Router::new(world.clone(), locks);
-        let same = locks.clone();
+        let lines = Lines::new(world, me);
         let access = Access {
-            locks,
-            // Function calls need no connection.
-            apart: Arc::new(move |_| same.clone()),
-            map: map.clone(),
-            lines: Lines::new(world, me),
+            services: client::Cluster::new(locks, map.clone(), Arc::new(lines.clone())),
+            lines,
             peers: mapreduce::Peers::new(world, Some(me)),
             cache: config::Cache::default(),
         };

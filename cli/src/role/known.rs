@@ -73,7 +73,7 @@ pub(crate) async fn registered(
     client: &Client,
     timeout: Duration,
 ) -> Outcome<Vec<Known>> {
-    let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).locks;
+    let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).services.locks;
     let deadline = world.clock.now() + timeout;
     let read = read(&*locks, deadline);
     read.await.or_fail(Kind::Unreachable, || "the registry does not answer".to_owned())

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use client::Connection;
 use fs::Fs;
 use lockservice::Registry;
 use mapreduce::Programs;
@@ -12,7 +13,7 @@ use world::{File, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{Access, FileSystem, Tie, coordinator::lock_dir, known},
+    role::{Access, ClientIdentity, coordinator::lock_dir, known},
 };
 
 /// How long a damaged worker lives on to tell the coordinators on which record it was struck, and that it leaves.
@@ -23,7 +24,7 @@ pub(crate) struct Worker {
     world: World,
     serving: Serving,
     worker: Arc<mapreduce::Worker>,
-    file_system: Option<FileSystem>,
+    connection: Option<Connection>,
     _lock: Arc<dyn File>,
 }
 
@@ -38,15 +39,16 @@ impl Worker {
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
         let me = config.client.workers.iter().find(|peer| peer.node == config.node);
-        let tie = Tie::worker(config.node, me.map(|peer| peer.address.host()));
-        let file_system = FileSystem::open(world, access, tie, false, timeout).await?;
-        let client = (file_system.fs.clone(), &file_system.registry);
+        let identity = ClientIdentity::worker(config.node, me.map(|peer| peer.address.host()));
+        let connection = identity.connector(world, access, false, timeout).connect().await?;
+        let registry = connection.clerk().registry();
+        let client = (connection.fs().clone(), &registry);
         let (worker, serving) = serve(world, config, access, client, (programs, exposed)).await?;
         Ok(Self {
             world: world.clone(),
             serving,
             worker,
-            file_system: Some(file_system),
+            connection: Some(connection),
             _lock: lock,
         })
     }
@@ -62,14 +64,14 @@ impl Worker {
         let lock = lock_dir(world, &config.scratch)?;
         let with = (Programs::shipped(), exposed);
         let (worker, serving) = serve(world, config, access, client, with).await?;
-        Ok(Self { world: world.clone(), serving, worker, file_system: None, _lock: lock })
+        Ok(Self { world: world.clone(), serving, worker, connection: None, _lock: lock })
     }
 
     /// Ready when it can do nothing any more, because it lost its lease: then it is to be started anew, which costs no more than
     /// its tasks.
     pub(crate) async fn failed(&self) -> Failure {
-        match &self.file_system {
-            Some(file_system) => drop(file_system.fs.over().await),
+        match &self.connection {
+            Some(connection) => drop(connection.fs().over().await),
             None => std::future::pending().await,
         }
         Failure::new(
@@ -91,8 +93,8 @@ impl Worker {
     pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
         self.worker.leave();
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
-        match self.file_system {
-            Some(file_system) => file_system.close(&self.world, timeout).await,
+        match self.connection {
+            Some(connection) => Ok(connection.close(&self.world, timeout).await?),
             None => Ok(()),
         }
     }

@@ -19,7 +19,7 @@ use crate::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
-    role::{FileSystem, Remote, Tie},
+    role::{ClientIdentity, Remote},
 };
 
 /// Workers of a job on the files of this machine, if nothing else is said.
@@ -252,8 +252,9 @@ async fn on_cluster(
         ));
     }
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let file_system = FileSystem::open(world, &access, Tie::tool("mr"), false, timeout).await?;
-    let reach = access.cluster(file_system.fs.clone(), file_system.registry.clone());
+    let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
+    let connection = connector.connect().await?;
+    let reach = access.cluster(connection.fs().clone(), connection.clerk().registry());
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();
     if let Some(count) = crew {
@@ -271,7 +272,7 @@ async fn on_cluster(
         done = &mut job => mapreduce::end_of_crew(done, &workers, watch),
     };
     drop(workers);
-    file_system.close(world, timeout).await?;
+    connection.close(world, timeout).await?;
     finished(done)
 }
 

@@ -1,0 +1,76 @@
+//! Handles to the services of a cluster, and the sessions and virtual disks opened through them.
+
+use std::sync::Arc;
+
+use blockstore::{
+    Fence, VirtualDisk,
+    client::{Client, ClientConfig},
+    map::MapClient,
+    message::Dial,
+};
+use lockservice::{Clerk, Service, SessionId, clerk};
+use world::World;
+
+use crate::error::{Context as _, Error};
+
+/// Creates a lock-service client whose connections are driven by the given world's tasks.
+pub type LockServiceFactory = Arc<dyn Fn(&World) -> Arc<dyn Service> + Send + Sync>;
+
+/// The services of a cluster. Each may be remote, in this process, or simulated.
+#[derive(Clone)]
+pub struct Cluster {
+    /// The lock service.
+    pub locks: Arc<dyn Service>,
+    /// Creates the lock-service client that renews leases. Renewal runs on a dedicated thread with
+    /// its own connections, so that a busy client does not lose its lease.
+    pub renewal_locks: LockServiceFactory,
+    /// The volume map.
+    pub map: MapClient,
+    /// Opens connections to block servers.
+    pub block_servers: Arc<dyn Dial>,
+}
+
+impl Cluster {
+    /// A cluster whose leases are renewed through `locks` itself. Use this when `locks` has no
+    /// network connections, that is, when it is in this process or simulated.
+    #[must_use]
+    pub fn new(locks: Arc<dyn Service>, map: MapClient, block_servers: Arc<dyn Dial>) -> Self {
+        let shared = Arc::clone(&locks);
+        Self { locks, renewal_locks: Arc::new(move |_| Arc::clone(&shared)), map, block_servers }
+    }
+
+    /// Opens a session without a file system. Revocations wait until the caller has called
+    /// [`Clerk::attach`].
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if the lock service has no reachable leader.
+    pub async fn open_session(
+        &self,
+        world: &World,
+        config: clerk::Config,
+    ) -> Result<Arc<Clerk>, Error> {
+        let factory = Arc::clone(&self.renewal_locks);
+        let renewal_locks = move |world: &World| factory(world);
+        Clerk::open_apart(world.clone(), Arc::clone(&self.locks), config, renewal_locks)
+            .await
+            .or_unreachable("cannot open a session with the lock service")
+    }
+
+    /// Opens the virtual disk. Writes carry the fence of `session`, and reads prefer replicas on
+    /// `local_host`.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if the volume map cannot be read.
+    pub async fn open_disk(
+        &self,
+        world: &World,
+        session: SessionId,
+        local_host: Option<String>,
+    ) -> Result<Arc<dyn VirtualDisk>, Error> {
+        let config = ClientConfig { near: local_host, ..ClientConfig::new(Fence(session.0)) };
+        let disk = Client::open(world, self.map.clone(), Arc::clone(&self.block_servers), config)
+            .await
+            .or_unreachable("cannot open the virtual disk")?;
+        Ok(disk)
+    }
+}

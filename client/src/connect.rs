@@ -1,0 +1,218 @@
+//! Assembles a client from a clerk, a virtual disk and a file system, and formats a new volume.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::VirtualDisk;
+use fs::{
+    Fs, Recovery,
+    layout::geometry::{LOCK_INODES, LOCK_VOLUME},
+    mkfs::Root,
+};
+use lockservice::{Clerk, Locks as _, Mode, Name, Span, clerk, message::Kind};
+use world::{Task, Time, World};
+
+use crate::{
+    cluster::Cluster,
+    error::{Context as _, Error},
+    hooks::{Hooks, NoHooks},
+    status::{self, abort_if_suspended},
+    volume,
+};
+
+/// An inode lock that has not been used for this long is released.
+const IDLE_LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The settings of a client.
+#[derive(Clone)]
+pub struct Config {
+    /// The client's identity at the lock service.
+    pub session: clerk::Config,
+    /// This client's host, as it appears in block server addresses. Reads prefer replicas there.
+    pub local_host: Option<String>,
+    /// The settings of the file system.
+    pub fs: fs::Config,
+    /// The owner name of the temporary session that formats a new volume.
+    pub format_owner: String,
+    /// The owner and mode of the root directory, if this client formats the volume.
+    pub root: Root,
+    /// The limit for formatting the volume and starting the file system. Opening the session and
+    /// the virtual disk comes first and has its own timeouts.
+    pub timeout: Duration,
+}
+
+/// Opens connections to one cluster with one set of settings.
+#[derive(Clone)]
+pub struct Connector {
+    pub(crate) world: World,
+    cluster: Cluster,
+    pub(crate) config: Config,
+    hooks: Arc<dyn Hooks>,
+}
+
+impl Connector {
+    /// A connector without hooks.
+    #[must_use]
+    pub fn new(world: World, cluster: Cluster, config: Config) -> Self {
+        Self { world, cluster, config, hooks: Arc::new(NoHooks) }
+    }
+
+    /// Calls `hooks` in every connection attempt, including reconnections.
+    #[must_use]
+    pub fn with_hooks(self, hooks: Arc<dyn Hooks>) -> Self {
+        Self { hooks, ..self }
+    }
+
+    /// Opens a session and starts a file system under it. Formats the volume if it is new.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the volume map is suspended or the volume has lost its superblock;
+    /// otherwise the step that failed or timed out.
+    pub async fn connect(&self) -> Result<Connection, Error> {
+        let (world, map) = (&self.world, &self.cluster.map);
+        let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
+        let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
+        let recovery = Recovery::new(world.clone(), disk.clone());
+        let holder = self.hooks.wrap_holder(fs.clone());
+        clerk.attach(holder, Some(self.hooks.wrap_recoverer(clerk.session(), recovery)));
+        let start = async {
+            let context = "cannot start the file system";
+            world.until(deadline, fs.start()).await.or_unreachable(context)?.or_failed(context)
+        };
+        abort_if_suspended(world, map, start).await.inspect_err(|_| abandon_session(&clerk))?;
+        // The file system requests an inode lock before every use, so idle ones can be released.
+        let first = Name::new(LOCK_INODES, 0, 0);
+        if let Some(inodes) = Span::new(first, Name::new(LOCK_INODES + 1, 0, 0)) {
+            clerk.give_back_after(IDLE_LOCK_TIMEOUT, inodes);
+        }
+        let hook_task = self.hooks.connected(&clerk, &disk, &fs).await;
+        Ok(Connection { fs, clerk, hook_task })
+    }
+
+    /// Opens the session and the disk of a formatted volume. Also returns the deadline of the
+    /// connection attempt.
+    async fn open_volume(&self) -> Result<(Arc<Clerk>, Arc<dyn VirtualDisk>, Time), Error> {
+        let clerk = self.open_session(self.config.session.clone()).await?;
+        let disk = self.open_disk(&clerk, self.config.local_host.clone()).await?;
+        let deadline = self.world.clock.now() + self.config.timeout;
+        match self.world.until(deadline, self.ensure_formatted(&disk, deadline)).await {
+            Ok(formatted) => formatted.map(|()| (clerk, disk, deadline)),
+            Err(timeout) => {
+                let context = status::explain_timeout(&self.world, &self.cluster.map).await;
+                Err(timeout).or_unreachable(&context)
+            }
+        }
+    }
+
+    async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
+        let clerk = self.cluster.open_session(&self.world, config).await?;
+        self.hooks.session_opened(&clerk);
+        Ok(clerk)
+    }
+
+    async fn open_disk(
+        &self,
+        clerk: &Clerk,
+        local_host: Option<String>,
+    ) -> Result<Arc<dyn VirtualDisk>, Error> {
+        let disk = self.cluster.open_disk(&self.world, clerk.session(), local_host).await?;
+        Ok(self.hooks.wrap_disk(clerk.session(), disk))
+    }
+
+    /// Formats the volume if it is new, and records in the map that it has a file system.
+    async fn ensure_formatted(
+        &self,
+        disk: &Arc<dyn VirtualDisk>,
+        deadline: Time,
+    ) -> Result<(), Error> {
+        let map = &self.cluster.map;
+        if volume::is_blank(disk).await? {
+            status::wait_for_servers(&self.world, map, deadline).await?;
+            self.format(deadline).await?;
+        }
+        let marked = map.mark_formatted(deadline).await;
+        marked.or_unreachable("cannot record that the volume is formatted")
+    }
+
+    /// Formats a new volume under the volume lock. The clients of a new cluster start concurrently:
+    /// the first to get the lock formats, and the others find a superblock.
+    async fn format(&self, deadline: Time) -> Result<(), Error> {
+        let context = "cannot format the volume";
+        let config = clerk::Config {
+            owner: self.config.format_owner.clone(),
+            kind: Kind::Tool,
+            replace: false,
+            ..self.config.session.clone()
+        };
+        let clerk = self.open_session(config).await?;
+        clerk.attach(Arc::new(clerk::Nothing), None);
+        let lock = Span::one(Name::new(LOCK_VOLUME, 0, 0));
+        let pin = clerk.acquire(lock, lock, Mode::Exclusive).await.or_failed(context)?;
+        let disk = self.open_disk(&clerk, None).await?;
+        let formattable = volume::check_formattable(&self.cluster.map, &disk, deadline).await;
+        if formattable.is_ok() {
+            fs::mkfs::format(&self.world, &disk, self.config.root).await.or_failed(context)?;
+            disk.flush().await.or_failed(context)?;
+        }
+        drop(pin);
+        formattable.and(clerk.close().await.or_failed(context))
+    }
+}
+
+/// A started file system and its session.
+///
+/// The clerk and the file system reference each other, so dropping a connection does not end the
+/// session. Call [`close`](Self::close), [`abandon`](Self::abandon) or [`detach`](Self::detach).
+pub struct Connection {
+    fs: Arc<Fs>,
+    clerk: Arc<Clerk>,
+    /// The task that [`Hooks::connected`] returned.
+    hook_task: Option<Task>,
+}
+
+impl Connection {
+    /// The file system.
+    #[must_use]
+    pub const fn fs(&self) -> &Arc<Fs> {
+        &self.fs
+    }
+
+    /// The clerk of the session.
+    #[must_use]
+    pub const fn clerk(&self) -> &Arc<Clerk> {
+        &self.clerk
+    }
+
+    /// Writes everything back and closes the session.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if write-back fails or times out. The session is then abandoned.
+    pub async fn close(self, world: &World, timeout: Duration) -> Result<(), Error> {
+        self.abort_hook_task();
+        let context = "cannot write everything back";
+        let closed = world.until(world.clock.now() + timeout, self.fs.close()).await;
+        let closed = closed.or_failed(context).and_then(|closed| closed.or_failed(context));
+        closed.inspect_err(|_| abandon_session(&self.clerk))
+    }
+
+    /// Stops using the session without write-back, as a crash would.
+    pub fn abandon(self) {
+        self.abort_hook_task();
+        abandon_session(&self.clerk);
+    }
+
+    /// Releases a connection whose file system is closed by another owner, such as a mount.
+    pub fn detach(self) {
+        self.abort_hook_task();
+    }
+
+    fn abort_hook_task(&self) {
+        self.hook_task.iter().for_each(Task::abort);
+    }
+}
+
+/// Stops renewing the lease, so that another client recovers the session, and breaks the reference
+/// cycle between the clerk and its file system.
+fn abandon_session(clerk: &Clerk) {
+    clerk.abandon();
+    clerk.attach(Arc::new(clerk::Nothing), None);
+}

@@ -1,0 +1,25 @@
+//! The client side of a cluster: connecting, formatting on first use, and reconnecting.
+//!
+//! A [`Connector`] opens a lock-service session, opens the virtual disk under that session's fence,
+//! formats the volume if it is new, and starts a file system on both. The result is a
+//! [`Connection`]. [`keep_connected`] replaces the connection of a mount that has lost its lease.
+//!
+//! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
+//! simulator runs the same code as the `plumeria` binary.
+
+mod cluster;
+mod connect;
+mod error;
+mod fences;
+mod hooks;
+mod reconnect;
+mod status;
+mod volume;
+
+pub use cluster::{Cluster, LockServiceFactory};
+pub use connect::{Config, Connection, Connector};
+pub use error::Error;
+pub use fences::fence_watermark;
+pub use hooks::{Hooks, NoHooks};
+pub use reconnect::{Frontend, keep_connected};
+pub use status::abort_if_suspended;

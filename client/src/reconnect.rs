@@ -1,0 +1,69 @@
+//! Reconnects a mount that has lost its lease but no data, for example after a long network outage.
+//! The mount continues under a new session, with a new file system.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use fs::Fs;
+use lockservice::Locks as _;
+
+use crate::connect::{Connection, Connector};
+
+/// The pause between two reconnection attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The side of a mount that serves a file system to the kernel, real or simulated.
+#[async_trait]
+pub trait Frontend: Send + Sync {
+    /// The file system that is being served.
+    fn fs(&self) -> Arc<Fs>;
+
+    /// Reopens the open files on `next`, invalidates the kernel's caches, and serves `next` from
+    /// then on.
+    ///
+    /// # Errors
+    /// [`fs::Error::Stale`] if an open file no longer exists, which ends reconnection. Other errors
+    /// are retried with a new connection. After an error, `next` must have no unwritten changes.
+    async fn switch_to(&self, next: Arc<Fs>) -> Result<(), fs::Error>;
+
+    /// Stores the connection whose file system was just switched to, and returns the previous one,
+    /// which the caller abandons.
+    fn replace_connection(&self, next: Connection) -> Option<Connection>;
+}
+
+/// Reconnects `frontend` whenever its file system has lost its lease and nothing else.
+///
+/// Returns when the file system is closed, has lost data, or had a file open that no longer exists.
+/// In the last two cases every call fails until the user mounts again.
+pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
+    let world = &connector.world;
+    while frontend.fs().over().await {
+        let next = match connector.connect().await {
+            Ok(next) => next,
+            Err(error) => {
+                tracing::info!(?error, "mount cannot reconnect yet; retrying");
+                world.clock.sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        if let Err(error) = frontend.switch_to(next.fs().clone()).await {
+            // The new file system has no changes, so a failed close loses nothing.
+            let _ = next.close(world, connector.config.timeout).await;
+            if error == fs::Error::Stale {
+                tracing::error!(
+                    "mount cannot reconnect because an open file was deleted: unmount and mount \
+                     again"
+                );
+                return;
+            }
+            tracing::warn!(%error, "mount cannot switch to its new session yet; retrying");
+            world.clock.sleep(RETRY_INTERVAL).await;
+            continue;
+        }
+        let session = next.clerk().session().0;
+        tracing::warn!(session, "mount reconnected to the cluster");
+        if let Some(previous) = frontend.replace_connection(next) {
+            previous.abandon();
+        }
+    }
+}
