@@ -1,14 +1,15 @@
-//! fsck that only reads: walks every inode, directory and bitmap of a volume and says what does
-//! not fit together.
+//! A read-only fsck: walks every inode, directory and bitmap of a volume and reports
+//! inconsistencies. It does not repair anything.
 //!
-//! The volume should be at rest: what a mount has not written yet looks like damage, and an unreplayed
-//! log is said first. With locks it brings the volume to rest, segment by segment and in the order of their
-//! names, as every operation asks for them. Segments are taken lowest free
-//! first, so it stops looking for used ones after as many blank ones as there can be mounts. It
-//! does not repair, and knows neither sessions nor servers.
+//! The volume must be quiescent, because changes that a mount has not written back look like
+//! damage. Unreplayed journals are therefore reported first. Given a lock clerk, the check quiesces
+//! the volume itself: it locks one segment after another in lock name order, as all operations do.
+//!
+//! Segments are allocated lowest first, so the scan stops after as many consecutive blank segments
+//! as there can be mounts.
 
 mod inodes;
-mod rest;
+mod quiesce;
 mod space;
 mod tree;
 mod xattrs;
@@ -19,35 +20,38 @@ use blockstore::{Offset, VirtualDisk};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lockservice::Locks;
 
-use self::rest::Rest;
+use self::quiesce::QuiesceLocks;
 use crate::{
     error::Error,
     features,
     layout::{
-        geometry::{InodeNo, LOCK_TAKING_INODES, LOCK_TAKING_SPACE, LOG_SLOTS, Run, log_start},
+        geometry::{
+            Extent, InodeNo, JOURNAL_SLOTS, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT,
+            journal_start,
+        },
         hash::HashKey,
         inode::FileType,
-        logheader::LogHeader,
+        journal_header::JournalHeader,
     },
     mkfs::superblock,
     recover::scan,
 };
 
-/// Requests under way at one time.
-const PARALLEL: usize = 16;
-/// More findings than this are only counted.
-const FINDINGS: usize = 10_000;
+/// Maximum number of disk reads in flight.
+const MAX_CONCURRENT_READS: usize = 16;
+/// Findings beyond this limit are counted but not stored.
+const MAX_FINDINGS: usize = 10_000;
 
 /// What a check found.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// What does not fit together, at most 10,000 of it.
+    /// The first 10,000 findings.
     pub findings: Vec<Finding>,
-    /// Findings that are damage.
+    /// The number of findings that are damage.
     pub damage: u64,
-    /// Findings that are not: space that is not used, work that the next owner finishes.
+    /// The number of harmless findings: leaked space, or work that the next owner will finish.
     pub notes: u64,
-    /// What there is.
+    /// Statistics of the volume's contents.
     pub counts: Counts,
 }
 
@@ -64,13 +68,13 @@ impl Report {
         } else {
             self.notes += 1;
         }
-        if self.findings.len() < FINDINGS {
+        if self.findings.len() < MAX_FINDINGS {
             self.findings.push(finding);
         }
     }
 }
 
-/// What there is on a volume.
+/// Statistics of a volume's contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Regular files.
@@ -81,13 +85,13 @@ pub struct Counts {
     pub symlinks: u64,
     /// Devices, pipes and sockets.
     pub others: u64,
-    /// Inodes without a name that are not freed yet; contained in the numbers above.
+    /// Unlinked inodes that are not yet freed. The counts above include them.
     pub orphans: u64,
-    /// Names in directories.
+    /// Directory entries.
     pub entries: u64,
-    /// Bytes of regular files by their sizes.
+    /// The sum of the sizes of all regular files.
     pub bytes: u64,
-    /// Runs in use.
+    /// Allocated extents.
     pub runs: u64,
     /// Inode segments in use.
     pub inode_segments: u32,
@@ -95,9 +99,10 @@ pub struct Counts {
     pub space_segments: u32,
 }
 
-/// Something that does not fit together.
+/// An inconsistency that the check found. In the names of variants and fields, `Log` means a
+/// mount's journal, `Extent` an extent, and `Map` an allocation bitmap.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "the sentence of each is its text")]
+#[expect(missing_docs, reason = "the `Display` text describes each variant")]
 pub enum Finding {
     LogInUse { slot: u32, session: u64, records: u64 },
     BadLog { slot: u32, what: String },
@@ -117,15 +122,16 @@ pub enum Finding {
     BadEntry { directory: InodeNo, name: String, what: &'static str },
     BadDirectory { ino: InodeNo, what: &'static str },
     BadRoot { what: &'static str },
-    RunTwice { run: Run, one: InodeNo, other: InodeNo },
-    RunNotInMap { run: Run, ino: InodeNo },
-    RunLost { run: Run },
-    RunPastEnd { run: Run, ino: InodeNo },
+    RunTwice { run: Extent, one: InodeNo, other: InodeNo },
+    RunNotInMap { run: Extent, ino: InodeNo },
+    RunLost { run: Extent },
+    RunPastEnd { run: Extent, ino: InodeNo },
     NoSuchRun { at: Offset, bit: u32 },
 }
 
 impl Finding {
-    /// Whether it is damage; else it is unused space, or work that the next owner finishes.
+    /// Whether the finding is damage, as opposed to leaked space or work that the next owner will
+    /// finish.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         !matches!(self, Self::LogInUse { .. } | Self::RunLost { .. } | Self::RunPastEnd { .. })
@@ -137,18 +143,19 @@ impl fmt::Display for Finding {
         match self {
             Self::LogInUse { slot, session, records } => write!(
                 f,
-                "log {slot} of session {session} holds {records} records: the volume is in use, or waits for recovery"
+                "journal {slot} of session {session} holds {records} records: the volume is \
+                 in use or needs recovery"
             ),
-            Self::BadLog { slot, what } => write!(f, "log {slot}: {what}"),
+            Self::BadLog { slot, what } => write!(f, "journal {slot}: {what}"),
             Self::BadBlock { at, what } => {
                 write!(f, "metadata at byte {:#x}: damaged {what}", at.0)
             }
             Self::BadInode { ino, what } => write!(f, "inode {ino}: damaged {what}"),
-            Self::NotInMap { ino } => write!(f, "inode {ino} is in use and its bit says free"),
-            Self::FreeInMap { ino } => write!(f, "inode {ino} is free and its bit says in use"),
-            Self::OrphanFree { ino } => write!(f, "inode {ino} is free and on the orphan list"),
+            Self::NotInMap { ino } => write!(f, "inode {ino} is in use but marked free"),
+            Self::FreeInMap { ino } => write!(f, "inode {ino} is free but marked in use"),
+            Self::OrphanFree { ino } => write!(f, "inode {ino} is free but on the orphan list"),
             Self::OrphanNamed { ino, names } => {
-                write!(f, "inode {ino} is on the orphan list and has {names} names")
+                write!(f, "inode {ino} is on the orphan list but has {names} names")
             }
             Self::Unnamed { ino } => {
                 write!(f, "inode {ino} has no name and is not on the orphan list")
@@ -157,128 +164,133 @@ impl fmt::Display for Finding {
                 write!(f, "directory {ino} cannot be reached from the root")
             }
             Self::Links { ino, says, counted } => {
-                write!(f, "inode {ino} says {says} links and has {counted}")
+                write!(f, "inode {ino} has link count {says}, expected {counted}")
             }
             Self::Parent { ino, says, is } => {
-                write!(f, "directory {ino} says its parent is {says}, it is {is}")
+                write!(f, "directory {ino} records parent {says}, expected {is}")
             }
             Self::SecondName { ino, first, second } => {
-                write!(f, "directory {ino} has names in {first} and in {second}")
+                write!(f, "directory {ino} is linked from both {first} and {second}")
             }
             Self::Dangling { directory, name, ino } => {
-                write!(f, "{name:?} in directory {directory} names inode {ino}, which is free")
+                write!(f, "{name:?} in directory {directory} points to free inode {ino}")
             }
             Self::WrongType { directory, name, ino } => {
-                write!(f, "{name:?} in directory {directory} gives inode {ino} another type")
+                write!(f, "{name:?} in directory {directory} has the wrong type for inode {ino}")
             }
             Self::BadEntry { directory, name, what } => {
                 write!(f, "{name:?} in directory {directory}: {what}")
             }
             Self::BadDirectory { ino, what } => write!(f, "directory {ino}: {what}"),
-            Self::BadRoot { what } => write!(f, "the root directory: {what}"),
+            Self::BadRoot { what } => write!(f, "root directory: {what}"),
             Self::RunTwice { run, one, other } => {
-                write!(f, "{run:?} belongs to inode {one} and to inode {other}")
+                write!(f, "{run:?} belongs to both inode {one} and inode {other}")
             }
             Self::RunNotInMap { run, ino } => {
-                write!(f, "{run:?} belongs to inode {ino} and its bit says free")
+                write!(f, "{run:?} belongs to inode {ino} but is marked free")
             }
             Self::RunLost { run } => {
-                write!(f, "{run:?} belongs to no inode and its bit says in use")
+                write!(f, "{run:?} is marked in use but belongs to no inode")
             }
             Self::RunPastEnd { run, ino } => {
-                write!(f, "{run:?} lies past the end of inode {ino}: a truncation was not finished")
+                write!(f, "{run:?} is past the end of inode {ino}: unfinished truncation")
             }
             Self::NoSuchRun { at, bit } => {
-                write!(f, "bit {bit} of the run bitmap at byte {:#x} stands for no run", at.0)
+                write!(f, "bit {bit} of the extent bitmap at byte {:#x} is out of range", at.0)
             }
         }
     }
 }
 
-/// What is kept of an inode.
-struct Node {
+/// What the inode pass records about an inode for the directory pass.
+struct InodeSummary {
     kind: FileType,
     links: u32,
     parent: InodeNo,
     orphan: bool,
-    /// Names that were found.
+    /// The number of directory entries that refer to the inode.
     names: u32,
-    /// Directories that were found in it.
+    /// The number of subdirectories found.
     subdirectories: u32,
-    /// The directory where the first name was found.
+    /// The directory that holds the first entry found for the inode.
     named_in: Option<InodeNo>,
 }
 
-/// What the passes hand on.
+/// State shared by the passes of a check.
 struct Check<'a> {
     disk: Arc<dyn VirtualDisk>,
-    rest: Rest<'a>,
+    /// The locks that keep the checked segments unchanged.
+    locks: QuiesceLocks<'a>,
     key: HashKey,
     report: Report,
-    nodes: BTreeMap<InodeNo, Node>,
-    runs: BTreeMap<Run, InodeNo>,
-    /// The runs of each directory, by depth.
-    directories: BTreeMap<InodeNo, Vec<Option<Run>>>,
+    /// All allocated inodes.
+    nodes: BTreeMap<InodeNo, InodeSummary>,
+    /// The owner of each allocated extent.
+    extents: BTreeMap<Extent, InodeNo>,
+    /// The extents of each directory, indexed by trie depth.
+    directories: BTreeMap<InodeNo, Vec<Option<Extent>>>,
     pending: xattrs::Pending,
 }
 
-/// Checks the volume on `disk`, reading only. It is at rest, or is brought to rest with `locks`: whoever has
-/// something unwritten writes it back, and nobody changes anything until the check is over.
+/// Checks the volume on `disk` without modifying it.
+///
+/// Without `locks`, the volume must be unused. With `locks`, mounts are made to write back their
+/// dirty state, and writers block until the check ends.
 ///
 /// # Errors
-/// If the volume is not formatted or has unknown features, a mount keeps its locks, or the disk
-/// fails. Damage is not an error.
+/// If the volume is not formatted or has unknown features, a mount does not release its locks, or
+/// the disk fails. Damage is not an error.
 pub async fn check(disk: Arc<dyn VirtualDisk>, locks: Option<&dyn Locks>) -> Result<Report, Error> {
     let key = superblock(&disk).await?.hash_key;
     let mut check = Check {
         disk,
-        rest: Rest::new(locks),
+        locks: QuiesceLocks::new(locks),
         key,
         report: Report::default(),
         nodes: BTreeMap::new(),
-        runs: BTreeMap::new(),
+        extents: BTreeMap::new(),
         directories: BTreeMap::new(),
         pending: xattrs::Pending::default(),
     };
-    let walked = check.walk().await;
-    check.rest.end().await?;
-    walked.map(|()| check.report)
+    let result = check.run_passes().await;
+    check.locks.release().await?;
+    result.map(|()| check.report)
 }
 
 impl Check<'_> {
-    async fn walk(&mut self) -> Result<(), Error> {
-        self.rest.block_unknown_features().await?;
-        self.rest.keep(LOCK_TAKING_INODES).await?;
+    async fn run_passes(&mut self) -> Result<(), Error> {
+        self.locks.block_unknown_features().await?;
+        self.locks.block_new_segments(LOCK_NEW_INODE_SEGMENT).await?;
         // A feature that forbids writing may add structures that would be reported as damage.
         features::check_supported(features::read(&self.disk).await?, true)?;
         self.inodes().await?;
         self.xattrs().await?;
         self.tree().await?;
-        self.rest.keep(LOCK_TAKING_SPACE).await?;
+        self.locks.block_new_segments(LOCK_NEW_SPACE_SEGMENT).await?;
         self.space().await?;
-        // Last, when everything was written back.
-        self.logs().await
+        // Check the journals last, after the mounts have written everything back.
+        self.check_journals().await
     }
 
-    async fn logs(&mut self) -> Result<(), Error> {
+    async fn check_journals(&mut self) -> Result<(), Error> {
         let disk = &self.disk;
-        let findings: Vec<Option<Finding>> = stream::iter(0..LOG_SLOTS)
-            .map(|slot| log(disk, slot))
-            .buffered(PARALLEL)
+        let findings: Vec<Option<Finding>> = stream::iter(0..JOURNAL_SLOTS)
+            .map(|slot| check_journal(disk, slot))
+            .buffered(MAX_CONCURRENT_READS)
             .try_collect()
             .await?;
-        // Said first: they may explain all the rest.
-        let rest = std::mem::take(&mut self.report.findings);
+        // Report journals first, because an unreplayed journal may explain all other findings.
+        let others = std::mem::take(&mut self.report.findings);
         findings.into_iter().flatten().for_each(|finding| self.report.add(finding));
-        let room = FINDINGS - self.report.findings.len();
-        self.report.findings.extend(rest.into_iter().take(room));
+        let capacity = MAX_FINDINGS - self.report.findings.len();
+        self.report.findings.extend(others.into_iter().take(capacity));
         Ok(())
     }
 }
 
-async fn log(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<Option<Finding>, Error> {
-    let sector = disk.read(log_start(slot), blockstore::SECTOR).await?;
-    let session = match LogHeader::decode(&sector) {
+async fn check_journal(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<Option<Finding>, Error> {
+    let sector = disk.read(journal_start(slot), blockstore::SECTOR).await?;
+    let session = match JournalHeader::decode(&sector) {
         Ok(Some(header)) if header.session.0 != 0 => header.session,
         Ok(_) => return Ok(None),
         Err(damaged) => return Ok(Some(Finding::BadLog { slot, what: damaged.to_string() })),

@@ -1,31 +1,35 @@
-//! What lies where on the virtual disk, and what its bytes mean: pure formats and arithmetic.
+//! The on-disk format: addresses on the virtual disk, and the encoding of each structure. This
+//! module is pure: no I/O, locking or clock.
 //!
-//! Every decoder takes bytes that a disk gave and either returns a value that is whole or says
-//! [`Damaged`]; none panics and none allocates more than its input allows. A metadata block is a
-//! 512-byte inode or a 4 KiB page, never crosses a page, and begins with a magic number and its
-//! `version::Version`; a block of zeros was never written and decodes as blank. Checksums are the disk's
-//! business. Nothing here does I/O, waits, locks or knows the time.
+//! Every decoder returns either a fully validated value or [`Damaged`]. No decoder panics, and
+//! allocations are bounded by the size of the input. A metadata block is a 512-byte inode or a 4
+//! KiB page. It never crosses a page boundary, and starts with a magic number and a
+//! [`version::Version`]. An all-zero block has never been written and decodes as blank. The block
+//! store checksums the blocks.
 //!
-//! The order that keeps a scan of the whole volume cheap: whoever takes an allocation segment for
-//! itself takes the *lowest* that is free. So the segments in use are dense: between two that were
-//! written there are at most as many blank ones as there are mounts ([`geometry::LOG_SLOTS`]).
+//! A mount that needs an allocation segment takes the *lowest* free one, which keeps a scan of the
+//! whole volume cheap: the number of blank segments between two used ones is at most the maximum
+//! number of mounts ([`geometry::JOURNAL_SLOTS`]).
 
 pub mod bitmap;
 pub mod bytes;
+mod compat;
 pub mod dirpage;
 pub mod features;
 pub mod geometry;
 pub mod hash;
 pub mod inline;
 pub mod inode;
-pub mod logheader;
+pub mod journal_header;
 pub mod record;
 pub mod superblock;
 pub mod text;
 pub mod version;
 pub mod xattrs;
+#[doc(hidden)]
+pub use compat::logheader;
 
-/// Bytes of the disk that do not mean what they must.
+/// On-disk bytes failed validation. The string names the structure and the problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("damaged {0}")]
 pub struct Damaged(pub &'static str);

@@ -1,32 +1,31 @@
-//! The first pass of a check: inode bitmaps, orphan bitmaps and every inode. What names them is
-//! not known yet.
+//! The first pass of a check: inode bitmaps, orphan bitmaps and all inodes.
 
 use blockstore::Offset;
 
-use super::{Check, Finding, Node};
+use super::{Check, Finding, InodeSummary};
 use crate::{
     census::{Maps, Walk},
     error::Error,
     layout::{
         Damaged,
         bitmap::Bitmap,
-        geometry::{BITS, INODE, InodeNo, SegmentNo, run_start},
+        geometry::{BITMAP_BITS, INODE_BYTES, InodeNo, SegmentNo, extent_start},
         inode::{FileType, Inode, InodeBlock},
     },
 };
 
-/// Inodes read past the last whose bit is set, to find some whose bit is wrongly clear.
-const BEYOND: u32 = 256;
-/// Inodes read at a time.
-const INODES: u32 = 2048;
+/// How many inodes to read past the last set bit, to find used inodes that are marked free.
+const OVERSCAN_INODES: u32 = 256;
+/// Inodes per disk read.
+const INODES_PER_READ: u32 = 2048;
 
 impl Check<'_> {
-    /// Looks at every inode segment until there were so many blank ones that no used one can
+    /// Checks inode segments in order, until enough blank ones show that no used segment can
     /// follow.
     pub(super) async fn inodes(&mut self) -> Result<(), Error> {
         let mut walk = Walk::default();
         while let Some(segments) = walk.ahead() {
-            self.rest.inodes(segments).await?;
+            self.locks.inodes(segments).await?;
             for Maps { segment, inodes, orphans } in walk.read(&*self.disk).await? {
                 let map = self.bitmap(segment.inode_map(), inodes);
                 let orphans = self.bitmap(segment.orphan_map(), orphans);
@@ -53,13 +52,14 @@ impl Check<'_> {
         orphans: &Bitmap,
     ) -> Result<(), Error> {
         let last = map.ones().chain(orphans.ones()).max().unwrap_or(0);
-        let end = (last + BEYOND).min(BITS - 1).next_multiple_of(8).min(BITS);
+        let end =
+            (last + OVERSCAN_INODES).min(BITMAP_BITS - 1).next_multiple_of(8).min(BITMAP_BITS);
         let mut at = 0;
         while at < end {
-            let count = INODES.min(end - at);
-            let first = Offset(start(segment).0 + u64::from(at) * INODE);
-            let bytes = self.disk.read(first, u64::from(count) * INODE).await?;
-            for (i, block) in bytes.chunks_exact(INODE as usize).enumerate() {
+            let count = INODES_PER_READ.min(end - at);
+            let first = Offset(start(segment).0 + u64::from(at) * INODE_BYTES);
+            let bytes = self.disk.read(first, u64::from(count) * INODE_BYTES).await?;
+            for (i, block) in bytes.chunks_exact(INODE_BYTES as usize).enumerate() {
                 let index = at + i as u32;
                 if let Some(ino) = InodeNo::new(segment, index) {
                     self.inode(ino, block, map.get(index), orphans.get(index));
@@ -89,9 +89,9 @@ impl Check<'_> {
         }
         let Some(kind) = inode.file_type() else { return };
         self.count(&inode, kind, orphan);
-        self.runs_of(ino, &inode, kind);
+        self.record_extents(ino, &inode, kind);
         self.pending.add(ino, &inode);
-        let node = Node {
+        let node = InodeSummary {
             kind,
             links: inode.links,
             parent: inode.parent,
@@ -117,22 +117,22 @@ impl Check<'_> {
         }
     }
 
-    fn runs_of(&mut self, ino: InodeNo, inode: &InodeBlock, kind: FileType) {
+    fn record_extents(&mut self, ino: InodeNo, inode: &InodeBlock, kind: FileType) {
         let mut by_depth = Vec::new();
-        for (index, run) in inode.runs() {
+        for (index, run) in inode.extents() {
             self.report.counts.runs += 1;
-            if let Some(one) = self.runs.insert(run, ino) {
+            if let Some(one) = self.extents.insert(run, ino) {
                 self.report.add(Finding::RunTwice { run, one, other: ino });
             }
             if kind == FileType::Directory {
                 by_depth.resize(index, None);
                 by_depth.push(Some(run));
-            } else if run_start(inode.first_class, index) >= inode.size.max(1) {
+            } else if extent_start(inode.first_class, index) >= inode.size.max(1) {
                 self.report.add(Finding::RunPastEnd { run, ino });
             }
         }
-        for run in inode.xattr_runs() {
-            if let Some(one) = self.runs.insert(run, ino) {
+        for run in inode.xattr_extents() {
+            if let Some(one) = self.extents.insert(run, ino) {
                 self.report.add(Finding::RunTwice { run, one, other: ino });
             }
         }
@@ -142,12 +142,12 @@ impl Check<'_> {
     }
 }
 
-/// The address of the inode with index 0, which no inode has.
+/// The address of the segment's unused inode 0.
 fn start(segment: SegmentNo) -> Offset {
     let first = InodeNo::new(segment, 1).expect("1 is an index");
-    Offset(first.address().0 - INODE)
+    Offset(first.address().0 - INODE_BYTES)
 }
 
 pub(super) fn segment(number: u32) -> SegmentNo {
-    SegmentNo::new(number).expect("the caller counts up to the number of segments")
+    SegmentNo::new(number).expect("segment number is in range")
 }

@@ -1,4 +1,4 @@
-//! The third pass of a check: the bits of runs against the runs that inodes have.
+//! The last metadata pass of a check: compares the extent bitmaps with the extents that inodes own.
 
 use blockstore::{Offset, PAGE};
 
@@ -7,26 +7,27 @@ use crate::{
     error::Error,
     layout::{
         bitmap::Bitmap,
-        geometry::{LAST_CLASS, Run, SEGMENTS, SegmentNo, Use},
-        version::head,
+        geometry::{Extent, ExtentKind, MAX_CLASS, SEGMENTS, SegmentNo},
+        version::read_header,
     },
 };
 
-/// Blank space segments after which no used one is expected. Fewer than there can be mounts,
-/// because each costs 256 KiB to look at; segments that a run names are looked at in any case.
-const BLANK: u32 = 64;
-/// Pages between the bitmaps of one segment and those of the next.
-const PAGES: u64 = 64;
+/// The scan stops after this many consecutive blank space segments. The limit is below the maximum
+/// number of mounts because each segment costs a 256 KiB read. Segments that an inode refers to are
+/// always checked.
+const MAX_BLANK_SEGMENTS: u32 = 64;
+/// Pages of bitmap space per segment.
+const BITMAP_PAGES: u64 = 64;
 
 impl Check<'_> {
-    /// Compares the run bitmaps with the runs that were found.
+    /// Compares the extent bitmaps with the extents that the inode pass found.
     pub(super) async fn space(&mut self) -> Result<(), Error> {
-        let last_named =
-            self.runs.keys().map(|run| run.segment().get()).max().map_or(0, |last| last + 1);
+        let referenced_end =
+            self.extents.keys().map(|run| run.segment().get()).max().map_or(0, |last| last + 1);
         let (mut at, mut blank) = (0, 0);
-        while at < SEGMENTS && (at < last_named || blank < BLANK) {
-            if at % BLANK == 0 {
-                self.rest.space(at..at + BLANK).await?;
+        while at < SEGMENTS && (at < referenced_end || blank < MAX_BLANK_SEGMENTS) {
+            if at % MAX_BLANK_SEGMENTS == 0 {
+                self.locks.space(at..at + MAX_BLANK_SEGMENTS).await?;
             }
             let used = self.space_segment(segment(at)).await?;
             if used {
@@ -40,33 +41,33 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Says whether any bit of the segment is set.
+    /// Checks one segment. Returns whether any of its bits is set.
     async fn space_segment(&mut self, segment: SegmentNo) -> Result<bool, Error> {
-        let pages = self.disk.read(segment.space_head(), PAGES * PAGE).await?;
+        let pages = self.disk.read(segment.space_head(), BITMAP_PAGES * PAGE).await?;
         let mut used = false;
-        for use_ in [Use::Metadata, Use::Data] {
-            for class in 0..=LAST_CLASS {
-                let at = segment.run_map(use_, class);
+        for kind in [ExtentKind::Metadata, ExtentKind::Data] {
+            for class in 0..=MAX_CLASS {
+                let at = segment.extent_bitmap(kind, class);
                 let from = (at.0 - segment.space_head().0) as usize;
                 let page = &pages[from..from + PAGE as usize];
-                used |= self.run_map((segment, use_, class), at, page);
+                used |= self.extent_bitmap((segment, kind, class), at, page);
             }
         }
         Ok(used)
     }
 
-    fn run_map(&mut self, map: (SegmentNo, Use, u8), at: Offset, page: &[u8]) -> bool {
-        let (segment, use_, class) = map;
-        let low = Run::new(use_, class, segment, 0).expect("every class has a slot");
+    fn extent_bitmap(&mut self, map: (SegmentNo, ExtentKind, u8), at: Offset, page: &[u8]) -> bool {
+        let (segment, kind, class) = map;
+        let low = Extent::new(kind, class, segment, 0).expect("every class has a slot");
         let owned: Vec<_> = self
-            .runs
+            .extents
             .range(low..)
             .take_while(|(run, _)| {
-                (run.use_(), run.class(), run.segment()) == (use_, class, segment)
+                (run.kind(), run.class(), run.segment()) == (kind, class, segment)
             })
             .map(|(run, ino)| (*run, *ino))
             .collect();
-        if owned.is_empty() && matches!(head(page), Ok(None)) {
+        if owned.is_empty() && matches!(read_header(page), Ok(None)) {
             return false;
         }
         let bits = self.bitmap(at, Bitmap::decode(page));
@@ -76,9 +77,9 @@ impl Check<'_> {
             }
         }
         for bit in bits.ones() {
-            match Run::new(use_, class, segment, bit) {
+            match Extent::new(kind, class, segment, bit) {
                 None => self.report.add(Finding::NoSuchRun { at, bit }),
-                Some(run) if !self.runs.contains_key(&run) => {
+                Some(run) if !self.extents.contains_key(&run) => {
                     self.report.add(Finding::RunLost { run });
                 }
                 Some(_) => {}

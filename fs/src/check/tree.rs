@@ -1,57 +1,58 @@
-//! The second pass of a check: every page of every directory, then what the names add up to.
+//! The directory pass of a check: reads every directory page, then verifies link counts, parent
+//! pointers and reachability.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use blockstore::{Offset, PAGE, VirtualDisk};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::{Check, Finding, PARALLEL};
+use super::{Check, Finding, MAX_CONCURRENT_READS};
 use crate::{
     error::Error,
     layout::{
         dirpage::{DirPage, Entry},
-        geometry::{InodeNo, LAST_CLASS, Run},
+        geometry::{Extent, InodeNo, MAX_CLASS},
         hash::{HashKey, NameHash},
         inode::FileType,
     },
 };
 
-/// A name that was found.
-struct Seen {
+/// A directory entry that the scan found.
+struct FoundEntry {
     name: String,
     ino: InodeNo,
     kind: FileType,
 }
 
-/// What one directory holds.
-struct Walked {
+/// The result of scanning one directory.
+struct DirectoryScan {
     directory: InodeNo,
-    names: Vec<Seen>,
+    names: Vec<FoundEntry>,
     findings: Vec<Finding>,
 }
 
 impl Check<'_> {
-    /// Reads all directories and compares what they name with the inodes.
+    /// Reads all directories and compares their entries with the inodes.
     pub(super) async fn tree(&mut self) -> Result<(), Error> {
         let directories = std::mem::take(&mut self.directories);
         let (disk, key) = (Arc::clone(&self.disk), self.key);
-        let mut walks = stream::iter(directories)
-            .map(|(ino, runs)| walk(&disk, key, ino, runs))
-            .buffered(PARALLEL);
-        while let Some(walked) = walks.try_next().await? {
-            self.add_names(walked);
+        let mut scans = stream::iter(directories)
+            .map(|(ino, extents)| scan_directory(&disk, key, ino, extents))
+            .buffered(MAX_CONCURRENT_READS);
+        while let Some(scan) = scans.try_next().await? {
+            self.add_entries(scan);
         }
-        self.root();
-        self.add_up();
+        self.check_root();
+        self.check_links();
         Ok(())
     }
 
-    fn add_names(&mut self, walked: Walked) {
-        for finding in walked.findings {
+    fn add_entries(&mut self, scan: DirectoryScan) {
+        for finding in scan.findings {
             self.report.add(finding);
         }
-        let directory = walked.directory;
-        for Seen { name, ino, kind } in walked.names {
+        let directory = scan.directory;
+        for FoundEntry { name, ino, kind } in scan.names {
             self.report.counts.entries += 1;
             let Some(node) = self.nodes.get_mut(&ino) else {
                 self.report.add(Finding::Dangling { directory, name, ino });
@@ -72,11 +73,11 @@ impl Check<'_> {
         }
     }
 
-    fn root(&mut self) {
+    fn check_root(&mut self) {
         let what = match self.nodes.get_mut(&InodeNo::ROOT) {
             None => "missing",
             Some(root) if root.kind != FileType::Directory => "not a directory",
-            Some(root) if root.names > 0 => "has a name",
+            Some(root) if root.names > 0 => "has a directory entry",
             Some(root) => {
                 root.names = 1;
                 root.named_in = Some(InodeNo::ROOT);
@@ -86,9 +87,9 @@ impl Check<'_> {
         self.report.add(Finding::BadRoot { what });
     }
 
-    fn add_up(&mut self) {
+    fn check_links(&mut self) {
         let mut children: BTreeMap<InodeNo, Vec<InodeNo>> = BTreeMap::new();
-        let mut lost = BTreeMap::new();
+        let mut unreached = BTreeMap::new();
         for (ino, node) in &self.nodes {
             let (ino, is_directory) = (*ino, node.kind == FileType::Directory);
             let named = node.names > 0;
@@ -97,7 +98,7 @@ impl Check<'_> {
                 (true, false) => 0,
                 (false, _) => node.names,
             };
-            // An orphaned directory may keep the link counts of a living one until it is freed.
+            // An orphaned directory may keep its link count until it is freed.
             if node.links != counted && !(node.orphan && is_directory) {
                 self.report.add(Finding::Links { ino, says: node.links, counted });
             }
@@ -114,67 +115,67 @@ impl Check<'_> {
                 if ino != InodeNo::ROOT {
                     children.entry(is).or_default().push(ino);
                 }
-                lost.insert(ino, ());
+                unreached.insert(ino, ());
             }
         }
         let mut reached = vec![InodeNo::ROOT];
         while let Some(ino) = reached.pop() {
-            if lost.remove(&ino).is_some() {
+            if unreached.remove(&ino).is_some() {
                 reached.extend(children.remove(&ino).unwrap_or_default());
             }
         }
-        for ino in lost.into_keys() {
+        for ino in unreached.into_keys() {
             self.report.add(Finding::Unreachable { ino });
         }
     }
 }
 
 /// Reads all pages of a directory.
-async fn walk(
+async fn scan_directory(
     disk: &Arc<dyn VirtualDisk>,
     key: HashKey,
     directory: InodeNo,
-    runs: Vec<Option<Run>>,
-) -> Result<Walked, Error> {
-    let mut walked = Walked { directory, names: Vec::new(), findings: Vec::new() };
+    extents: Vec<Option<Extent>>,
+) -> Result<DirectoryScan, Error> {
+    let mut scan = DirectoryScan { directory, names: Vec::new(), findings: Vec::new() };
     let mut todo = vec![(0_u8, 0_u64)];
     while let Some((depth, prefix)) = todo.pop() {
-        let Some(run) = runs.get(depth as usize).copied().flatten() else {
+        let Some(extent) = extents.get(depth as usize).copied().flatten() else {
             if depth > 0 {
-                let what = "a page was split and the run of its halves is missing";
-                walked.findings.push(Finding::BadDirectory { ino: directory, what });
+                let what = "a page was split but the extent for its children is missing";
+                scan.findings.push(Finding::BadDirectory { ino: directory, what });
             }
             continue;
         };
-        let at = Offset(run.address().0 + prefix * PAGE);
+        let at = Offset(extent.address().0 + prefix * PAGE);
         let page = match DirPage::decode(&disk.read(at, PAGE).await?) {
             Ok(page) => page,
             Err(damaged) => {
-                walked.findings.push(Finding::BadBlock { at, what: damaged.0 });
+                scan.findings.push(Finding::BadBlock { at, what: damaged.0 });
                 continue;
             }
         };
-        if page.is_split() && depth < LAST_CLASS {
+        if page.is_split() && depth < MAX_CLASS {
             todo.extend([(depth + 1, 2 * prefix + 1), (depth + 1, 2 * prefix)]);
         } else if page.is_split() {
-            let what = "a page of the last depth was split";
-            walked.findings.push(Finding::BadDirectory { ino: directory, what });
+            let what = "a page at the maximum depth was split";
+            scan.findings.push(Finding::BadDirectory { ino: directory, what });
         }
         for entry in page.entries_from(NameHash(0)) {
-            walked.entry(entry, key, (depth, prefix));
+            scan.entry(entry, key, (depth, prefix));
         }
     }
-    Ok(walked)
+    Ok(scan)
 }
 
-impl Walked {
+impl DirectoryScan {
     fn entry(&mut self, entry: Entry<'_>, key: HashKey, (depth, prefix): (u8, u64)) {
         let name = String::from_utf8_lossy(entry.name).into_owned();
         let special = matches!(entry.name, b"." | b"..");
         let what = if special || entry.name.iter().any(|byte| matches!(byte, b'/' | 0)) {
-            Some("no name that can be")
+            Some("invalid name")
         } else if !entry.hash.same_name_hash(NameHash::of(entry.name, key)) {
-            Some("stored under another hash")
+            Some("stored under the wrong hash")
         } else if entry.hash.prefix(depth) != prefix {
             Some("stored in the wrong page")
         } else {
@@ -184,6 +185,6 @@ impl Walked {
             let directory = self.directory;
             self.findings.push(Finding::BadEntry { directory, name: name.clone(), what });
         }
-        self.names.push(Seen { name, ino: entry.inode, kind: entry.kind });
+        self.names.push(FoundEntry { name, ino: entry.inode, kind: entry.kind });
     }
 }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use blockstore::{Offset, PAGE, VirtualDisk};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::{Check, Finding, PARALLEL};
+use super::{Check, Finding, MAX_CONCURRENT_READS};
 use crate::{
     error::Error,
     features,
     layout::{
         Damaged,
         features::Features,
-        geometry::{InodeNo, Run},
+        geometry::{Extent, InodeNo},
         inode::InodeBlock,
-        text::{ROOM, TextPage},
+        text::{TEXT_CAPACITY, TextPage},
         xattrs::{
             self, Xattrs,
             overflow::{INDEX_PAGES, Index, Value, page_address},
@@ -22,11 +22,11 @@ use crate::{
     },
 };
 
-/// What the inode pass leaves for this one.
+/// Work that the inode pass queues for the xattr pass.
 #[derive(Default)]
 pub(super) struct Pending {
     /// Inodes with their first xattr page and their overflow extent.
-    xattrs: Vec<(InodeNo, Option<Run>, Option<Run>)>,
+    xattrs: Vec<(InodeNo, Option<Extent>, Option<Extent>)>,
     /// For each feature in use, the first inode that uses it.
     features: Vec<(Features, InodeNo)>,
 }
@@ -66,7 +66,7 @@ impl Check<'_> {
             }
         };
         let findings: Vec<Option<Finding>> =
-            stream::iter(xattrs).map(check).buffered(PARALLEL).try_collect().await?;
+            stream::iter(xattrs).map(check).buffered(MAX_CONCURRENT_READS).try_collect().await?;
         findings.into_iter().flatten().for_each(|finding| self.report.add(finding));
         Ok(())
     }
@@ -82,21 +82,21 @@ enum Failure {
 
 async fn check_inode(
     disk: &Arc<dyn VirtualDisk>,
-    first: Option<Run>,
-    overflow: Option<Run>,
+    first: Option<Extent>,
+    overflow: Option<Extent>,
 ) -> Result<(), Failure> {
     let first = match first {
-        Some(run) => xattrs::decode(&read_text(disk, run.address(), 1).await?)?,
+        Some(extent) => xattrs::decode(&read_text(disk, extent.address(), 1).await?)?,
         None => Xattrs::new(),
     };
-    let Some(run) = overflow else { return Ok(()) };
-    let index = Index::decode(&read_text(disk, run.address(), INDEX_PAGES.into()).await?)?;
+    let Some(extent) = overflow else { return Ok(()) };
+    let index = Index::decode(&read_text(disk, extent.address(), INDEX_PAGES.into()).await?)?;
     for (name, value) in &index.0 {
         if first.contains_key(name) {
             return Err(Damaged("xattr index: a name is stored twice").into());
         }
         if let Value::Pages { first, length } = value {
-            let text = read_text(disk, page_address(run, *first), value.pages().len()).await?;
+            let text = read_text(disk, page_address(extent, *first), value.pages().len()).await?;
             if text.len() != *length as usize {
                 return Err(Damaged("xattr value: wrong length").into());
             }
@@ -115,7 +115,7 @@ async fn read_text(
     for page in disk.read(at, pages as u64 * PAGE).await?.chunks_exact(PAGE as usize) {
         let page = TextPage::decode(page)?;
         text.extend_from_slice(page.text());
-        if page.text().len() < ROOM {
+        if page.text().len() < TEXT_CAPACITY {
             break;
         }
     }

@@ -1,13 +1,13 @@
-//! Little-endian numbers at fixed places of a byte slice, and a bounded cursor over one.
+//! Little-endian integer accessors for byte slices.
 //!
-//! The fixed-place functions are for blocks whose length was checked once; the [`Cursor`] is for
-//! records of unknown length. Neither knows what the numbers mean.
+//! The `get_*` and `put_*` functions are for blocks whose length has already been checked.
+//! [`Cursor`] is for variable-length records and checks every read.
 
 use super::Damaged;
 
 macro_rules! number {
     ($get:ident, $put:ident, $type:ty) => {
-        #[doc = concat!("The ", stringify!($type), " at `at`; the caller knows that it lies within.")]
+        #[doc = concat!("Reads the `", stringify!($type), "` at offset `at`, which must be in bounds.")]
         #[must_use]
         pub fn $get(bytes: &[u8], at: usize) -> $type {
             const N: usize = size_of::<$type>();
@@ -16,7 +16,7 @@ macro_rules! number {
             <$type>::from_le_bytes(raw)
         }
 
-        #[doc = concat!("Puts a ", stringify!($type), " at `at`; the caller knows that it lies within.")]
+        #[doc = concat!("Writes a `", stringify!($type), "` at offset `at`, which must be in bounds.")]
         pub fn $put(bytes: &mut [u8], at: usize, value: $type) {
             bytes[at..at + size_of::<$type>()].copy_from_slice(&value.to_le_bytes());
         }
@@ -29,7 +29,7 @@ number!(get_u64, put_u64, u64);
 number!(get_i64, put_i64, i64);
 number!(get_u128, put_u128, u128);
 
-/// Reads one field after the other and never past the end.
+/// Reads consecutive fields, with bounds checks.
 #[derive(Clone, Debug)]
 pub struct Cursor<'a> {
     rest: &'a [u8],
@@ -37,55 +37,55 @@ pub struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// A cursor at the start of `bytes`; `what` names the thing in errors.
+    /// Creates a cursor at the start of `bytes`. `what` is the error text for a truncated input.
     #[must_use]
     pub const fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Self { rest: bytes, what }
     }
 
-    /// The next `length` bytes.
+    /// Reads the next `length` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], Damaged> {
-        let (head, rest) = self.rest.split_at_checked(length).ok_or(Damaged(self.what))?;
+        let (field, rest) = self.rest.split_at_checked(length).ok_or(Damaged(self.what))?;
         self.rest = rest;
-        Ok(head)
+        Ok(field)
     }
 
-    /// The next byte.
+    /// Reads a `u8`.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the input is too short.
     pub fn u8(&mut self) -> Result<u8, Damaged> {
         Ok(self.take(1)?[0])
     }
 
-    /// The next two bytes.
+    /// Reads a `u16`.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn u16(&mut self) -> Result<u16, Damaged> {
         Ok(get_u16(self.take(2)?, 0))
     }
 
-    /// The next four bytes.
+    /// Reads a `u32`.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn u32(&mut self) -> Result<u32, Damaged> {
         Ok(get_u32(self.take(4)?, 0))
     }
 
-    /// The next eight bytes.
+    /// Reads a `u64`.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// If the input is too short.
     pub fn u64(&mut self) -> Result<u64, Damaged> {
         Ok(get_u64(self.take(8)?, 0))
     }
 
-    /// What is left.
+    /// The unread bytes.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest

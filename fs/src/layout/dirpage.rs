@@ -1,10 +1,12 @@
-//! A page of a directory: a leaf with entries in hash order, or the mark that it was split.
+//! A directory page: either a leaf with entries in hash order, or a marker that the page was split.
 //!
-//! The pages of a directory form a binary tree in sparse space: page `prefix` of depth d holds the
-//! names whose hash begins with these d bits, and a split page says: look one deeper. Entries lie
-//! in a heap that grows down from the end of the page and are never moved by an insertion; sorted
-//! slots point to them. So a new name changes few bytes of the page, and few bytes of the log.
-//! Where a page lies, and what an entry's inode is, are not known here.
+//! The pages of a directory form a binary trie in sparse address space. Page `prefix` at depth d
+//! holds the names whose hash starts with those d bits. A split marker sends the lookup one level
+//! down.
+//!
+//! A leaf is a slotted page. Entries are stored in a heap that grows down from the end of the page,
+//! and a sorted slot array points to them. An insertion does not move other entries, so it changes
+//! few bytes and needs only a small journal record.
 
 use blockstore::PAGE;
 
@@ -14,29 +16,30 @@ use super::{
     geometry::InodeNo,
     hash::{NameHash, TIE_BITS},
     inode::FileType,
-    version::{HEAD, Kind, Version, head, put_head},
+    version::{HEADER_BYTES, Kind, Version, read_header, write_header},
 };
 
-const STATE: usize = HEAD;
+// Byte offsets within the page.
+const STATE: usize = HEADER_BYTES;
 const COUNT: usize = 26;
 const HEAP: usize = 28;
 const GARBAGE: usize = 30;
 const SLOTS: usize = 32;
 const END: usize = PAGE as usize;
-/// Bytes of an entry before its name.
-const ENTRY: usize = 18;
+/// Size of an entry without its name: hash (8), inode number (8), file type (1), name length (1).
+const ENTRY_HEADER_BYTES: usize = 18;
 
-/// The longest name.
+/// Maximum length of a name, in bytes.
 pub const MAX_NAME: usize = 255;
 
 /// An entry of a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
-    /// Its stored hash: unique in the directory, and its readdir cookie.
+    /// The stored hash. It is unique within the directory and serves as the readdir cookie.
     pub hash: NameHash,
-    /// What it names.
+    /// The inode that the entry refers to.
     pub inode: InodeNo,
-    /// The type of that.
+    /// The file type of that inode.
     pub kind: FileType,
     /// The name.
     pub name: &'a [u8],
@@ -45,9 +48,9 @@ pub struct Entry<'a> {
 /// Why an entry was not inserted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Full {
-    /// The page has no room: split it.
+    /// The page is full and must be split.
     Page,
-    /// All hashes that this name could be stored under are taken.
+    /// Too many names have this hash: all tie-breaker values are in use.
     Ties,
 }
 
@@ -62,12 +65,12 @@ impl DirPage {
     #[must_use]
     pub fn blank() -> Self {
         let mut page = Box::new([0; END]);
-        put_head(page.as_mut_slice(), Kind::Directory, Version::ZERO);
+        write_header(page.as_mut_slice(), Kind::Directory, Version::ZERO);
         put_u16(page.as_mut_slice(), HEAP, END as u16);
         Self { page }
     }
 
-    /// A page that was split.
+    /// A marker for a page that was split.
     #[must_use]
     pub fn split_mark(version: Version) -> Self {
         let mut mark = Self::blank();
@@ -76,14 +79,15 @@ impl DirPage {
         mark
     }
 
-    /// The directory page in `page`; blank if it was never written, or was part of a freed run.
+    /// Decodes `page`. A page that was never written, or belonged to a freed extent, decodes as
+    /// blank.
     ///
     /// # Errors
-    /// If it is another kind of block or not well formed.
+    /// If `page` is not a well-formed directory page.
     pub fn decode(page: &[u8]) -> Result<Self, Damaged> {
         let page: Box<[u8; END]> =
-            Box::new(page.try_into().map_err(|_| Damaged("directory page: not a page"))?);
-        match head(page.as_slice())? {
+            Box::new(page.try_into().map_err(|_| Damaged("directory page: wrong length"))?);
+        match read_header(page.as_slice())? {
             None => return Ok(Self::blank()),
             Some((Kind::Freed, version)) => {
                 let mut blank = Self::blank();
@@ -91,7 +95,7 @@ impl DirPage {
                 return Ok(blank);
             }
             Some((Kind::Directory, _)) => {}
-            Some(_) => return Err(Damaged("directory page: another kind of block")),
+            Some(_) => return Err(Damaged("directory page: wrong block type")),
         }
         let this = Self { page };
         this.check()?;
@@ -101,7 +105,7 @@ impl DirPage {
     fn check(&self) -> Result<(), Damaged> {
         let (count, heap) = (self.len(), self.heap());
         if self.page[STATE] > 1 || (self.is_split() && count > 0) {
-            return Err(Damaged("directory page: impossible state"));
+            return Err(Damaged("directory page: invalid state"));
         }
         if SLOTS + 2 * count > heap || heap > END {
             return Err(Damaged("directory page: slots and entries overlap"));
@@ -110,28 +114,28 @@ impl DirPage {
         let mut used = 0;
         for i in 0..count {
             let at = self.slot(i);
-            if at < heap || at + ENTRY > END {
-                return Err(Damaged("directory page: an entry outside the page"));
+            if at < heap || at + ENTRY_HEADER_BYTES > END {
+                return Err(Damaged("directory page: entry out of bounds"));
             }
             let length = self.page[at + 17] as usize;
-            if length == 0 || at + ENTRY + length > END {
-                return Err(Damaged("directory page: a name outside the page"));
+            if length == 0 || at + ENTRY_HEADER_BYTES + length > END {
+                return Err(Damaged("directory page: name out of bounds"));
             }
             let hash = NameHash(get_u64(self.bytes(), at));
             if hash <= last || hash > NameHash::LAST {
                 return Err(Damaged("directory page: hashes out of order"));
             }
             if FileType::from_number(self.page[at + 16]).is_none() {
-                return Err(Damaged("directory page: no such file type"));
+                return Err(Damaged("directory page: invalid file type"));
             }
             if !InodeNo(get_u64(self.bytes(), at + 8)).is_valid() {
-                return Err(Damaged("directory page: no such inode"));
+                return Err(Damaged("directory page: invalid inode number"));
             }
             last = hash;
-            used += ENTRY + length;
+            used += ENTRY_HEADER_BYTES + length;
         }
         if used + get_u16(self.bytes(), GARBAGE) as usize != END - heap {
-            return Err(Damaged("directory page: entries do not add up"));
+            return Err(Damaged("directory page: entry sizes do not match the heap size"));
         }
         Ok(())
     }
@@ -142,30 +146,30 @@ impl DirPage {
         self.page.as_slice()
     }
 
-    /// Its version.
+    /// The metadata version of the page.
     #[must_use]
     pub fn version(&self) -> Version {
         Version { grant: get_u64(self.bytes(), 8), counter: get_u64(self.bytes(), 16) }
     }
 
-    /// Gives it a version.
+    /// Sets the metadata version.
     pub fn set_version(&mut self, version: Version) {
-        put_head(self.page.as_mut_slice(), Kind::Directory, version);
+        write_header(self.page.as_mut_slice(), Kind::Directory, version);
     }
 
-    /// Whether its names moved one deeper.
+    /// Whether the page was split, so that its entries are one level down.
     #[must_use]
     pub fn is_split(&self) -> bool {
         self.page[STATE] == 1
     }
 
-    /// How many entries it has.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         get_u16(self.bytes(), COUNT) as usize
     }
 
-    /// Whether it has none.
+    /// Whether the page has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -182,10 +186,11 @@ impl DirPage {
         (self.lower_bound(from)..self.len()).map(|i| self.entry(i))
     }
 
-    /// Adds `name`, whose hash is `hash` and which is not there yet; returns its stored hash.
+    /// Inserts `name`, whose hash is `hash`, and returns its stored hash. The name must not exist
+    /// yet.
     ///
     /// # Errors
-    /// If there is no room.
+    /// If the page is full, or too many names have this hash.
     ///
     /// # Panics
     /// If the page was split, or the name is empty or too long.
@@ -196,7 +201,10 @@ impl DirPage {
         inode: InodeNo,
         kind: FileType,
     ) -> Result<NameHash, Full> {
-        assert!(!self.is_split() && !name.is_empty() && name.len() <= MAX_NAME, "not insertable");
+        assert!(
+            !self.is_split() && !name.is_empty() && name.len() <= MAX_NAME,
+            "split page or invalid name length"
+        );
         let mut at = self.lower_bound(hash);
         let mut stored = hash;
         while at < self.len() && self.entry_hash(at) == stored {
@@ -206,7 +214,7 @@ impl DirPage {
         if !stored.same_name_hash(hash) {
             return Err(Full::Ties);
         }
-        let need = ENTRY + name.len();
+        let need = ENTRY_HEADER_BYTES + name.len();
         let taken = SLOTS + 2 * self.len() + 2;
         if taken + need > self.heap() {
             if taken + need > self.heap() + get_u16(self.bytes(), GARBAGE) as usize {
@@ -218,8 +226,8 @@ impl DirPage {
         put_u16(self.page.as_mut_slice(), HEAP, start as u16);
         put_u64(self.page.as_mut_slice(), start, stored.0);
         self.page[start + 17] = name.len() as u8;
-        self.page[start + ENTRY..start + need].copy_from_slice(name);
-        self.point(start, inode, kind);
+        self.page[start + ENTRY_HEADER_BYTES..start + need].copy_from_slice(name);
+        self.set_target(start, inode, kind);
         let (from, to) = (SLOTS + 2 * at, SLOTS + 2 * self.len());
         self.page.copy_within(from..to, from + 2);
         put_u16(self.page.as_mut_slice(), from, start as u16);
@@ -227,17 +235,17 @@ impl DirPage {
         Ok(stored)
     }
 
-    /// Lets the entry for `name` name another inode; says whether there is one.
+    /// Points the entry for `name` at another inode. Returns whether the entry exists.
     pub fn replace(&mut self, hash: NameHash, name: &[u8], inode: InodeNo, kind: FileType) -> bool {
         let Some(i) = self.position(hash, name) else { return false };
-        self.point(self.slot(i), inode, kind);
+        self.set_target(self.slot(i), inode, kind);
         true
     }
 
-    /// Removes `name`; says whether it was there.
+    /// Removes `name`. Returns whether the entry existed.
     pub fn remove(&mut self, hash: NameHash, name: &[u8]) -> bool {
         let Some(i) = self.position(hash, name) else { return false };
-        let garbage = get_u16(self.bytes(), GARBAGE) as usize + ENTRY + name.len();
+        let garbage = get_u16(self.bytes(), GARBAGE) as usize + ENTRY_HEADER_BYTES + name.len();
         put_u16(self.page.as_mut_slice(), GARBAGE, garbage as u16);
         let end = SLOTS + 2 * self.len();
         self.page.copy_within(SLOTS + 2 * i + 2..end, SLOTS + 2 * i);
@@ -249,8 +257,8 @@ impl DirPage {
         true
     }
 
-    /// What page `depth` becomes one deeper: the leaf of the lower hashes and that of the higher.
-    /// The page itself then becomes a [`DirPage::split_mark`].
+    /// Splits this page, which is at `depth`, into its two children: lower hashes, then higher
+    /// hashes. The caller replaces the page itself with a [`DirPage::split_mark`].
     #[must_use]
     pub fn split(&self, depth: u8) -> (Self, Self) {
         let (mut low, mut high) = (Self::blank(), Self::blank());
@@ -261,14 +269,15 @@ impl DirPage {
         (low, high)
     }
 
-    /// Adds an entry that comes after all others and for which there is room.
+    /// Appends an entry. It must sort after all others and fit in the page.
     fn append(&mut self, entry: Entry<'_>) {
-        let start = self.heap() - ENTRY - entry.name.len();
+        let start = self.heap() - ENTRY_HEADER_BYTES - entry.name.len();
         put_u16(self.page.as_mut_slice(), HEAP, start as u16);
         put_u64(self.page.as_mut_slice(), start, entry.hash.0);
         self.page[start + 17] = entry.name.len() as u8;
-        self.page[start + ENTRY..start + ENTRY + entry.name.len()].copy_from_slice(entry.name);
-        self.point(start, entry.inode, entry.kind);
+        self.page[start + ENTRY_HEADER_BYTES..start + ENTRY_HEADER_BYTES + entry.name.len()]
+            .copy_from_slice(entry.name);
+        self.set_target(start, entry.inode, entry.kind);
         let slot = SLOTS + 2 * self.len();
         put_u16(self.page.as_mut_slice(), slot, start as u16);
         self.set_len(self.len() + 1);
@@ -283,7 +292,7 @@ impl DirPage {
         *self = fresh;
     }
 
-    fn point(&mut self, at: usize, inode: InodeNo, kind: FileType) {
+    fn set_target(&mut self, at: usize, inode: InodeNo, kind: FileType) {
         put_u64(self.page.as_mut_slice(), at + 8, inode.0);
         self.page[at + 16] = kind as u8;
     }
@@ -311,11 +320,11 @@ impl DirPage {
             hash: self.entry_hash(i),
             inode: InodeNo(get_u64(self.bytes(), at + 8)),
             kind: FileType::from_number(self.page[at + 16]).expect("checked when decoded"),
-            name: &self.page[at + ENTRY..at + ENTRY + length],
+            name: &self.page[at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + length],
         }
     }
 
-    /// The place of the first entry whose stored hash is not less than `hash`.
+    /// The index of the first entry whose stored hash is at least `hash`.
     fn lower_bound(&self, hash: NameHash) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -356,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_the_same_hash_live_side_by_side() {
+    fn colliding_names_coexist() {
         let mut page = DirPage::blank();
         let same = NameHash(5 << TIE_BITS);
         for i in 0..64_u64 {
@@ -374,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_page_splits_into_two_that_hold_all_of_it() {
+    fn split_keeps_all_entries() {
         let mut page = DirPage::blank();
         let mut names = Vec::new();
         for i in 0.. {
@@ -398,7 +407,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_page_is_a_map(ops in prop::collection::vec((0..3_u8, 0..60_u16, 1..255_usize), 0..300)) {
+        fn page_behaves_like_a_map(ops in prop::collection::vec((0..3_u8, 0..60_u16, 1..255_usize), 0..300)) {
             let mut page = DirPage::blank();
             let mut model = BTreeMap::new();
             for (op, number, length) in ops {
@@ -421,7 +430,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_never_panic(noise in prop::collection::vec(any::<u8>(), 4096), at in 24..4000_usize) {
+        fn random_bytes_never_panic(noise in prop::collection::vec(any::<u8>(), 4096), at in 24..4000_usize) {
             let _ = DirPage::decode(&noise);
             let mut page = DirPage::blank();
             for i in 0..50 {

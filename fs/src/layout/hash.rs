@@ -1,14 +1,14 @@
-//! The 63-bit hash of a name, by which directories are kept in order.
+//! The 63-bit name hash that orders directory entries.
 //!
-//! SipHash-1-3 under a key of the volume, so that nobody outside can make names collide. The last
-//! [`TIE_BITS`] bits of the hash are zero: the stored hash of an entry fills them with the first
-//! free number, so entries whose names have the same hash lie side by side in one page and a
-//! removal leaves no hole to probe over. The stored hash is the entry's readdir cookie.
+//! The hash is SipHash-1-3 with a per-volume key, so an outsider cannot craft collisions. Its low
+//! [`TIE_BITS`] bits are zero. An entry's stored hash fills those bits with the lowest free value,
+//! so colliding names are adjacent in one page and a removal needs no tombstone. The stored hash is
+//! also the entry's readdir cookie.
 
-/// Bits that tell apart entries whose names have the same hash.
+/// Number of low bits that distinguish entries whose names collide.
 pub const TIE_BITS: u32 = 6;
 
-/// The key of a volume, from its superblock.
+/// The volume's hash key, stored in the superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashKey(pub [u64; 2]);
 
@@ -17,37 +17,37 @@ pub struct HashKey(pub [u64; 2]);
 pub struct NameHash(pub u64);
 
 impl NameHash {
-    /// The largest.
+    /// The largest hash.
     pub const LAST: Self = Self((1 << 63) - 1);
 
-    /// The hash of `name`, its tie bits zero.
+    /// Hashes `name`. The tie-breaker bits of the result are zero.
     #[must_use]
     pub fn of(name: &[u8], key: HashKey) -> Self {
         let hash = siphash(name, key) >> 1 >> TIE_BITS << TIE_BITS;
-        // The group of hashes that begins with 0 is never used: 0, 1 and 2 are the cookies of the
-        // start of a directory, of `.` and of `..`.
+        // Skip the lowest group of hashes: 0, 1 and 2 are the cookies for the start of a directory,
+        // `.` and `..`.
         Self(if hash == 0 { 1 << TIE_BITS } else { hash })
     }
 
-    /// Whether entries with this stored hash may have a name with hash `of`.
+    /// Whether the two hashes are equal apart from the tie-breaker bits.
     #[must_use]
     pub const fn same_name_hash(self, of: Self) -> bool {
         self.0 >> TIE_BITS == of.0 >> TIE_BITS
     }
 
-    /// Its first `depth` bits: the number of the page of that depth that it belongs to.
+    /// The top `depth` bits, which select the directory page at that depth.
     #[must_use]
     pub const fn prefix(self, depth: u8) -> u64 {
         if depth == 0 { 0 } else { self.0 >> (63 - depth as u32) }
     }
 
-    /// The first hash of page `prefix` of `depth`.
+    /// The lowest hash in page `prefix` at `depth`.
     #[must_use]
     pub const fn first_of(depth: u8, prefix: u64) -> Self {
         if depth == 0 { Self(0) } else { Self(prefix << (63 - depth as u32)) }
     }
 
-    /// The last hash of page `prefix` of `depth`.
+    /// The highest hash in page `prefix` at `depth`.
     #[must_use]
     pub const fn last_of(depth: u8, prefix: u64) -> Self {
         Self(Self::first_of(depth, prefix).0 + (Self::LAST.0 >> depth))
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_siphash_1_3_and_spreads() {
+    fn hash_is_uniform_siphash_1_3() {
         use std::hash::Hasher;
         for name in ["", "a", "plumeria", "a name longer than two words"] {
             let mut oracle = std::hash::DefaultHasher::new();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_cut_the_hashes_into_pages() {
+    fn prefixes_partition_the_hashes() {
         for depth in [0, 1, 5, 28] {
             let hash = NameHash(0x1234_5678_9abc_def0);
             let prefix = hash.prefix(depth);

@@ -1,6 +1,8 @@
-//! Bytes of files in the log: a small write that is synced travels in the record that tells of it, and is durable with
-//! one write. Written in place it is later; and once a page was written in place with something newer, a record
-//! cancels what an earlier one had, or replay would bring that back. When to do so is not known here.
+//! File data stored inline in journal records.
+//!
+//! A small synced write is stored in the record that describes it, so that one disk write makes
+//! both durable. The data is checkpointed later. If newer data is written to the page in the
+//! meantime, a later record cancels the inline copy; otherwise replay would restore stale data.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -12,31 +14,31 @@ use super::{
     geometry::{InodeNo, is_data_page},
 };
 
-/// The length that stands for a cancel.
+/// The value of the length field that marks a cancel entry.
 const CANCEL: u16 = u16::MAX;
-/// Bytes of a cancel, the shortest there is; more than what fills a record up.
-pub(super) const LEAST: usize = 10;
+/// The size of a cancel entry, which is the shortest entry. Larger than any record padding.
+pub(super) const MIN_ENTRY_BYTES: usize = 10;
 
-/// What a record says of a page of a file. The last word on a page counts.
+/// A journal entry for one page of file data. The last entry for a page wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Inline {
-    /// These are its bytes; zeros follow up to the end of the page.
+    /// The page's contents. The rest of the page is zero.
     Bytes {
-        /// Where the page lies.
+        /// The address of the page.
         at: Offset,
-        /// The lock of the inode that it belongs to.
+        /// The lock of the owning inode.
         lock: Name,
         /// The number of the grant of that lock.
         grant: Grant,
-        /// At most a page of them.
+        /// At most one page of data.
         bytes: Bytes,
     },
-    /// What the log had for the page at this place does not count any more: the disk has something newer there.
+    /// Cancels earlier entries for the page at this address, because the disk has newer data.
     Cancel(Offset),
 }
 
 impl Inline {
-    /// The page that it speaks of.
+    /// The address of the page.
     #[must_use]
     pub const fn at(&self) -> Offset {
         match self {
@@ -44,11 +46,11 @@ impl Inline {
         }
     }
 
-    /// Bytes that it takes in a record.
+    /// The encoded size in bytes.
     pub(super) fn length(&self) -> usize {
         match self {
-            Self::Bytes { bytes, .. } => LEAST + 16 + bytes.len(),
-            Self::Cancel(_) => LEAST,
+            Self::Bytes { bytes, .. } => MIN_ENTRY_BYTES + 16 + bytes.len(),
+            Self::Cancel(_) => MIN_ENTRY_BYTES,
         }
     }
 
@@ -68,7 +70,7 @@ impl Inline {
     pub(super) fn decode(cursor: &mut Cursor<'_>) -> Result<Self, Damaged> {
         let at = Offset(cursor.u64()?);
         if !is_data_page(at) {
-            return Err(Damaged("log record: no page of a file"));
+            return Err(Damaged("journal record: inline data outside the data region"));
         }
         let length = cursor.u16()?;
         if length == CANCEL {
@@ -76,7 +78,7 @@ impl Inline {
         }
         let (lock, grant) = (Name(cursor.u64()?), Grant(cursor.u64()?));
         if u64::from(length) > PAGE || InodeNo::of_lock(lock).is_none() {
-            return Err(Damaged("log record: more than a page of a file, or nobody's"));
+            return Err(Damaged("journal record: inline data is too long or has no inode lock"));
         }
         let bytes = Bytes::copy_from_slice(cursor.take(length as usize)?);
         Ok(Self::Bytes { at, lock, grant, bytes })

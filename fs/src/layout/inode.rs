@@ -1,22 +1,25 @@
-//! The inode: 512 bytes with attributes and either runs or the target of a short symlink.
+//! The 512-byte inode: attributes, followed by either extent pointers or a short symlink target.
 //!
-//! A freed inode keeps its place and its version with mode 0. What the runs hold, and the rules by
-//! which attributes change, are not known here.
+//! A freed inode has mode 0 and keeps its version.
 
 mod block;
 mod flags;
 
-use blockstore::PAGE;
-
 pub use self::{block::InodeBlock, flags::InodeFlags};
+#[doc(hidden)]
+pub use super::compat::inode::*;
 use super::{
     Damaged,
     bytes::{get_i64, get_u32, get_u64, put_i64, put_u32, put_u64},
-    geometry::{INODE, InodeNo, LAST_FIRST_CLASS, MAX_SIZE, RUNS, Run, Use, run_class},
-    version::{HEAD, Kind, Version, head, put_head},
+    geometry::{
+        EXTENTS_PER_INODE, Extent, ExtentKind, INODE_BYTES, InodeNo, MAX_FIRST_CLASS, MAX_SIZE,
+        extent_class,
+    },
+    version::{HEADER_BYTES, Kind, Version, read_header, write_header},
 };
 
-const MODE: usize = HEAD;
+// Byte offsets within the inode block.
+const MODE: usize = HEADER_BYTES;
 const UID: usize = 28;
 const GID: usize = 32;
 const LINKS: usize = 36;
@@ -32,15 +35,15 @@ const DEVICE: usize = 112;
 const QUOTA: usize = 116;
 const PARENT: usize = 120;
 const XATTRS: usize = 128;
-const FIRST: usize = 136;
+const FIRST_CLASS: usize = 136;
 const BODY: usize = 160;
 
 /// The longest symlink target that fits in the inode.
-pub const SHORT_TARGET: usize = RUNS * 8;
+pub const MAX_SHORT_TARGET: usize = EXTENTS_PER_INODE * 8;
 
 const FLAG_SHORT_TARGET: u32 = 1;
 
-/// The types of files.
+/// A file type. The values are the `S_IFMT` bits of a mode, shifted right by 12.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum FileType {
@@ -67,7 +70,7 @@ impl FileType {
         Self::from_number((mode >> 12 & 0xff) as u8)
     }
 
-    /// The type with this number, as in a directory entry.
+    /// The type with this number, as stored in a directory entry.
     #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         Some(match number {
@@ -82,39 +85,39 @@ impl FileType {
         })
     }
 
-    /// The bits of a mode that say it.
+    /// The `S_IFMT` bits for this type.
     #[must_use]
     pub const fn mode_bits(self) -> u32 {
         (self as u32) << 12
     }
 }
 
-/// A point of wall time: seconds and nanoseconds since 1970.
+/// Wall-clock time, in seconds and nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub struct Stamp {
+pub struct Timestamp {
     /// Seconds; negative before 1970.
     pub seconds: i64,
     /// 0 to 999,999,999.
     pub nanos: u32,
 }
 
-/// The runs of an inode; `None` where nothing was written yet.
-pub type Runs = [Option<Run>; RUNS];
+/// The extent pointers of an inode. `None` where no extent is allocated.
+pub type Extents = [Option<Extent>; EXTENTS_PER_INODE];
 
 /// What an inode holds besides attributes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// The runs of a file, a directory or a long symlink.
-    Runs(Box<Runs>),
-    /// The target of a symlink of at most [`SHORT_TARGET`] bytes.
+    /// The extents of a file, a directory or a long symlink.
+    Runs(Box<Extents>),
+    /// The target of a symlink of at most [`MAX_SHORT_TARGET`] bytes.
     Target(Box<[u8]>),
 }
 
 impl Body {
-    /// No runs.
+    /// A body without extents.
     #[must_use]
     pub fn empty() -> Self {
-        Self::Runs(Box::new([None; RUNS]))
+        Self::Runs(Box::new([None; EXTENTS_PER_INODE]))
     }
 }
 
@@ -129,38 +132,38 @@ pub struct Inode {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Names; for a directory 2 and one for each directory in it.
+    /// The link count. For a directory, 2 plus the number of subdirectories.
     pub links: u32,
-    /// Bytes of a file or a symlink's target; for a directory its entries.
+    /// The length of a file or symlink target in bytes. For a directory, the number of entries.
     pub size: u64,
     /// Space in use, in units of 512 bytes.
     pub blocks: u64,
-    /// Last access.
-    pub atime: Stamp,
-    /// Last change of the content.
-    pub mtime: Stamp,
-    /// Last change of anything.
-    pub ctime: Stamp,
-    /// Birth.
-    pub btime: Stamp,
-    /// Grows each time the number is used again.
+    /// Time of the last access.
+    pub atime: Timestamp,
+    /// Time of the last change to the contents.
+    pub mtime: Timestamp,
+    /// Time of the last change to the contents or attributes.
+    pub ctime: Timestamp,
+    /// Creation time.
+    pub btime: Timestamp,
+    /// Incremented each time the inode number is reused.
     pub generation: u32,
-    /// Device number of a device.
+    /// The device number of a device file.
     pub device: u32,
-    /// The directory quota that it counts for; 0 if none.
+    /// The directory quota that the inode is charged to; 0 if none.
     pub quota: u32,
-    /// For a directory the one that holds it.
+    /// The parent directory. Only set for directories.
     pub parent: InodeNo,
-    /// The page with extended attributes that do not fit.
-    pub xattrs: Option<Run>,
-    /// The class of the first run; the others follow from it.
+    /// The extent that holds the first page of extended attributes.
+    pub xattrs: Option<Extent>,
+    /// The size class of the first extent, which determines the classes of the others.
     pub first_class: u8,
-    /// Runs or target.
+    /// The extent pointers or the symlink target.
     pub body: Body,
 }
 
 impl Inode {
-    /// A new inode of `mode`, without links, size, times or runs.
+    /// A new inode with no links, size, timestamps or extents.
     #[must_use]
     pub fn new(mode: u32, uid: u32, gid: u32) -> Self {
         Self { mode, uid, gid, ..Self::freed(Version::ZERO, 0) }
@@ -169,7 +172,7 @@ impl Inode {
     /// A freed inode.
     #[must_use]
     pub fn freed(version: Version, generation: u32) -> Self {
-        let zero = Stamp::default();
+        let zero = Timestamp::default();
         Self {
             version,
             mode: 0,
@@ -192,86 +195,86 @@ impl Inode {
         }
     }
 
-    /// Whether it is no file.
+    /// Whether the inode is unallocated.
     #[must_use]
     pub const fn is_free(&self) -> bool {
         self.mode == 0
     }
 
-    /// Its type; `None` if it is free.
+    /// The file type; `None` if the inode is free.
     #[must_use]
     pub const fn file_type(&self) -> Option<FileType> {
         FileType::of_mode(self.mode)
     }
 
-    /// Run `index`, if there is one.
+    /// Extent `index`, if allocated.
     #[must_use]
-    pub fn run(&self, index: usize) -> Option<Run> {
+    pub fn extent(&self, index: usize) -> Option<Extent> {
         match &self.body {
-            Body::Runs(runs) => runs.get(index).copied().flatten(),
+            Body::Runs(extents) => extents.get(index).copied().flatten(),
             Body::Target(_) => None,
         }
     }
 
-    /// All its runs, with their places.
-    pub fn runs(&self) -> impl Iterator<Item = (usize, Run)> + '_ {
-        let runs: &[Option<Run>] = match &self.body {
-            Body::Runs(runs) => runs.as_slice(),
+    /// All allocated extents, with their indexes.
+    pub fn extents(&self) -> impl Iterator<Item = (usize, Extent)> + '_ {
+        let extents: &[Option<Extent>] = match &self.body {
+            Body::Runs(extents) => extents.as_slice(),
             Body::Target(_) => &[],
         };
-        runs.iter().enumerate().filter_map(|(index, run)| Some((index, (*run)?)))
+        extents.iter().enumerate().filter_map(|(index, extent)| Some((index, (*extent)?)))
     }
 
-    /// Its block.
+    /// Encodes the inode block.
     #[must_use]
-    pub fn encode(&self) -> [u8; INODE as usize] {
-        let mut block = [0; INODE as usize];
-        put_head(&mut block, Kind::Inode, self.version);
+    pub fn encode(&self) -> [u8; INODE_BYTES as usize] {
+        let mut block = [0; INODE_BYTES as usize];
+        write_header(&mut block, Kind::Inode, self.version);
         put_u32(&mut block, MODE, self.mode);
         put_u32(&mut block, UID, self.uid);
         put_u32(&mut block, GID, self.gid);
         put_u32(&mut block, LINKS, self.links);
         put_u64(&mut block, SIZE, self.size);
         put_u64(&mut block, BLOCKS, self.blocks);
-        for (at, stamp) in
+        for (at, timestamp) in
             [(ATIME, self.atime), (MTIME, self.mtime), (CTIME, self.ctime), (BTIME, self.btime)]
         {
-            put_i64(&mut block, at, stamp.seconds);
-            put_u32(&mut block, at + 8, stamp.nanos);
+            put_i64(&mut block, at, timestamp.seconds);
+            put_u32(&mut block, at + 8, timestamp.nanos);
         }
         put_u32(&mut block, GENERATION, self.generation);
         put_u32(&mut block, DEVICE, self.device);
         put_u32(&mut block, QUOTA, self.quota);
         put_u64(&mut block, PARENT, self.parent.0);
-        put_u64(&mut block, XATTRS, self.xattrs.map_or(0, Run::number));
-        block[FIRST] = self.first_class;
+        put_u64(&mut block, XATTRS, self.xattrs.map_or(0, Extent::number));
+        block[FIRST_CLASS] = self.first_class;
         match &self.body {
-            Body::Runs(runs) => {
-                for (i, run) in runs.iter().enumerate() {
-                    put_u64(&mut block, BODY + 8 * i, run.map_or(0, Run::number));
+            Body::Runs(extents) => {
+                for (i, extent) in extents.iter().enumerate() {
+                    put_u64(&mut block, BODY + 8 * i, extent.map_or(0, Extent::number));
                 }
             }
             Body::Target(target) => {
                 put_u32(&mut block, FLAGS, FLAG_SHORT_TARGET);
-                let length = target.len().min(SHORT_TARGET);
+                let length = target.len().min(MAX_SHORT_TARGET);
                 block[BODY..BODY + length].copy_from_slice(&target[..length]);
             }
         }
         block
     }
 
-    /// The inode in `block`; `None` if it was never written. Freed inodes are returned.
+    /// Decodes `block`; `None` if it was never written. Freed inodes are returned.
     ///
     /// # Errors
-    /// If it is no inode, or one that cannot be.
+    /// If the block is not a valid inode.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, Damaged> {
-        if block.len() != INODE as usize {
-            return Err(Damaged("inode: not 512 bytes"));
+        if block.len() != INODE_BYTES as usize {
+            return Err(Damaged("inode: wrong length"));
         }
-        let version = match head(block)? {
+        let version = match read_header(block)? {
             None => return Ok(None),
             Some((Kind::Inode, version)) => version,
-            Some(_) => return Err(Damaged("inode: another kind of block")),
+            Some(_) => return Err(Damaged("inode: wrong block type")),
         };
         let mut inode = Self::freed(version, get_u32(block, GENERATION));
         inode.mode = get_u32(block, MODE);
@@ -280,18 +283,19 @@ impl Inode {
         inode.links = get_u32(block, LINKS);
         inode.size = get_u64(block, SIZE);
         inode.blocks = get_u64(block, BLOCKS);
-        inode.atime = stamp(block, ATIME)?;
-        inode.mtime = stamp(block, MTIME)?;
-        inode.ctime = stamp(block, CTIME)?;
-        inode.btime = stamp(block, BTIME)?;
+        inode.atime = timestamp(block, ATIME)?;
+        inode.mtime = timestamp(block, MTIME)?;
+        inode.ctime = timestamp(block, CTIME)?;
+        inode.btime = timestamp(block, BTIME)?;
         inode.device = get_u32(block, DEVICE);
         inode.quota = get_u32(block, QUOTA);
         inode.parent = InodeNo(get_u64(block, PARENT));
-        inode.first_class = block[FIRST];
+        inode.first_class = block[FIRST_CLASS];
         let xattrs = get_u64(block, XATTRS);
         if xattrs != 0 {
-            let run = Run::from_number(xattrs).ok_or(Damaged("inode: impossible xattr run"))?;
-            inode.xattrs = Some(run);
+            let extent =
+                Extent::from_number(xattrs).ok_or(Damaged("inode: invalid xattr extent"))?;
+            inode.xattrs = Some(extent);
         }
         inode.body = body(block, &inode)?;
         inode.check()?;
@@ -303,59 +307,59 @@ impl Inode {
             return Ok(());
         }
         let Some(kind) = self.file_type() else {
-            return Err(Damaged("inode: no such file type"));
+            return Err(Damaged("inode: invalid file type"));
         };
         if self.size > MAX_SIZE {
-            return Err(Damaged("inode: larger than a file can be"));
+            return Err(Damaged("inode: size exceeds the maximum"));
         }
         if kind == FileType::Directory && !self.parent.is_valid() {
-            return Err(Damaged("inode: a directory whose parent cannot be"));
+            return Err(Damaged("inode: directory has an invalid parent"));
         }
         Ok(())
     }
 }
 
-fn stamp(block: &[u8], at: usize) -> Result<Stamp, Damaged> {
-    let stamp = Stamp { seconds: get_i64(block, at), nanos: get_u32(block, at + 8) };
-    if stamp.nanos < 1_000_000_000 { Ok(stamp) } else { Err(Damaged("inode: impossible time")) }
+fn timestamp(block: &[u8], at: usize) -> Result<Timestamp, Damaged> {
+    let timestamp = Timestamp { seconds: get_i64(block, at), nanos: get_u32(block, at + 8) };
+    if timestamp.nanos < 1_000_000_000 {
+        Ok(timestamp)
+    } else {
+        Err(Damaged("inode: invalid timestamp"))
+    }
 }
 
 fn body(block: &[u8], inode: &Inode) -> Result<Body, Damaged> {
     if get_u32(block, FLAGS) & FLAG_SHORT_TARGET != 0 {
-        if inode.size > SHORT_TARGET as u64 || inode.file_type() != Some(FileType::Symlink) {
-            return Err(Damaged("inode: impossible short target"));
+        if inode.size > MAX_SHORT_TARGET as u64 || inode.file_type() != Some(FileType::Symlink) {
+            return Err(Damaged("inode: invalid short symlink target"));
         }
         return Ok(Body::Target(block[BODY..BODY + inode.size as usize].into()));
     }
-    if inode.first_class > LAST_FIRST_CLASS {
-        return Err(Damaged("inode: no such first class"));
+    if inode.first_class > MAX_FIRST_CLASS {
+        return Err(Damaged("inode: invalid first size class"));
     }
-    // What is in the inode for others is in metadata pages for these.
-    let use_ = match inode.file_type() {
-        Some(FileType::Directory | FileType::Symlink) => Use::Metadata,
-        _ => Use::Data,
+    // Directories and long symlinks store their contents in metadata pages.
+    let expected_kind = match inode.file_type() {
+        Some(FileType::Directory | FileType::Symlink) => ExtentKind::Metadata,
+        _ => ExtentKind::Data,
     };
-    let mut runs: Runs = [None; RUNS];
-    for (i, slot) in runs.iter_mut().enumerate() {
+    let mut extents: Extents = [None; EXTENTS_PER_INODE];
+    for (i, slot) in extents.iter_mut().enumerate() {
         let number = get_u64(block, BODY + 8 * i);
         if number == 0 {
             continue;
         }
-        let run = Run::from_number(number).ok_or(Damaged("inode: impossible run"))?;
-        // Long targets and the carcasses of directories may hold either use; files only data.
-        let wrong_use = inode.file_type() == Some(FileType::Directory) && run.use_() != use_;
-        if run.class() != run_class(inode.first_class, i) || wrong_use {
-            return Err(Damaged("inode: a run of the wrong class"));
+        let extent = Extent::from_number(number).ok_or(Damaged("inode: invalid extent"))?;
+        // The kind is checked for directories only: long symlinks and freed directories may have
+        // either kind.
+        let wrong_kind =
+            inode.file_type() == Some(FileType::Directory) && extent.kind() != expected_kind;
+        if extent.class() != extent_class(inode.first_class, i) || wrong_kind {
+            return Err(Damaged("inode: extent has the wrong class or kind"));
         }
-        *slot = Some(run);
+        *slot = Some(extent);
     }
-    Ok(Body::Runs(Box::new(runs)))
-}
-
-/// Units of 512 bytes that `pages` pages are.
-#[must_use]
-pub const fn blocks_of_pages(pages: u64) -> u64 {
-    pages * (PAGE / 512)
+    Ok(Body::Runs(Box::new(extents)))
 }
 
 #[cfg(test)]
@@ -370,19 +374,19 @@ mod tests {
         inode.version = Version { grant: 3, counter: 4 };
         inode.links = 1;
         inode.size = 12_345;
-        inode.mtime = Stamp { seconds: -5, nanos: 999_999_999 };
+        inode.mtime = Timestamp { seconds: -5, nanos: 999_999_999 };
         inode.first_class = first;
-        let Body::Runs(runs) = &mut inode.body else { unreachable!() };
+        let Body::Runs(extents) = &mut inode.body else { unreachable!() };
         for (i, slot) in slots.iter().enumerate() {
-            let class = run_class(first, i);
+            let class = extent_class(first, i);
             let segment = SegmentNo::new(i as u32 * 1000).unwrap();
-            runs[i] = Run::new(Use::Data, class, segment, slot % class_slots(class));
+            extents[i] = Extent::new(ExtentKind::Data, class, segment, slot % class_slots(class));
         }
         inode
     }
 
     #[test]
-    fn a_short_target_and_a_freed_inode_come_back() {
+    fn short_symlink_and_freed_round_trip() {
         let mut link = Inode::new(FileType::Symlink.mode_bits() | 0o777, 0, 0);
         link.size = 9;
         link.body = Body::Target((*b"../target").into());
@@ -393,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_the_wrong_class_is_damage() {
+    fn wrong_extent_class_is_damage() {
         let mut inode = sample(2, &[1, 2, 3]);
         inode.first_class = 3;
         assert!(Inode::decode(&inode.encode()).is_err());
@@ -401,15 +405,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn inodes_come_back(
-            first in 0..=LAST_FIRST_CLASS, slots in prop::collection::vec(any::<u32>(), 0..RUNS),
+        fn inode_round_trip(
+            first in 0..=MAX_FIRST_CLASS, slots in prop::collection::vec(any::<u32>(), 0..EXTENTS_PER_INODE),
         ) {
             let inode = sample(first, &slots);
             prop_assert_eq!(Inode::decode(&inode.encode()), Ok(Some(inode)));
         }
 
         #[test]
-        fn foreign_bytes_never_panic(at in 0..512_usize, noise in prop::collection::vec(any::<u8>(), 1..64)) {
+        fn random_bytes_never_panic(at in 0..512_usize, noise in prop::collection::vec(any::<u8>(), 1..64)) {
             let mut block = sample(0, &[5, 6, 7]).encode();
             for (byte, noise) in block[at..].iter_mut().zip(noise) {
                 *byte = noise;

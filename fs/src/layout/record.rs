@@ -1,9 +1,9 @@
-//! A record of the log: changes of metadata blocks, and small writes to files, that happen together or not at all.
+//! A journal record: metadata block changes and small file writes that are applied atomically.
 //!
-//! Each [`Change`] names the lock it was made under and the grant of that lock, and the version it
-//! gives the block, so that replay judges each alone. A record says its own place in the log, its
-//! session and its checksum: what is left of older rounds or other sessions is never taken for
-//! one. Where the log lies and when it is written are not known here.
+//! Each [`Change`] carries the lock and grant that it was made under, and the block's new version,
+//! so that replay can decide for each change whether to apply it. A record also carries its own
+//! LSN, session and checksum, so leftovers from an earlier pass over the ring or from another
+//! session are never mistaken for a record.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -15,53 +15,55 @@ use super::{
     bytes::{Cursor, get_u32, get_u64, put_u32, put_u64},
     geometry::Block,
     inline::{self, Inline},
-    version::{HEAD, Version},
+    version::{HEADER_BYTES, Version},
 };
 
 const MAGIC: u32 = 0x504c_4c52;
-const HEADER: usize = 32;
-/// The largest record; a transaction that would be larger is cut by whoever makes it.
+const RECORD_HEADER_BYTES: usize = 32;
+/// Maximum size of a record. The writer must split a larger transaction.
 pub const MAX_RECORD: usize = 4 << 20;
-/// Bytes of the head of a block that changes do not carry in their ranges: the version.
-const VERSION_BYTES: std::ops::Range<usize> = 8..HEAD;
-/// Equal bytes between two changed ranges that are cheaper to carry than a new range.
-const GAP: usize = 8;
-/// What a change takes in a record besides its ranges, and a range besides its bytes.
-const CHANGE_HEAD: usize = 42;
-const RANGE_HEAD: usize = 4;
+/// The version field of a block header. Changes store the version separately from their ranges.
+const VERSION_BYTES: std::ops::Range<usize> = 8..HEADER_BYTES;
+/// Changed ranges separated by fewer equal bytes than this are merged, to save range headers.
+const MERGE_GAP: usize = 8;
+/// Encoded size of a change without its ranges.
+const CHANGE_HEADER_BYTES: usize = 42;
+/// Encoded size of a range without its bytes.
+const RANGE_HEADER_BYTES: usize = 4;
 const ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
-/// A place in the stream of a session's log: bytes from its start, growing for ever.
+/// A log sequence number: a byte position in a session's journal. It increases without wrapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Lsn(pub u64);
 
-/// A changed range of bytes: where it begins in the block, and the new bytes.
+/// A changed byte range of a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Range {
     /// Offset in the block.
     pub at: u16,
-    /// The bytes.
+    /// The new bytes.
     pub bytes: Bytes,
 }
 
 /// A change of one metadata block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Where the block begins.
+    /// The address of the block.
     pub address: Offset,
-    /// The lock under which it was changed.
+    /// The lock under which the block was changed.
     pub lock: Name,
     /// The number of the grant of that lock.
     pub grant: Grant,
-    /// The version that the change gives the block.
+    /// The block's new version.
     pub version: Version,
-    /// What changed besides the version.
+    /// The changed bytes, excluding the version.
     pub ranges: Vec<Range>,
 }
 
 impl Change {
-    /// The change that turns `old` into `new`, blocks of the same length. An `old` without a version
-    /// is what a block that was never written decodes to; on the disk it is zeros.
+    /// Computes the change that turns `old` into `new`, which must have the same length. An `old`
+    /// with a zero version is the decoded form of a block that was never written, so it is treated
+    /// as all zeros, as on disk.
     #[must_use]
     pub fn between(address: Offset, lock: Name, grant: Grant, old: &[u8], new: &[u8]) -> Self {
         let version = Version { grant: get_u64(new, 8), counter: get_u64(new, 16) };
@@ -73,41 +75,45 @@ impl Change {
         Self { address, lock, grant, version, ranges }
     }
 
-    /// The bytes that [`Change::between`] takes in a record.
+    /// The encoded size of [`Change::between`] for these blocks.
     #[must_use]
     pub fn size_between(old: &[u8], new: &[u8]) -> usize {
         let ranges = Differences::of(old, new);
-        CHANGE_HEAD + ranges.map(|(start, end)| RANGE_HEAD + end - start).sum::<usize>()
+        CHANGE_HEADER_BYTES
+            + ranges.map(|(start, end)| RANGE_HEADER_BYTES + end - start).sum::<usize>()
     }
 
     fn length(&self) -> usize {
-        CHANGE_HEAD + self.ranges.iter().map(|r| RANGE_HEAD + r.bytes.len()).sum::<usize>()
+        CHANGE_HEADER_BYTES
+            + self.ranges.iter().map(|r| RANGE_HEADER_BYTES + r.bytes.len()).sum::<usize>()
     }
 
-    /// The change that writes all of `new`, whatever was there.
+    /// A change that overwrites the whole block with `new`.
     #[must_use]
     pub fn whole(address: Offset, lock: Name, grant: Grant, new: &[u8]) -> Self {
         let version = Version { grant: get_u64(new, 8), counter: get_u64(new, 16) };
-        let head = Range { at: 0, bytes: Bytes::copy_from_slice(&new[..VERSION_BYTES.start]) };
-        let rest =
-            Range { at: HEAD as u16, bytes: Bytes::copy_from_slice(&new[VERSION_BYTES.end..]) };
-        Self { address, lock, grant, version, ranges: vec![head, rest] }
+        let magic = Range { at: 0, bytes: Bytes::copy_from_slice(&new[..VERSION_BYTES.start]) };
+        let rest = Range {
+            at: HEADER_BYTES as u16,
+            bytes: Bytes::copy_from_slice(&new[VERSION_BYTES.end..]),
+        };
+        Self { address, lock, grant, version, ranges: vec![magic, rest] }
     }
 
-    /// Makes the change in `block`, which has the length that the address tells.
+    /// Applies the change to `block`, whose length must match the block type at the address.
     ///
     /// # Errors
-    /// If it has not.
+    /// If `block` is too short.
     pub fn apply(&self, block: &mut [u8]) -> Result<(), Damaged> {
         for range in &self.ranges {
             let at = range.at as usize;
             block
                 .get_mut(at..at + range.bytes.len())
-                .ok_or(Damaged("log record: a change outside its block"))?
+                .ok_or(Damaged("journal record: change exceeds its block"))?
                 .copy_from_slice(&range.bytes);
         }
-        if block.len() < HEAD {
-            return Err(Damaged("log record: a block without a head"));
+        if block.len() < HEADER_BYTES {
+            return Err(Damaged("journal record: block is shorter than its header"));
         }
         put_u64(block, 8, self.version.grant);
         put_u64(block, 16, self.version.counter);
@@ -133,13 +139,15 @@ impl Change {
         let lock = Name(cursor.u64()?);
         let grant = Grant(cursor.u64()?);
         let version = Version { grant: cursor.u64()?, counter: cursor.u64()? };
-        let size = Block::at(address).ok_or(Damaged("log record: no metadata block"))?.bytes();
+        let size = Block::at(address)
+            .ok_or(Damaged("journal record: address is not a metadata block"))?
+            .bytes();
         let mut ranges = Vec::new();
         for _ in 0..cursor.u16()? {
             let at = cursor.u16()?;
             let length = cursor.u16()? as usize;
             if at as usize + length > size {
-                return Err(Damaged("log record: a change outside its block"));
+                return Err(Damaged("journal record: change exceeds its block"));
             }
             ranges.push(Range { at, bytes: Bytes::copy_from_slice(cursor.take(length)?) });
         }
@@ -147,7 +155,7 @@ impl Change {
     }
 }
 
-/// The stretches in which `new` differs from `old`, but for the version: the first byte, and the one behind the last.
+/// Iterates over the half-open byte ranges in which `new` differs from `old`, ignoring the version.
 struct Differences<'a> {
     old: &'a [u8],
     new: &'a [u8],
@@ -156,7 +164,10 @@ struct Differences<'a> {
 
 impl<'a> Differences<'a> {
     fn of(old: &'a [u8], new: &'a [u8]) -> Self {
-        assert!(old.len() == new.len() && new.len() <= PAGE as usize, "blocks of one length");
+        assert!(
+            old.len() == new.len() && new.len() <= PAGE as usize,
+            "block lengths differ or exceed a page"
+        );
         let blank = get_u64(old, 8) == 0 && get_u64(old, 16) == 0;
         Self { old: if blank { &ZEROS[..new.len()] } else { old }, new, at: 0 }
     }
@@ -178,7 +189,7 @@ impl Iterator for Differences<'_> {
                 continue;
             }
             let (start, mut end) = (at, at);
-            while at < new.len() && at - end < GAP && !VERSION_BYTES.contains(&at) {
+            while at < new.len() && at - end < MERGE_GAP && !VERSION_BYTES.contains(&at) {
                 if old[at] != new[at] {
                     end = at + 1;
                 }
@@ -193,32 +204,32 @@ impl Iterator for Differences<'_> {
     }
 }
 
-/// A record: changes that happen together.
+/// A set of changes that replay applies atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
-    /// The changes, in order; a block may appear once.
+    /// The changes, in order. A block appears at most once.
     pub changes: Vec<Change>,
-    /// What becomes of pages of files.
+    /// Inline file data and cancellations.
     pub inline: Vec<Inline>,
 }
 
 impl Record {
-    /// Bytes that the record takes in the log.
+    /// The encoded size in bytes, including padding.
     #[must_use]
     pub fn length(&self) -> usize {
         let changes: usize = self.changes.iter().map(Change::length).sum();
         let inline: usize = self.inline.iter().map(Inline::length).sum();
-        (HEADER + changes + inline).next_multiple_of(8)
+        (RECORD_HEADER_BYTES + changes + inline).next_multiple_of(8)
     }
 
-    /// Appends the record to `out`, as the one at `lsn` of the log of `session`.
+    /// Appends the encoded record to `out`, stamped with `session` and `lsn`.
     ///
     /// # Panics
-    /// If it is larger than [`MAX_RECORD`].
+    /// If the record is larger than [`MAX_RECORD`].
     pub fn encode(&self, session: SessionId, lsn: Lsn, out: &mut Vec<u8>) {
         let (start, length) = (out.len(), self.length());
-        assert!(length <= MAX_RECORD, "a transaction of {length} bytes is too large for the log");
-        out.resize(start + HEADER, 0);
+        assert!(length <= MAX_RECORD, "transaction of {length} bytes exceeds MAX_RECORD");
+        out.resize(start + RECORD_HEADER_BYTES, 0);
         for change in &self.changes {
             change.encode(out);
         }
@@ -236,41 +247,42 @@ impl Record {
         put_u32(record, 4, crc);
     }
 
-    /// The length of the record of `session` at `lsn` that `bytes` begin with, by its header alone;
-    /// `None` if there is no such record.
+    /// Reads the record length from the header at the start of `bytes`. Returns `None` unless the
+    /// header is valid and matches `session` and `lsn`.
     #[must_use]
     pub fn length_at(bytes: &[u8], session: SessionId, lsn: Lsn) -> Option<usize> {
-        if bytes.len() < HEADER || get_u32(bytes, 0) != MAGIC {
+        if bytes.len() < RECORD_HEADER_BYTES || get_u32(bytes, 0) != MAGIC {
             return None;
         }
         let length = get_u32(bytes, 8) as usize;
-        let sane = (HEADER..=MAX_RECORD).contains(&length) && length.is_multiple_of(8);
-        let ours = get_u64(bytes, 16) == lsn.0 && get_u64(bytes, 24) == session.0;
-        (sane && ours).then_some(length)
+        let valid =
+            (RECORD_HEADER_BYTES..=MAX_RECORD).contains(&length) && length.is_multiple_of(8);
+        let matches = get_u64(bytes, 16) == lsn.0 && get_u64(bytes, 24) == session.0;
+        (valid && matches).then_some(length)
     }
 
-    /// The record of `session` at `lsn` that `bytes` begin with; `None` if there is none, or only
-    /// a part of one: the end of the log.
+    /// Decodes the record of `session` and `lsn` at the start of `bytes`. Returns `None` if the
+    /// record is missing or torn, which marks the end of the journal.
     ///
     /// # Errors
-    /// If its checksum is right and yet it makes no sense.
+    /// If the checksum matches but the contents are invalid.
     pub fn decode(bytes: &[u8], session: SessionId, lsn: Lsn) -> Result<Option<Self>, Damaged> {
         let Some(length) = Self::length_at(bytes, session, lsn) else { return Ok(None) };
         let Some(record) = bytes.get(..length) else { return Ok(None) };
         if get_u32(record, 4) != checksum(Crc32Iscsi, &record[8..]) as u32 {
             return Ok(None);
         }
-        let mut cursor = Cursor::new(&record[HEADER..], "log record: cut short");
+        let mut cursor = Cursor::new(&record[RECORD_HEADER_BYTES..], "journal record: truncated");
         let mut changes = Vec::new();
         for _ in 0..get_u32(record, 12) {
             changes.push(Change::decode(&mut cursor)?);
         }
         let mut inline = Vec::new();
-        while cursor.rest().len() >= inline::LEAST {
+        while cursor.rest().len() >= inline::MIN_ENTRY_BYTES {
             inline.push(Inline::decode(&mut cursor)?);
         }
         if cursor.rest().len() >= 8 || cursor.rest().iter().any(|byte| *byte != 0) {
-            return Err(Damaged("log record: bytes left over"));
+            return Err(Damaged("journal record: trailing bytes"));
         }
         Ok(Some(Self { changes, inline }))
     }
@@ -282,8 +294,8 @@ mod tests {
 
     use super::*;
     use crate::layout::{
-        geometry::{InodeNo, Run, SegmentNo, Use},
-        version::{Kind, put_head},
+        geometry::{Extent, ExtentKind, InodeNo, SegmentNo},
+        version::{Kind, write_header},
     };
 
     const SESSION: SessionId = SessionId(9);
@@ -300,12 +312,12 @@ mod tests {
     fn image(noise: &[u8]) -> Vec<u8> {
         let mut image = vec![0; 512];
         image[512 - noise.len()..].copy_from_slice(noise);
-        put_head(&mut image, Kind::Inode, Version { grant: 3, counter: 8 });
+        write_header(&mut image, Kind::Inode, Version { grant: 3, counter: 8 });
         image
     }
 
     #[test]
-    fn only_the_right_session_and_place_reads_a_record() {
+    fn decode_checks_session_lsn_and_crc() {
         let mut out = Vec::new();
         let record = record(&[image(b"abc")]);
         record.encode(SESSION, AT, &mut out);
@@ -322,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_change_of_a_page_makes_it_from_zeros() {
+    fn first_change_applies_to_zeros() {
         use crate::layout::bitmap::Bitmap;
         let (blank, segment) = (Bitmap::decode(&[0; PAGE as usize]).unwrap(), SegmentNo::default());
         let mut map = blank.clone();
@@ -336,7 +348,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_change_turns_the_old_block_into_the_new(
+        fn change_turns_old_block_into_new(
             old in prop::collection::vec(0..3_u8, 512), new in prop::collection::vec(0..3_u8, 512),
             same in 0..512_usize,
         ) {
@@ -355,14 +367,14 @@ mod tests {
         }
 
         #[test]
-        fn records_come_back(
+        fn record_round_trip(
             noise in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..480), 0..9),
             pages in prop::collection::vec(prop::option::of(prop::collection::vec(any::<u8>(), 0..4096)), 0..4),
         ) {
             let images: Vec<_> = noise.iter().map(|noise| image(noise)).collect();
             let (lock, grant) = (InodeNo::ROOT.lock(), Grant(4));
             let inline = pages.into_iter().zip(1..).map(|(bytes, slot)| {
-                let at = Run::new(Use::Data, 0, SegmentNo::default(), slot).unwrap().address();
+                let at = Extent::new(ExtentKind::Data, 0, SegmentNo::default(), slot).unwrap().address();
                 match bytes {
                     Some(bytes) => Inline::Bytes { at, lock, grant, bytes: bytes.into() },
                     None => Inline::Cancel(at),
@@ -375,8 +387,8 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_with_a_good_checksum_never_panic(noise in prop::collection::vec(any::<u8>(), 0..300), count: u8) {
-            let mut out = vec![0; HEADER];
+        fn random_payload_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300), count: u8) {
+            let mut out = vec![0; RECORD_HEADER_BYTES];
             out.extend_from_slice(&noise);
             out.resize(out.len().next_multiple_of(8), 0);
             let length = out.len() as u32;

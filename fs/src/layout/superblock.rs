@@ -1,4 +1,4 @@
-//! The superblock: says that a volume is formatted, in which version, and under which hash key.
+//! The superblock: marks a volume as formatted, and holds its format version and hash key.
 //!
 //! `mkfs` writes it last. Afterwards only the format and the feature bits change, each time by one
 //! atomic write of the first sector.
@@ -10,9 +10,9 @@ use super::{
     Damaged,
     bytes::{get_i64, get_u32, get_u64, get_u128, put_i64, put_u32, put_u64, put_u128},
     features::Features,
-    geometry::LOG_SLOTS,
+    geometry::JOURNAL_SLOTS,
     hash::HashKey,
-    inode::Stamp,
+    inode::Timestamp,
 };
 
 const MAGIC: u64 = u64::from_le_bytes(*b"PLUMERIA");
@@ -21,6 +21,7 @@ pub const FORMAT: u32 = 1;
 /// The format of a volume with feature bits.
 pub const FORMAT_WITH_FEATURES: u32 = 2;
 
+// Byte offsets within the page.
 const VERSION: usize = 8;
 const SLOTS: usize = 12;
 const VOLUME: usize = 16;
@@ -36,18 +37,18 @@ const CRC: usize = 508;
 pub struct Superblock {
     /// The format version.
     pub format: u32,
-    /// The identity of the volume: a random number.
+    /// A random identifier of the volume.
     pub volume: u128,
-    /// How many log slots there are.
+    /// The number of journal slots.
     pub log_slots: u32,
     /// The key of the name hash.
     pub hash_key: HashKey,
-    /// When it was formatted.
-    pub birth: Stamp,
+    /// When the volume was formatted.
+    pub birth: Timestamp,
 }
 
 impl Superblock {
-    /// Its page.
+    /// Encodes the superblock page.
     #[must_use]
     pub fn encode(&self) -> [u8; PAGE as usize] {
         let mut page = [0; PAGE as usize];
@@ -64,14 +65,14 @@ impl Superblock {
         page
     }
 
-    /// The superblock in `page`; `None` if the volume is not formatted. One of an unknown format
-    /// is returned with nothing but that format filled in: see [`Self::is_known_format`].
+    /// Decodes `page`; `None` if the volume is not formatted. For an unknown format, only the
+    /// `format` field is filled in: see [`Self::is_known_format`].
     ///
     /// # Errors
-    /// If there is something else.
+    /// If the page is not a valid superblock.
     pub fn decode(page: &[u8]) -> Result<Option<Self>, Damaged> {
         if page.len() != PAGE as usize {
-            return Err(Damaged("superblock: not a page"));
+            return Err(Damaged("superblock: wrong length"));
         }
         if page.iter().all(|byte| *byte == 0) {
             return Ok(None);
@@ -83,9 +84,9 @@ impl Superblock {
         let mut superblock = Self {
             format,
             volume: 0,
-            log_slots: LOG_SLOTS,
+            log_slots: JOURNAL_SLOTS,
             hash_key: HashKey([0, 0]),
-            birth: Stamp::default(),
+            birth: Timestamp::default(),
         };
         if !superblock.is_known_format() {
             return Ok(Some(superblock));
@@ -96,9 +97,10 @@ impl Superblock {
         superblock.volume = get_u128(page, VOLUME);
         superblock.log_slots = get_u32(page, SLOTS);
         superblock.hash_key = HashKey([get_u64(page, KEY), get_u64(page, KEY + 8)]);
-        superblock.birth = Stamp { seconds: get_i64(page, BIRTH), nanos: get_u32(page, BIRTH + 8) };
-        if superblock.log_slots == 0 || superblock.log_slots > LOG_SLOTS {
-            return Err(Damaged("superblock: impossible number of logs"));
+        superblock.birth =
+            Timestamp { seconds: get_i64(page, BIRTH), nanos: get_u32(page, BIRTH + 8) };
+        if superblock.log_slots == 0 || superblock.log_slots > JOURNAL_SLOTS {
+            return Err(Damaged("superblock: invalid number of journal slots"));
         }
         Ok(Some(superblock))
     }
@@ -154,13 +156,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_superblock_comes_back_and_every_flipped_byte_is_noticed() {
+    fn superblock_round_trip_and_bit_flips() {
         let superblock = Superblock {
             format: FORMAT,
             volume: 77,
-            log_slots: LOG_SLOTS,
+            log_slots: JOURNAL_SLOTS,
             hash_key: HashKey([1, 2]),
-            birth: Stamp { seconds: 5, nanos: 6 },
+            birth: Timestamp { seconds: 5, nanos: 6 },
         };
         let page = superblock.encode();
         assert_eq!(Superblock::decode(&page), Ok(Some(superblock)));

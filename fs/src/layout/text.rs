@@ -1,47 +1,50 @@
-//! A page of bytes that belong to one inode: a long symlink target, or extended attributes. What
-//! the bytes mean is not known here.
+//! A metadata page that holds opaque bytes of one inode: a long symlink target or extended
+//! attributes.
 
 use blockstore::PAGE;
 
+#[doc(hidden)]
+pub use super::compat::text::*;
 use super::{
     Damaged,
     bytes::{get_u16, put_u16},
-    version::{HEAD, Kind, Version, head, put_head},
+    version::{HEADER_BYTES, Kind, Version, read_header, write_header},
 };
 
-const LENGTH: usize = HEAD;
-const TEXT: usize = HEAD + 8;
+const LENGTH: usize = HEADER_BYTES;
+const TEXT: usize = HEADER_BYTES + 8;
 const END: usize = PAGE as usize;
 
-/// Bytes that fit in a page.
-pub const ROOM: usize = END - TEXT;
+/// The number of payload bytes that fit in a page.
+pub const TEXT_CAPACITY: usize = END - TEXT;
 
-/// A page of bytes.
+/// A metadata page with an opaque payload.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TextPage {
     page: Box<[u8; END]>,
 }
 
 impl TextPage {
-    /// A page with `text`; what does not fit is left out.
+    /// A page that holds `text`, truncated to [`TEXT_CAPACITY`].
     #[must_use]
     pub fn of(text: &[u8]) -> Self {
         let mut page = Box::new([0; END]);
-        put_head(page.as_mut_slice(), Kind::Text, Version::ZERO);
-        let length = text.len().min(ROOM);
+        write_header(page.as_mut_slice(), Kind::Text, Version::ZERO);
+        let length = text.len().min(TEXT_CAPACITY);
         put_u16(page.as_mut_slice(), LENGTH, length as u16);
         page[TEXT..TEXT + length].copy_from_slice(&text[..length]);
         Self { page }
     }
 
-    /// The page in `page`; empty if it was never written, or was part of a freed run.
+    /// Decodes `page`. A page that was never written, or belonged to a freed extent, decodes as
+    /// empty.
     ///
     /// # Errors
-    /// If it is another kind of block or not well formed.
+    /// If `page` is not a well-formed text page.
     pub fn decode(page: &[u8]) -> Result<Self, Damaged> {
         let page: Box<[u8; END]> =
-            Box::new(page.try_into().map_err(|_| Damaged("text page: not a page"))?);
-        match head(page.as_slice())? {
+            Box::new(page.try_into().map_err(|_| Damaged("text page: wrong length"))?);
+        match read_header(page.as_slice())? {
             None => return Ok(Self::of(&[])),
             Some((Kind::Freed, version)) => {
                 let mut empty = Self::of(&[]);
@@ -49,29 +52,29 @@ impl TextPage {
                 return Ok(empty);
             }
             Some((Kind::Text, _)) => {}
-            Some(_) => return Err(Damaged("text page: another kind of block")),
+            Some(_) => return Err(Damaged("text page: wrong block type")),
         }
-        if usize::from(get_u16(page.as_slice(), LENGTH)) > ROOM {
-            return Err(Damaged("text page: longer than a page"));
+        if usize::from(get_u16(page.as_slice(), LENGTH)) > TEXT_CAPACITY {
+            return Err(Damaged("text page: payload exceeds the page"));
         }
         Ok(Self { page })
     }
 
-    /// What it holds.
+    /// The payload.
     #[must_use]
     pub fn text(&self) -> &[u8] {
         &self.page[TEXT..TEXT + usize::from(get_u16(self.page.as_slice(), LENGTH))]
     }
 
-    /// Its block.
+    /// The encoded page.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.page.as_slice()
     }
 
-    /// Gives it a version.
+    /// Sets the metadata version.
     pub fn set_version(&mut self, version: Version) {
-        put_head(self.page.as_mut_slice(), Kind::Text, version);
+        write_header(self.page.as_mut_slice(), Kind::Text, version);
     }
 }
 
@@ -83,23 +86,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_text_comes_back_and_noise_is_refused_without_a_panic(
+        fn text_round_trip_and_corruption(
             text in prop::collection::vec(any::<u8>(), 0..5000), at in 0..END, byte: u8,
         ) {
             let mut page = TextPage::of(&text);
             page.set_version(Version { grant: 3, counter: 4 });
-            let back = TextPage::decode(page.bytes()).unwrap();
-            prop_assert_eq!(back.text(), &text[..text.len().min(ROOM)]);
+            let decoded = TextPage::decode(page.bytes()).unwrap();
+            prop_assert_eq!(decoded.text(), &text[..text.len().min(TEXT_CAPACITY)]);
             let mut noise = page.bytes().to_vec();
             noise[at] ^= byte;
             if let Ok(page) = TextPage::decode(&noise) {
-                prop_assert!(page.text().len() <= ROOM);
+                prop_assert!(page.text().len() <= TEXT_CAPACITY);
             }
         }
     }
 
     #[test]
-    fn a_page_that_was_never_written_is_empty() {
+    fn unwritten_page_is_empty() {
         assert_eq!(TextPage::decode(&[0; END]).unwrap().text(), b"");
         assert!(TextPage::decode(&[0; 100]).is_err());
     }

@@ -1,20 +1,22 @@
-//! The version that every metadata block carries, and the head of a block that holds it.
+//! The header of a metadata block: its type and version.
 //!
-//! A version is (highest grant number given to the session, counter growing over the session), so
-//! versions never fall from one holder of a block's lock to the next, and a fresh block can be
-//! written without reading what was there. Who gives grants is not known here.
+//! A version is the pair (highest grant number of the session, per-session counter). Versions
+//! therefore never decrease when a block's lock moves to another session, and a new block can be
+//! written without reading the old contents.
 
+#[doc(hidden)]
+pub use super::compat::version::*;
 use super::{
     Damaged,
     bytes::{get_u32, get_u64, put_u32, put_u64},
 };
 
-/// A metadata version; of two, replay keeps the larger.
+/// A metadata version. Replay keeps the block with the higher version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Version {
     /// The newest exclusive grant of the session that made the change.
     pub grant: u64,
-    /// How many changes the session had made.
+    /// The number of changes that the session had made.
     pub counter: u64,
 }
 
@@ -23,7 +25,7 @@ impl Version {
     pub const ZERO: Self = Self { grant: 0, counter: 0 };
 }
 
-/// What a metadata block is: the first four bytes of it.
+/// The type of a metadata block, stored as a magic number in its first four bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum Kind {
@@ -31,23 +33,23 @@ pub enum Kind {
     Inode = 0x504c_5501,
     /// A page of a directory.
     Directory = 0x504c_5502,
-    /// A bitmap page: inodes, orphans or runs.
+    /// A bitmap page for inodes, orphans or extents.
     Bitmap = 0x504c_5503,
-    /// A page that was part of a freed metadata run.
+    /// A page that belonged to a freed metadata extent.
     Freed = 0x504c_5504,
-    /// A page with other bytes: a long symlink target, extended attributes.
+    /// A page with a long symlink target or extended attributes.
     Text = 0x504c_5505,
 }
 
-/// Bytes of the head of a metadata block.
-pub const HEAD: usize = 24;
+/// The size of a metadata block's header.
+pub const HEADER_BYTES: usize = 24;
 
-/// What the head of `block` says: its kind and version, or `None` for a block never written.
+/// Reads the type and version of `block`; `None` if the block was never written.
 ///
 /// # Errors
-/// If it is no metadata block.
-pub fn head(block: &[u8]) -> Result<Option<(Kind, Version)>, Damaged> {
-    if block.len() < HEAD {
+/// If `block` is not a metadata block.
+pub fn read_header(block: &[u8]) -> Result<Option<(Kind, Version)>, Damaged> {
+    if block.len() < HEADER_BYTES {
         return Err(Damaged("metadata block: too short"));
     }
     let version = Version { grant: get_u64(block, 8), counter: get_u64(block, 16) };
@@ -58,7 +60,7 @@ pub fn head(block: &[u8]) -> Result<Option<(Kind, Version)>, Damaged> {
         n if n == Kind::Bitmap as u32 => Kind::Bitmap,
         n if n == Kind::Freed as u32 => Kind::Freed,
         n if n == Kind::Text as u32 => Kind::Text,
-        _ => return Err(Damaged("metadata block: no such kind")),
+        _ => return Err(Damaged("metadata block: unknown block type")),
     };
     Ok(Some((kind, version)))
 }
@@ -66,16 +68,16 @@ pub fn head(block: &[u8]) -> Result<Option<(Kind, Version)>, Damaged> {
 /// The version of `block`; [`Version::ZERO`] if it was never written.
 ///
 /// # Errors
-/// If it is no metadata block.
+/// If `block` is not a metadata block.
 pub fn version_of(block: &[u8]) -> Result<Version, Damaged> {
-    Ok(head(block)?.map_or(Version::ZERO, |(_, version)| version))
+    Ok(read_header(block)?.map_or(Version::ZERO, |(_, version)| version))
 }
 
-/// Writes the head of a metadata block.
+/// Writes the header of a metadata block.
 ///
 /// # Panics
-/// If `block` is shorter than [`HEAD`].
-pub fn put_head(block: &mut [u8], kind: Kind, version: Version) {
+/// If `block` is shorter than [`HEADER_BYTES`].
+pub fn write_header(block: &mut [u8], kind: Kind, version: Version) {
     put_u32(block, 0, kind as u32);
     put_u32(block, 4, 0);
     put_u64(block, 8, version.grant);
@@ -94,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn a_head_comes_back_and_zeros_are_blank_and_noise_is_damage() {
+    fn block_header_round_trip() {
         let mut block = [0; 512];
-        assert_eq!(head(&block), Ok(None));
+        assert_eq!(read_header(&block), Ok(None));
         let version = Version { grant: 7, counter: 9 };
-        put_head(&mut block, Kind::Directory, version);
-        assert_eq!(head(&block), Ok(Some((Kind::Directory, version))));
+        write_header(&mut block, Kind::Directory, version);
+        assert_eq!(read_header(&block), Ok(Some((Kind::Directory, version))));
         block[0] ^= 0xff;
-        assert!(head(&block).is_err() && head(&block[..9]).is_err());
+        assert!(read_header(&block).is_err() && read_header(&block[..9]).is_err());
     }
 }

@@ -1,37 +1,36 @@
-//! Extended attributes as bytes: one after the other, each the length of its name (one byte), the
-//! length of its value (two bytes), name, value; sorted by name. Which names may be set, and what
-//! the values mean, is not known here.
+//! The encoding of extended attributes in an inode's first xattr page. Attributes are sorted by
+//! name. Each is stored as name length (1 byte), value length (2 bytes), name and value.
 
 pub mod overflow;
 
 use std::collections::BTreeMap;
 
-use super::{Damaged, bytes::Cursor, text::ROOM};
+use super::{Damaged, bytes::Cursor, text::TEXT_CAPACITY};
 
 /// The extended attributes of an inode, by name.
 pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The attributes in `bytes`.
+/// Decodes the attributes in `bytes`.
 ///
 /// # Errors
-/// If they are cut off, or one has no name.
+/// If the input is truncated or a name is empty.
 pub fn decode(bytes: &[u8]) -> Result<Xattrs, Damaged> {
     let mut cursor = Cursor::new(bytes, "extended attributes");
     let mut all = Xattrs::new();
-    let mut left = bytes.len();
-    while left > 0 {
+    let mut remaining = bytes.len();
+    while remaining > 0 {
         let (name, value) = (cursor.u8()? as usize, cursor.u16()? as usize);
         if name == 0 {
-            return Err(Damaged("extended attributes: one without a name"));
+            return Err(Damaged("extended attributes: empty name"));
         }
         let key = cursor.take(name)?.to_vec();
         all.insert(key, cursor.take(value)?.to_vec());
-        left -= 3 + name + value;
+        remaining -= 3 + name + value;
     }
     Ok(all)
 }
 
-/// The bytes of `all`; `None` if they do not fit in a page.
+/// Encodes `all`. Returns `None` if the result does not fit in a page.
 #[must_use]
 pub fn encode(all: &Xattrs) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
@@ -41,7 +40,7 @@ pub fn encode(all: &Xattrs) -> Option<Vec<u8>> {
         bytes.extend_from_slice(name);
         bytes.extend_from_slice(value);
     }
-    (bytes.len() <= ROOM).then_some(bytes)
+    (bytes.len() <= TEXT_CAPACITY).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -52,7 +51,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn attributes_come_back_and_noise_never_panics(
+        fn xattrs_round_trip(
             all in prop::collection::btree_map(
                 prop::collection::vec(any::<u8>(), 1..40),
                 prop::collection::vec(any::<u8>(), 0..200),
@@ -70,9 +69,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_in_a_page_is_refused() {
-        let most = Xattrs::from([(b"n".to_vec(), vec![1; ROOM - 4])]);
-        assert_eq!(encode(&most).unwrap().len(), ROOM);
-        assert_eq!(encode(&Xattrs::from([(b"n".to_vec(), vec![1; ROOM - 3])])), None);
+    fn oversized_xattrs_are_rejected() {
+        let largest = Xattrs::from([(b"n".to_vec(), vec![1; TEXT_CAPACITY - 4])]);
+        assert_eq!(encode(&largest).unwrap().len(), TEXT_CAPACITY);
+        assert_eq!(encode(&Xattrs::from([(b"n".to_vec(), vec![1; TEXT_CAPACITY - 3])])), None);
     }
 }

@@ -3,16 +3,16 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::{BODY, FIRST, FLAG_SHORT_TARGET, FLAGS, Inode, InodeFlags};
+use super::{BODY, FIRST_CLASS, FLAG_SHORT_TARGET, FLAGS, Inode, InodeFlags};
 use crate::layout::{
     Damaged,
     bytes::{get_u32, get_u64, put_u32, put_u64},
-    geometry::{INODE, Run, Use},
+    geometry::{Extent, ExtentKind, INODE_BYTES},
     xattrs::overflow,
 };
 
 /// The bytes that format 1 leaves zero.
-const EXTENSION: std::ops::Range<usize> = FIRST + 1..BODY;
+const EXTENSION: std::ops::Range<usize> = FIRST_CLASS + 1..BODY;
 const ALLOCATION: usize = 140;
 const XATTR_OVERFLOW: usize = 144;
 
@@ -25,7 +25,7 @@ const FLAG_LINKABLE: u32 = 2;
 pub struct InodeBlock {
     base: Inode,
     /// The extent for extended attributes that do not fit in the page [`Inode::xattrs`].
-    pub xattr_overflow: Option<Run>,
+    pub xattr_overflow: Option<Extent>,
     /// The flags word without `FLAG_SHORT_TARGET`, which follows from the body.
     flag_bits: u32,
     /// The bytes of `EXTENSION` as they were read, with `xattr_overflow` zeroed.
@@ -55,8 +55,8 @@ impl InodeBlock {
         self.flag_bits = self.flag_bits & !FLAG_LINKABLE | if linkable { FLAG_LINKABLE } else { 0 };
     }
 
-    /// Says which pages of a sparse file hold data; zero if that is not known. Version 4 mounts
-    /// zero this word whenever they change the inode.
+    /// Describes which pages of a sparse file hold data; zero if unknown. Version 4 mounts zero
+    /// this word whenever they change the inode.
     #[must_use]
     pub fn allocation(&self) -> u32 {
         get_u32(&self.extension, ALLOCATION - EXTENSION.start)
@@ -68,7 +68,7 @@ impl InodeBlock {
     }
 
     /// The extents that hold extended attributes.
-    pub fn xattr_runs(&self) -> impl Iterator<Item = Run> + use<> {
+    pub fn xattr_extents(&self) -> impl Iterator<Item = Extent> + use<> {
         self.base.xattrs.into_iter().chain(self.xattr_overflow)
     }
 
@@ -80,12 +80,12 @@ impl InodeBlock {
 
     /// Encodes the block.
     #[must_use]
-    pub fn encode(&self) -> [u8; INODE as usize] {
+    pub fn encode(&self) -> [u8; INODE_BYTES as usize] {
         let mut block = self.base.encode();
         let flags = get_u32(&block, FLAGS) | self.flag_bits;
         put_u32(&mut block, FLAGS, flags);
         block[EXTENSION].copy_from_slice(&self.extension);
-        put_u64(&mut block, XATTR_OVERFLOW, self.xattr_overflow.map_or(0, Run::number));
+        put_u64(&mut block, XATTR_OVERFLOW, self.xattr_overflow.map_or(0, Extent::number));
         block
     }
 
@@ -101,10 +101,12 @@ impl InodeBlock {
         put_u64(&mut inode.extension, XATTR_OVERFLOW - EXTENSION.start, 0);
         let number = get_u64(block, XATTR_OVERFLOW);
         if number != 0 {
-            let run = Run::from_number(number)
-                .filter(|run| run.use_() == Use::Metadata && run.class() == overflow::CLASS)
+            let extent = Extent::from_number(number)
+                .filter(|extent| {
+                    extent.kind() == ExtentKind::Metadata && extent.class() == overflow::CLASS
+                })
                 .ok_or(Damaged("inode: invalid xattr overflow extent"))?;
-            inode.xattr_overflow = Some(run);
+            inode.xattr_overflow = Some(extent);
         }
         Ok(Some(inode))
     }

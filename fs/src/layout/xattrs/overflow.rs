@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use blockstore::{Offset, PAGE};
 
-use crate::layout::{Damaged, bytes::Cursor, geometry::Run, text::ROOM};
+use crate::layout::{Damaged, bytes::Cursor, geometry::Extent, text::TEXT_CAPACITY};
 
 /// The size class of the extent: 2 MiB.
 pub const CLASS: u8 = 9;
@@ -22,10 +22,10 @@ pub const MAX_VALUE: usize = 64 << 10;
 const PAGES: u16 = 1 << CLASS;
 const INVALID: Damaged = Damaged("xattr index");
 
-/// The address of page `page` of the overflow extent `run`.
+/// The address of page `page` of the overflow extent `extent`.
 #[must_use]
-pub const fn page_address(run: Run, page: u16) -> Offset {
-    Offset(run.address().0 + page as u64 * PAGE)
+pub const fn page_address(extent: Extent, page: u16) -> Offset {
+    Offset(extent.address().0 + page as u64 * PAGE)
 }
 
 /// Where the value of an attribute is stored.
@@ -49,7 +49,7 @@ impl Value {
         match self {
             Self::Inline(_) => 0..0,
             Self::Pages { first, length } => {
-                *first..first.saturating_add((*length as usize).div_ceil(ROOM) as u16)
+                *first..first.saturating_add((*length as usize).div_ceil(TEXT_CAPACITY) as u16)
             }
         }
     }
@@ -107,8 +107,8 @@ impl Index {
             bytes.extend_from_slice(name);
             bytes.extend_from_slice(inline);
         }
-        let mut pages: Vec<Vec<u8>> = bytes.chunks(ROOM).map(<[u8]>::to_vec).collect();
-        if bytes.len().is_multiple_of(ROOM) {
+        let mut pages: Vec<Vec<u8>> = bytes.chunks(TEXT_CAPACITY).map(<[u8]>::to_vec).collect();
+        if bytes.len().is_multiple_of(TEXT_CAPACITY) {
             pages.push(Vec::new());
         }
         (pages.len() <= INDEX_PAGES.into()).then_some(pages)
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_and_out_of_range_values_are_damage() {
+    fn invalid_value_pages_are_damage() {
         let decode = |values| Index::decode(&index(values).encode().unwrap().concat());
         assert!(decode(&[(32, 5000), (34, 300), (511, 300)]).is_ok());
         for bad in [&[(32, 5000), (33, 300)][..], &[(31, 300)], &[(511, 5000)], &[(u16::MAX, 300)]]
@@ -164,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_fills_its_last_page_ends_with_an_empty_page() {
-        let index = Index([(b"n".to_vec(), Value::Inline(vec![1; ROOM - 8]))].into());
+    fn full_index_page_gets_a_terminator() {
+        let index = Index([(b"n".to_vec(), Value::Inline(vec![1; TEXT_CAPACITY - 8]))].into());
         let pages = index.encode().unwrap();
-        assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [ROOM, 0]);
+        assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [TEXT_CAPACITY, 0]);
         assert_eq!(Index::decode(&pages.concat()), Ok(index));
     }
 

@@ -1,4 +1,4 @@
-//! The header sector of a log slot: whose log it is, and where its oldest needed record begins.
+//! The header sector of a journal slot: the owning session, and where replay starts.
 
 use blockstore::{PAGE, SECTOR};
 use crc_fast::{CrcAlgorithm::Crc32Iscsi, checksum};
@@ -7,26 +7,26 @@ use lockservice::SessionId;
 use super::{
     Damaged,
     bytes::{get_u32, get_u64, put_u32, put_u64},
-    geometry::LOG_SLOT,
+    geometry::JOURNAL_SLOT_BYTES,
     record::Lsn,
 };
 
 const MAGIC: u32 = 0x504c_4c48;
 const LENGTH: usize = 40;
 
-/// The header of a log.
+/// The header of a mount's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LogHeader {
-    /// The session whose log it is; 0 for none.
+pub struct JournalHeader {
+    /// The session that owns the journal; 0 if none.
     pub session: SessionId,
-    /// Bytes of the ring of records that begins one page after the header.
+    /// The size in bytes of the record ring buffer, which starts one page after the header.
     pub ring: u64,
-    /// Where replay begins.
+    /// The position of the oldest record that replay needs.
     pub tail: Lsn,
 }
 
-impl LogHeader {
-    /// Its sector.
+impl JournalHeader {
+    /// Encodes the header sector.
     #[must_use]
     pub fn encode(&self) -> [u8; SECTOR as usize] {
         let mut sector = [0; SECTOR as usize];
@@ -39,13 +39,13 @@ impl LogHeader {
         sector
     }
 
-    /// The header in `sector`; `None` if the slot was never used.
+    /// Decodes `sector`; `None` if the slot was never used.
     ///
     /// # Errors
-    /// If there is something else.
+    /// If the sector is not a valid header.
     pub fn decode(sector: &[u8]) -> Result<Option<Self>, Damaged> {
         if sector.len() < LENGTH {
-            return Err(Damaged("log header: too short"));
+            return Err(Damaged("journal header: too short"));
         }
         if get_u32(sector, 0) == 0 {
             return Ok(None);
@@ -53,17 +53,17 @@ impl LogHeader {
         if get_u32(sector, 0) != MAGIC
             || get_u32(sector, 4) != checksum(Crc32Iscsi, &sector[8..LENGTH]) as u32
         {
-            return Err(Damaged("log header: wrong magic number or checksum"));
+            return Err(Damaged("journal header: wrong magic number or checksum"));
         }
         let header = Self {
             session: SessionId(get_u64(sector, 8)),
             ring: get_u64(sector, 16),
             tail: Lsn(get_u64(sector, 24)),
         };
-        let sane = header.ring >= SECTOR
+        let valid = header.ring >= SECTOR
             && header.ring.is_multiple_of(SECTOR)
-            && header.ring <= LOG_SLOT - PAGE;
-        if sane { Ok(Some(header)) } else { Err(Damaged("log header: impossible ring")) }
+            && header.ring <= JOURNAL_SLOT_BYTES - PAGE;
+        if valid { Ok(Some(header)) } else { Err(Damaged("journal header: invalid ring size")) }
     }
 }
 
@@ -72,16 +72,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_comes_back_and_every_flipped_byte_is_noticed() {
-        let header = LogHeader { session: SessionId(4), ring: 8192, tail: Lsn(77) };
+    fn header_round_trip_and_bit_flips() {
+        let header = JournalHeader { session: SessionId(4), ring: 8192, tail: Lsn(77) };
         let sector = header.encode();
-        assert_eq!(LogHeader::decode(&sector), Ok(Some(header)));
-        assert_eq!(LogHeader::decode(&[0; 512]), Ok(None));
+        assert_eq!(JournalHeader::decode(&sector), Ok(Some(header)));
+        assert_eq!(JournalHeader::decode(&[0; 512]), Ok(None));
         for at in 0..LENGTH {
             let mut bad = sector;
             bad[at] ^= 2;
-            assert!(LogHeader::decode(&bad).is_err(), "byte {at}");
+            assert!(JournalHeader::decode(&bad).is_err(), "byte {at}");
         }
-        assert!(LogHeader::decode(&sector[..8]).is_err());
+        assert!(JournalHeader::decode(&sector[..8]).is_err());
     }
 }

@@ -1,7 +1,8 @@
-//! Bringing a volume to rest: the locks of what a check is about to read, held until the check is over.
+//! Quiesces a volume for a check: locks each segment before it is read, and holds the locks until
+//! the check ends.
 //!
-//! One lock for many segments is one message; where it would lie in several lock shards each segment is
-//! asked for by itself. It does not know what is in a segment.
+//! A range of segments is locked with one request. If the range spans several lock shards, each
+//! segment is requested separately.
 
 use std::ops::Range;
 
@@ -10,16 +11,18 @@ use lockservice::{Locks, Mode, Name, Pin, Span};
 use super::inodes::segment;
 use crate::{error::Error, layout::features::Features};
 
-/// What was brought to rest so far; it stays so until [`Rest::end`].
+/// The locks that a check holds until [`QuiesceLocks::release`].
 #[derive(Default)]
-pub(super) struct Rest<'a> {
-    /// `None`: nobody else uses the volume.
+pub(super) struct QuiesceLocks<'a> {
+    /// `None` if the volume has no other users.
     locks: Option<&'a dyn Locks>,
-    taking: Vec<Pin>,
+    /// The exclusive locks that stop mounts from taking new segments.
+    new_segment_pins: Vec<Pin>,
+    /// The shared locks on the segments.
     pins: Vec<(Span, Pin)>,
 }
 
-impl<'a> Rest<'a> {
+impl<'a> QuiesceLocks<'a> {
     pub(super) fn new(locks: Option<&'a dyn Locks>) -> Self {
         Self { locks, ..Self::default() }
     }
@@ -28,40 +31,41 @@ impl<'a> Rest<'a> {
     pub(super) async fn block_unknown_features(&mut self) -> Result<(), Error> {
         let Some(locks) = self.locks else { return Ok(()) };
         for span in Features::client_locks(true) {
-            // Not given up by `end`: the session may also serve a mount.
+            // `release` keeps these locks, because the session may also serve a mount.
             drop(locks.acquire(span, span, Mode::Shared).await?);
         }
         Ok(())
     }
 
-    /// From now on nobody takes a segment of this kind that is not in use. Inodes come first: whoever writes them
-    /// back may have to take space for that.
-    pub(super) async fn keep(&mut self, taking: Name) -> Result<(), Error> {
+    /// Stops mounts from taking unused segments of the kind that `lock` guards. Call this for
+    /// inodes first: writing inodes back may require a new space segment.
+    pub(super) async fn block_new_segments(&mut self, lock: Name) -> Result<(), Error> {
         if let Some(locks) = self.locks {
-            let span = Span::one(taking);
-            self.taking.push(locks.acquire(span, span, Mode::Exclusive).await?);
+            let span = Span::one(lock);
+            self.new_segment_pins.push(locks.acquire(span, span, Mode::Exclusive).await?);
         }
         Ok(())
     }
 
-    /// All inodes of the segments `numbers`, and their bitmaps.
+    /// Locks all inodes and bitmaps of the inode segments `numbers`.
     pub(super) async fn inodes(&mut self, numbers: Range<u32>) -> Result<(), Error> {
         self.segments(numbers, |number| segment(number).inode_locks()).await
     }
 
-    /// The run bitmaps of the space segments `numbers`.
+    /// Locks the extent bitmaps of the space segments `numbers`.
     pub(super) async fn space(&mut self, numbers: Range<u32>) -> Result<(), Error> {
         self.segments(numbers, |number| Span::one(segment(number).space_lock())).await
     }
 
-    /// Everybody goes on. First the segments are free: who takes one before would pass by those that are not.
-    pub(super) async fn end(self) -> Result<(), Error> {
+    /// Releases the locks. The segments go first: a mount that looked for a new segment earlier
+    /// would skip those that are still locked.
+    pub(super) async fn release(self) -> Result<(), Error> {
         let Some(locks) = self.locks else { return Ok(()) };
         for (span, pin) in self.pins {
             drop(pin);
             locks.give_up(span).await?;
         }
-        drop(self.taking);
+        drop(self.new_segment_pins);
         Ok(())
     }
 
@@ -71,8 +75,8 @@ impl<'a> Rest<'a> {
         span: impl Fn(u32) -> Span,
     ) -> Result<(), Error> {
         let Some(locks) = self.locks else { return Ok(()) };
-        let ends = |first: Span, last: Span| Span::new(first.start(), last.end());
-        if let Some(all) = ends(span(numbers.start), span(numbers.end - 1)) {
+        let join = |first: Span, last: Span| Span::new(first.start(), last.end());
+        if let Some(all) = join(span(numbers.start), span(numbers.end - 1)) {
             match locks.acquire(all, all, Mode::Shared).await {
                 Ok(pin) => {
                     self.pins.push((all, pin));
@@ -82,7 +86,8 @@ impl<'a> Rest<'a> {
                 Err(error) => return Err(error.into()),
             }
         }
-        // In order, and each kept while the next is waited for, as operations do: so nobody waits in a circle.
+        // Acquire in ascending order while holding the earlier locks, as operations do, to avoid
+        // deadlock.
         for span in numbers.map(span) {
             self.pins.push((span, locks.acquire(span, span, Mode::Shared).await?));
         }
