@@ -58,7 +58,7 @@ impl Space {
 
 /// How much space a session asks to be granted, in bytes of user data.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct SpaceAsk {
+pub struct SpaceRequest {
     /// What it wrote to new places since it asked last: the servers may not have told yet that it is taken.
     pub spent: u64,
     /// What it still holds of its grant: in memory to be written, and not used at all.
@@ -69,7 +69,7 @@ pub struct SpaceAsk {
     pub most: u64,
 }
 
-impl SpaceAsk {
+impl SpaceRequest {
     /// What a session that was granted `had` has from now on, when the other sessions leave `left`: all that it must
     /// have, and of what it would like a part of what is there, so that the less there is, the less lies idle with
     /// anybody. If there is no more, what it still holds.
@@ -155,7 +155,7 @@ pub trait VirtualDisk: Send + Sync {
     /// written since. Less than `ask.least` says that there is no more, and is what it still holds. Whatever is
     /// written within grants finds room, so that a full disk is told before anything is taken in. The grant ends
     /// with the session.
-    async fn reserve(&self, ask: SpaceAsk) -> Result<u64, Error>;
+    async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error>;
 
     /// The hosts that keep a copy of the chunk that holds `at`, as far as is known: a hint for work that is better done
     /// near its data.

@@ -4,18 +4,14 @@
 //! not know what is stored, who locks it or why: no lock, no inode, nothing of `lockservice`.
 
 pub mod bug;
-pub mod bulk;
 mod chain;
 pub mod client;
+mod compat;
 mod disk;
 pub mod engine;
 mod error;
-pub mod identity;
-pub mod link;
+pub mod ids;
 pub mod map;
-pub mod memory;
-pub mod message;
-pub mod place;
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -30,13 +26,16 @@ pub mod place;
 pub(crate) mod pb {
     tonic::include_proto!("plumeria.blockstore");
 }
-#[cfg(test)]
-mod script;
+pub mod protocol;
 pub mod server;
 pub mod store;
+pub mod testing;
 mod version;
 
+#[doc(hidden)]
+pub use compat::root::*;
 pub use disk::{
-    BLOCK, CHUNK, Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceAsk, Traffic, VirtualDisk,
+    BLOCK, CHUNK, Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic,
+    VirtualDisk,
 };
 pub use error::Error;

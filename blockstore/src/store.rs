@@ -7,30 +7,32 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     disk::Space,
-    message::{BlockContent, Change},
-    place::{BlockId, BlockVersion, Volume},
+    ids::{BlockId, BlockVersion, Volume},
+    protocol::message::{BlockContent, Change},
 };
 
 pub(crate) mod gather;
-pub mod mem;
 pub(crate) mod overlay;
+
+#[doc(hidden)]
+pub use crate::compat::store::*;
 
 /// A range of chunk hashes, both ends included: a group, or a single chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Hashes {
+pub struct HashRange {
     /// The first.
     pub first: u64,
     /// The last.
     pub last: u64,
 }
 
-impl Hashes {
+impl HashRange {
     /// All of them.
     pub const ALL: Self = Self { first: 0, last: u64::MAX };
 
     /// Whether both have one in common.
     #[must_use]
-    pub fn meets(self, other: Self) -> bool {
+    pub fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 
@@ -43,7 +45,7 @@ impl Hashes {
 
 /// Bytes that were read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Found {
+pub struct ReadResult {
     /// CRC32C of the part in each page; empty if `body` is.
     pub sums: Vec<u32>,
     /// The bytes; empty if all of them are zeros.
@@ -80,7 +82,7 @@ pub enum StoreError {
 }
 
 /// The result of a commit, when it is there.
-pub type Committing = BoxFuture<'static, Result<(), StoreError>>;
+pub type CommitFuture = BoxFuture<'static, Result<(), StoreError>>;
 
 /// A store of blocks.
 pub trait Store: Send + Sync {
@@ -91,22 +93,22 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Stopped`].
     fn apply(
         &self,
-        group: Hashes,
+        group: HashRange,
         change: &Change,
         version: BlockVersion,
     ) -> Result<(), StoreError>;
 
     /// Reads if that needs no disk, else `None`.
-    fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<Found>;
+    fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult>;
 
     /// Reads; may block as long as a disk does.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] or [`StoreError::Stopped`].
-    fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<Found, StoreError>;
+    fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError>;
 
     /// Brings all that was applied to these chunks before the call to stable storage.
-    fn commit(&self, scope: Vec<Hashes>) -> Committing;
+    fn commit(&self, scope: Vec<HashRange>) -> CommitFuture;
 
     /// Ready when there is memory for more changes.
     fn room(&self) -> BoxFuture<'static, ()>;
@@ -118,7 +120,7 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Stopped`].
     fn list(
         &self,
-        group: Hashes,
+        group: HashRange,
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError>;

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bug::{self, Bug},
-    link::Standing,
-    message::Swept,
-    place::{BlockId, BlockVersion},
+    ids::{BlockId, BlockVersion},
+    protocol::{link::ReplicaState, message::Tombstone},
 };
 
 /// What one member has.
@@ -18,7 +17,7 @@ pub(crate) struct Holding {
     /// Its blocks, and their versions.
     pub(crate) blocks: BTreeMap<BlockId, BlockVersion>,
     /// Discards that may not be on all members: what they left nothing of is in no list.
-    pub(crate) swept: Vec<Swept>,
+    pub(crate) swept: Vec<Tombstone>,
 }
 
 impl Holding {
@@ -45,30 +44,31 @@ pub(crate) struct Bring {
 
 /// The places of the members that decide: all that have everything; if there is none, those that
 /// started anew. None at all: nobody has the data.
-pub(crate) fn judges(standings: &[Standing]) -> Vec<usize> {
-    let of = |wanted: &[Standing]| -> Vec<usize> {
+pub(crate) fn judges(standings: &[ReplicaState]) -> Vec<usize> {
+    let of = |wanted: &[ReplicaState]| -> Vec<usize> {
         let places = standings.iter().enumerate();
         places.filter(|(_, standing)| wanted.contains(standing)).map(|(place, _)| place).collect()
     };
     if bug::is_enabled(Bug::HighestWins) {
         return (0..standings.len()).collect();
     }
-    let fresh = of(&[Standing::Serving, Standing::Leaving]);
-    if fresh.is_empty() { of(&[Standing::Stale]) } else { fresh }
+    let fresh = of(&[ReplicaState::Serving, ReplicaState::Leaving]);
+    if fresh.is_empty() { of(&[ReplicaState::Stale]) } else { fresh }
 }
 
 /// Places of those who have an older version of a block that may be shown where nobody has a good copy of the newest one, the
 /// newest of them first. Only where all started anew: each of them has whatever was flushed, so what it lacks was not.
-pub(crate) fn older(standings: &[Standing], holdings: &[Holding], bring: &Bring) -> Vec<usize> {
+pub(crate) fn older(standings: &[ReplicaState], holdings: &[Holding], bring: &Bring) -> Vec<usize> {
     let mut older = judges(standings);
     let version = |place: &usize| holdings[*place].version(bring.block);
-    older.retain(|place| standings[*place] == Standing::Stale && version(place) < bring.version);
+    older
+        .retain(|place| standings[*place] == ReplicaState::Stale && version(place) < bring.version);
     older.sort_by_key(|place| std::cmp::Reverse(version(place)));
     older
 }
 
 /// What is to be brought, in order of blocks. `standings` and `holdings` are by place in the chain.
-pub(crate) fn plan(standings: &[Standing], holdings: &[Holding]) -> Vec<Bring> {
+pub(crate) fn plan(standings: &[ReplicaState], holdings: &[Holding]) -> Vec<Bring> {
     let judges = judges(standings);
     let blocks: BTreeSet<BlockId> =
         holdings.iter().flat_map(|holding| holding.blocks.keys().copied()).collect();
@@ -79,9 +79,11 @@ pub(crate) fn plan(standings: &[Standing], holdings: &[Holding]) -> Vec<Bring> {
         let places = 0..standings.len();
         let to: Vec<usize> = places
             .clone()
-            .filter(|place| standings[*place] != Standing::Leaving && has(*place, block) != version)
             .filter(|place| {
-                standings[*place] != Standing::Syncing || !bug::is_enabled(Bug::JoinEmpty)
+                standings[*place] != ReplicaState::Leaving && has(*place, block) != version
+            })
+            .filter(|place| {
+                standings[*place] != ReplicaState::Syncing || !bug::is_enabled(Bug::JoinEmpty)
             })
             .collect();
         if to.is_empty() {
@@ -97,7 +99,7 @@ pub(crate) fn plan(standings: &[Standing], holdings: &[Holding]) -> Vec<Bring> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::{ChainVersion, Order, Volume};
+    use crate::ids::{ChainVersion, Order, Volume};
 
     fn block(block: u64) -> BlockId {
         BlockId { volume: Volume(1), block }
@@ -114,7 +116,7 @@ mod tests {
 
     #[test]
     fn what_one_fresh_member_applied_goes_to_all() {
-        let all = [Standing::Serving, Standing::Serving];
+        let all = [ReplicaState::Serving, ReplicaState::Serving];
         let plan = plan(
             &all,
             &[holding(&[(1, version(3, 9)), (2, version(1, 1))]), holding(&[(2, version(1, 1))])],
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_restarted_member_brings_no_discarded_block_back() {
-        let all = [Standing::Serving, Standing::Stale];
+        let all = [ReplicaState::Serving, ReplicaState::Stale];
         let plan = plan(&all, &[holding(&[]), holding(&[(1, version(3, 9))])]);
         let expected =
             Bring { block: block(1), version: BlockVersion::default(), from: vec![0], to: vec![1] };
@@ -137,10 +139,10 @@ mod tests {
     fn a_discard_that_one_fresh_member_applied_goes_to_all_but_not_over_what_came_later() {
         let (old, gone, later) = (version(3, 7), version(3, 8), version(3, 9));
         let (volume, last) = (Volume(1), 2 * crate::disk::BLOCK + 5);
-        let swept = vec![Swept { volume, first: 0, last, version: gone }];
+        let swept = vec![Tombstone { volume, first: 0, last, version: gone }];
         let first = Holding { swept, ..holding(&[(2, later)]) };
         let second = holding(&[(0, old), (1, old), (2, later), (3, old)]);
-        let plan = plan(&[Standing::Serving, Standing::Serving], &[first, second]);
+        let plan = plan(&[ReplicaState::Serving, ReplicaState::Serving], &[first, second]);
         let expected = |id| Bring { block: block(id), version: gone, from: vec![0], to: vec![1] };
         let back = Bring { block: block(3), version: old, from: vec![1], to: vec![0] };
         assert_eq!(plan, [expected(0), expected(1), back]);
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn a_stale_replica_with_a_higher_version_is_replaced() {
         // It had applied what the others never did, and was cut off.
-        let all = [Standing::Serving, Standing::Syncing];
+        let all = [ReplicaState::Serving, ReplicaState::Syncing];
         let plan = plan(&all, &[holding(&[(1, version(3, 8))]), holding(&[(1, version(3, 9))])]);
         assert_eq!(plan[0].version, version(3, 8));
         assert_eq!((&plan[0].from[..], &plan[0].to[..]), (&[0][..], &[1][..]));
@@ -157,7 +159,7 @@ mod tests {
 
     #[test]
     fn where_all_started_anew_the_highest_version_counts_but_never_a_new_members() {
-        let all = [Standing::Stale, Standing::Stale, Standing::Syncing];
+        let all = [ReplicaState::Stale, ReplicaState::Stale, ReplicaState::Syncing];
         let plan = plan(
             &all,
             &[
@@ -173,16 +175,16 @@ mod tests {
     #[test]
     fn an_older_version_may_be_shown_only_where_all_started_anew() {
         let held = [3, 9, 5].map(|order| holding(&[(1, version(3, order))]));
-        let anew = [Standing::Stale; 3];
+        let anew = [ReplicaState::Stale; 3];
         let bring = plan(&anew, &held).remove(0);
         assert_eq!(older(&anew, &held, &bring), [2, 0]);
-        let one_is_fresh = [Standing::Stale, Standing::Serving, Standing::Stale];
+        let one_is_fresh = [ReplicaState::Stale, ReplicaState::Serving, ReplicaState::Stale];
         assert_eq!(older(&one_is_fresh, &held, &bring), []);
     }
 
     #[test]
     fn who_leaves_gives_and_takes_nothing() {
-        let all = [Standing::Syncing, Standing::Leaving];
+        let all = [ReplicaState::Syncing, ReplicaState::Leaving];
         let plan = plan(&all, &[holding(&[(2, version(1, 1))]), holding(&[(1, version(3, 9))])]);
         assert_eq!(plan.len(), 2);
         assert!(plan.iter().all(|bring| bring.to == [0] && bring.from == [1]));
@@ -190,7 +192,7 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_from_members_that_are_all_new() {
-        assert!(plan(&[Standing::Syncing], &[holding(&[(1, version(1, 1))])]).is_empty());
-        assert!(judges(&[Standing::Syncing]).is_empty());
+        assert!(plan(&[ReplicaState::Syncing], &[holding(&[(1, version(1, 1))])]).is_empty());
+        assert!(judges(&[ReplicaState::Syncing]).is_empty());
     }
 }

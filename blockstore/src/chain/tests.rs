@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    message::{Discard, Writer, page_sums},
-    place::{Group, Sequence},
+    ids::{Group, Sequence},
+    protocol::message::{Discard, Writer, page_sums},
 };
 
 const V1: ChainVersion = ChainVersion(1);
@@ -13,7 +13,7 @@ fn chain(version: u64, equal: bool) -> Chain {
         server: ServerId(server),
         incarnation: Incarnation(server * 10),
         address: world::Address::Unix("/x".into()),
-        standing: Standing::Serving,
+        standing: ReplicaState::Serving,
     };
     Chain {
         group: Group(3),
@@ -32,7 +32,7 @@ fn member(server: u64) -> Machine {
     machine
 }
 
-fn serve(machine: &mut Machine, chain: ChainVersion, seen: &[Seen]) {
+fn serve(machine: &mut Machine, chain: ChainVersion, seen: &[DedupRecord]) {
     machine.settle(chain, seen).unwrap();
     machine.serve(chain).unwrap();
 }
@@ -87,7 +87,7 @@ fn a_member_applies_in_order_and_knows_what_it_has() {
     let mut middle = member(2);
     assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Receipt::Early);
     assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Apply);
-    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Known);
+    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Duplicate);
     assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Receipt::Apply);
     let misplaced = Receipt::Refused(Refusal::Misplaced);
     assert_eq!(member(1).receive(V1, Order(1), &ticket(1, 1), &write(0)), misplaced);
@@ -144,7 +144,7 @@ fn a_new_chain_version_serves_only_when_its_members_are_equal_and_remembers_writ
     assert!(!head.install(chain(1, true)), "an old row changes nothing");
     assert!(!head.is_open(V1, Order(1)));
     let version = BlockVersion { chain: V1, order: Order(2) };
-    let swept = Swept { volume: Volume(1), first: 0, last: 4095, version };
+    let swept = Tombstone { volume: Volume(1), first: 0, last: 4095, version };
     assert_eq!(head.swept(), [swept], "others may not have it, and it may have left no block");
     let v2 = ChainVersion(2);
     let refused = Admission::Refused(Refusal::NotReady);
@@ -189,7 +189,7 @@ fn who_was_cut_off_remembers_nothing_of_what_only_it_applied() {
     assert_eq!(head.phase(), Phase::Out);
     assert!(head.seen().is_empty());
     let mut back = chain(3, false);
-    back.members[0].standing = Standing::Syncing;
+    back.members[0].standing = ReplicaState::Syncing;
     back.members.rotate_left(1);
     head.install(back);
     assert!(head.seen().is_empty() && head.phase() == Phase::Equalizing);
@@ -198,7 +198,7 @@ fn who_was_cut_off_remembers_nothing_of_what_only_it_applied() {
 #[test]
 fn who_is_to_leave_serves_nothing_and_is_no_tail() {
     let mut row = chain(2, false);
-    row.members[2].standing = Standing::Leaving;
+    row.members[2].standing = ReplicaState::Leaving;
     let (mut middle, mut last) = (member(2), member(3));
     middle.install(row.clone());
     last.install(row);
@@ -235,7 +235,7 @@ fn what_a_member_is_brought_takes_effect_together_with_what_is_remembered_of_wri
     assert!(middle.settle(v3, &[]).unwrap().is_empty());
     let mut joiner = member(2);
     let mut row = chain(2, false);
-    row.members[1].standing = Standing::Syncing;
+    row.members[1].standing = ReplicaState::Syncing;
     joiner.install(row);
     assert_eq!(joiner.stage(block, content.clone()), Some(content.clone()), "at once");
     let mut equal = member(2);

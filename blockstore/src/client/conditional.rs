@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Inner, Outcome, Terms, check, driven::Driven, lane::Content, lane::Part, whole};
+use super::{
+    Inner, Outcome, Terms, check, detach::Driven, group_state::Content, group_state::Part, whole,
+};
 use crate::{
     disk::{BLOCK, Offset, SECTOR},
     error::Error,
-    place::{BlockVersion, ChainVersion, Order},
+    ids::{BlockVersion, ChainVersion, Order},
 };
 
 /// The version that no block ever has.

@@ -12,14 +12,16 @@ use world::{Address, Time};
 
 use super::{
     Inner, count,
-    driven::Driven,
-    lane::{Cover, Lane, Lanes},
+    detach::Driven,
+    group_state::{Cover, Lane, Lanes},
 };
 use crate::{
     error::Error,
-    link::Chain,
-    message::{Refusal, Reply, Request},
-    place::{ChainVersion, Group, ServerId},
+    ids::{ChainVersion, Group, ServerId},
+    protocol::{
+        link::Chain,
+        message::{Refusal, Reply, Request},
+    },
 };
 
 /// The longest that one attempt waits: a server may have much to write.

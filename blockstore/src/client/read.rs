@@ -11,13 +11,15 @@ use futures_util::{
 };
 use world::Time;
 
-use super::{Inner, count, driven::Driven, lane::Lane};
+use super::{Inner, count, detach::Driven, group_state::Lane};
 use crate::{
     disk::PAGE,
     error::Error,
-    link::{Chain, Member},
-    message::{Freshness, Refusal, Reply, Request, page_sums},
-    place::ServerId,
+    ids::ServerId,
+    protocol::{
+        link::{Chain, Member},
+        message::{Freshness, Refusal, Reply, Request, page_sums},
+    },
 };
 
 /// The longest that the first member is waited for; each round waits twice as long.

@@ -14,14 +14,16 @@ use futures_util::{
 
 use super::{
     Inner, Terms, conditional, count,
-    driven::Driven,
-    lane::{Content, Issue, Lane, Part},
+    detach::Driven,
+    group_state::{Content, Issue, Lane, Part},
 };
 use crate::{
     error::Error,
-    link::Chain,
-    message::{Change, Discard, Refusal, Reply, Request, Ticket, Unanswered, Write, page_sums},
-    place::{ChainVersion, Sequence, ServerId},
+    ids::{ChainVersion, Sequence, ServerId},
+    protocol::{
+        link::Chain,
+        message::{Change, Discard, Refusal, Reply, Request, Ticket, Unanswered, Write, page_sums},
+    },
 };
 
 /// The longest that one attempt waits for its answer.

@@ -8,17 +8,18 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
-    Heavy, Inner, State, failed, index,
+    Heavy, Inner, State,
+    checkpoint::Settler,
+    failed, index,
     journal::Journal,
     queue::{Ask, Work},
     reclaim::Reclaimer,
-    settle::Settler,
 };
 use crate::{
     disk::PAGE,
-    message::checksum,
+    protocol::message::checksum,
     store::{
-        Hashes, StoreError,
+        HashRange, StoreError,
         overlay::{Dirty, Key, Layer, Look, PAGE_BYTES, Page, lay_over, look_through},
     },
 };
@@ -137,8 +138,8 @@ impl Committer {
         let (asks, frozen) = {
             let mut state = self.inner.state.lock();
             // In the journal nothing may overtake what a round has of the same chunk: it builds on that, and vouches for it.
-            let judge = |scope: &Vec<Hashes>| {
-                !state.round.as_ref().is_some_and(|heavy| heavy.meets(scope))
+            let judge = |scope: &Vec<HashRange>| {
+                !state.round.as_ref().is_some_and(|heavy| heavy.overlaps(scope))
                     && state.current.is_light(scope, self.inner.config.light)
             };
             // Many ask for the same chunk, and judging walks over its blocks while writes wait.
@@ -226,7 +227,7 @@ impl Committer {
     /// Brings everything to slots. Those who ask are not answered yet.
     fn close(&mut self, clean: bool) -> Result<(), StoreError> {
         let asks = std::mem::take(&mut self.asks);
-        let begun = self.begin_round(|layer| layer.freeze(&[Hashes::ALL]));
+        let begun = self.begin_round(|layer| layer.freeze(&[HashRange::ALL]));
         self.asks = asks;
         begun.and_then(|()| self.settler.lock().work())?;
         if clean {
@@ -290,8 +291,8 @@ impl Committer {
 }
 
 /// All chunks that these ask for.
-fn scope_of(asks: &[Ask]) -> Vec<Hashes> {
-    let mut scope: Vec<Hashes> = asks.iter().flat_map(|ask| &ask.scope).copied().collect();
+fn scope_of(asks: &[Ask]) -> Vec<HashRange> {
+    let mut scope: Vec<HashRange> = asks.iter().flat_map(|ask| &ask.scope).copied().collect();
     scope.sort_unstable();
     scope.dedup();
     scope

@@ -11,13 +11,13 @@ use world::{File, OpenMode, World};
 use crate::{
     bug::{self, Bug},
     disk::PAGE,
-    message::checksum,
+    protocol::message::checksum,
     store::overlay::{Dirty, Key, Layer, PAGE_BYTES, Page},
 };
 
-mod head;
+mod header;
 
-use head::{FRONT, Front, Head, Name};
+use header::{FRONT, Front, Head, Name};
 
 /// What the file grows by.
 const STEP: u64 = 256 << 10;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use crate::store::{Hashes, StoreError};
+use crate::store::{HashRange, StoreError};
 
 /// How long the committer waits for work before it looks for idle work.
 const IDLE: Duration = Duration::from_millis(50);
@@ -15,7 +15,7 @@ pub(super) type Waiter = oneshot::Sender<Result<(), StoreError>>;
 
 /// A commit that somebody waits for.
 pub(super) struct Ask {
-    pub(super) scope: Vec<Hashes>,
+    pub(super) scope: Vec<HashRange>,
     pub(super) waiter: Waiter,
 }
 
@@ -78,7 +78,7 @@ impl Queue {
         self.change(|line| {
             if !std::mem::replace(&mut line.ended, true) {
                 line.close = Some(clean);
-                line.asks.push(Ask { scope: vec![Hashes::ALL], waiter });
+                line.asks.push(Ask { scope: vec![HashRange::ALL], waiter });
             }
         });
     }

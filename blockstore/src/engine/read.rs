@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     disk::{BLOCK, PAGE},
-    message::BlockContent,
-    place::{BlockId, BlockVersion, Volume},
+    ids::{BlockId, BlockVersion, Volume},
+    protocol::message::BlockContent,
     store::{
-        Found, Hashes, StoreError,
+        HashRange, ReadResult, StoreError,
         gather::{Gather, Spot},
         overlay::{Key, Layer, Look, PAGES, Sweep, look_through},
     },
@@ -27,7 +27,7 @@ use crate::{
 type Open = (Spot, Vec<(u8, Bytes)>);
 
 /// What memory has of a read and what it leaves open, at one moment.
-struct Seen<'a> {
+struct ReadSnapshot<'a> {
     whole: Vec<(Spot, Bytes, u32)>,
     open: Vec<Open>,
     /// The index of that moment, if anything is open.
@@ -41,7 +41,7 @@ const AT_ONCE: u32 = 1 << 20;
 
 impl Inner {
     /// Reads what is in memory, the kernel's included. Nothing if it is not, or if anything is wrong with it.
-    pub(super) fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<Found> {
+    pub(super) fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
         if length > AT_ONCE {
             return None;
         }
@@ -55,13 +55,13 @@ impl Inner {
         volume: Volume,
         offset: u64,
         length: u32,
-    ) -> Result<Found, StoreError> {
+    ) -> Result<ReadResult, StoreError> {
         let mut gather = Gather::new(volume, offset, length);
         self.fill(&mut gather, Reach::Disk)?;
         Ok(gather.finish())
     }
 
-    fn look(&self, spots: Vec<Spot>) -> Result<Seen<'_>, StoreError> {
+    fn look(&self, spots: Vec<Spot>) -> Result<ReadSnapshot<'_>, StoreError> {
         let state = self.state.lock();
         if let Some(reason) = &state.stopped {
             return Err(StoreError::Stopped(reason.clone()));
@@ -79,12 +79,12 @@ impl Inner {
         }
         // Before memory can change: what is committed later must not be taken for what lies below this.
         let rows = (!open.is_empty()).then(|| self.index.frozen());
-        Ok(Seen { whole, open, rows, turns: state.turns })
+        Ok(ReadSnapshot { whole, open, rows, turns: state.turns })
     }
 
     fn fill(&self, gather: &mut Gather, reach: Reach) -> Result<(), StoreError> {
         loop {
-            let Seen { whole, open, rows, turns } = self.look(gather.spots())?;
+            let ReadSnapshot { whole, open, rows, turns } = self.look(gather.spots())?;
             if let Some(rows) = rows {
                 let gate = match reach {
                     Reach::Disk => Some(self.gate.read()),
@@ -198,7 +198,7 @@ impl Inner {
 
     pub(super) fn list(
         &self,
-        group: Hashes,
+        group: HashRange,
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError> {

@@ -3,7 +3,7 @@
 
 use super::journal::Filling;
 use crate::{
-    place::{BlockId, BlockVersion, ChainVersion, Order, Volume},
+    ids::{BlockId, BlockVersion, ChainVersion, Order, Volume},
     store::overlay::{Key, PAGES},
 };
 

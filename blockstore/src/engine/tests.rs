@@ -8,12 +8,12 @@ use futures_util::FutureExt;
 use super::*;
 use crate::{
     disk::{BLOCK, CHUNK, PAGE},
-    message::{Discard, Write, page_sums},
-    place::{ChainVersion, Order, chunk_hash},
+    ids::{ChainVersion, Order, chunk_hash},
+    protocol::message::{Discard, Write, page_sums},
 };
 
+mod concurrent;
 mod host;
-mod meanwhile;
 mod resources;
 mod space;
 
@@ -49,17 +49,17 @@ fn write(engine: &Engine, offset: u64, bytes: &[u8], order: u64) {
         body: bytes.to_vec().into(),
     });
     change.check().unwrap();
-    engine.apply(Hashes::ALL, &change, version(order)).unwrap();
+    engine.apply(HashRange::ALL, &change, version(order)).unwrap();
 }
 
 fn discard(engine: &Engine, offset: u64, length: u64, order: u64) {
     let change = Change::Discard(Discard { volume: VOLUME, offset, length });
     change.check().unwrap();
-    engine.apply(Hashes::ALL, &change, version(order)).unwrap();
+    engine.apply(HashRange::ALL, &change, version(order)).unwrap();
 }
 
 fn commit(engine: &Engine) {
-    tokio::runtime::Handle::current().block_on(engine.commit(vec![Hashes::ALL])).unwrap();
+    tokio::runtime::Handle::current().block_on(engine.commit(vec![HashRange::ALL])).unwrap();
 }
 
 fn read(engine: &Engine, offset: u64, length: usize) -> Vec<u8> {
@@ -95,7 +95,7 @@ fn what_was_committed_is_there_after_a_crash_and_what_was_not_is_gone() {
         assert_eq!(read(&engine, 5 * CHUNK, 1024), vec![0; 1024]);
         engine.close(true).unwrap();
         assert!(
-            engine.apply(Hashes::ALL, &Change::Discard(Discard::default()), version(9)).is_err()
+            engine.apply(HashRange::ALL, &Change::Discard(Discard::default()), version(9)).is_err()
         );
         drop(engine);
         assert!(reopened(world, dir).was_clean());
@@ -169,7 +169,7 @@ fn small_writes_are_durable_in_the_journal_and_come_to_slots_later() {
         for page in 0..pages {
             write(&engine, page * PAGE, &pattern(PAGE, page as u8), page + 1);
             if page % 3 == 2 {
-                drop(engine.commit(vec![Hashes::ALL]));
+                drop(engine.commit(vec![HashRange::ALL]));
             }
         }
         commit(&engine);
@@ -213,13 +213,13 @@ fn a_discard_reads_as_zeros_and_gives_the_slots_back() {
             commit(&engine);
         }
         assert_eq!(engine.usage().slots, 102, "99 whole blocks are gone, one has a new page");
-        let (blocks, more) = engine.list(Hashes::ALL, None, 1000).unwrap();
+        let (blocks, more) = engine.list(HashRange::ALL, None, 1000).unwrap();
         assert!(!more);
         assert_eq!(blocks.len(), 102);
         discard(&engine, 0, 1 << 40, 103);
         commit(&engine);
         assert_eq!(engine.usage().slots, 0);
-        assert!(engine.list(Hashes::ALL, None, 10).unwrap().0.is_empty());
+        assert!(engine.list(HashRange::ALL, None, 10).unwrap().0.is_empty());
     });
 }
 
@@ -296,7 +296,7 @@ fn a_block_is_fetched_and_installed_with_its_version() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         write(&engine, 2 * PAGE, &pattern(3 * PAGE, 6), 7);
-        let id = BlockId::holding(VOLUME, 0);
+        let id = BlockId::containing(VOLUME, 0);
         let content = engine.fetch(id).unwrap();
         assert_eq!((content.version, content.pages), (version(7), 0b11100));
         assert!(content.check());
@@ -309,7 +309,7 @@ fn a_block_is_fetched_and_installed_with_its_version() {
             commit(&engine);
         }
         let group = chunk_hash(VOLUME, 0);
-        let scope = Hashes { first: group, last: group };
+        let scope = HashRange { first: group, last: group };
         let (first, more) = engine.list(scope, None, 1).unwrap();
         assert_eq!((first, more), (vec![(id, version(7))], true));
         let (rest, more) = engine.list(scope, Some(id), 5).unwrap();

@@ -8,15 +8,17 @@ use async_trait::async_trait;
 use world::{Address, Time};
 
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    identity::{Answer, Call, Checked, Claim, MapStatus},
-    link::{Chain, Granted, Heartbeat, Known, News, Registration},
-    place::{Group, GroupBits, Incarnation, ServerId, Volume},
+    disk::{Fence, Space, SpaceRequest},
+    ids::{Group, GroupBits, Incarnation, ServerId, Volume},
+    protocol::{
+        identity::{Answer, Call, Checked, Claim, MapStatus},
+        link::{Chain, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+    },
 };
 
 /// The volume map as clients cache it: which chain keeps which group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Chart {
+pub struct MapView {
     /// Rises with every change.
     pub version: u64,
     /// How many groups there are.
@@ -29,7 +31,7 @@ pub struct Chart {
     pub absent: Vec<ServerId>,
 }
 
-impl Chart {
+impl MapView {
     /// The group of the chunk that holds byte `offset` of `volume`.
     #[must_use]
     pub fn group_of(&self, volume: Volume, offset: u64) -> Group {
@@ -160,24 +162,25 @@ pub enum MapError {
 /// One coordinator's volume map. All but the leader answer [`MapError::NotLeader`].
 #[async_trait]
 pub trait MapService: Send + Sync {
-    /// A block server started: see [`crate::link::MapLink::register`].
+    /// A block server started: see [`crate::protocol::link::MapLink::register`].
     async fn register(
         &self,
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, MapError>;
 
-    /// A block server renews its lease: see [`crate::link::MapLink::heartbeat`].
-    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time) -> Result<Granted, MapError>;
+    /// A block server renews its lease: see [`crate::protocol::link::MapLink::heartbeat`].
+    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time)
+    -> Result<LeaseGrant, MapError>;
 
-    /// Waits for news for a server: see [`crate::link::MapLink::news`].
+    /// Waits for news for a server: see [`crate::protocol::link::MapLink::news`].
     async fn news(
         &self,
         server: ServerId,
         incarnation: Incarnation,
-        known: Known,
+        known: KnownVersions,
         deadline: Time,
-    ) -> Result<Option<News>, MapError>;
+    ) -> Result<Option<MapUpdate>, MapError>;
 
     /// A server has nothing of the first `fences` fenced sessions pending.
     async fn confirm(
@@ -189,7 +192,7 @@ pub trait MapService: Send + Sync {
     ) -> Result<(), MapError>;
 
     /// A chart newer than `newer_than`; waits for one until the deadline, then `None`.
-    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<Chart>, MapError>;
+    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError>;
 
     /// Fences a session; answered once no server can act for it any more.
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError>;
@@ -198,8 +201,12 @@ pub trait MapService: Send + Sync {
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError>;
 
     /// Grants space to a session: see [`crate::VirtualDisk::reserve`].
-    async fn reserve(&self, session: Fence, ask: SpaceAsk, deadline: Time)
-    -> Result<u64, MapError>;
+    async fn reserve(
+        &self,
+        session: Fence,
+        ask: SpaceRequest,
+        deadline: Time,
+    ) -> Result<u64, MapError>;
 
     /// All servers.
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError>;

@@ -11,14 +11,17 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    api::{Change, Chart, MapError, ServerInfo, ServerState},
+    api::{Change, MapError, MapView, ServerInfo, ServerState},
     machine::Command,
 };
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    link::{Bygone, Chain, Granted, Heartbeat, Known, Member, News, Past, Registration, Standing},
+    disk::{Fence, Space, SpaceRequest},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     pb,
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    protocol::link::{
+        Chain, FenceWatermark, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Member,
+        Registration, ReplicaState, RestartState,
+    },
 };
 
 /// The version of the checkpoint's and the commands' format, their first byte.
@@ -76,12 +79,12 @@ fn from_space(space: Option<pb::Bytes>) -> Space {
     space.map_or(Space::default(), |x| Space { total: x.total, free: x.free })
 }
 
-pub(super) fn known(known: Known) -> Option<pb::Known> {
+pub(super) fn known(known: KnownVersions) -> Option<pb::Known> {
     Some(pb::Known { map: known.map, fences: known.fences })
 }
 
-pub(super) fn from_known(known: Option<pb::Known>) -> Known {
-    known.map_or(Known::default(), |x| Known { map: x.map, fences: x.fences })
+pub(super) fn from_known(known: Option<pb::Known>) -> KnownVersions {
+    known.map_or(KnownVersions::default(), |x| KnownVersions { map: x.map, fences: x.fences })
 }
 
 fn from_address(text: &str) -> Result<world::Address> {
@@ -94,7 +97,7 @@ pub(super) fn from_copies(copies: u32) -> Result<u8> {
 
 fn from_bits(bits: u32) -> Result<GroupBits> {
     match u8::try_from(bits) {
-        Ok(bits) if bits <= GroupBits::MOST.0 => Ok(GroupBits(bits)),
+        Ok(bits) if bits <= GroupBits::MAX.0 => Ok(GroupBits(bits)),
         _ => Err(Malformed(format!("2^{bits} groups are too many"))),
     }
 }
@@ -118,10 +121,10 @@ pub(crate) fn registration(x: &Registration) -> pb::Registration {
         start: uuid(x.start),
         address: x.address.to_string(),
         past: match x.past {
-            Past::Clean => pb::registration::Past::Clean,
-            Past::Unbroken => pb::registration::Past::Unbroken,
-            Past::Lost => pb::registration::Past::Lost,
-            Past::Nothing => pb::registration::Past::Nothing,
+            RestartState::Clean => pb::registration::Past::Clean,
+            RestartState::Unbroken => pb::registration::Past::Unbroken,
+            RestartState::Lost => pb::registration::Past::Lost,
+            RestartState::Nothing => pb::registration::Past::Nothing,
         }
         .into(),
         space: space(x.space),
@@ -135,10 +138,10 @@ pub(crate) fn from_registration(x: &pb::Registration) -> Result<Registration> {
         start: from_uuid(x.start),
         address: from_address(&x.address)?,
         past: match x.past() {
-            pb::registration::Past::Clean => Past::Clean,
-            pb::registration::Past::Unbroken => Past::Unbroken,
-            pb::registration::Past::Lost => Past::Lost,
-            pb::registration::Past::Nothing => Past::Nothing,
+            pb::registration::Past::Clean => RestartState::Clean,
+            pb::registration::Past::Unbroken => RestartState::Unbroken,
+            pb::registration::Past::Lost => RestartState::Lost,
+            pb::registration::Past::Nothing => RestartState::Nothing,
             pb::registration::Past::Unknown => return Err(Malformed::missing("what a server has")),
         },
         space: from_space(x.space),
@@ -187,22 +190,22 @@ pub(crate) fn from_heartbeat(x: &pb::Heartbeat) -> Heartbeat {
     }
 }
 
-fn standing(x: Standing) -> i32 {
+fn standing(x: ReplicaState) -> i32 {
     match x {
-        Standing::Serving => pb::Standing::Serving,
-        Standing::Stale => pb::Standing::Stale,
-        Standing::Syncing => pb::Standing::Syncing,
-        Standing::Leaving => pb::Standing::Leaving,
+        ReplicaState::Serving => pb::Standing::Serving,
+        ReplicaState::Stale => pb::Standing::Stale,
+        ReplicaState::Syncing => pb::Standing::Syncing,
+        ReplicaState::Leaving => pb::Standing::Leaving,
     }
     .into()
 }
 
-fn from_standing(x: pb::Standing) -> Result<Standing> {
+fn from_standing(x: pb::Standing) -> Result<ReplicaState> {
     Ok(match x {
-        pb::Standing::Serving => Standing::Serving,
-        pb::Standing::Stale => Standing::Stale,
-        pb::Standing::Syncing => Standing::Syncing,
-        pb::Standing::Leaving => Standing::Leaving,
+        pb::Standing::Serving => ReplicaState::Serving,
+        pb::Standing::Stale => ReplicaState::Stale,
+        pb::Standing::Syncing => ReplicaState::Syncing,
+        pb::Standing::Leaving => ReplicaState::Leaving,
         pb::Standing::Unknown => return Err(Malformed::missing("what a member has")),
     })
 }
@@ -254,15 +257,15 @@ fn from_chains(chains: Vec<pb::Chain>) -> Result<Vec<Chain>> {
     chains.into_iter().map(from_chain).collect()
 }
 
-fn bygone(x: &Bygone) -> pb::Bygone {
+fn bygone(x: &FenceWatermark) -> pb::Bygone {
     pb::Bygone { below: x.below, but: x.but.iter().map(|session| session.0).collect() }
 }
 
-fn from_bygone(x: pb::Bygone) -> Bygone {
-    Bygone { below: x.below, but: x.but.into_iter().map(Fence).collect() }
+fn from_bygone(x: pb::Bygone) -> FenceWatermark {
+    FenceWatermark { below: x.below, but: x.but.into_iter().map(Fence).collect() }
 }
 
-pub(crate) fn news(x: &News) -> pb::News {
+pub(crate) fn news(x: &MapUpdate) -> pb::News {
     pb::News {
         known: known(x.known),
         bits: u32::from(x.bits.0),
@@ -272,8 +275,8 @@ pub(crate) fn news(x: &News) -> pb::News {
     }
 }
 
-pub(crate) fn from_news(x: pb::News) -> Result<News> {
-    Ok(News {
+pub(crate) fn from_news(x: pb::News) -> Result<MapUpdate> {
+    Ok(MapUpdate {
         known: from_known(x.known),
         bits: from_bits(x.bits)?,
         chains: from_chains(x.chains)?,
@@ -282,16 +285,16 @@ pub(crate) fn from_news(x: pb::News) -> Result<News> {
     })
 }
 
-pub(crate) fn granted(x: &Granted) -> pb::Granted {
+pub(crate) fn granted(x: &LeaseGrant) -> pb::Granted {
     pb::Granted { lease: nanos(x.lease), news: Some(news(&x.news)), rate: x.rate }
 }
 
-pub(crate) fn from_granted(x: pb::Granted) -> Result<Granted> {
+pub(crate) fn from_granted(x: pb::Granted) -> Result<LeaseGrant> {
     let news = x.news.ok_or_else(|| Malformed::missing("the news of a lease"))?;
-    Ok(Granted { lease: Duration::from_nanos(x.lease), news: from_news(news)?, rate: x.rate })
+    Ok(LeaseGrant { lease: Duration::from_nanos(x.lease), news: from_news(news)?, rate: x.rate })
 }
 
-pub(crate) fn chart(x: &Chart) -> pb::Chart {
+pub(crate) fn chart(x: &MapView) -> pb::Chart {
     pb::Chart {
         version: x.version,
         bits: u32::from(x.bits.0),
@@ -301,12 +304,12 @@ pub(crate) fn chart(x: &Chart) -> pb::Chart {
     }
 }
 
-pub(crate) fn from_chart(x: pb::Chart) -> Result<Chart> {
+pub(crate) fn from_chart(x: pb::Chart) -> Result<MapView> {
     let chains = from_chains(x.chains)?;
     if !chains.is_sorted_by(|a, b| a.group < b.group) {
         return Err(Malformed("the chains of the chart are not in order".to_owned()));
     }
-    Ok(Chart {
+    Ok(MapView {
         version: x.version,
         bits: from_bits(x.bits)?,
         replication: from_copies(x.replication)?,
@@ -527,7 +530,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         What::Forget(x) => Command::Forget(from_bygone(x)),
         What::Grant(x) => Command::Grant {
             session: Fence(x.session),
-            ask: SpaceAsk { spent: 0, holds: x.holds, least: x.least, most: x.most },
+            ask: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },
             room: x.room,
         },
         What::Split(bits) => Command::Split(from_bits(bits)?),

@@ -4,9 +4,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
-use parking_lot::Mutex;
 use replica::{Damaged, Host, Image, Index, Role, StateMachine};
-use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use world::Time;
 
@@ -40,43 +38,6 @@ pub(crate) fn apply(map: &mut Map, command: &[u8]) -> Bytes {
             (Err(error), _) | (_, Err(error)) => Err(MapError::Refused(error.to_string())),
         };
     codec::encode_outcome(&outcome)
-}
-
-/// A machine that is applied to directly: not replicated, not on disk.
-pub(crate) struct Solo {
-    map: Mutex<Map>,
-    applied: watch::Sender<u64>,
-}
-
-impl Solo {
-    pub(crate) fn new() -> Self {
-        Self { map: Mutex::new(Map::new()), applied: watch::Sender::new(0) }
-    }
-}
-
-#[async_trait]
-impl Log for Solo {
-    async fn propose(&self, command: Bytes, _: Time) -> Result<Bytes, MapError> {
-        let reply = apply(&mut self.map.lock(), &command);
-        self.applied.send_modify(|applied| *applied += 1);
-        Ok(reply)
-    }
-
-    async fn barrier(&self, _: Time) -> Result<(), MapError> {
-        Ok(())
-    }
-
-    fn look(&self, look: &mut dyn FnMut(&Map)) {
-        look(&self.map.lock());
-    }
-
-    fn lead(&self) -> Result<u64, MapError> {
-        Ok(1)
-    }
-
-    fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.applied.subscribe()).map(|_| ()).boxed()
-    }
 }
 
 impl StateMachine for Map {

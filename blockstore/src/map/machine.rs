@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use world::Address;
 
-use super::api::{Change, Chart, MapError};
+use super::api::{Change, MapError, MapView};
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    link::{Bygone, Known, News, Past, Registration},
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
+    disk::{Fence, Space, SpaceRequest},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId, Volume},
+    protocol::link::{FenceWatermark, KnownVersions, MapUpdate, Registration, RestartState},
 };
 
 pub(crate) use fences::Fences;
@@ -68,9 +68,9 @@ pub(crate) enum Command {
     /// This session changes nothing any more.
     Fence(Fence),
     /// These sessions are over for good: their fences are forgotten.
-    Forget(Bygone),
+    Forget(FenceWatermark),
     /// A session asks for space while the servers have `room` for all sessions together.
-    Grant { session: Fence, ask: SpaceAsk, room: u64 },
+    Grant { session: Fence, ask: SpaceRequest, room: u64 },
     /// Every group is split in two, which makes so many.
     Split(GroupBits),
     /// The volume has a file system and must never be formatted again.
@@ -175,7 +175,7 @@ impl Map {
             Some(_) => return Err(MapError::Refused("the map is another cluster's".to_owned())),
             None => {}
         }
-        if servers.is_empty() || !(1..=5).contains(&replication) || bits > GroupBits::MOST {
+        if servers.is_empty() || !(1..=5).contains(&replication) || bits > GroupBits::MAX {
             return Err(MapError::Refused(
                 "a cluster needs servers, one to five copies and at most 2^24 groups".to_owned(),
             ));
@@ -220,7 +220,8 @@ impl Map {
         self.version += 1;
         // Between clean stops of some members the chain may have served with the others; only members
         // that never held anything are known to be equal.
-        let fresh = matches!(new.past, Past::Clean | Past::Nothing) && incarnation == 1;
+        let fresh =
+            matches!(new.past, RestartState::Clean | RestartState::Nothing) && incarnation == 1;
         if emptied {
             self.unseat(new.server);
         }
@@ -234,7 +235,7 @@ impl Map {
     fn may_begin_empty(&self, new: &Registration) -> Result<(), MapError> {
         let id = new.server;
         let refused = |why: String| Err(MapError::Refused(format!("block server {id} {why}")));
-        if new.past != Past::Nothing {
+        if new.past != RestartState::Nothing {
             return refused(
                 "was registered with another data directory; start it on that one, or on an empty one if that is lost"
                     .to_owned(),
@@ -341,7 +342,7 @@ impl Map {
     }
 
     /// Grants space out of `room`, never more to all sessions together than there is.
-    fn grant(&mut self, session: Fence, ask: SpaceAsk, room: u64) -> u64 {
+    fn grant(&mut self, session: Fence, ask: SpaceRequest, room: u64) -> u64 {
         if self.fences.holds(session) {
             return 0;
         }
@@ -371,17 +372,17 @@ impl Map {
     }
 
     /// What a server that knows all of this knows.
-    pub(crate) fn known(&self) -> Known {
-        Known { map: self.version, fences: self.fences.version }
+    pub(crate) fn known(&self) -> KnownVersions {
+        KnownVersions { map: self.version, fences: self.fences.version }
     }
 
     /// What a server has not heard yet. A chain is news only once all its members registered.
-    pub(crate) fn news(&self, server: ServerId, known: Known) -> News {
+    pub(crate) fn news(&self, server: ServerId, known: KnownVersions) -> MapUpdate {
         let chains = (0_u32..)
             .zip(&self.rows)
             .filter(|(_, row)| row.concerns(server) && (known.map == 0 || row.changed > known.map));
         let (fenced, bygone) = self.fences.news(known.fences);
-        News {
+        MapUpdate {
             known: self.known(),
             bits: GroupBits(self.bits),
             chains: chains.filter_map(|(group, row)| self.chain(group, row)).collect(),
@@ -392,15 +393,15 @@ impl Map {
 
     /// The starts of servers that were not cut off: only they may act.
     #[must_use]
-    pub fn acting(&self) -> Vec<(ServerId, Incarnation)> {
+    pub fn active_servers(&self) -> Vec<(ServerId, Incarnation)> {
         let acting = self.servers.iter().filter(|(_, row)| row.up);
         acting.map(|(id, row)| (*id, row.incarnation)).collect()
     }
 
     /// The chart for clients; of version 0 where nobody has made the map.
     #[must_use]
-    pub fn chart(&self) -> Chart {
-        Chart {
+    pub fn view(&self) -> MapView {
+        MapView {
             version: self.version,
             bits: GroupBits(self.bits),
             replication: self.replication,

@@ -3,10 +3,11 @@
 //! memory; a new leader grants every server one full lease before it counts any as over.
 
 mod admission;
-mod bygone;
-mod pending;
+mod leases;
+mod monitor;
+mod pending_fence;
+mod prune;
 mod space;
-mod told;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,19 +25,23 @@ use replica::Host;
 use tokio::sync::watch;
 use world::{Time, World};
 
-use self::pending::PendingFence;
+use self::{
+    monitor::{Acting, Down, Owed},
+    pending_fence::PendingFence,
+};
 use super::{
-    api::{Change, Chart, MapError, MapService, ServerInfo},
-    care::{self, Acting, Down, Owed},
+    api::{Change, MapError, MapService, MapView, ServerInfo},
     codec,
-    log::{Log, Replicated, Solo},
+    log::{Log, Replicated},
     machine::{Command, Map},
 };
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    identity::{Call, Checked, Claim, MapStatus},
-    link::{Granted, Heartbeat, Known, News, Registration},
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    disk::{Fence, Space, SpaceRequest},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    protocol::{
+        identity::{Call, Checked, Claim, MapStatus},
+        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+    },
 };
 
 /// What the coordinators are told about the volume map. All of them are told the same.
@@ -91,7 +96,7 @@ pub struct MapServer {
     /// Moves when a server has said something that a fence may wait for.
     said: watch::Sender<u64>,
     /// Who knows which sessions are over for good.
-    sessions: Mutex<Option<bygone::Sessions>>,
+    sessions: Mutex<Option<prune::Sessions>>,
 }
 
 /// What this coordinator knows as the leader of `term`.
@@ -119,7 +124,7 @@ struct Leases {
 struct Lease {
     incarnation: Incarnation,
     until: Time,
-    known: Known,
+    known: KnownVersions,
     confirmed: u64,
     /// Not known until a heartbeat tells it: other words of a server say nothing of space.
     space: Option<Space>,
@@ -141,21 +146,15 @@ impl MapServer {
     /// The service of the map that `host` replicates. As the first leader it makes the map.
     #[must_use]
     pub fn open(world: &World, host: Host<Map>, config: MapConfig) -> Arc<Self> {
-        Self::over(world, Arc::new(Replicated(host)), config)
+        Self::with_log(world, Arc::new(Replicated(host)), config)
     }
 
     /// The service of the map that `log` replicates.
     #[must_use]
-    pub fn over(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Arc<Self> {
+    pub fn with_log(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Arc<Self> {
         let map = Self::new(world, log, config);
-        care::spawn(world, &map);
+        monitor::spawn(world, &map);
         map
-    }
-
-    /// A map that is neither replicated nor on disk, for tests of clients and block servers.
-    #[must_use]
-    pub fn solo(world: &World, config: MapConfig) -> Arc<Self> {
-        Self::over(world, Arc::new(Solo::new()), config)
     }
 
     pub(super) fn lease(&self) -> Duration {
@@ -167,7 +166,7 @@ impl MapServer {
         let deadline = self.world.clock.now() + self.config.lease;
         self.lead(deadline).await?;
         for command in self.due() {
-            care::tell(&command);
+            monitor::tell(&command);
             self.propose(&command, deadline).await?;
         }
         if let Some(bits) = self.look(|map| map.outgrown(self.config.spread)) {
@@ -175,7 +174,7 @@ impl MapServer {
             self.split(bits, deadline).await?;
         }
         for session in self.silent() {
-            let ask = SpaceAsk::default();
+            let ask = SpaceRequest::default();
             self.propose(&Command::Grant { session, ask, room: 0 }, deadline).await?;
         }
         self.forget_fences(deadline).await
@@ -218,7 +217,7 @@ impl MapServer {
             .collect();
         let (since, mut down) = (leases.since, std::mem::take(&mut leases.down));
         let due =
-            self.look(|map| care::due(map, &acting, &mut down, (now, since), (lease, replace)));
+            self.look(|map| monitor::due(map, &acting, &mut down, (now, since), (lease, replace)));
         leases.down = down;
         for command in &due {
             if let Command::Expire(starts) = command {
@@ -235,7 +234,7 @@ impl MapServer {
     }
 
     fn acting(&self) -> Vec<(ServerId, Incarnation)> {
-        self.look(Map::acting)
+        self.look(Map::active_servers)
     }
 
     /// Checks that this is the leader, and that no block server has suspended the map.
@@ -420,7 +419,7 @@ impl MapService for MapServer {
         Ok(incarnation)
     }
 
-    async fn heartbeat(&self, beat: Heartbeat, deadline: Time) -> Result<Granted, MapError> {
+    async fn heartbeat(&self, beat: Heartbeat, deadline: Time) -> Result<LeaseGrant, MapError> {
         let received = self.world.clock.now();
         self.lead(deadline).await?;
         self.log.barrier(deadline).await?;
@@ -447,16 +446,16 @@ impl MapService for MapServer {
         })?;
         // Looked at after the lease was noted: whoever gets a lease gets every fence before it.
         let news = self.look(|map| map.news(beat.server, beat.known));
-        Ok(Granted { lease: self.config.lease, news, rate: self.config.rate })
+        Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
     }
 
     async fn news(
         &self,
         server: ServerId,
         incarnation: Incarnation,
-        known: Known,
+        known: KnownVersions,
         deadline: Time,
-    ) -> Result<Option<News>, MapError> {
+    ) -> Result<Option<MapUpdate>, MapError> {
         self.lead(deadline).await?;
         self.note(server, incarnation, |lease| {
             (lease.known, lease.report.polls_until) = (known, deadline);
@@ -485,11 +484,11 @@ impl MapService for MapServer {
         self.note(server, incarnation, |lease| lease.confirmed = lease.confirmed.max(fences))
     }
 
-    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<Chart>, MapError> {
+    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         self.lead_or_refuse(deadline).await?;
         self.wait(deadline, || {
             self.log.lead()?;
-            Ok(self.look(|map| (map.version > newer_than).then(|| map.chart())))
+            Ok(self.look(|map| (map.version > newer_than).then(|| map.view())))
         })
         .await
     }
@@ -514,7 +513,7 @@ impl MapService for MapServer {
             };
             if !over.is_empty() {
                 let expire = Command::Expire(over);
-                care::tell(&expire);
+                monitor::tell(&expire);
                 self.propose(&expire, deadline).await?;
             }
             let look = || Ok(self.pending(&fence, false).is_none_or(|(over, _)| !over.is_empty()));
@@ -545,7 +544,7 @@ impl MapService for MapServer {
     async fn reserve(
         &self,
         session: Fence,
-        ask: SpaceAsk,
+        ask: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
         self.reserve_space(session, ask, deadline).await

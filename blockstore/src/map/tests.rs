@@ -14,8 +14,8 @@ use world::Address;
 use super::machine::{Command, Map};
 use crate::{
     disk::Space,
-    link::{Past, Registration},
-    place::{GroupBits, ServerId},
+    ids::{GroupBits, ServerId},
+    protocol::link::{Registration, RestartState},
 };
 
 fn three() -> BTreeSet<ServerId> {
@@ -28,7 +28,7 @@ fn start(server: u64, start: u128, clean: bool) -> Registration {
         directory: u128::from(server) << 64,
         start,
         address: Address::Unix(format!("/run/{server}").into()),
-        past: if clean { Past::Clean } else { Past::Lost },
+        past: if clean { RestartState::Clean } else { RestartState::Lost },
         space: Space { total: 100, free: 90 },
     }
 }

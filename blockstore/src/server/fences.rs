@@ -4,28 +4,28 @@ use std::collections::BTreeSet;
 
 use crate::{
     disk::Fence,
-    link::{Bygone, News},
+    protocol::link::{FenceWatermark, MapUpdate},
 };
 
 #[derive(Default)]
 pub(super) struct Fences {
     named: BTreeSet<Fence>,
-    bygone: Bygone,
+    bygone: FenceWatermark,
 }
 
 impl Fences {
     /// Takes in what is new. Late news does no harm: what it says is still true.
-    pub(super) fn learn(&mut self, news: &News) {
+    pub(super) fn learn(&mut self, news: &MapUpdate) {
         if let Some(bygone) = &news.bygone {
             self.bygone.grow(bygone.clone());
-            self.named.retain(|session| !self.bygone.holds(*session));
+            self.named.retain(|session| !self.bygone.covers(*session));
         }
         // Whoever is named although bygone was fenced once more, and somebody waits until nothing of it is under way.
         self.named.extend(news.fenced.iter().copied());
     }
 
     pub(super) fn holds(&self, session: Fence) -> bool {
-        self.named.contains(&session) || self.bygone.holds(session)
+        self.named.contains(&session) || self.bygone.covers(session)
     }
 
     /// Those that were named one by one, and are not bygone yet.
@@ -40,9 +40,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        link::Known,
+        ids::{GroupBits, ServerId},
         map::machine::{Command, Map},
-        place::{GroupBits, ServerId},
+        protocol::link::KnownVersions,
     };
 
     /// Who gives numbers to sessions, as far as this matters: who lives, and who died and is not recovered yet.
@@ -54,15 +54,18 @@ mod tests {
     }
 
     impl Sessions {
-        fn bygone(&self) -> Bygone {
-            Bygone { below: self.newest + 1, but: self.live.union(&self.dead).copied().collect() }
+        fn bygone(&self) -> FenceWatermark {
+            FenceWatermark {
+                below: self.newest + 1,
+                but: self.live.union(&self.dead).copied().collect(),
+            }
         }
     }
 
     /// A block server that comes and goes.
     #[derive(Default)]
     struct Hearer {
-        known: Known,
+        known: KnownVersions,
         fences: Fences,
     }
 
@@ -88,7 +91,7 @@ mod tests {
             map.handle(Command::Format { cluster: 7, servers, replication: 1, bits: GroupBits(0) }).unwrap();
             let (mut sessions, mut fenced) = (Sessions::default(), BTreeSet::new());
             let (mut past, mut hearers) = (Vec::new(), [Hearer::default(), Hearer::default()]);
-            let mut late = map.news(ServerId(1), Known::default());
+            let mut late = map.news(ServerId(1), KnownVersions::default());
             for (what, which) in steps {
                 match what {
                     0..=2 => {

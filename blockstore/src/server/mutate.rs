@@ -14,9 +14,9 @@ use crate::{
     bug::{self, Bug},
     chain::{Admission, Receipt},
     disk::CHUNK,
-    message::{Change, Refusal, Reply, Request, Ticket},
-    place::{BlockVersion, ChainVersion, Group, Order, chunk_hash},
-    store::{Hashes, StoreError},
+    ids::{BlockVersion, ChainVersion, Group, Order, chunk_hash},
+    protocol::message::{Change, Refusal, Reply, Request, Ticket},
+    store::{HashRange, StoreError},
 };
 
 /// How long one attempt to reach the next member may take.
@@ -43,11 +43,11 @@ impl Link {
 }
 
 /// The chunk that must be durable before the change is answered, if one must.
-fn durable(change: &Change) -> Option<Hashes> {
+fn durable(change: &Change) -> Option<HashRange> {
     match change {
         Change::Write(write) if write.durable => {
             let hash = chunk_hash(write.volume, write.offset / CHUNK);
-            Some(Hashes { first: hash, last: hash })
+            Some(HashRange { first: hash, last: hash })
         }
         _ => None,
     }
@@ -333,7 +333,7 @@ impl Inner {
             applied.map_err(|error| self.refuse(&error))?;
             match receipt {
                 Receipt::Refused(refusal) => return Err(refusal),
-                Receipt::Known => return Ok(true),
+                Receipt::Duplicate => return Ok(true),
                 Receipt::Apply => {
                     seat.turn(Order(link.order.0 + 1)).notify_waiters();
                     return Ok(false);

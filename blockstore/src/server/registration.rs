@@ -4,12 +4,14 @@ use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
 use super::{
     Inner, UNREGISTERED,
-    duty::{ANSWER, PAUSE, unexpected_answer},
+    heartbeat::{ANSWER, PAUSE, unexpected_answer},
 };
 use crate::{
-    identity::{Answer, Call},
-    link::{LinkError, Past, Registration},
-    place::Incarnation,
+    ids::Incarnation,
+    protocol::{
+        identity::{Answer, Call},
+        link::{LinkError, Registration, RestartState},
+    },
 };
 
 /// How long a server waits for its registration before it logs the reason.
@@ -17,14 +19,17 @@ const QUIET_WAIT: Duration = Duration::from_secs(5);
 
 impl Inner {
     /// Registers this start. The server stays unregistered if the map is the wrong one.
-    pub(super) async fn register_start(&self, past: Past) -> Result<(), LinkError> {
+    pub(super) async fn register_start(&self, past: RestartState) -> Result<(), LinkError> {
         let incarnation = self.register(past).await?;
         self.incarnation.store(incarnation.unwrap_or(UNREGISTERED).0, SeqCst);
         Ok(())
     }
 
     /// Registers, retrying until the map answers. Returns `None` if the map is the wrong one.
-    pub(super) async fn register(&self, past: Past) -> Result<Option<Incarnation>, LinkError> {
+    pub(super) async fn register(
+        &self,
+        past: RestartState,
+    ) -> Result<Option<Incarnation>, LinkError> {
         let (world, server) = (&self.world, self.config.server);
         let fresh = || {
             let mut start = [0; 16];

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Inner, Seat};
-use crate::place::GroupBits;
+use crate::ids::GroupBits;
 
 impl Inner {
     /// There are so many groups now. Nothing is served before the rows of the new ones are there, and whatever was under

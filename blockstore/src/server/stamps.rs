@@ -10,10 +10,12 @@ use parking_lot::Mutex;
 use world::{Time, World};
 
 use crate::{
-    identity::{Answer, Call, Checked, Claim, Sample, Stamp},
-    link::{LinkError, MapLink},
-    message::checksum,
-    store::{Hashes, Store, StoreError},
+    protocol::{
+        identity::{Answer, Call, Checked, Claim, Sample, Stamp},
+        link::{LinkError, MapLink},
+        message::checksum,
+    },
+    store::{HashRange, Store, StoreError},
 };
 
 /// The pause before a server asks again after a refusal.
@@ -143,7 +145,7 @@ fn sample(store: &dyn Store) -> Result<Vec<Sample>, StoreError> {
     let mut samples: Vec<Sample> = Vec::new();
     let mut next = Some(0);
     while let Some(first) = next {
-        let (blocks, more) = store.list(Hashes { first, last: u64::MAX }, None, SAMPLE_PAGE)?;
+        let (blocks, more) = store.list(HashRange { first, last: u64::MAX }, None, SAMPLE_PAGE)?;
         for (block, version) in &blocks {
             let new = Sample { hash: block.hash(), chain: version.chain };
             match samples.last_mut().filter(|last| range(last.hash) == range(new.hash)) {

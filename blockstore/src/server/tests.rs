@@ -11,11 +11,13 @@ use harness::{Cluster, VOLUME, pattern};
 
 use crate::{
     disk::{CHUNK, Fence, PAGE},
-    link::{Chain, Known, Member, News},
-    message::{BlockContent, Change, Discard, Freshness, Refusal, Reply, Request},
-    place::{BlockId, ChainVersion, Incarnation, ServerId},
+    ids::{BlockId, ChainVersion, Incarnation, ServerId},
+    protocol::{
+        link::{Chain, KnownVersions, MapUpdate, Member},
+        message::{BlockContent, Change, Discard, Freshness, Refusal, Reply, Request},
+    },
     server::Server,
-    store::{Hashes, Store},
+    store::{HashRange, Store},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,7 +220,7 @@ async fn where_the_newest_copy_is_damaged_nobody_answers_with_an_older_one() {
     cluster.write(2, 0, &pattern(PAGE, 2), false).await;
     // One member alone has the second write on its disk, and that rots; the others lose their memory.
     let survivor = cluster.member(0, 0);
-    cluster.store(survivor).commit(vec![Hashes::ALL]).await.unwrap();
+    cluster.store(survivor).commit(vec![HashRange::ALL]).await.unwrap();
     assert!(cluster.store(survivor).damage(VOLUME, 0));
     let others: Vec<u64> = (1..=3).filter(|server| *server != survivor).collect();
     for server in &others {
@@ -247,7 +249,7 @@ async fn what_was_flushed_is_shown_where_only_a_later_write_is_damaged_and_all_l
     cluster.write(1, 0, &pattern(2 * PAGE, 1), true).await;
     cluster.write(2, 0, &pattern(PAGE, 2), false).await;
     let one = cluster.member(0, 0);
-    cluster.store(one).commit(vec![Hashes::ALL]).await.unwrap();
+    cluster.store(one).commit(vec![HashRange::ALL]).await.unwrap();
     assert!(cluster.store(one).damage(VOLUME, 0));
     (1..=3).for_each(|server| cluster.crash(server));
     for server in 1..=3 {
@@ -279,9 +281,9 @@ async fn news_that_comes_late_takes_no_joiner_away() {
 
 /// A row of the map comes to a server.
 fn tell(server: &Server, map: u64, start: Incarnation, chain: Chain) {
-    let (known, bits) = (Known { map, fences: 0 }, *server.inner.bits.read());
+    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.inner.bits.read());
     let (chains, fenced) = (vec![chain], Vec::new());
-    server.inner.learn(start, &News { known, bits, chains, fenced, bygone: None });
+    server.inner.learn(start, &MapUpdate { known, bits, chains, fenced, bygone: None });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -313,7 +315,7 @@ async fn a_joiner_answers_for_a_block_when_that_is_on_its_disk() {
     let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
     let (members, joiner) = (row.members[..2].to_vec(), Some(row.members[2].clone()));
     tell(tail, known + 1, start, Chain { members, joiner, spare: vec![ServerId(id)], ..row });
-    let block = store.list(Hashes::ALL, None, 1).unwrap().0[0].0;
+    let block = store.list(HashRange::ALL, None, 1).unwrap().0[0].0;
     let deadline = tail.inner.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
     tail.inner.install(row.group, row.version, block, content, deadline).await.unwrap();
@@ -334,7 +336,7 @@ async fn a_server_that_is_not_wanted_as_a_replica_any_more_keeps_nothing_of_the_
     tell(tail, known + 2, start, Chain { spare: vec![ServerId(9)], ..waits });
     let clock = &tail.inner.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
-    while !cluster.store(id).list(Hashes::ALL, None, 1).unwrap().0.is_empty() {
+    while !cluster.store(id).list(HashRange::ALL, None, 1).unwrap().0.is_empty() {
         assert!(clock.now() < deadline, "its blocks are still there");
         clock.sleep(Duration::from_millis(2)).await;
     }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    Found,
+    ReadResult,
     overlay::{Key, PAGE_BYTES, lay_over},
 };
 use crate::{
     disk::{BLOCK, PAGE},
-    message::{BlockContent, checksum},
-    place::{BlockId, Volume},
+    ids::{BlockId, Volume},
+    protocol::message::{BlockContent, checksum},
 };
 
 /// The pages of a read, in order; zeros until something else is put there.
@@ -99,9 +99,9 @@ impl Gather {
     }
 
     /// The bytes that were asked for.
-    pub(crate) fn finish(mut self) -> Found {
+    pub(crate) fn finish(mut self) -> ReadResult {
         if self.sums.iter().all(Option::is_none) {
-            return Found::default();
+            return ReadResult::default();
         }
         self.room(0..self.sums.len());
         let first = usize::try_from(self.offset % PAGE).expect("less than a page");
@@ -110,7 +110,7 @@ impl Gather {
             let part = &body[first.max(index * PAGE_BYTES)..end.min((index + 1) * PAGE_BYTES)];
             sum.filter(|_| part.len() == PAGE_BYTES).unwrap_or_else(|| checksum(part))
         });
-        Found { sums: sums.collect(), body: body.slice(first..end) }
+        ReadResult { sums: sums.collect(), body: body.slice(first..end) }
     }
 
     /// The pages that are there, of a read of one whole block; without a version.
@@ -137,7 +137,7 @@ impl Gather {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::page_sums;
+    use crate::protocol::message::page_sums;
 
     /// Of the pages of a read only these are there, each full of its number.
     fn with(offset: u64, length: u64, pages: &[u8]) -> Gather {

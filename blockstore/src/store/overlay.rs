@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Hashes;
+use super::HashRange;
 use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
-    message::{BlockContent, Change, Discard, Write, checksum},
-    place::{BlockId, BlockVersion, Volume},
+    ids::{BlockId, BlockVersion, Volume},
+    protocol::message::{BlockContent, Change, Discard, Write, checksum},
 };
 
 /// Bytes of a page, for indexing.
@@ -36,7 +36,7 @@ impl Key {
     }
 
     /// The least and the greatest key of a range of hashes.
-    pub(crate) fn span(hashes: Hashes) -> std::ops::RangeInclusive<Self> {
+    pub(crate) fn span(hashes: HashRange) -> std::ops::RangeInclusive<Self> {
         let least = BlockId::default();
         let most = BlockId { volume: Volume(u64::MAX), block: u64::MAX };
         Self { hash: hashes.first, id: least }..=Self { hash: hashes.last, id: most }
@@ -76,7 +76,7 @@ pub(crate) struct Dirty {
 /// A discard of a wide range, within the chunks of one group.
 #[derive(Clone, Copy)]
 pub(crate) struct Sweep {
-    pub(crate) group: Hashes,
+    pub(crate) group: HashRange,
     pub(crate) volume: Volume,
     pub(crate) first: u64,
     pub(crate) last: u64,
@@ -139,7 +139,7 @@ impl Layer {
         self.blocks.is_empty() && self.sweeps.is_empty()
     }
 
-    pub(crate) fn apply(&mut self, group: Hashes, change: &Change, version: BlockVersion) {
+    pub(crate) fn apply(&mut self, group: HashRange, change: &Change, version: BlockVersion) {
         match change {
             Change::Write(write) => self.write(write, version),
             Change::Discard(discard) => self.discard(group, *discard, version),
@@ -151,7 +151,7 @@ impl Layer {
         let mut body = write.body.clone();
         let mut sums = write.sums.iter();
         while !body.is_empty() {
-            let key = Key::of(BlockId::holding(write.volume, offset));
+            let key = Key::of(BlockId::containing(write.volume, offset));
             let swept = self.swept(key);
             let dirty = self.blocks.entry(key).or_default();
             dirty.version = version;
@@ -173,7 +173,7 @@ impl Layer {
         self.sweeps.iter().fold(0, |mask, sweep| mask | sweep.covers(key))
     }
 
-    fn discard(&mut self, group: Hashes, discard: Discard, version: BlockVersion) {
+    fn discard(&mut self, group: HashRange, discard: Discard, version: BlockVersion) {
         if discard.length == 0 {
             return;
         }
@@ -249,17 +249,17 @@ impl Layer {
     }
 
     /// The chunks that it has changes of.
-    pub(crate) fn scope(&self) -> Vec<Hashes> {
-        let chunks = self.blocks.keys().map(|key| Hashes { first: key.hash, last: key.hash });
-        let mut scope: Vec<Hashes> =
+    pub(crate) fn scope(&self) -> Vec<HashRange> {
+        let chunks = self.blocks.keys().map(|key| HashRange { first: key.hash, last: key.hash });
+        let mut scope: Vec<HashRange> =
             chunks.chain(self.sweeps.iter().map(|sweep| sweep.group)).collect();
         scope.dedup();
         scope
     }
 
     /// Whether a journal takes the changes of `scope`: all of them are small, or they are `most` bytes together.
-    pub(crate) fn is_light(&self, scope: &[Hashes], most: u64) -> bool {
-        let is_met = |sweep: &Sweep| scope.iter().any(|hashes| hashes.meets(sweep.group));
+    pub(crate) fn is_light(&self, scope: &[HashRange], most: u64) -> bool {
+        let is_met = |sweep: &Sweep| scope.iter().any(|hashes| hashes.overlaps(sweep.group));
         let (mut bytes, mut small) = (0, true);
         let mut blocks = scope.iter().flat_map(|hashes| self.blocks.range(Key::span(*hashes)));
         !self.sweeps.iter().any(is_met)
@@ -271,11 +271,11 @@ impl Layer {
 
     /// Moves what concerns the hashes of `scope` to a layer of its own, widened where a sweep
     /// concerns more: a sweep and what came after it go together.
-    pub(crate) fn freeze(&mut self, scope: &[Hashes]) -> Self {
+    pub(crate) fn freeze(&mut self, scope: &[HashRange]) -> Self {
         let mut scope = scope.to_vec();
         let mut frozen = Self::default();
         self.sweeps.retain(|sweep| {
-            let touched = scope.iter().any(|hashes| hashes.meets(sweep.group));
+            let touched = scope.iter().any(|hashes| hashes.overlaps(sweep.group));
             if touched {
                 scope.push(sweep.group);
                 frozen.sweeps.push(*sweep);
@@ -296,7 +296,7 @@ impl Layer {
     /// Moves about `bytes` bytes of it to a layer of its own; all of it if there are sweeps.
     pub(crate) fn freeze_some(&mut self, bytes: u64) -> Self {
         if !self.sweeps.is_empty() {
-            return self.freeze(&[Hashes::ALL]);
+            return self.freeze(&[HashRange::ALL]);
         }
         let mut frozen = Self::default();
         while frozen.bytes < bytes

@@ -10,7 +10,7 @@ use crate::{
 use blockstore::{
     BLOCK, CHUNK, Durability, Error, Fence, Offset, PAGE, SECTOR, VirtualDisk,
     client::{Client, ClientConfig},
-    place::{Group, ServerId},
+    ids::{Group, ServerId},
 };
 use bytes::Bytes;
 use futures_util::FutureExt;

@@ -11,13 +11,15 @@ use std::{
 use crate::suite;
 use blockstore::{
     BLOCK, CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk,
-    bulk::{Answers, Lines},
     client::{Client, ClientConfig},
-    link::{Bygone, Chain, Known},
+    ids::{GroupBits, ServerId},
     map::{Change, MAIN, MapClient, MapConfig, MapServer, MapService},
-    place::{GroupBits, ServerId},
+    protocol::{
+        bulk::{BulkService, ConnectionPool},
+        link::{Chain, FenceWatermark, KnownVersions},
+    },
     server::{Server, ServerConfig},
-    store::mem::MemStore,
+    testing::MemStore,
 };
 use bytes::Bytes;
 use wire::{ClusterId, Identity, NodeId, Role, Serving};
@@ -39,7 +41,7 @@ pub(crate) struct Cluster {
     pub(crate) world: World,
     coordinator: Arc<MapServer>,
     map: MapClient,
-    lines: Lines,
+    lines: ConnectionPool,
     servers: BTreeMap<u64, (MemStore, Arc<Server>)>,
 }
 
@@ -72,7 +74,7 @@ impl Cluster {
             reach,
             serving: BTreeMap::new(),
             map: MapClient::new(&world, vec![(1, map)]),
-            lines: Lines::new(&world, me),
+            lines: ConnectionPool::new(&world, me),
             servers: BTreeMap::new(),
             coordinator,
             world,
@@ -96,14 +98,14 @@ impl Cluster {
         if self.reach == Reach::Tcp {
             let socket = wire::listen(&self.world, &"127.0.0.1:0".parse().unwrap()).await.unwrap();
             address = socket.address();
-            (listener, dial) = (Some(socket), Lines::new(&self.world, me));
+            (listener, dial) = (Some(socket), ConnectionPool::new(&self.world, me));
         }
         let config = ServerConfig { reserve, page: 5, ..ServerConfig::new(id, address) };
         let (link, dial) = (Arc::new(self.map.clone()), Arc::new(dial));
         let running =
             Server::start(&self.world, config, Arc::new(store.clone()), link, dial).await.unwrap();
         if let Some(listener) = listener {
-            let answers = Arc::new(Answers::new(&self.world, Arc::clone(&running) as _));
+            let answers = Arc::new(BulkService::new(&self.world, Arc::clone(&running) as _));
             let serving = wire::bulk::serve(&self.world, me, listener, answers);
             self.serving.insert(server, serving);
         } else {
@@ -125,7 +127,7 @@ impl Cluster {
     pub(crate) async fn whole(&self, members: usize) {
         let deadline = self.world.clock.now() + LONG;
         loop {
-            let chart = self.map.chart(0, deadline).await.unwrap().unwrap();
+            let chart = self.map.view(0, deadline).await.unwrap().unwrap();
             let rests = |chain: &Chain| chain.equal && chain.spare.is_empty();
             if chart.chains.iter().all(|chain| rests(chain) && chain.members.len() == members) {
                 return;
@@ -259,16 +261,16 @@ async fn a_session_that_wakes_up_when_its_fence_was_forgotten_changes_nothing() 
     }
     // All have been recovered; one that is newer than all lives, too.
     let but: BTreeSet<Fence> = [Fence(2)].into();
-    cluster
-        .coordinator
-        .follow(MapServer::MANY_FENCES, move || Bygone { below: 43, but: but.clone() });
+    cluster.coordinator.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
+        FenceWatermark { below: 43, but: but.clone() }
+    });
     let deadline = cluster.world.clock.now() + LONG;
-    let known = Known { map: u64::MAX, fences: 0 };
+    let known = KnownVersions { map: u64::MAX, fences: 0 };
     loop {
         let (server, start) = (ServerId(1), cluster.servers[&1].1.incarnation());
         let news = cluster.coordinator.news(server, start, known, deadline).await.unwrap().unwrap();
         if news.fenced.is_empty() {
-            assert!(news.bygone.unwrap().holds(Fence(1)));
+            assert!(news.bygone.unwrap().covers(Fence(1)));
             break;
         }
         assert!(cluster.world.clock.now() < deadline, "they are listed for ever: {news:?}");
@@ -394,7 +396,7 @@ async fn copies_are_given_up_and_made_again_while_a_client_writes() {
             let bytes = page((number % 255) as u8 + 1);
             disk.write(Offset(number * 137 * BLOCK), bytes, Durability::Now).await.unwrap();
             number += 1;
-            let chart = cluster.map.chart(0, soon).await.unwrap().unwrap();
+            let chart = cluster.map.view(0, soon).await.unwrap().unwrap();
             let has = |chain: &Chain| chain.equal && chain.members.len() == usize::from(copies);
             if chart.chains.iter().all(has) {
                 break;
@@ -459,7 +461,7 @@ async fn a_new_copy_has_the_good_pages_of_the_others_where_the_heads_are_damaged
     cluster.map.change(Change::Replicate(2), soon).await.unwrap();
     cluster.whole(2).await;
     disk.write(Offset(0), page(7), Durability::Now).await.unwrap();
-    let chart = cluster.map.chart(0, soon).await.unwrap().unwrap();
+    let chart = cluster.map.view(0, soon).await.unwrap().unwrap();
     let chain = chart.chain(chart.group_of(MAIN, 0)).unwrap();
     let (head, other) = (chain.members[0].server, chain.members[1].server);
     assert!(cluster.servers[&head.0].0.damage(MAIN, 0));

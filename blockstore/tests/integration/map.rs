@@ -5,9 +5,9 @@ use std::{os::unix::net::UnixListener, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
     Fence, Space,
-    link::{Heartbeat, Known, MapLink, Past, Registration},
-    map::{Change, Map, MapClient, MapConfig, MapServer, MapService, MapWire},
-    place::{GroupBits, Incarnation, ServerId},
+    ids::{GroupBits, Incarnation, ServerId},
+    map::{Change, Map, MapClient, MapConfig, MapServer, MapService, RemoteMap},
+    protocol::link::{Heartbeat, KnownVersions, MapLink, Registration, RestartState},
 };
 use replica::{GroupConfig, GroupId, Host, LocalMesh};
 use tempfile::TempDir;
@@ -69,12 +69,12 @@ fn start(server: u64, start: u128) -> Registration {
         directory: u128::from(server),
         start,
         address: Address::Unix(format!("/run/{server}").into()),
-        past: Past::Clean,
+        past: RestartState::Clean,
         space: Space { total: 300, free: 200 },
     }
 }
 
-fn beat(server: u64, known: Known) -> Heartbeat {
+fn beat(server: u64, known: KnownVersions) -> Heartbeat {
     let (server, incarnation) = (ServerId(server), Incarnation(1));
     Heartbeat { server, incarnation, known, confirmed: known.fences, ..Heartbeat::default() }
 }
@@ -88,14 +88,14 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
     for server in 1..=3 {
         assert_eq!(client.register(start(server, 1), soon()).await, Ok(Incarnation(1)));
     }
-    let granted = client.heartbeat(beat(1, Known::default()), soon()).await.unwrap();
+    let granted = client.heartbeat(beat(1, KnownVersions::default()), soon()).await.unwrap();
     assert_eq!(granted.lease, LEASE);
     assert_eq!(granted.news.chains.len(), 16);
-    let before = client.chart(0, soon()).await.unwrap().unwrap();
+    let before = client.view(0, soon()).await.unwrap().unwrap();
 
     let began = cluster.world.clock.now();
     cluster.mesh.cut(cluster.leader());
-    let after = client.chart(0, soon()).await.unwrap().unwrap();
+    let after = client.view(0, soon()).await.unwrap().unwrap();
     assert_eq!(before, after);
 
     // Servers that go on beating confirm the fence to the new leader.
@@ -103,7 +103,7 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
     let beats = async {
         loop {
             for server in 1..=3 {
-                let known = Known { map: after.version, fences: 0 };
+                let known = KnownVersions { map: after.version, fences: 0 };
                 let granted = client.heartbeat(beat(server, known), soon()).await.unwrap();
                 client.heartbeat(beat(server, granted.news.known), soon()).await.unwrap();
             }
@@ -122,9 +122,9 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
 
     let cluster = Cluster::start(dir.path()).await;
     let client = cluster.client();
-    let granted = client.heartbeat(beat(2, Known::default()), soon()).await.unwrap();
+    let granted = client.heartbeat(beat(2, KnownVersions::default()), soon()).await.unwrap();
     assert_eq!(granted.news.fenced, [Fence(9)]);
-    assert_eq!(client.chart(0, soon()).await.unwrap().unwrap(), before);
+    assert_eq!(client.view(0, soon()).await.unwrap().unwrap(), before);
 }
 
 /// A frozen coordinator, and after it one that leads.
@@ -141,7 +141,7 @@ async fn beside_a_frozen_one(
     // The kernel takes connections for a process that is stopped, which never answers.
     let frozen = UnixListener::bind(&path).unwrap();
     let me = Identity::new(ClusterId(7), NodeId(3), Role::Block);
-    let silent = Arc::new(MapWire::new(world, me, &Address::Unix(path)));
+    let silent = Arc::new(RemoteMap::new(world, me, &Address::Unix(path)));
     let client = MapClient::new(world, vec![(2, silent), (1, Arc::clone(&map) as _)]);
     (frozen, map, client)
 }
@@ -151,7 +151,7 @@ async fn whoever_asks_for_any_chart_is_held_up_by_a_frozen_coordinator_for_a_mom
     let (world, dir) = (World::real(), TempDir::new().unwrap());
     let (_frozen, _, client) = beside_a_frozen_one(&world, dir.path()).await;
     let began = world.clock.now();
-    let chart = client.chart(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
+    let chart = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
     assert_eq!(chart.chains.len(), 16);
     let took = world.clock.now().since(began);
     assert!(took < Duration::from_secs(20), "a frozen coordinator held the chart up for {took:?}");
@@ -164,7 +164,7 @@ async fn who_waits_for_news_leaves_a_frozen_coordinator_once_another_has_answere
     let began = world.clock.now();
     let until = began + Duration::from_secs(60);
     let known = map.chart(0, until).await.unwrap().unwrap().version;
-    let news = client.chart(known, until);
+    let news = client.view(known, until);
     let change = async {
         assert!(client.servers(until).await.is_ok());
         map.change(Change::Replicate(2), until).await.unwrap();

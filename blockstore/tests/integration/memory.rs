@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::suite;
-use blockstore::{CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk, memory::MemoryDisk};
+use blockstore::{CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
 
 fn page(byte: u8) -> Vec<Bytes> {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use crate::place::{BlockId, BlockVersion, ChainVersion, Order, Volume};
+use crate::ids::{BlockId, BlockVersion, ChainVersion, Order, Volume};
 
 /// What is found when the journal in `dir` is opened from a filling on: blocks, and the first byte of their page.
 fn open(dir: &Path, filling: Filling) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {

@@ -45,7 +45,7 @@ impl Host {
         let world = World { disk, clock: self.clone(), tasks: Arc::new(Inline), ..world.clone() };
         let index =
             |path: &Path| Ok(Arc::new(rocks::Rocks::open(&world.disk, path)?) as Arc<dyn Index>);
-        Engine::over(&world, config, index, Drive::Stepped)
+        Engine::with_index(&world, config, index, CommitterMode::Stepped)
     }
 
     /// Lets one reclaim interval pass.

@@ -71,7 +71,7 @@ fn a_failed_sync_of_a_file_that_makes_room_for_others_fails_the_commit() {
         let engine = nearly_full(&host, world, dir, 30);
         write_blocks(&engine, 0..30);
         host.fail_sync.store(true, SeqCst);
-        let result = engine.commit(vec![Hashes::ALL]).now_or_never().unwrap();
+        let result = engine.commit(vec![HashRange::ALL]).now_or_never().unwrap();
         assert!(result.unwrap_err().to_string().contains("a failed sync"));
     });
 }

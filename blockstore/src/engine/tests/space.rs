@@ -54,7 +54,7 @@ fn what_the_next_commit_takes_is_not_free() {
             |path: &Path| Ok(Arc::new(rocks::Rocks::open(&world.disk, path)?) as Arc<dyn Index>);
         let config = settings(dir);
         // Without idle work nothing is committed meanwhile.
-        let engine = Engine::over(&world, config, index, Drive::Stepped).unwrap();
+        let engine = Engine::with_index(&world, config, index, CommitterMode::Stepped).unwrap();
         let left = || {
             let usage = engine.usage();
             usage.space.free - usage.dirty

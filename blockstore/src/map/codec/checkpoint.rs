@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     disk::Fence,
+    ids::{ChainVersion, Incarnation, ServerId, Volume},
     map::machine::{Fences, Map, Row, Seat, Server},
     pb,
-    place::{ChainVersion, Incarnation, ServerId, Volume},
 };
 
 pub(crate) fn encode_map(map: &Map) -> Bytes {

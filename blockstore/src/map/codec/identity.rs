@@ -2,10 +2,10 @@
 
 use super::{Result, from_uuid, unversioned, uuid};
 use crate::{
-    identity::{Claim, MapRefusal, MapStatus, Sample, Stamp},
+    ids::{ChainVersion, ServerId},
     map::machine::{Epoch, History},
     pb,
-    place::{ChainVersion, ServerId},
+    protocol::identity::{Claim, MapRefusal, MapStatus, Sample, Stamp},
 };
 
 pub(crate) fn stamp(x: Stamp) -> pb::Stamp {

@@ -1,7 +1,7 @@
-//! Which sessions are fenced: a list of them with a version, and the rule that makes room in it ([`Bygone`]). How
+//! Which sessions are fenced: a list of them with a version, and the rule that makes room in it ([`FenceWatermark`]). How
 //! servers come to refuse them is not known here.
 
-use crate::{disk::Fence, link::Bygone};
+use crate::{disk::Fence, protocol::link::FenceWatermark};
 
 /// The fenced sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -10,14 +10,14 @@ pub(crate) struct Fences {
     pub(crate) version: u64,
     /// Sessions that the rule does not cover yet, each with the version in which it was fenced, in that order.
     pub(crate) named: Vec<(u64, Fence)>,
-    pub(crate) bygone: Bygone,
+    pub(crate) bygone: FenceWatermark,
     /// The version in which the rule changed last.
     pub(crate) since: u64,
 }
 
 impl Fences {
     pub(crate) fn holds(&self, session: Fence) -> bool {
-        self.bygone.holds(session) || self.named.iter().any(|(_, named)| *named == session)
+        self.bygone.covers(session) || self.named.iter().any(|(_, named)| *named == session)
     }
 
     /// The version from which on the session is fenced. One that is bygone is fenced like any other: whoever asks for it
@@ -32,18 +32,18 @@ impl Fences {
     }
 
     /// Sessions that are bygone need not be named any more.
-    pub(super) fn forget(&mut self, bygone: Bygone) -> u64 {
+    pub(super) fn forget(&mut self, bygone: FenceWatermark) -> u64 {
         if self.bygone.grow(bygone) {
             self.version += 1;
             self.since = self.version;
-            self.named.retain(|(_, session)| !self.bygone.holds(*session));
+            self.named.retain(|(_, session)| !self.bygone.covers(*session));
         }
         self.version
     }
 
     /// What is new since a version: sessions, and the rule if it is. Together with what was known then it is all that is
     /// known now.
-    pub(super) fn news(&self, known: u64) -> (Vec<Fence>, Option<Bygone>) {
+    pub(super) fn news(&self, known: u64) -> (Vec<Fence>, Option<FenceWatermark>) {
         let named = self.named.iter().filter(|(version, _)| *version > known);
         let bygone = (self.since > known).then(|| self.bygone.clone());
         (named.map(|(_, session)| *session).collect(), bygone)

@@ -8,10 +8,12 @@ use std::fmt;
 
 use super::{Command, Map};
 use crate::{
-    identity::{Sample, Stamp},
-    link::{Past, Registration},
+    ids::{ChainVersion, Group, GroupBits, ServerId},
     map::api::MapError,
-    place::{ChainVersion, Group, GroupBits, ServerId},
+    protocol::{
+        identity::{Sample, Stamp},
+        link::{Registration, RestartState},
+    },
 };
 
 /// Epochs that the map remembers. A stamp older than all of them is checked by its map id alone.
@@ -179,7 +181,7 @@ impl Map {
         samples: &[Sample],
     ) -> Result<(), Mismatch> {
         let server = registration.server;
-        if registration.past == Past::Nothing {
+        if registration.past == RestartState::Nothing {
             return Ok(());
         }
         if self.servers.get(&server).is_none_or(|row| row.incarnation.0 == 0) {

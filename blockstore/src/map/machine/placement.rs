@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Map, Row, Seat, Server};
 use crate::{
-    link::Standing,
-    place::{ChainVersion, ServerId},
+    ids::{ChainVersion, ServerId},
+    protocol::link::ReplicaState,
 };
 
 /// Groups for each server whose replicas part at a time.
@@ -77,7 +77,7 @@ impl Tally {
 
 /// A number that depends on both, to decide what nothing else decides.
 fn lot(group: usize, server: ServerId) -> u64 {
-    crate::place::chunk_hash(crate::place::Volume(server.0), group as u64)
+    crate::ids::chunk_hash(crate::ids::Volume(server.0), group as u64)
 }
 
 impl Map {
@@ -96,7 +96,7 @@ impl Map {
             let turn =
                 |id: &ServerId| (id.0 % count + count * 2 - 1 - group as u64 % count) % count;
             all.sort_by_key(turn);
-            let seat = |server| Seat { server, standing: Standing::Serving, leaving: false };
+            let seat = |server| Seat { server, standing: ReplicaState::Serving, leaving: false };
             let row = &mut self.rows[group];
             row.version = ChainVersion(1);
             row.changed = 1;
@@ -191,7 +191,7 @@ impl Map {
             let (row, servers) = (&mut self.rows[group], &self.servers);
             let may_stay = |seat: &&mut Seat| {
                 seat.leaving
-                    && seat.standing != Standing::Leaving
+                    && seat.standing != ReplicaState::Leaving
                     && servers.get(&seat.server).is_some_and(Server::takes)
             };
             // Who was to leave only to level the servers stays instead.

@@ -1,6 +1,6 @@
 //! The chains: who is in them, what each member has, when their versions rise.
 //!
-//! A member that has everything acknowledged is *fresh* ([`Standing::Serving`]). Chains go on without
+//! A member that has everything acknowledged is *fresh* ([`ReplicaState::Serving`]). Chains go on without
 //! a dead member as long as a fresh one is up; its replica waits outside (*spare*) and is brought
 //! what it lacks before it comes back at the tail. Nothing is ever taken from a member that is new.
 
@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Map, Server};
 use crate::{
-    link::{Chain, Member, Past, Standing},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     map::api::MapError,
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    protocol::link::{Chain, Member, ReplicaState, RestartState},
 };
 
 /// A member of a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub(crate) server: ServerId,
-    pub(crate) standing: Standing,
+    pub(crate) standing: ReplicaState,
     /// Another replica is to take its place.
     pub(crate) leaving: bool,
 }
@@ -53,7 +53,7 @@ impl Row {
 
     /// Who orders its writes, if it serves.
     pub(crate) fn head(&self) -> Option<ServerId> {
-        let serving = self.chain.iter().find(|seat| seat.standing != Standing::Leaving);
+        let serving = self.chain.iter().find(|seat| seat.standing != ReplicaState::Leaving);
         serving.filter(|_| self.equal).map(|seat| seat.server)
     }
 
@@ -64,7 +64,7 @@ impl Row {
 
     /// Whether nobody else who is up has the group's data.
     pub(super) fn needs(&self, server: ServerId, servers: &Servers) -> bool {
-        let has = |seat: &Seat| seat.standing <= Standing::Stale;
+        let has = |seat: &Seat| seat.standing <= ReplicaState::Stale;
         self.seat(server).is_some_and(has)
             && !self
                 .chain
@@ -82,7 +82,7 @@ impl Row {
         self.version.0 += 1;
         self.changed = changed;
         self.equal = false;
-        if !self.chain.iter().any(|seat| seat.standing == Standing::Serving) {
+        if !self.chain.iter().any(|seat| seat.standing == ReplicaState::Serving) {
             self.intact = self.version;
         }
         // Any order will do, because members are made equal before they serve. Heads rotate.
@@ -90,7 +90,7 @@ impl Row {
         let turn =
             |server: ServerId| (server.0 % count + count * 2 - 1 - group as u64 % count) % count;
         self.chain.sort_by_key(|seat| {
-            let leaves = seat.standing == Standing::Leaving;
+            let leaves = seat.standing == ReplicaState::Leaving;
             (leaves, !is_up(servers, seat.server), seat.standing, turn(seat.server), seat.server)
         });
     }
@@ -100,7 +100,7 @@ impl Row {
         let Some(place) = self.chain.iter().position(|seat| seat.server == server) else { return };
         let seat = self.chain.remove(place);
         self.clean.remove(&server);
-        if seat.leaving || seat.standing == Standing::Leaving {
+        if seat.leaving || seat.standing == ReplicaState::Leaving {
             self.former.insert(server);
         } else if !self.spare.contains(&server) {
             self.spare.push(server);
@@ -109,7 +109,8 @@ impl Row {
 
     /// Whether a member that has everything is up.
     fn has_fresh(&self, servers: &Servers) -> bool {
-        let fresh = |seat: &Seat| seat.standing == Standing::Serving && is_up(servers, seat.server);
+        let fresh =
+            |seat: &Seat| seat.standing == ReplicaState::Serving && is_up(servers, seat.server);
         self.chain.iter().any(fresh)
     }
 
@@ -121,7 +122,7 @@ impl Row {
     /// Cuts members that are down, if that leaves one that has everything; otherwise those that never had anything.
     fn prune(&mut self, servers: &Servers) {
         let enough = self.has_fresh(servers);
-        self.cut_down(servers, |seat| enough || seat.standing >= Standing::Syncing);
+        self.cut_down(servers, |seat| enough || seat.standing >= ReplicaState::Syncing);
     }
 
     /// Cuts those of these members that are down.
@@ -151,12 +152,12 @@ impl Row {
         self.clean.clear();
         let gone: Vec<ServerId> = self
             .chain
-            .extract_if(.., |seat| seat.standing == Standing::Leaving)
+            .extract_if(.., |seat| seat.standing == ReplicaState::Leaving)
             .map(|seat| seat.server)
             .collect();
         self.former.extend(gone);
         for seat in &mut self.chain {
-            seat.standing = Standing::Serving;
+            seat.standing = ReplicaState::Serving;
         }
     }
 
@@ -184,7 +185,7 @@ impl Row {
         }
         match self.chain.iter_mut().find(|seat| seat.leaving) {
             Some(seat) => {
-                seat.standing = Standing::Leaving;
+                seat.standing = ReplicaState::Leaving;
                 true
             }
             None => false,
@@ -227,7 +228,7 @@ impl Map {
     }
 
     /// A server has registered; `fresh`: it never held anything.
-    pub(super) fn start(&mut self, server: ServerId, past: Past, fresh: bool) {
+    pub(super) fn start(&mut self, server: ServerId, past: RestartState, fresh: bool) {
         let (version, servers) = (self.version, &self.servers);
         for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.concerns(server))
         {
@@ -235,18 +236,18 @@ impl Map {
             let Some(seat) = row.chain.iter_mut().find(|seat| seat.server == server) else {
                 continue;
             };
-            if seat.standing == Standing::Leaving {
+            if seat.standing == ReplicaState::Leaving {
                 // The others were equal when it was told to leave.
                 row.cut(server);
-            } else if matches!(past, Past::Lost | Past::Nothing)
+            } else if matches!(past, RestartState::Lost | RestartState::Nothing)
                 && !fresh
-                && seat.standing == Standing::Serving
+                && seat.standing == ReplicaState::Serving
             {
-                seat.standing = Standing::Stale;
+                seat.standing = ReplicaState::Stale;
             }
             // Members that were cut off with it had everything too, and are likely to be back in a moment: alone it would
             // make their copies old ones, also of pages that are damaged on its own disk. See `skip`.
-            row.cut_down(servers, |seat| seat.standing >= Standing::Syncing);
+            row.cut_down(servers, |seat| seat.standing >= ReplicaState::Syncing);
             row.raise(group, servers, version);
             if fresh {
                 row.clean.insert(server);
@@ -255,7 +256,7 @@ impl Map {
             }
             let all = |row: &Row| {
                 let clean = |seat: &Seat| {
-                    seat.standing == Standing::Serving && row.clean.contains(&seat.server)
+                    seat.standing == ReplicaState::Serving && row.clean.contains(&seat.server)
                 };
                 row.chain.iter().all(clean)
             };
@@ -314,7 +315,7 @@ impl Map {
             let Some(spare) = row.spare.iter().position(|spare| spare == joiner) else { continue };
             row.spare.remove(spare);
             row.former.remove(joiner);
-            let standing = Standing::Syncing;
+            let standing = ReplicaState::Syncing;
             row.chain.push(Seat { server: *joiner, standing, leaving: false });
             row.raise(place, &self.servers, next);
             self.version = next;
@@ -459,7 +460,7 @@ impl Map {
         if bits.0 <= self.bits {
             return Ok(self.version);
         }
-        if bits.0 != self.bits + 1 || bits > GroupBits::MOST {
+        if bits.0 != self.bits + 1 || bits > GroupBits::MAX {
             return Err(MapError::Refused("groups are split in two, up to 2^24".to_owned()));
         }
         if self.rows.iter().any(|row| !row.equal) {
@@ -485,13 +486,13 @@ impl Map {
         let servers = self.servers.values().filter(has).count() as u64;
         let replicas = self.rows.len() as u64 * u64::from(self.replication);
         let more = GroupBits(self.bits + 1);
-        let splits = more <= GroupBits::MOST && self.rows.iter().all(|row| row.equal);
+        let splits = more <= GroupBits::MAX && self.rows.iter().all(|row| row.equal);
         (replicas < servers * spread && splits).then_some(more)
     }
 
     /// A row as servers and clients see it; `None` while a member never registered.
     pub(super) fn chain(&self, group: u32, row: &Row) -> Option<Chain> {
-        let member = |id: ServerId, standing: Standing| {
+        let member = |id: ServerId, standing: ReplicaState| {
             let server = self.servers.get(&id)?;
             let (incarnation, address) = (server.incarnation, server.address.clone()?);
             Some(Member { server: id, incarnation, address, standing })
@@ -507,7 +508,7 @@ impl Map {
             intact: row.intact,
             joiner: waiting
                 .filter(|_| row.equal)
-                .and_then(|server| member(*server, Standing::Syncing)),
+                .and_then(|server| member(*server, ReplicaState::Syncing)),
             spare: row.spare.clone(),
         })
     }

@@ -10,12 +10,12 @@ use world::Time;
 
 use super::MapServer;
 use crate::{
-    identity::{Answer, Call, Checked, Claim, MapRefusal, MapStatus},
+    ids::ServerId,
     map::{
         api::{MapError, call_unchecked},
         machine::Mismatch,
     },
-    place::ServerId,
+    protocol::identity::{Answer, Call, Checked, Claim, MapRefusal, MapStatus},
 };
 
 /// How long a refusal counts after the server's last attempt.

@@ -11,9 +11,9 @@ use world::Time;
 
 use super::{Leases, MapServer};
 use crate::{
-    disk::{Fence, SpaceAsk},
+    disk::{Fence, SpaceRequest},
+    ids::ServerId,
     map::{MapError, machine::Command},
-    place::ServerId,
 };
 
 /// How long a refusal waits for new heartbeats.
@@ -47,7 +47,7 @@ impl MapServer {
     pub(super) async fn reserve_space(
         &self,
         session: Fence,
-        ask: SpaceAsk,
+        ask: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
         self.lead(deadline).await?;
@@ -56,10 +56,15 @@ impl MapServer {
         if granted >= ask.least || !self.refresh_reports(deadline).await? {
             return Ok(granted);
         }
-        self.grant(session, SpaceAsk { spent: 0, ..ask }, deadline).await
+        self.grant(session, SpaceRequest { spent: 0, ..ask }, deadline).await
     }
 
-    async fn grant(&self, session: Fence, ask: SpaceAsk, deadline: Time) -> Result<u64, MapError> {
+    async fn grant(
+        &self,
+        session: Fence,
+        ask: SpaceRequest,
+        deadline: Time,
+    ) -> Result<u64, MapError> {
         let room = {
             let mut leases = self.leases.lock();
             let (now, lease) = (self.world.clock.now(), self.config.lease);

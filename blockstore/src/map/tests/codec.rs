@@ -5,8 +5,8 @@ use prost::Message;
 
 use super::{format, start};
 use crate::{
-    disk::{Fence, SpaceAsk},
-    link::Bygone,
+    disk::{Fence, SpaceRequest},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     map::{
         api::{Change, MapError},
         codec::{
@@ -15,7 +15,7 @@ use crate::{
         log::apply,
         machine::{Command, Map},
     },
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    protocol::link::FenceWatermark,
 };
 
 fn commands() -> impl Strategy<Value = Command> {
@@ -48,10 +48,10 @@ fn commands() -> impl Strategy<Value = Command> {
         ),
         (0..9_u64).prop_map(|session| Command::Fence(Fence(session))),
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
-            .prop_map(|(below, but)| Command::Forget(Bygone { below, but })),
+            .prop_map(|(below, but)| Command::Forget(FenceWatermark { below, but })),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
         (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(|(session, least, more, room)| {
-            let ask = SpaceAsk { spent: 0, holds: more, least, most: least + more };
+            let ask = SpaceRequest { spent: 0, holds: more, least, most: least + more };
             Command::Grant { session: Fence(session), ask, room }
         }),
     ]

@@ -11,16 +11,18 @@ use world::{Time, World};
 
 use super::{format, running, start, three};
 use crate::{
-    disk::{Fence, SpaceAsk},
-    identity::{Answer, Call, Checked, Claim, Sample, Stamp},
-    link::{Past, Registration},
+    disk::{Fence, SpaceRequest},
+    ids::{ChainVersion, Group, GroupBits, ServerId},
     map::{
         Change, Log, MapConfig, MapError, MapServer, MapService,
         codec::{decode_map, encode_map},
-        log::Solo,
         machine::{Command, Map, Mismatch},
     },
-    place::{ChainVersion, Group, GroupBits, ServerId},
+    protocol::{
+        identity::{Answer, Call, Checked, Claim, Sample, Stamp},
+        link::{Registration, RestartState},
+    },
+    testing::SoloLog,
 };
 
 fn set_weight(weight: u32) -> Change {
@@ -86,7 +88,7 @@ fn blocks_without_a_stamp_are_checked_against_the_chains() {
     map.handle(Command::Format { cluster: 7, servers, replication: 2, bits }).unwrap();
     let full = start(1, 2, true);
     assert_eq!(map.check_blocks(&full, &[]), Err(Mismatch::UnknownServer));
-    let empty = Registration { past: Past::Nothing, ..full.clone() };
+    let empty = Registration { past: RestartState::Nothing, ..full.clone() };
     assert_eq!(map.check_blocks(&empty, &[]), Ok(()));
 
     map.handle(Command::Register(start(1, 1, true))).unwrap();
@@ -108,7 +110,7 @@ fn blocks_without_a_stamp_are_checked_against_the_chains() {
 fn a_version_4_map_in_use_is_recorded_as_formatted_and_an_unused_one_as_new() {
     let mut unused = running();
     let mut used = running();
-    let ask = SpaceAsk { spent: 0, holds: 0, least: 1, most: 10 };
+    let ask = SpaceRequest { spent: 0, holds: 0, least: 1, most: 10 };
     used.handle(Command::Grant { session: Fence(1), ask, room: 100 }).unwrap();
     for map in [&mut unused, &mut used] {
         map.handle_from(100, format()).unwrap();
@@ -119,7 +121,7 @@ fn a_version_4_map_in_use_is_recorded_as_formatted_and_an_unused_one_as_new() {
 }
 
 /// A log whose replicas know a version that the test chooses.
-struct Versioned(Solo, Mutex<Version>);
+struct Versioned(SoloLog, Mutex<Version>);
 
 #[async_trait]
 impl Log for Versioned {
@@ -158,7 +160,7 @@ fn service(log: Arc<dyn Log>) -> Arc<MapServer> {
 }
 
 async fn register(map: &MapServer, server: u64, recorded: Option<Stamp>) -> Checked {
-    let past = if recorded.is_some() { Past::Clean } else { Past::Nothing };
+    let past = if recorded.is_some() { RestartState::Clean } else { RestartState::Nothing };
     let registration = Registration { past, ..start(server, 1, true) };
     let claim = Claim { directory: registration.directory, recorded, ..Claim::default() };
     map.checked(claim, Call::Register(registration), Time::NEVER).await.unwrap()
@@ -168,7 +170,7 @@ const FOREIGN: Stamp = Stamp { map: 1, epoch: 1, version: 9 };
 
 #[tokio::test]
 async fn the_map_gets_its_id_only_when_all_coordinators_know_version_5() {
-    let log = Arc::new(Versioned(Solo::new(), Mutex::new(Version(4))));
+    let log = Arc::new(Versioned(SoloLog::new(), Mutex::new(Version(4))));
     let map = service(log.clone());
     assert_eq!(register(&map, 1, None).await.stamp, None);
     map.mark_formatted(Time::NEVER).await.unwrap();
@@ -179,7 +181,7 @@ async fn the_map_gets_its_id_only_when_all_coordinators_know_version_5() {
 
 #[tokio::test]
 async fn one_refusal_suspends_a_new_map_for_empty_servers_and_clients() {
-    let map = service(Arc::new(Solo::new()));
+    let map = service(Arc::new(SoloLog::new()));
     assert!(register(&map, 1, None).await.provisional);
     let Answer::WrongMap(reason) = register(&map, 2, Some(FOREIGN)).await.answer else { panic!() };
     assert_eq!(register(&map, 3, None).await.answer, Answer::WrongMap(reason.clone()));
@@ -194,7 +196,7 @@ async fn one_refusal_suspends_a_new_map_for_empty_servers_and_clients() {
 
 #[tokio::test]
 async fn a_foreign_directory_does_not_suspend_a_map_with_a_file_system() {
-    let map = service(Arc::new(Solo::new()));
+    let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
     map.mark_formatted(Time::NEVER).await.unwrap();
     assert!(matches!(register(&map, 2, Some(FOREIGN)).await.answer, Answer::WrongMap(_)));
@@ -205,9 +207,9 @@ async fn a_foreign_directory_does_not_suspend_a_map_with_a_file_system() {
 
 #[tokio::test]
 async fn a_process_that_has_the_chains_of_another_map_gets_no_lease() {
-    let map = service(Arc::new(Solo::new()));
+    let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
-    let beat = super::service::beat(1, 1, crate::link::Known::default(), 0);
+    let beat = super::service::beat(1, 1, crate::protocol::link::KnownVersions::default(), 0);
     let claim = Claim { received: Some(FOREIGN), ..Claim::default() };
     let error = map.checked(claim, Call::Heartbeat(beat), Time::NEVER).await.unwrap_err();
     assert!(error.to_string().contains("start the server again"), "{error}");

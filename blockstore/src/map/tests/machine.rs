@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::{format, running, start, three};
 use crate::{
     disk::{CHUNK, Fence},
-    link::{Known, Past, Registration, Standing},
+    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     map::{
         api::{Change, MapError},
         machine::{Command, MAIN, Map},
     },
-    place::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    protocol::link::{KnownVersions, Registration, ReplicaState, RestartState},
 };
 
 fn members(map: &Map, group: usize) -> Vec<u64> {
@@ -19,7 +19,7 @@ fn members(map: &Map, group: usize) -> Vec<u64> {
 
 /// The head of a group reports that its members are equal, and that its joiner is ready.
 pub(super) fn advance(map: &mut Map, group: u32) {
-    let chain = map.chart().chains.swap_remove(group as usize);
+    let chain = map.view().chains.swap_remove(group as usize);
     let head = &chain.members[0];
     let (server, incarnation) = (head.server, head.incarnation);
     let groups = vec![(Group(group), chain.version)];
@@ -68,7 +68,7 @@ fn more_copies_than_servers_are_as_many_as_servers() {
     let servers = [ServerId(4)].into();
     let format = Command::Format { cluster: 7, servers, replication: 3, bits: GroupBits(0) };
     map.handle(format).unwrap();
-    assert_eq!(map.chart().replication, 1);
+    assert_eq!(map.view().replication, 1);
     assert_eq!(members(&map, 0), [4]);
 }
 
@@ -168,7 +168,7 @@ fn strangers_and_other_directories_are_refused() {
 }
 
 /// Server 2 on a new disk with nothing on it.
-fn emptied(past: Past) -> Command {
+fn emptied(past: RestartState) -> Command {
     let mut registration = start(2, 9, false);
     registration.directory += 1;
     Command::Register(Registration { past, ..registration })
@@ -177,17 +177,17 @@ fn emptied(past: Past) -> Command {
 #[test]
 fn a_server_whose_disk_was_replaced_by_an_empty_one_is_brought_everything() {
     let mut map = running();
-    let early = map.handle(emptied(Past::Nothing));
+    let early = map.handle(emptied(RestartState::Nothing));
     assert!(matches!(early, Err(MapError::NotYet(_))), "its last start may live: {early:?}");
     let (server, incarnation) = (ServerId(2), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
     let before = map.clone();
-    for past in [Past::Lost, Past::Clean] {
+    for past in [RestartState::Lost, RestartState::Clean] {
         let other = map.handle(emptied(past));
         assert!(matches!(other, Err(MapError::Refused(_))), "it is some other disk: {other:?}");
     }
     assert_eq!(map, before);
-    assert_eq!(map.handle(emptied(Past::Nothing)), Ok(2));
+    assert_eq!(map.handle(emptied(RestartState::Nothing)), Ok(2));
     for group in 0..map.rows.len() {
         assert!(!members(&map, group).contains(&2), "it has nothing of group {group} yet");
         assert_eq!(map.rows[group].spare, [ServerId(2)]);
@@ -206,7 +206,7 @@ fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
     for server in [1, 3, 2] {
         map.handle(Command::Expire(vec![(ServerId(server), Incarnation(1))])).unwrap();
     }
-    let refused = map.handle(emptied(Past::Nothing));
+    let refused = map.handle(emptied(RestartState::Nothing));
     assert!(
         matches!(&refused, Err(MapError::Refused(why)) if why.contains("only copy")),
         "{refused:?}"
@@ -216,9 +216,11 @@ fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
 #[test]
 fn a_server_that_held_nothing_on_its_disk_may_have_lost_what_was_acknowledged() {
     let mut map = running();
-    let nothing = Registration { past: Past::Nothing, ..start(2, 2, false) };
+    let nothing = Registration { past: RestartState::Nothing, ..start(2, 2, false) };
     map.handle(Command::Register(nothing)).unwrap();
-    assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).unwrap().standing == Standing::Stale));
+    assert!(
+        map.rows.iter().all(|row| row.seat(ServerId(2)).unwrap().standing == ReplicaState::Stale)
+    );
 }
 
 #[test]
@@ -239,16 +241,16 @@ fn a_server_whose_lease_ran_out_is_cut_from_its_chains_and_comes_back_at_their_t
     assert_eq!(equal(&map), 8, "the survivors go on");
     assert_eq!(map.handle(Command::Register(start(3, 2, true))), Ok(2));
     assert_eq!(equal(&map), 8, "who is outside does not stop them");
-    let chain = map.chart().chains[0].clone();
+    let chain = map.view().chains[0].clone();
     assert_eq!(chain.joiner.map(|member| member.server), Some(server));
     let groups = vec![(Group(0), ChainVersion(5), server)];
     let (server, incarnation) = (ServerId(1), Incarnation(1));
     map.handle(Command::Ready { server, incarnation, groups }).unwrap();
     assert_eq!(members(&map, 0), [1, 2, 3]);
     assert!(!map.rows[0].equal && map.rows[0].version == ChainVersion(6));
-    assert_eq!(map.rows[0].chain[2].standing, Standing::Syncing);
+    assert_eq!(map.rows[0].chain[2].standing, ReplicaState::Syncing);
     report(&mut map, 1, 1).unwrap();
-    assert!(map.rows[0].equal && map.rows[0].chain[2].standing == Standing::Serving);
+    assert!(map.rows[0].equal && map.rows[0].chain[2].standing == ReplicaState::Serving);
     assert_eq!(map.rows[0].intact, ChainVersion(0), "nothing was lost on the way");
 }
 
@@ -299,7 +301,10 @@ fn a_drained_server_leaves_only_when_another_has_taken_its_place() {
     assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).is_some()));
     finish(&mut map);
     assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).is_none() && row.chain.len() == 3));
-    assert!(map.news(ServerId(2), Known::default()).chains.len() == 8, "it hears that it is out");
+    assert!(
+        map.news(ServerId(2), KnownVersions::default()).chains.len() == 8,
+        "it hears that it is out"
+    );
     map.handle(Command::Change(Change::Remove(ServerId(2)))).unwrap();
     assert!(matches!(
         map.handle(Command::Register(start(2, 9, true))),
@@ -320,10 +325,10 @@ fn a_server_that_never_came_is_cut_off_from_what_the_others_keep() {
     map.handle(format()).unwrap();
     map.handle(Command::Register(start(1, 1, true))).unwrap();
     map.handle(Command::Register(start(2, 1, true))).unwrap();
-    assert!(map.chart().chains.is_empty());
+    assert!(map.view().chains.is_empty());
     let (server, incarnation) = (ServerId(3), Incarnation(0));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
-    assert_eq!(map.chart().chains.len(), 8);
+    assert_eq!(map.view().chains.len(), 8);
     assert!(map.rows.iter().all(|row| row.chain.len() == 2));
 }
 
@@ -333,11 +338,11 @@ fn a_fence_has_one_number_however_often_it_is_asked_for() {
     assert_eq!(map.handle(Command::Fence(Fence(50))), Ok(1));
     assert_eq!(map.handle(Command::Fence(Fence(40))), Ok(2));
     assert_eq!(map.handle(Command::Fence(Fence(50))), Ok(1));
-    let news = map.news(ServerId(1), Known { map: map.version, fences: 1 });
+    let news = map.news(ServerId(1), KnownVersions { map: map.version, fences: 1 });
     assert_eq!(news.fenced, [Fence(40)]);
     assert_eq!(news.known.fences, 2);
     assert!(news.chains.is_empty());
-    assert_eq!(map.news(ServerId(1), Known::default()).fenced, [Fence(50), Fence(40)]);
+    assert_eq!(map.news(ServerId(1), KnownVersions::default()).fenced, [Fence(50), Fence(40)]);
 }
 
 #[test]
@@ -345,12 +350,12 @@ fn news_are_the_rows_that_changed_and_only_whole_chains() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
     map.handle(Command::Register(start(1, 1, true))).unwrap();
-    assert!(map.news(ServerId(1), Known::default()).chains.is_empty());
-    assert_eq!(map.chart().absent, [ServerId(2), ServerId(3)]);
+    assert!(map.news(ServerId(1), KnownVersions::default()).chains.is_empty());
+    assert_eq!(map.view().absent, [ServerId(2), ServerId(3)]);
     map.handle(Command::Register(start(2, 1, true))).unwrap();
     map.handle(Command::Register(start(3, 1, true))).unwrap();
     let known = map.known();
-    assert_eq!(map.news(ServerId(1), Known::default()).chains.len(), 8);
+    assert_eq!(map.news(ServerId(1), KnownVersions::default()).chains.len(), 8);
     map.handle(Command::Register(start(3, 2, false))).unwrap();
     let groups = vec![(Group(1), ChainVersion(5))];
     let after = map.known();
@@ -365,7 +370,7 @@ fn news_are_the_rows_that_changed_and_only_whole_chains() {
 
 #[test]
 fn the_chart_finds_the_chain_of_every_byte() {
-    let chart = running().chart();
+    let chart = running().view();
     for chunk in 0..100 {
         let group = chart.group_of(MAIN, chunk * CHUNK + 5);
         assert_eq!(chart.chain(group).unwrap().group, group);
@@ -376,16 +381,16 @@ fn the_chart_finds_the_chain_of_every_byte() {
 #[test]
 fn a_split_keeps_every_chunk_where_it_is_and_refuses_what_was_meant_for_the_old_groups() {
     let mut map = running();
-    let before = map.chart();
+    let before = map.view();
     let newest = before.chains.iter().map(|chain| chain.version).max().unwrap();
     let more = GroupBits(before.bits.0 + 1);
     assert!(map.handle(Command::Split(GroupBits(more.0 + 1))).is_err(), "two steps at once");
     map.handle(Command::Split(more)).unwrap();
-    let after = map.chart();
+    let after = map.view();
     assert_eq!((after.bits, after.chains.len()), (more, 2 * before.chains.len()));
     assert!(after.chains.iter().all(|chain| chain.version > newest && !chain.equal));
     for chunk in 0..100 {
-        let keep = |chart: &crate::map::Chart| {
+        let keep = |chart: &crate::map::MapView| {
             let chain = chart.chain(chart.group_of(MAIN, chunk * CHUNK)).unwrap();
             chain.members.iter().map(|member| member.server).collect::<BTreeSet<_>>()
         };
@@ -431,7 +436,7 @@ fn a_server_hears_of_the_groups_that_others_took_until_it_has_given_them_up() {
     map.handle(Command::Replace { server, incarnation }).unwrap();
     finish(&mut map);
     map.handle(Command::Register(start(3, 2, false))).unwrap();
-    let heard = |map: &Map| map.news(server, Known::default()).chains;
+    let heard = |map: &Map| map.news(server, KnownVersions::default()).chains;
     assert_eq!(heard(&map).len(), 8, "it may have blocks of all of them");
     let before = map.version;
     report(&mut map, 3, 2).unwrap();

@@ -9,12 +9,12 @@ use super::{
     start,
 };
 use crate::{
-    link::Standing,
+    ids::{GroupBits, Incarnation, ServerId},
     map::{
         api::{Change, MapError},
         machine::{Command, Map},
     },
-    place::{GroupBits, Incarnation, ServerId},
+    protocol::link::ReplicaState,
 };
 
 fn made(servers: u64, replication: u8, bits: u8) -> Map {
@@ -169,7 +169,7 @@ proptest! {
             for group in moves {
                 advance(&mut map, group);
                 // Somebody has everything, always.
-                let has = |seat: &super::super::machine::Seat| seat.standing == Standing::Serving;
+                let has = |seat: &super::super::machine::Seat| seat.standing == ReplicaState::Serving;
                 prop_assert!(map.rows.iter().all(|row| row.chain.iter().any(has)));
             }
             wanted = copies;

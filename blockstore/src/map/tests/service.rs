@@ -10,14 +10,14 @@ use world::{Clock, Time, Wall, World};
 
 use super::{start, three};
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    link::{Heartbeat, Known, MapLink},
+    disk::{Fence, Space, SpaceRequest},
+    ids::{GroupBits, Incarnation, ServerId},
     map::{
-        MapClient, MapConfig, MapError, MapRpc, MapServer, MapService, MapWire, ServerState,
-        api::{Change, Chart},
-        log::Solo,
+        MapClient, MapConfig, MapError, MapRpc, MapServer, MapService, RemoteMap, ServerState,
+        api::{Change, MapView},
     },
-    place::{GroupBits, Incarnation, ServerId},
+    protocol::link::{Heartbeat, KnownVersions, MapLink},
+    testing::SoloLog,
 };
 
 pub(super) const LEASE: Duration = Duration::from_secs(2);
@@ -80,10 +80,15 @@ pub(super) fn solo() -> (Handmade, Arc<MapServer>) {
     let clock = Handmade::default();
     let world = World { clock: Arc::new(clock.clone()), ..World::real() };
     // Nobody looks after the servers but the test.
-    (clock, MapServer::new(&world, Arc::new(Solo::new()), config()))
+    (clock, MapServer::new(&world, Arc::new(SoloLog::new()), config()))
 }
 
-pub(super) fn beat(server: u64, incarnation: u64, known: Known, confirmed: u64) -> Heartbeat {
+pub(super) fn beat(
+    server: u64,
+    incarnation: u64,
+    known: KnownVersions,
+    confirmed: u64,
+) -> Heartbeat {
     let (server, incarnation) = (ServerId(server), Incarnation(incarnation));
     let space = Space { total: 100, free: 50 };
     Heartbeat { server, incarnation, known, confirmed, space, ..Heartbeat::default() }
@@ -94,7 +99,7 @@ pub(super) async fn three_up(map: &MapServer) {
         map.register(start(server, 1, true), Time::NEVER).await.unwrap();
     }
     for server in 1..=3 {
-        let beat = beat(server, 1, Known::default(), 0);
+        let beat = beat(server, 1, KnownVersions::default(), 0);
         let granted = map.heartbeat(beat, Time::NEVER).await.unwrap();
         assert_eq!(granted.lease, LEASE);
         assert_eq!(granted.news.chains.len(), 8);
@@ -108,7 +113,7 @@ async fn status_tells_leases_and_space() {
     assert!(before.iter().all(|server| server.state == ServerState::Expected));
     three_up(&map).await;
     clock.advance(LEASE / 2);
-    map.heartbeat(beat(1, 1, Known::default(), 0), Time::NEVER).await.unwrap();
+    map.heartbeat(beat(1, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     clock.advance(LEASE / 2);
     let servers = map.servers(Time::NEVER).await.unwrap();
     let states: Vec<ServerState> = servers.iter().map(|server| server.state).collect();
@@ -127,7 +132,7 @@ async fn a_fence_is_answered_when_every_server_confirmed_it() {
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
-    let known = Known { map: 1, fences: 0 };
+    let known = KnownVersions { map: 1, fences: 0 };
     let news = map.news(ServerId(1), Incarnation(1), known, Time::NEVER).await.unwrap().unwrap();
     assert_eq!(news.fenced, [Fence(9)]);
     for server in [1, 2] {
@@ -146,7 +151,7 @@ async fn a_silent_server_is_waited_out_and_cut_off_and_the_others_hear_of_it_fir
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
-    let known = Known { map: 4, fences: 1 };
+    let known = KnownVersions { map: 4, fences: 1 };
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
@@ -167,7 +172,8 @@ async fn a_silent_server_is_waited_out_and_cut_off_and_the_others_hear_of_it_fir
     assert_eq!(fence.await, Ok(()));
     let incarnation = map.register(start(3, 2, true), Time::NEVER).await.unwrap();
     assert_eq!(incarnation, Incarnation(2));
-    let granted = map.heartbeat(beat(3, 2, Known::default(), 0), Time::NEVER).await.unwrap();
+    let granted =
+        map.heartbeat(beat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     assert_eq!(granted.news.fenced, [Fence(9)], "no lease without the fences");
 }
 
@@ -176,7 +182,7 @@ async fn a_fence_waits_until_the_others_know_the_chains_without_a_server_that_wa
  {
     let (clock, map) = solo();
     three_up(&map).await;
-    let known = Known { map: 4, fences: 1 };
+    let known = KnownVersions { map: 4, fences: 1 };
     clock.advance(LEASE / 2);
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, known, 0), Time::NEVER).await.unwrap();
@@ -191,7 +197,9 @@ async fn a_fence_waits_until_the_others_know_the_chains_without_a_server_that_wa
     }
     assert!(fence.as_mut().now_or_never().is_none(), "server 1 would still show what it has");
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, Known { map: 5, fences: 1 }, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(beat(server, 1, KnownVersions { map: 5, fences: 1 }, 1), Time::NEVER)
+            .await
+            .unwrap();
     }
     assert_eq!(fence.await, Ok(()));
 }
@@ -203,7 +211,7 @@ async fn who_fell_silent_together_is_cut_off_together_and_no_copy_counts_for_not
     let moment = Duration::from_millis(100);
     for server in 1..=3 {
         clock.advance(moment);
-        map.heartbeat(beat(server, 1, Known::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(beat(server, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     }
     let states = async || {
         map.look_after().await.unwrap();
@@ -218,12 +226,12 @@ async fn who_fell_silent_together_is_cut_off_together_and_no_copy_counts_for_not
     for server in [1, 2] {
         map.register(start(server, 2, false), Time::NEVER).await.unwrap();
     }
-    let members = |chart: Chart| chart.chains.iter().map(|chain| chain.members.len()).max();
+    let members = |chart: MapView| chart.chains.iter().map(|chain| chain.members.len()).max();
     assert_eq!(members(map.chart(0, Time::NEVER).await.unwrap().unwrap()), Some(3));
     map.look_after().await.unwrap();
     clock.advance(LEASE * 4);
     for server in [1, 2] {
-        map.heartbeat(beat(server, 2, Known::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(beat(server, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     }
     map.look_after().await.unwrap();
     let chart = map.chart(0, Time::NEVER).await.unwrap().unwrap();
@@ -256,7 +264,7 @@ async fn a_server_that_starts_again_during_a_fence_is_not_cut_off_before_it_coul
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
-    let known = Known { map: 4, fences: 1 };
+    let known = KnownVersions { map: 4, fences: 1 };
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
@@ -268,7 +276,8 @@ async fn a_server_that_starts_again_during_a_fence_is_not_cut_off_before_it_coul
     }
     clock.advance(Duration::from_millis(1));
     assert!(fence.as_mut().now_or_never().is_none());
-    let granted = map.heartbeat(beat(3, 2, Known::default(), 0), Time::NEVER).await.unwrap();
+    let granted =
+        map.heartbeat(beat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     for (server, start) in [(1, 1), (2, 1), (3, 2)] {
         let beat = beat(server, start, granted.news.known, 1);
         map.heartbeat(beat, Time::NEVER).await.unwrap();
@@ -290,7 +299,7 @@ async fn a_fence_that_nobody_confirms_ends_at_its_deadline() {
 async fn waiting_for_news_ends_empty_at_the_deadline_and_full_at_a_change() {
     let (clock, map) = solo();
     three_up(&map).await;
-    let known = Known { map: 4, fences: 0 };
+    let known = KnownVersions { map: 4, fences: 0 };
     let deadline = Time::ZERO + Duration::from_secs(1);
     let mut news = map.news(ServerId(1), Incarnation(1), known, deadline);
     assert!(news.as_mut().now_or_never().is_none());
@@ -315,37 +324,37 @@ async fn the_map_answers_the_same_over_the_wire_through_its_leader() {
     let other = wire::Identity::new(cluster, wire::NodeId(3), wire::Role::Block);
     let nowhere = world::Address::Unix(directory.path().join("nobody"));
     let peers: Vec<(u64, Arc<dyn MapService>)> = vec![
-        (2, Arc::new(MapWire::new(&world, other, &nowhere))),
-        (1, Arc::new(MapWire::new(&world, other, &address))),
+        (2, Arc::new(RemoteMap::new(&world, other, &nowhere))),
+        (1, Arc::new(RemoteMap::new(&world, other, &address))),
     ];
     let client = MapClient::new(&world, peers);
     let soon = || world.clock.now() + Duration::from_secs(5);
     for server in 1..=3 {
         client.register(start(server, 1, true), soon()).await.unwrap();
     }
-    let granted = client.heartbeat(beat(1, 1, Known::default(), 0), soon()).await.unwrap();
+    let granted = client.heartbeat(beat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap();
     assert_eq!(granted.lease, LEASE);
     assert_eq!(
         granted.news,
-        map.heartbeat(beat(1, 1, Known::default(), 0), soon()).await.unwrap().news
+        map.heartbeat(beat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap().news
     );
-    let chart = client.chart(0, soon()).await.unwrap().unwrap();
+    let chart = client.view(0, soon()).await.unwrap().unwrap();
     assert_eq!(Some(chart), map.chart(0, soon()).await.unwrap());
     for server in 1..=3 {
-        let known = Known { map: 4, fences: 1 };
+        let known = KnownVersions { map: 4, fences: 1 };
         client.heartbeat(beat(server, 1, known, 0), soon()).await.unwrap();
         let (server, incarnation) = (ServerId(server), Incarnation(1));
         client.confirm_fences(server, incarnation, 1, soon()).await.unwrap();
     }
     client.fence(Fence(9), soon()).await.unwrap();
-    let ask = SpaceAsk { spent: 1, holds: 0, least: 2, most: 3 };
+    let ask = SpaceRequest { spent: 1, holds: 0, least: 2, most: 3 };
     assert_eq!(client.reserve(Fence(10), ask, soon()).await, Ok(3));
     assert_eq!(client.reserve(Fence(9), ask, soon()).await, Ok(0), "it is fenced");
     let servers = client.servers(soon()).await.unwrap();
     assert_eq!(servers.len(), 3);
     assert_eq!(servers[2].state, ServerState::Up);
     let nothing = world.clock.now() + Duration::from_millis(300);
-    let known = Known { map: 4, fences: 1 };
+    let known = KnownVersions { map: 4, fences: 1 };
     let news = client.news(ServerId(1), Incarnation(1), known, nothing).await;
     assert_eq!(news, Ok(None));
     drop(serving);
@@ -355,7 +364,7 @@ async fn the_map_answers_the_same_over_the_wire_through_its_leader() {
 async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
     let (clock, map) = solo();
     three_up(&map).await;
-    let members = |chart: Chart| -> Vec<u64> {
+    let members = |chart: MapView| -> Vec<u64> {
         chart.chains[0].members.iter().map(|member| member.server.0).collect()
     };
     let chart = || map.chart(0, Time::NEVER);
@@ -363,25 +372,25 @@ async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
     map.look_after().await.unwrap();
     assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2, 3], "a lease is waited out");
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, Known::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(beat(server, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     }
     clock.advance(Duration::from_millis(1));
     map.look_after().await.unwrap();
     assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2]);
-    let late = map.heartbeat(beat(3, 1, Known::default(), 0), Time::NEVER).await;
+    let late = map.heartbeat(beat(3, 1, KnownVersions::default(), 0), Time::NEVER).await;
     assert_eq!(late.unwrap_err(), MapError::Expired(ServerId(3)));
     // The two others start anew; one of them dies at once and is not forsaken before its time.
     for server in [1, 2] {
         map.register(start(server, 2, false), Time::NEVER).await.unwrap();
     }
     clock.advance(LEASE * 2);
-    map.heartbeat(beat(1, 2, Known::default(), 0), Time::NEVER).await.unwrap();
+    map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     map.look_after().await.unwrap();
     assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2], "it may have the newest bytes");
     // From when it is seen to be down it is given four leases.
     map.look_after().await.unwrap();
     clock.advance(LEASE * 4);
-    map.heartbeat(beat(1, 2, Known::default(), 0), Time::NEVER).await.unwrap();
+    map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     map.look_after().await.unwrap();
     let chart = chart().await.unwrap().unwrap();
     assert!(chart.chains.iter().all(|chain| chain.members.len() == 1));
@@ -410,7 +419,7 @@ async fn a_server_is_told_of_groups_that_it_left_until_it_says_that_nothing_of_t
     map.change(add, Time::NEVER).await.unwrap();
     map.register(start(4, 1, true), Time::NEVER).await.unwrap();
     map.change(Change::Drain(ServerId(4)), Time::NEVER).await.unwrap();
-    let beat = || beat(4, 1, Known::default(), 0);
+    let beat = || beat(4, 1, KnownVersions::default(), 0);
     let told = map.heartbeat(beat(), Time::NEVER).await.unwrap().news.chains;
     assert!(!told.is_empty(), "it may have been brought blocks");
     let equal = told.iter().map(|chain| (chain.group, chain.version)).collect();

@@ -8,14 +8,14 @@ use world::Time;
 
 use super::{running, service, start};
 use crate::{
-    disk::{Fence, Space, SpaceAsk},
-    link::Known,
+    disk::{Fence, Space, SpaceRequest},
+    ids::{Incarnation, ServerId},
     map::{MapService, machine::Command},
-    place::{Incarnation, ServerId},
+    protocol::link::KnownVersions,
 };
 
-fn ask(least: u64, most: u64) -> SpaceAsk {
-    SpaceAsk { spent: 0, holds: u64::MAX, least, most }
+fn ask(least: u64, most: u64) -> SpaceRequest {
+    SpaceRequest { spent: 0, holds: u64::MAX, least, most }
 }
 
 proptest! {
@@ -53,7 +53,7 @@ proptest! {
 fn what_a_session_used_of_its_grant_does_not_count_as_held_any_more() {
     let mut map = running();
     let mut grant = |holds, least, room| {
-        let ask = SpaceAsk { spent: 0, holds, least, most: least };
+        let ask = SpaceRequest { spent: 0, holds, least, most: least };
         map.handle(Command::Grant { session: Fence(1), ask, room })
     };
     assert_eq!(grant(0, 90, 100), Ok(90));
@@ -103,7 +103,7 @@ async fn what_was_just_written_is_not_granted_again_while_servers_still_count_it
     let reserve = |session, spent, least| {
         map.reserve(
             Fence(session),
-            SpaceAsk { spent, holds: least, least, most: least },
+            SpaceRequest { spent, holds: least, least, most: least },
             Time::NEVER,
         )
     };
@@ -125,13 +125,13 @@ async fn a_new_leader_hears_how_much_space_there_is_before_it_grants_any() {
     let mut grant = map.reserve(Fence(1), ask, Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     for server in [1, 2, 3].map(ServerId) {
-        let (start, known) = (Incarnation(1), Known { map: u64::MAX, fences: 0 });
+        let (start, known) = (Incarnation(1), KnownVersions { map: u64::MAX, fences: 0 });
         map.confirm(server, start, 0, Time::NEVER).await.unwrap();
         assert!(map.news(server, start, known, Time::NEVER).now_or_never().is_none());
     }
     assert!(grant.as_mut().now_or_never().is_none(), "nobody has told its space");
     for server in 1..=3 {
-        let beat = service::beat(server, 1, Known::default(), 0);
+        let beat = service::beat(server, 1, KnownVersions::default(), 0);
         map.heartbeat(beat, Time::NEVER).await.unwrap();
     }
     assert_eq!(grant.await, Ok(40));
@@ -173,7 +173,7 @@ async fn what_sessions_say_that_they_wrote_may_be_any_number() {
     let (_, map) = service::solo();
     service::three_up(&map).await;
     for session in [1, 2] {
-        let ask = SpaceAsk { spent: u64::MAX, holds: 0, least: 1, most: 1 };
+        let ask = SpaceRequest { spent: u64::MAX, holds: 0, least: 1, most: 1 };
         assert_eq!(map.reserve(Fence(session), ask, Time::NEVER).await, Ok(0));
     }
 }
@@ -182,17 +182,19 @@ async fn what_sessions_say_that_they_wrote_may_be_any_number() {
 async fn before_a_refusal_the_servers_are_asked_for_their_current_space() {
     let (clock, map) = service::solo();
     service::three_up(&map).await;
-    let known = Known { map: u64::MAX, fences: 0 };
+    let known = KnownVersions { map: u64::MAX, fences: 0 };
     let mut polls = [1, 2, 3].map(|id| map.news(ServerId(id), Incarnation(1), known, Time::NEVER));
     assert!(polls.iter_mut().all(|poll| poll.as_mut().now_or_never().is_none()));
     // The last reports say that 50 are free, and a session has written 45 since.
-    let mut grant = map.reserve(Fence(1), SpaceAsk { spent: 45, ..ask(40, 40) }, Time::NEVER);
+    let mut grant = map.reserve(Fence(1), SpaceRequest { spent: 45, ..ask(40, 40) }, Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     clock.advance(Duration::from_millis(1));
     for (server, poll) in (1..).zip(polls) {
         assert!(matches!(poll.now_or_never(), Some(Ok(None))), "the poll ends without news");
         // The 45 were deleted again, so 50 are still free.
-        map.heartbeat(service::beat(server, 1, Known::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(service::beat(server, 1, KnownVersions::default(), 0), Time::NEVER)
+            .await
+            .unwrap();
     }
     assert_eq!(grant.await, Ok(40));
 }

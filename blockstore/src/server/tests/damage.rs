@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
     disk::{BLOCK, PAGE},
-    message::{Freshness, Refusal, Reply, Request},
+    protocol::message::{Freshness, Refusal, Reply, Request},
 };
 
 const BLOCKS: u64 = 64;

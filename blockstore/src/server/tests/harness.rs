@@ -7,14 +7,19 @@ use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
 
 use crate::{
-    bulk::Lines,
     disk::Fence,
-    link::Chain,
-    map::{Chart, MAIN, MapClient, MapConfig, MapServer},
-    message::{Change, Dial, Freshness, Reply, Request, Service, Ticket, Write, Writer, page_sums},
-    place::{ChainVersion, Group, GroupBits, Sequence, ServerId, Volume},
+    ids::{ChainVersion, Group, GroupBits, Sequence, ServerId, Volume},
+    map::{MAIN, MapClient, MapConfig, MapServer, MapView},
+    protocol::{
+        bulk::ConnectionPool,
+        link::Chain,
+        message::{
+            Change, Dial, Freshness, Reply, Request, Service, Ticket, Write, Writer, page_sums,
+        },
+    },
     server::{Server, ServerConfig},
-    store::{Store, mem::MemStore},
+    store::Store,
+    testing::MemStore,
 };
 
 pub(super) const VOLUME: Volume = MAIN;
@@ -28,11 +33,11 @@ pub(super) fn pattern(length: u64, seed: u8) -> Vec<u8> {
 pub(super) struct Cluster {
     world: World,
     map: MapClient,
-    lines: Lines,
+    lines: ConnectionPool,
     dir: Option<PathBuf>,
     memory: BTreeMap<u64, MemStore>,
     servers: BTreeMap<u64, Arc<Server>>,
-    chart: parking_lot::Mutex<Option<Chart>>,
+    chart: parking_lot::Mutex<Option<MapView>>,
 }
 
 impl Cluster {
@@ -54,7 +59,7 @@ impl Cluster {
         };
         let map = MapClient::new(&world, vec![(1, MapServer::solo(&world, config))]);
         let me = Identity::new(ClusterId(7), NodeId(1), Role::Block);
-        let lines = Lines::new(&world, me);
+        let lines = ConnectionPool::new(&world, me);
         let memory = (1..=3).map(|server| (server, MemStore::new(u128::from(server)))).collect();
         let (servers, chart) = (BTreeMap::new(), parking_lot::Mutex::new(None));
         let mut cluster = Self { world, map, lines, dir, memory, servers, chart };
@@ -145,10 +150,10 @@ impl Cluster {
             assert!(self.world.clock.now() < deadline, "the chains do not come to serve");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        *self.chart.lock() = self.map.chart(0, deadline).await.unwrap();
+        *self.chart.lock() = self.map.view(0, deadline).await.unwrap();
     }
 
-    fn chart<R>(&self, look: impl FnOnce(&Chart) -> R) -> R {
+    fn chart<R>(&self, look: impl FnOnce(&MapView) -> R) -> R {
         look(self.chart.lock().as_ref().unwrap())
     }
 

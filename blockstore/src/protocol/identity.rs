@@ -1,0 +1,133 @@
+//! The identity of the volume map: how a block server proves which map its data belongs to, and
+//! what the map reports about the servers that refuse it.
+//!
+//! The rules are in `map::machine::history`, the leader's side in `map::service::admission` and the
+//! block server's side in `server::stamps`.
+
+use crate::{
+    ids::{ChainVersion, Incarnation, ServerId},
+    protocol::link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+};
+
+/// One version of one volume map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stamp {
+    /// The id of the map, chosen at random when the map is created or upgraded.
+    pub map: u128,
+    /// The random number of the leadership that produced `version`. A restored copy of the map
+    /// reuses version numbers, but never under the same epoch.
+    pub epoch: u64,
+    /// The version of the map.
+    pub version: u64,
+}
+
+/// A block that a server stores, as evidence of the chains that the server belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sample {
+    /// The hash of the block's chunk, which determines the group.
+    pub hash: u64,
+    /// The chain version under which the block was written.
+    pub chain: ChainVersion,
+}
+
+/// What a block server requires of the map. The leader checks the claim before each [`Call`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Claim {
+    /// The random number of the server's data directory.
+    pub directory: u128,
+    /// The stamp on the server's disk: the highest version that the server has acted on.
+    pub recorded: Option<Stamp>,
+    /// The newest stamp that this process has received.
+    pub received: Option<Stamp>,
+    /// Sent with the registration of a server that stores blocks but no stamp.
+    pub samples: Vec<Sample>,
+}
+
+/// A request of a block server that returns a lease, chains or an incarnation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Call {
+    /// See [`crate::protocol::link::MapLink::register`].
+    Register(Registration),
+    /// See [`crate::protocol::link::MapLink::heartbeat`].
+    Heartbeat(Heartbeat),
+    /// See [`crate::protocol::link::MapLink::news`].
+    News(ServerId, Incarnation, KnownVersions),
+}
+
+impl Call {
+    /// The block server that calls.
+    #[must_use]
+    pub fn server(&self) -> ServerId {
+        match self {
+            Self::Register(registration) => registration.server,
+            Self::Heartbeat(beat) => beat.server,
+            Self::News(server, ..) => *server,
+        }
+    }
+}
+
+/// The result of a [`Call`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// The result of [`Call::Register`].
+    Registered(Incarnation),
+    /// The result of [`Call::Heartbeat`].
+    Granted(LeaseGrant),
+    /// The result of [`Call::News`].
+    News(Option<MapUpdate>),
+    /// The call was not executed, because the map contradicts the claim of this server or of
+    /// another one. The text gives the cause and the remedy.
+    WrongMap(String),
+}
+
+/// An [`Answer`], and the map that gave it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Checked {
+    /// The result.
+    pub answer: Answer,
+    /// At least as new as the answer. `None` until all coordinators run version 5.
+    pub stamp: Option<Stamp>,
+    /// The map is new and some of its servers have not registered. Those servers may hold the data
+    /// of another map, so an empty server must not record the stamp yet.
+    pub provisional: bool,
+}
+
+impl From<Answer> for Checked {
+    fn from(answer: Answer) -> Self {
+        Self { answer, stamp: None, provisional: false }
+    }
+}
+
+/// A running block server that refuses the map.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MapRefusal {
+    /// The server.
+    pub server: ServerId,
+    /// The cause and the remedy.
+    pub reason: String,
+    /// The map may be the wrong one, so the coordinators do not serve it. `false` if the server's
+    /// directory is foreign to a map that has its own file system.
+    pub suspends: bool,
+}
+
+/// Whether the map can be used, and whether its volume may be formatted.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct MapStatus {
+    /// The current version. `None` until all coordinators run version 5.
+    pub stamp: Option<Stamp>,
+    /// The map records that its volume has a file system; otherwise the volume is new.
+    pub formatted: bool,
+    /// Servers of the map that have never registered.
+    pub absent: Vec<ServerId>,
+    /// Servers that refuse the map.
+    pub refusals: Vec<MapRefusal>,
+}
+
+impl MapStatus {
+    /// Why the coordinators do not serve the map, if they do not.
+    #[must_use]
+    pub fn suspension(&self) -> Option<&str> {
+        self.refusals.iter().find(|refusal| refusal.suspends).map(|refusal| &*refusal.reason)
+    }
+}

@@ -1,0 +1,242 @@
+//! Reads, flushes, and what the head of a chain asks of its members.
+
+use std::sync::Arc;
+
+use world::Time;
+
+use super::Inner;
+use crate::{
+    bug::{self, Bug},
+    chain::Phase,
+    disk::{CHUNK, SECTOR},
+    ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
+    protocol::message::{BlockContent, DedupRecord, Freshness, MAX_BODY, Refusal, Reply, Request},
+    store::{ReadResult, StoreError},
+};
+
+/// A read, as it was asked.
+#[derive(Clone, Copy)]
+pub(super) struct Read {
+    pub(super) group: Group,
+    pub(super) chain: ChainVersion,
+    pub(super) volume: Volume,
+    pub(super) offset: u64,
+    pub(super) length: u32,
+    pub(super) freshness: Freshness,
+}
+
+impl Read {
+    fn check(&self) -> Result<(), Refusal> {
+        let length = u64::from(self.length);
+        let aligned = self.offset.is_multiple_of(SECTOR) && length.is_multiple_of(SECTOR);
+        if !aligned || length == 0 || length > MAX_BODY as u64 {
+            return Err(Refusal::Invalid("a read is whole sectors, at most 4 MiB".to_owned()));
+        }
+        let last = self.offset.checked_add(length - 1);
+        if last.is_none_or(|last| self.offset / CHUNK != last / CHUNK) {
+            return Err(Refusal::Invalid("a read stays within one chunk".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn request(self) -> Request {
+        Request::Read {
+            group: self.group,
+            chain: self.chain,
+            volume: self.volume,
+            offset: self.offset,
+            length: self.length,
+            freshness: self.freshness,
+        }
+    }
+}
+
+impl Inner {
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        read: Read,
+        deadline: Time,
+    ) -> Result<Reply, Refusal> {
+        read.check()?;
+        let seat = self.seat(read.group)?;
+        seat.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
+        seat.machine.lock().serves(read.chain).map_err(|refusal| seat.explain(refusal))?;
+        let found = match self.store.try_read(read.volume, read.offset, read.length) {
+            Some(found) => found,
+            None => {
+                let store = Arc::clone(&self.store);
+                let work = move || store.read(read.volume, read.offset, read.length);
+                match self.world.blocking(work).await {
+                    Ok(found) => found,
+                    Err(error) => {
+                        if let StoreError::Damaged { offset } = error {
+                            self.mend(&seat, BlockId::containing(read.volume, offset));
+                        }
+                        return Err(self.refuse(&error));
+                    }
+                }
+            }
+        };
+        self.world.pass("chain: read").await;
+        // Looked at after the bytes were: whatever they show, the tail must have it.
+        let (dirty, tail) = {
+            let machine = seat.machine.lock();
+            machine.serves(read.chain)?;
+            let shows =
+                read.freshness != Freshness::Strong || bug::is_enabled(Bug::ShowUncommitted);
+            if shows || machine.is_tail() {
+                (None, None)
+            } else {
+                let dirty = machine.dirty(read.volume, read.offset, read.length);
+                (dirty, machine.tail().cloned())
+            }
+        };
+        self.may_show(read.freshness)?;
+        let (Some(order), Some(tail)) = (dirty, tail) else {
+            return Ok(data(read.chain, found));
+        };
+        let peer = self.peer(&tail);
+        let ask = Request::Applied { group: read.group, chain: read.chain };
+        match peer.call(ask, deadline).await {
+            Ok(Reply::Applied { chain, order: there }) if chain == read.chain && there >= order => {
+                Ok(data(read.chain, found))
+            }
+            Ok(Reply::Applied { .. }) => match peer.call(read.request(), deadline).await {
+                Ok(Reply::Refused(refusal)) => Err(refusal),
+                Ok(reply) => Ok(reply),
+                Err(_) => Err(Refusal::Waiting(tail.server)),
+            },
+            Ok(Reply::Refused(refusal)) => Err(refusal),
+            Ok(_) | Err(_) => Err(Refusal::Waiting(tail.server)),
+        }
+    }
+
+    pub(super) async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<Reply, Refusal> {
+        let mut scope = Vec::with_capacity(groups.len());
+        let mut last = ChainVersion(0);
+        for (group, chain) in groups {
+            let seat = self.seat(*group)?;
+            seat.machine.lock().serves(*chain).map_err(|refusal| seat.explain(refusal))?;
+            scope.push(seat.hashes);
+            last = *chain;
+        }
+        if !bug::is_enabled(Bug::FlushNothing) {
+            self.store.commit(scope).await.map_err(|error| self.refuse(&error))?;
+        }
+        for (group, chain) in groups {
+            self.seat(*group)?.machine.lock().serves(*chain)?;
+        }
+        Ok(Reply::Done { chain: last })
+    }
+
+    pub(super) fn applied(&self, group: Group, chain: ChainVersion) -> Result<Reply, Refusal> {
+        let seat = self.seat(group)?;
+        let machine = seat.machine.lock();
+        machine.serves(chain)?;
+        if !machine.is_tail() {
+            return Err(Refusal::Misplaced);
+        }
+        Ok(Reply::Applied { chain, order: machine.applied() })
+    }
+
+    pub(super) async fn list(
+        &self,
+        group: Group,
+        chain: ChainVersion,
+        after: Option<BlockId>,
+    ) -> Result<Reply, Refusal> {
+        let seat = self.seat(group)?;
+        let (seen, swept) = {
+            let machine = seat.machine.lock();
+            machine.at(chain)?;
+            (machine.seen(), machine.swept())
+        };
+        let (store, hashes, page) = (Arc::clone(&self.store), seat.hashes, self.config.page);
+        let listed = self.world.blocking(move || store.list(hashes, after, page)).await;
+        let (blocks, more) = listed.map_err(|error| self.refuse(&error))?;
+        let seen = if more { Vec::new() } else { seen };
+        // Needed from the first block on.
+        let swept = if after.is_some() { Vec::new() } else { swept };
+        Ok(Reply::Blocks { chain, blocks, more, seen, swept })
+    }
+
+    pub(super) async fn fetch(
+        &self,
+        group: Group,
+        chain: ChainVersion,
+        block: BlockId,
+    ) -> Result<Reply, Refusal> {
+        self.seat(group)?.machine.lock().at(chain)?;
+        let store = Arc::clone(&self.store);
+        let fetched = self.world.blocking(move || store.fetch(block)).await;
+        let content = fetched.map_err(|error| self.refuse(&error))?;
+        Ok(Reply::Block { chain, content })
+    }
+
+    pub(super) async fn install(
+        &self,
+        group: Group,
+        chain: ChainVersion,
+        block: BlockId,
+        content: BlockContent,
+        deadline: Time,
+    ) -> Result<Reply, Refusal> {
+        if !content.check() {
+            return Err(Refusal::Garbled);
+        }
+        let seat = self.seat(group)?;
+        seat.check(chain, block.hash())?;
+        seat.machine.lock().at(chain)?;
+        self.stamps.record().await;
+        self.room(deadline).await?;
+        let full = self.fills(content.body.len() as u64);
+        let (installed, phase) = {
+            let mut machine = seat.machine.lock();
+            machine.at(chain)?;
+            match machine.phase() {
+                Phase::Equalizing => {}
+                // It would take the space of those that it is a member of, and stop for want of it.
+                Phase::Joining if full => return Err(Refusal::NoSpace(self.config.server)),
+                Phase::Joining => {}
+                // It was told that all are equal, so it has this; only its answer was lost.
+                Phase::Serving => return Ok(Reply::Done { chain }),
+                Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
+            }
+            let now = machine.stage(block, content);
+            (now.map_or(Ok(()), |content| self.store.install(block, &content)), machine.phase())
+        };
+        installed.map_err(|error| self.refuse(&error))?;
+        if phase == Phase::Joining {
+            // So blocks come as fast as the disk takes them and no faster. Were they to pile up, clients of other chains would
+            // wait behind large commits, and those of this one for all of them when it takes this server in.
+            self.store.commit(vec![seat.hashes]).await.map_err(|error| self.refuse(&error))?;
+        }
+        Ok(Reply::Done { chain })
+    }
+
+    pub(super) async fn serve(
+        &self,
+        group: Group,
+        chain: ChainVersion,
+        seen: &[DedupRecord],
+    ) -> Result<Reply, Refusal> {
+        let seat = self.seat(group)?;
+        seat.machine.lock().at(chain)?;
+        self.stamps.record().await;
+        let installed = {
+            let mut machine = seat.machine.lock();
+            let staged = machine.settle(chain, seen)?;
+            staged.iter().try_for_each(|(block, content)| self.store.install(*block, content))
+        };
+        installed.map_err(|error| self.refuse(&error))?;
+        let commit = self.store.commit(vec![seat.hashes]);
+        commit.await.map_err(|error| self.refuse(&error))?;
+        seat.machine.lock().serve(chain)?;
+        seat.moved();
+        Ok(Reply::Done { chain })
+    }
+}
+
+fn data(chain: ChainVersion, found: ReadResult) -> Reply {
+    Reply::Data { chain, sums: found.sums, body: found.body }
+}

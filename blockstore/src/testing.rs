@@ -1,0 +1,16 @@
+//! Test doubles, for this crate and for the crates built on it. None of them stores data durably.
+//!
+//! - [`MemoryDisk`] replaces the whole block store behind [`crate::VirtualDisk`].
+//! - [`MemStore`] replaces the storage engine of one block server.
+//! - [`crate::map::MapServer::solo`] runs the volume map without replication.
+
+mod mem_store;
+mod memory_disk;
+mod solo_log;
+#[cfg(test)]
+mod transcripts;
+
+pub use mem_store::MemStore;
+pub use memory_disk::{MemoryDisk, MemorySession};
+#[cfg(test)]
+pub(crate) use solo_log::SoloLog;
