@@ -4,9 +4,9 @@
 //! through: the leader asks its driver for one chunk at a time, the follower gives each to its driver to be written.
 
 use crate::bug::{self, Bug};
+use crate::checkpoint_receiver::{Incoming, Taken};
 use crate::effect::Effect;
 use crate::ids::{Index, MemberId, Round, Sequence};
-use crate::incoming::{Incoming, Taken};
 use crate::message::{Body, Checkpoint, Chunk, Install, InstallReply, Outcome};
 use crate::node::{Node, State};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::bug::{self, Bug};
+use crate::checkpoint_sender::Read;
 use crate::effect::{Effect, Refusal};
 use crate::ids::{Index, MemberId, Round, Sequence, Ticket};
 use crate::lease::Lease;
@@ -17,7 +18,6 @@ use crate::message::{AppendReply, Entry, Outcome, Payload};
 use crate::node::{Node, State};
 use crate::progress::{Next, Progress, View};
 use crate::read::Reads;
-use crate::sending::Read;
 use crate::transfer::Transfer;
 
 pub(crate) struct Leader {

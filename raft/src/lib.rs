@@ -40,18 +40,19 @@
 //! window; when to take a checkpoint; to say, with [`HardState::rebuilding`], that a disk holds less than was promised.
 //! Network members are known to be of the same cluster; messages may otherwise say anything.
 
-mod ask;
 mod bug;
 mod candidate;
 mod checkpoint;
+mod checkpoint_receiver;
+mod checkpoint_sender;
 pub mod codec;
 mod compat;
 mod config;
 mod configuration;
 mod effect;
 mod follower;
+mod follower_read;
 mod ids;
-mod incoming;
 mod leader;
 mod lease;
 mod log;
@@ -65,7 +66,6 @@ mod read;
 mod rebuild;
 mod receive;
 mod rng;
-mod sending;
 mod status;
 mod transfer;
 

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
-use crate::ask::Asks;
 use crate::bug::{self, Bug};
 use crate::candidate::Candidate;
+use crate::checkpoint_receiver::Incoming;
 use crate::config::Config;
 use crate::configuration::Configuration;
 use crate::effect::{Effect, Event, HardState, Persist, Stored};
 use crate::follower::Follower;
+use crate::follower_read::Asks;
 use crate::ids::{Index, MemberId, Sequence, Serial, Term};
-use crate::incoming::Incoming;
 use crate::leader::Leader;
 use crate::log::Log;
 use crate::message::{Body, Entry, Message};

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::checkpoint_sender::{Read, Sending};
 use crate::ids::{Index, Round, Serial};
 use crate::log::Log;
 use crate::message::{Append, Body, Checkpoint, Chunk, Conflict, InstallReply, Position};
 use crate::rebuild::Rebuilding;
-use crate::sending::{Read, Sending};
 
 #[derive(Debug)]
 pub(crate) enum Mode {

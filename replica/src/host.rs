@@ -1,6 +1,13 @@
 //! The handle of a hosted state machine: start, propose, read, look, change the group, stop. The
 //! protocol is the raft room's, the commands are the machine's.
 
+mod apply;
+mod bootstrap;
+mod command;
+mod driver;
+pub(crate) mod runtime;
+mod upgrade;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
@@ -18,20 +25,18 @@ use wire::{Identity, NodeId, Version};
 use world::{Time, World};
 
 use crate::{
-    apply::Machine,
-    checkpoint::Files,
     config::{GroupConfig, member},
-    driver::{Core, Reply, Request, Shared},
     error::Error,
-    founding,
-    log::Recovered,
+    host::apply::Machine,
+    host::driver::{Core, Reply, Request, Shared},
+    host::runtime::{Member, Runtime, Work},
     machine::StateMachine,
-    members::Change,
-    runtime::{Member, Runtime, Work},
+    membership::Change,
+    net::transport::{Inbox, Order, Transport},
     session::{Caller, ClientId},
     status::{Role, Status},
-    transport::{Inbox, Order, Transport},
-    upgrade,
+    storage::checkpoint::Files,
+    storage::log::Recovered,
 };
 
 /// A state machine on this node of its group. Cheap to clone; when the last clone is dropped the
@@ -145,7 +150,7 @@ impl<M: StateMachine> Host<M> {
         shared.reached(&shared.machine.lock());
         transport.attach(shared.config.group, Arc::new(Arrivals(Arc::downgrade(&shared))));
         if rebuilding {
-            let asks = founding::run(world.clone(), Arc::downgrade(&shared), opened.voters);
+            let asks = bootstrap::run(world.clone(), Arc::downgrade(&shared), opened.voters);
             world.spawn("raft founding", asks);
         }
         world.spawn("raft upgrade", upgrade::run(world.clone(), Arc::downgrade(&shared)));

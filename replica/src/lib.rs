@@ -25,40 +25,29 @@
 //! - A checkpoint is written while commands go on, and travels in pieces: neither side holds it in
 //!   memory. A transfer that broke goes on where it stopped.
 
-mod apply;
 pub mod bug;
-mod checkpoint;
 mod client;
-mod command;
 mod config;
-mod driver;
 mod error;
-mod founding;
 mod host;
-mod line;
-mod local;
-mod log;
-mod look;
 mod machine;
-mod members;
-mod mesh;
-mod runtime;
+mod membership;
+mod net;
 mod session;
 mod status;
-mod transport;
-mod upgrade;
+mod storage;
 
 pub use client::{Client, Door};
 pub use config::{GroupConfig, GroupId};
 pub use error::Error;
 pub use host::Host;
-pub use local::{LocalMesh, LocalTransport};
-pub use look::{Look, look, order};
+pub use host::runtime::Runtime;
 pub use machine::{Damaged, Image, StateMachine, read_whole};
-pub use members::Change;
-pub use mesh::{Mesh, PeersService};
+pub use membership::Change;
+pub use net::admin::{Look, look, order};
+pub use net::local::{LocalMesh, LocalTransport};
+pub use net::mesh::{Mesh, PeersService};
+pub use net::transport::{Inbox, Order, Transport};
 pub use raft::{Index, Message, ReadMode, Term};
-pub use runtime::Runtime;
 pub use session::{CallNumber, Caller, ClientId};
 pub use status::{Follower, Role, Status};
-pub use transport::{Inbox, Order, Transport};

@@ -2,8 +2,8 @@
 
 use std::{path::Path, time::Duration};
 
-use crate::common::{CLUSTER, Sum, number};
-use crate::faulty;
+use crate::testing::cluster::{CLUSTER, Sum, number};
+use crate::testing::faulty_disk;
 use replica::{GroupConfig, GroupId, Host, LocalMesh, Runtime};
 use wire::{Identity, NodeId, Role};
 use world::World;
@@ -49,7 +49,7 @@ async fn add_to_all(world: &World, hosts: &[Host<Sum>], times: u64) {
 async fn groups_share_syncs_and_each_has_its_own_state_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
-    let fault = faulty::install(&mut world);
+    let fault = faulty_disk::install(&mut world);
     let (runtime, hosts) = open(&world, dir.path()).await;
     let before = fault.syncs();
     add_to_all(&world, &hosts, 20).await;
@@ -90,7 +90,7 @@ async fn one_stopped_group_leaves_the_others_alone() {
 async fn a_failed_disk_stops_every_group() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
-    let fault = faulty::install(&mut world);
+    let fault = faulty_disk::install(&mut world);
     let (_runtime, hosts) = open(&world, dir.path()).await;
     fault.fail_syncs();
     let soon = world.clock.now() + Duration::from_secs(10);

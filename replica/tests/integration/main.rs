@@ -6,13 +6,11 @@
     reason = "tests drive the real machine, and may panic"
 )]
 
-mod common;
-mod crash;
-mod faulty;
+mod exactly_once;
 mod groups;
-mod members;
-mod once;
-mod one;
-mod power;
-mod three;
+mod membership;
+mod power_loss;
+mod single_node;
+mod testing;
+mod three_nodes;
 mod upgrade;

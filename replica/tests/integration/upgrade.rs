@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::common::Cluster;
+use crate::testing::cluster::Cluster;
 use replica::Error;
 use wire::{NodeId, VERSIONS, Version};
 

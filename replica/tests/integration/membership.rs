@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::common::{Cluster, number};
+use crate::testing::cluster::{Cluster, number};
 use replica::{Change, Error, ReadMode, Status};
 use wire::NodeId;
 

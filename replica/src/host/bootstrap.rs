@@ -19,10 +19,10 @@ use wire::NodeId;
 use world::World;
 
 use crate::{
-    driver::{Core, Shared},
     error::Error,
+    host::driver::{Core, Shared},
+    host::runtime::Work,
     machine::StateMachine,
-    runtime::Work,
     status::Status,
 };
 

@@ -7,7 +7,7 @@ use raft::Message;
 use wire::NodeId;
 use world::Time;
 
-use crate::{config::GroupId, error::Error, members::Change, status::Status};
+use crate::{config::GroupId, error::Error, membership::Change, status::Status};
 
 /// What an operator asks of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

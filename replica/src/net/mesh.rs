@@ -17,23 +17,12 @@ use world::{Address, Task, Time, World};
 
 use crate::{
     config::{GroupId, node},
-    line::{Line, Together},
-    look::{self, failed},
-    transport::{Inbox, Transport},
+    net::admin::{self, failed},
+    net::send_queue::{Line, Together},
+    net::transport::{Inbox, Transport},
 };
 
-pub(crate) mod proto {
-    #![expect(
-        unreachable_pub,
-        unused_qualifications,
-        clippy::allow_attributes_without_reason,
-        clippy::too_many_lines,
-        reason = "generated"
-    )]
-    tonic::include_proto!("plumeria.replica");
-}
-
-use proto::{
+use super::proto::{
     Delivered, Envelope, Order, Ordered, Parcel, Question, Rows,
     peers_client::PeersClient,
     peers_server::{Peers, PeersServer},
@@ -125,7 +114,7 @@ impl Transport for Mesh {
         let address = self.peers.lock().get(&node).map(|peer| peer.address.clone());
         let (world, me) = (self.world.clone(), self.me);
         Box::pin(async move {
-            let looks = look::look(&world, me, &address?, deadline).await.ok()?;
+            let looks = admin::look(&world, me, &address?, deadline).await.ok()?;
             looks.into_iter().map(|look| look.status).find(|status| status.group == group)
         })
     }
@@ -240,7 +229,7 @@ impl Peers for Arrivals {
         let inboxes: Vec<_> = self.inboxes()?.0.lock().values().cloned().collect();
         let rows = inboxes.iter().filter_map(|inbox| {
             let status = inbox.status()?;
-            Some(look::row(&status, &inbox.book()))
+            Some(admin::row(&status, &inbox.book()))
         });
         Ok(Response::new(Rows { rows: rows.collect() }))
     }
@@ -250,7 +239,7 @@ impl Peers for Arrivals {
         if !operator {
             return Err(Status::permission_denied("only an operator's command gives orders"));
         }
-        let (order, group, patience) = look::order_of(request.into_inner())?;
+        let (order, group, patience) = admin::order_of(request.into_inner())?;
         let inbox = self.inboxes()?.0.lock().get(&group).cloned();
         let inbox = inbox.ok_or_else(|| Status::not_found(format!("there is no group {group}")))?;
         let deadline = self.world.clock.now() + patience;

@@ -1,6 +1,6 @@
 //! Three hosts: replication, loss of the leader, catching up, over both transports.
 
-use crate::common::{Cluster, number};
+use crate::testing::cluster::{Cluster, number};
 use replica::Error;
 use wire::NodeId;
 

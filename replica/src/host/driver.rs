@@ -23,17 +23,17 @@ use wire::{NodeId, Version};
 use world::{Time, World};
 
 use crate::{
-    apply::{Machine, Step},
-    checkpoint::Files,
-    command::Command,
     config::{GroupConfig, member, node},
     error::Error,
+    host::apply::{Machine, Step},
+    host::command::Command,
+    host::runtime::{Member, Runtime, Work},
     machine::StateMachine,
-    members::Change,
-    runtime::{Member, Runtime, Work},
+    membership::Change,
+    net::transport::Transport,
     session::{Caller, LogTime},
     status::{Follower, Role, Status},
-    transport::Transport,
+    storage::checkpoint::Files,
 };
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use wire::{NodeId, Version};
 
 use crate::{
-    members,
+    membership,
     session::{CallNumber, Caller, ClientId, LogTime},
 };
 
@@ -56,7 +56,7 @@ impl Command {
             }
             Self::Book(book) => {
                 out.put_u8(BOOK);
-                out.put_slice(&members::encode_book(book));
+                out.put_slice(&membership::encode_book(book));
             }
             Self::GoOver(version) => {
                 out.put_u8(GO_OVER);
@@ -81,7 +81,7 @@ impl Command {
                 let floor = CallNumber(bytes.get_u64_le());
                 Some(Self::Call(stamp, Caller { client, number, floor }, bytes))
             }
-            (BOOK, _) => members::decode_book(bytes).map(Self::Book),
+            (BOOK, _) => membership::decode_book(bytes).map(Self::Book),
             (GO_OVER, 2) => Some(Self::GoOver(Version(bytes.get_u16_le()))),
             _ => None,
         }

@@ -10,10 +10,10 @@ use world::{Address, Time, World};
 use crate::{
     config::GroupId,
     error::Error,
-    members::Change,
-    mesh::proto::{self, Ordered, Question, Row, order::Kind, peers_client::PeersClient},
+    membership::Change,
+    net::proto::{self, Ordered, Question, Row, order::Kind, peers_client::PeersClient},
+    net::transport::Order,
     status::{Follower, Role, Status},
-    transport::Order,
 };
 
 /// An order is tried for no longer than this.

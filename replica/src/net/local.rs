@@ -15,8 +15,8 @@ use world::{Time, World};
 
 use crate::{
     config::GroupId,
+    net::transport::{Inbox, Transport},
     status::Status,
-    transport::{Inbox, Transport},
 };
 
 /// Messages that may wait on one thread.

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use crate::common::{CLUSTER, GROUP, Sum, number};
-use crate::power::PowerDisk;
+use crate::testing::cluster::{CLUSTER, GROUP, Sum, number};
+use crate::testing::power_disk::PowerDisk;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -18,15 +18,15 @@ use raft::{Checkpoint, Configuration, Entry, Event, Payload, Position};
 use wire::{NodeId, Version, Versions};
 
 use crate::{
-    checkpoint::Files,
-    command::Command,
-    driver::{Reply, Shared, Waiter},
     error::{Error, REBUILD},
+    host::command::Command,
+    host::driver::{Reply, Shared, Waiter},
+    host::runtime::Work,
     machine::{Damaged, StateMachine},
-    members,
-    runtime::Work,
+    membership,
     session::Sessions,
     status::Role,
+    storage::checkpoint::Files,
 };
 
 /// A checkpoint is taken after this many bytes of commands at the latest.
@@ -117,7 +117,7 @@ impl<M: StateMachine> Machine<M> {
         self.go_over(Version(u16::from_le_bytes(version))).map_err(Damaged)?;
         let sessions = read_table(&mut from)?;
         self.sessions = Sessions::decode(sessions).map_err(|odd| Damaged(odd.to_owned()))?;
-        self.book = members::decode_book(read_table(&mut from)?)
+        self.book = membership::decode_book(read_table(&mut from)?)
             .ok_or_else(|| Damaged("the addresses cannot be read".to_owned()))?;
         self.machine.restore(&mut from)?;
         self.applied = checkpoint.last;
@@ -183,7 +183,7 @@ impl<M: StateMachine> Machine<M> {
         let image = self.machine.checkpoint();
         move |out| {
             out.write_all(&version.0.to_le_bytes())?;
-            for table in [sessions.encode(), members::encode_book(&book)] {
+            for table in [sessions.encode(), membership::encode_book(&book)] {
                 out.write_all(&(table.len() as u64).to_le_bytes())?;
                 out.write_all(&table)?;
             }

@@ -33,8 +33,8 @@ use raft::{
     Term, Ticket, codec,
 };
 
-use crate::actor::Actor;
-use crate::words;
+use crate::describe;
+use crate::member::Actor;
 
 #[derive(Default)]
 pub(crate) struct Stage {
@@ -275,10 +275,10 @@ impl Stage {
             let link = (message.from.0, message.to.0);
             let up = self.actors.get(&link.1).is_some_and(|a| a.node.is_some());
             if self.cut.contains(&link) || !up {
-                self.told.push(format!("{} (lost)", words::message(&message)));
+                self.told.push(format!("{} (lost)", describe::message(&message)));
                 continue;
             }
-            self.told.push(words::message(&message));
+            self.told.push(describe::message(&message));
             // Through bytes, as between processes.
             let message = codec::decode(codec::encode(&message)).expect("a sound message");
             self.event(link.1, Event::Received(message));
@@ -301,7 +301,7 @@ impl Stage {
                 None => format!("n{id} down"),
                 Some(node) => {
                     let terms: Vec<u64> = node.entries().map(|e| e.term.0).collect();
-                    words::status(&node.status(), &terms, shift(self.now, actor.ahead))
+                    describe::status(&node.status(), &terms, shift(self.now, actor.ahead))
                 }
             });
         }
@@ -317,7 +317,7 @@ impl Stage {
             match effect {
                 Effect::Send(message) => self.under_way.push(message),
                 other => {
-                    self.told.push(format!("  n{id} {}", words::effect(&other)));
+                    self.told.push(format!("  n{id} {}", describe::effect(&other)));
                     if let Some(event) = self.actor(id).act(other) {
                         self.event(id, event);
                     }

@@ -2,8 +2,8 @@
 
 use std::{fs, time::Duration};
 
-use crate::common::{Cluster, number};
-use crate::faulty;
+use crate::testing::cluster::{Cluster, number};
+use crate::testing::faulty_disk;
 use replica::{Error, Role};
 use wire::NodeId;
 
@@ -123,7 +123,7 @@ async fn a_deadline_that_passed_is_said() {
 async fn a_failed_sync_stops_the_node_and_is_not_tried_again() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
-    let fault = faulty::install(&mut cluster.world);
+    let fault = faulty_disk::install(&mut cluster.world);
     cluster.start_all().await;
     cluster.add(1).await;
     fault.fail_syncs();

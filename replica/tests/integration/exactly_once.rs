@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use crate::common::{Cluster, number};
+use crate::testing::cluster::{Cluster, number};
 use async_trait::async_trait;
 use bytes::Bytes;
 use replica::{CallNumber, Caller, Client, ClientId, Door, Error, Host};
@@ -118,7 +118,7 @@ async fn a_follower_that_was_sent_a_checkpoint_knows_the_replies_too() {
 
 /// A way to a host that loses every third answer, after the command has happened.
 struct Lossy {
-    host: Host<crate::common::Sum>,
+    host: Host<crate::testing::cluster::Sum>,
     count: AtomicU64,
 }
 

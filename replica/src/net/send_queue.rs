@@ -19,7 +19,7 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::mesh::proto::{Envelope, Parcel};
+use crate::net::proto::{Envelope, Parcel};
 
 /// Messages that may wait for one peer.
 const WAITING: usize = 4096;

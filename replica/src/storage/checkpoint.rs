@@ -26,7 +26,7 @@ use crate::{
     bug::{self, Bug},
     config::GroupId,
     error::{Error, REBUILD},
-    log::{Owner, check_version, seal_header, u64_at},
+    storage::log::{Owner, check_version, seal_header, u64_at},
 };
 
 const MAGIC: &[u8; 8] = b"PLMRCKPT";

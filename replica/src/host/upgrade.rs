@@ -14,7 +14,7 @@ use wire::Version;
 use world::World;
 
 use crate::{
-    driver::{Request, Shared},
+    host::driver::{Request, Shared},
     machine::StateMachine,
     status::Role,
 };

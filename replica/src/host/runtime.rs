@@ -23,11 +23,11 @@ use wire::{Identity, NodeId};
 use world::{Disk, File, OpenMode, Time, World};
 
 use crate::{
-    checkpoint::Files,
     config::GroupId,
     error::Error,
-    line::Together,
-    log::{Log, Owner, Recovered},
+    net::send_queue::Together,
+    storage::checkpoint::Files,
+    storage::log::{Log, Owner, Recovered},
 };
 
 /// A group, as the thread and the timer see it.
