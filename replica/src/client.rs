@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// One node of the group as its clients reach it: a [`Host`] of this process, or a service that
 /// passes calls on to one.
 #[async_trait]
-pub trait Door: Send + Sync {
+pub trait Endpoint: Send + Sync {
     /// As [`Host::enrol`].
     async fn enrol(&self, deadline: Time) -> Result<ClientId, Error>;
 
@@ -42,7 +42,7 @@ pub trait Door: Send + Sync {
 }
 
 #[async_trait]
-impl<M: StateMachine> Door for Host<M> {
+impl<M: StateMachine> Endpoint for Host<M> {
     async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
         Host::enrol(self, deadline).await
     }
@@ -55,7 +55,7 @@ impl<M: StateMachine> Door for Host<M> {
 /// A client of a group, with a session of its own. Calls may run side by side.
 pub struct Client {
     world: World,
-    doors: Vec<(NodeId, Arc<dyn Door>)>,
+    doors: Vec<(NodeId, Arc<dyn Endpoint>)>,
     /// Who answered last, by place in `doors`.
     leader: AtomicUsize,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
@@ -127,7 +127,7 @@ impl Client {
     /// # Panics
     /// If there are none.
     #[must_use]
-    pub fn new(world: &World, doors: Vec<(NodeId, Arc<dyn Door>)>) -> Self {
+    pub fn new(world: &World, doors: Vec<(NodeId, Arc<dyn Endpoint>)>) -> Self {
         assert!(!doors.is_empty(), "a group has at least one node");
         let session = tokio::sync::Mutex::new(None);
         Self { world: world.clone(), doors, leader: AtomicUsize::new(0), session }
@@ -144,7 +144,7 @@ impl Client {
             let session = self.session(deadline).await?;
             let begin = self.world.until(deadline, session.begin());
             let open = begin.await.map_err(|_| Error::Deadline)?;
-            let ask = |door: Arc<dyn Door>, until| {
+            let ask = |door: Arc<dyn Endpoint>, until| {
                 let (caller, command) = (open.caller(), command.clone());
                 async move { door.call(caller, command, until).await }
             };
@@ -166,7 +166,7 @@ impl Client {
         if let Some(session) = &*session {
             return Ok(session.clone());
         }
-        let ask = |door: Arc<dyn Door>, until| async move { door.enrol(until).await };
+        let ask = |door: Arc<dyn Endpoint>, until| async move { door.enrol(until).await };
         let client = self.ask(deadline, ask).await.map_err(|(error, _)| error)?;
         let calls = Mutex::default();
         let fresh = Arc::new(Session { client, calls, answered: Notify::new() });
@@ -186,7 +186,7 @@ impl Client {
     async fn ask<R, F>(
         &self,
         deadline: Time,
-        ask: impl Fn(Arc<dyn Door>, Time) -> F,
+        ask: impl Fn(Arc<dyn Endpoint>, Time) -> F,
     ) -> Result<R, (Error, bool)>
     where
         F: Future<Output = Result<R, Error>>,

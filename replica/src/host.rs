@@ -32,7 +32,7 @@ use crate::{
     host::runtime::{Member, Runtime, Work},
     machine::StateMachine,
     membership::Change,
-    net::transport::{Inbox, Order, Transport},
+    net::transport::{AdminCommand, Inbox, Transport},
     session::{Caller, ClientId},
     status::{Role, Status},
     storage::checkpoint::Files,
@@ -123,7 +123,7 @@ impl<M: StateMachine> Host<M> {
             |error: raft::Error| Error::Refused(format!("{}: {error}", config.dir.display()));
         let settings = config.raft(&opened.voters);
         let rebuilding = opened.stored.hard.rebuilding;
-        let node = Node::new(settings, world.dice.roll(), opened.stored).map_err(refused)?;
+        let node = Node::new(settings, world.rng().next_u64(), opened.stored).map_err(refused)?;
         let shared = Arc::new_cyclic(|itself: &Weak<Shared<M>>| {
             let group: Weak<dyn Member> = itself.clone();
             Shared {
@@ -365,13 +365,13 @@ impl<M: StateMachine> Inbox for Arrivals<M> {
         book
     }
 
-    fn order(&self, order: Order, deadline: Time) -> BoxFuture<'static, Result<(), Error>> {
+    fn order(&self, order: AdminCommand, deadline: Time) -> BoxFuture<'static, Result<(), Error>> {
         let shared = self.0.upgrade();
         Box::pin(async move {
             let shared = shared.ok_or_else(|| Error::Stopped("it is gone".to_owned()))?;
             match order {
-                Order::Change(change) => shared.change(change, deadline).await,
-                Order::Transfer(to) => {
+                AdminCommand::Change(change) => shared.change(change, deadline).await,
+                AdminCommand::Transfer(to) => {
                     shared.ask(deadline, |reply| Request::Transfer(to, reply)).await
                 }
             }

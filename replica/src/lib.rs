@@ -27,6 +27,7 @@
 
 pub mod bug;
 mod client;
+mod compat;
 mod config;
 mod error;
 mod host;
@@ -37,17 +38,20 @@ mod session;
 mod status;
 mod storage;
 
-pub use client::{Client, Door};
+pub use client::{Client, Endpoint};
 pub use config::{GroupConfig, GroupId};
 pub use error::Error;
 pub use host::Host;
 pub use host::runtime::Runtime;
 pub use machine::{Damaged, Image, StateMachine, read_whole};
 pub use membership::Change;
-pub use net::admin::{Look, look, order};
+pub use net::admin::{GroupReport, fetch_status, send_admin_command};
 pub use net::local::{LocalMesh, LocalTransport};
 pub use net::mesh::{Mesh, PeersService};
-pub use net::transport::{Inbox, Order, Transport};
+pub use net::transport::{AdminCommand, Inbox, Transport};
 pub use raft::{Index, Message, ReadMode, Term};
 pub use session::{CallNumber, Caller, ClientId};
 pub use status::{Follower, Role, Status};
+
+#[doc(hidden)]
+pub use compat::*;

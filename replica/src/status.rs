@@ -29,7 +29,7 @@ pub enum Role {
 impl Role {
     /// Whether this node leads and knows all that was ever acknowledged.
     #[must_use]
-    pub fn leads(self) -> bool {
+    pub fn is_ready_leader(self) -> bool {
         matches!(self, Self::Leader { ready: true, .. })
     }
 }

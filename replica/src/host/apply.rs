@@ -129,7 +129,7 @@ impl<M: StateMachine> Machine<M> {
     /// From here on `version` may be used.
     fn go_over(&mut self, version: Version) -> Result<(), String> {
         if version > self.versions.newest {
-            let refusal = self.versions.refusal(version);
+            let refusal = self.versions.explain_unsupported(version);
             return Err(format!(
                 "all others of the group have gone over to a newer release: {refusal}"
             ));

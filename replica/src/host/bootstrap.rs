@@ -98,7 +98,7 @@ impl<M: StateMachine> Shared<M> {
         let noted = |reply| Work::Found(voters, hard, reply);
         self.runtime.prepare(self.config.group, noted).await?;
         let settings = self.config.raft(founders);
-        let node = Node::new(settings, self.world.dice.roll(), Stored::default())
+        let node = Node::new(settings, self.world.rng().next_u64(), Stored::default())
             .map_err(|error| Error::Refused(error.to_string()))?;
         self.look(|core| core.replace(node));
         self.event(Event::Wake);

@@ -33,7 +33,7 @@ pub(crate) async fn run<M: StateMachine>(world: World, shared: Weak<Shared<M>>) 
         if status.role == Role::Stopped || status.version >= status.versions.newest {
             return;
         }
-        if status.role.leads()
+        if status.role.is_ready_leader()
             && let Some(version) = shared.known_by_all().await
             && version > status.version
         {

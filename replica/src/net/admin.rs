@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     membership::Change,
     net::proto::{self, Ordered, Question, Row, order::Kind, peers_client::PeersClient},
-    net::transport::Order,
+    net::transport::AdminCommand,
     status::{Follower, Role, Status},
 };
 
@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A group of another process's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct GroupReport {
     /// How it is.
     pub status: Status,
     /// Where the group's members are reached, as far as it was said when members were added.
@@ -32,12 +32,12 @@ pub struct Look {
 ///
 /// # Errors
 /// If the node does not answer before the deadline.
-pub async fn look(
+pub async fn fetch_status(
     world: &World,
     me: Identity,
     address: &Address,
     deadline: Time,
-) -> Result<Vec<Look>, wire::Error> {
+) -> Result<Vec<GroupReport>, wire::Error> {
     let mut client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
     let call = |request| async move { client.look(request).await };
     let answer = wire::unary(world, deadline, Question {}, call).await?;
@@ -49,18 +49,18 @@ pub async fn look(
 /// # Errors
 /// Outside: the node was not reached, or did not answer in time. Inside: it did not do it;
 /// [`Error::NotLeader`] says who may.
-pub async fn order(
+pub async fn send_admin_command(
     world: &World,
     me: Identity,
     address: &Address,
-    (group, order): (GroupId, Order),
+    (group, order): (GroupId, AdminCommand),
     deadline: Time,
 ) -> Result<Result<(), Error>, wire::Error> {
     let mut client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
     let (kind, node, address) = match order {
-        Order::Transfer(node) => (Kind::Transfer, node, String::new()),
-        Order::Change(Change::Add { node, address }) => (Kind::Add, node, address),
-        Order::Change(Change::Remove(node)) => (Kind::Remove, node, String::new()),
+        AdminCommand::Transfer(node) => (Kind::Transfer, node, String::new()),
+        AdminCommand::Change(Change::Add { node, address }) => (Kind::Add, node, address),
+        AdminCommand::Change(Change::Remove(node)) => (Kind::Remove, node, String::new()),
     };
     // A little less, so that the node's own word comes before this side gives up.
     let left = deadline.since(world.clock.now()) * 19 / 20;
@@ -95,17 +95,19 @@ pub(crate) fn failed(error: &Error) -> Ordered {
 }
 
 /// Reads an order: what, for which group, and for how long it is to be tried.
-pub(crate) fn order_of(message: proto::Order) -> Result<(Order, GroupId, Duration), Failure> {
+pub(crate) fn order_of(
+    message: proto::Order,
+) -> Result<(AdminCommand, GroupId, Duration), Failure> {
     let node = NodeId(message.node);
     let kind = message.kind();
     let proto::Order { group, patience_ms, address, .. } = message;
     let order = match kind {
-        Kind::Transfer => Order::Transfer(node),
+        Kind::Transfer => AdminCommand::Transfer(node),
         Kind::Add => {
             address.parse::<Address>().map_err(|odd| Failure::invalid_argument(odd.to_string()))?;
-            Order::Change(Change::Add { node, address })
+            AdminCommand::Change(Change::Add { node, address })
         }
-        Kind::Remove => Order::Change(Change::Remove(node)),
+        Kind::Remove => AdminCommand::Change(Change::Remove(node)),
         Kind::None => return Err(Failure::invalid_argument("no such order")),
     };
     Ok((order, GroupId(group), Duration::from_millis(patience_ms).min(PATIENCE)))
@@ -156,7 +158,7 @@ fn place((node, address): (&NodeId, &String)) -> proto::Place {
     proto::Place { node: node.0, address: address.clone() }
 }
 
-fn looked(row: Row) -> Look {
+fn looked(row: Row) -> GroupReport {
     let term = Term(row.term);
     let leader = (row.leader != 0).then_some(NodeId(row.leader));
     let nodes = |nodes: Vec<u64>| nodes.into_iter().map(NodeId).collect();
@@ -195,5 +197,5 @@ fn looked(row: Row) -> Look {
         stopped: Some(row.stopped).filter(|why| !why.is_empty()),
     };
     let book = row.book.into_iter().map(|place| (NodeId(place.node), place.address)).collect();
-    Look { status, book }
+    GroupReport { status, book }
 }

@@ -36,7 +36,7 @@ pub struct LocalMesh(Arc<Hub>);
 #[derive(Default)]
 struct Hub {
     inboxes: Mutex<BTreeMap<(GroupId, NodeId), Arc<dyn Inbox>>>,
-    cut: Mutex<BTreeSet<NodeId>>,
+    isolated: Mutex<BTreeSet<NodeId>>,
 }
 
 impl LocalMesh {
@@ -53,13 +53,13 @@ impl LocalMesh {
     }
 
     /// Loses all messages from and to `node` from now on.
-    pub fn cut(&self, node: NodeId) {
-        self.0.cut.lock().insert(node);
+    pub fn isolate(&self, node: NodeId) {
+        self.0.isolated.lock().insert(node);
     }
 
-    /// Ends [`LocalMesh::cut`].
+    /// Ends [`LocalMesh::isolate`].
     pub fn heal(&self, node: NodeId) {
-        self.0.cut.lock().remove(&node);
+        self.0.isolated.lock().remove(&node);
     }
 }
 
@@ -72,8 +72,8 @@ pub struct LocalTransport {
 impl Transport for LocalTransport {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         {
-            let cut = self.hub.cut.lock();
-            if cut.contains(&self.me) || cut.contains(&to) {
+            let isolated = self.hub.isolated.lock();
+            if isolated.contains(&self.me) || isolated.contains(&to) {
                 return;
             }
         }
@@ -93,12 +93,12 @@ impl Transport for LocalTransport {
     }
 
     fn peek(&self, group: GroupId, node: NodeId, _: Time) -> BoxFuture<'static, Option<Status>> {
-        let is_cut = {
-            let cut = self.hub.cut.lock();
-            cut.contains(&self.me) || cut.contains(&node)
+        let is_isolated = {
+            let isolated = self.hub.isolated.lock();
+            isolated.contains(&self.me) || isolated.contains(&node)
         };
         let inbox = self.hub.inboxes.lock().get(&(group, node)).cloned();
-        let status = inbox.filter(|_| !is_cut).and_then(|inbox| inbox.status());
+        let status = inbox.filter(|_| !is_isolated).and_then(|inbox| inbox.status());
         Box::pin(std::future::ready(status))
     }
 

@@ -114,7 +114,7 @@ impl Transport for Mesh {
         let address = self.peers.lock().get(&node).map(|peer| peer.address.clone());
         let (world, me) = (self.world.clone(), self.me);
         Box::pin(async move {
-            let looks = admin::look(&world, me, &address?, deadline).await.ok()?;
+            let looks = admin::fetch_status(&world, me, &address?, deadline).await.ok()?;
             looks.into_iter().map(|look| look.status).find(|status| status.group == group)
         })
     }

@@ -11,7 +11,7 @@ use crate::{config::GroupId, error::Error, membership::Change, status::Status};
 
 /// What an operator asks of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum AdminCommand {
     /// Change the members.
     Change(Change),
     /// Have another voter lead.
@@ -30,7 +30,7 @@ pub trait Inbox: Send + Sync {
     fn book(&self) -> BTreeMap<NodeId, String>;
 
     /// An operator's order.
-    fn order(&self, order: Order, deadline: Time) -> BoxFuture<'static, Result<(), Error>>;
+    fn order(&self, order: AdminCommand, deadline: Time) -> BoxFuture<'static, Result<(), Error>>;
 }
 
 /// Carries messages between nodes. It may lose, repeat and reorder them.

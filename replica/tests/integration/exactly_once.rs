@@ -11,7 +11,7 @@ use std::{
 use crate::testing::cluster::{Cluster, number};
 use async_trait::async_trait;
 use bytes::Bytes;
-use replica::{CallNumber, Caller, Client, ClientId, Door, Error, Host};
+use replica::{CallNumber, Caller, Client, ClientId, Endpoint, Error, Host};
 use wire::NodeId;
 use world::Time;
 
@@ -123,7 +123,7 @@ struct Lossy {
 }
 
 #[async_trait]
-impl Door for Lossy {
+impl Endpoint for Lossy {
     async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
         self.host.enrol(deadline).await
     }
@@ -142,7 +142,7 @@ async fn a_client_that_loses_answers_has_each_command_done_once() {
     let cluster = Cluster::local(3).await;
     let doors = cluster.nodes.iter().map(|(node, running)| {
         let door = Lossy { host: running.host.clone(), count: AtomicU64::new(0) };
-        (*node, Arc::new(door) as Arc<dyn Door>)
+        (*node, Arc::new(door) as Arc<dyn Endpoint>)
     });
     let client = Arc::new(Client::new(&cluster.world, doors.collect()));
     let deadline = cluster.soon();
@@ -163,7 +163,7 @@ async fn a_client_that_loses_answers_has_each_command_done_once() {
 async fn a_client_follows_a_change_of_leader() {
     let mut cluster = Cluster::local(3).await;
     let doors = cluster.nodes.iter().map(|(node, running)| {
-        let door: Arc<dyn Door> = Arc::new(running.host.clone());
+        let door: Arc<dyn Endpoint> = Arc::new(running.host.clone());
         (*node, door)
     });
     let client = Client::new(&cluster.world, doors.collect());

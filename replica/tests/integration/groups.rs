@@ -23,7 +23,7 @@ async fn open(world: &World, dir: &Path) -> (Runtime, Vec<Host<Sum>>) {
         let host = Host::open_on(world, &runtime, config, machine, transport).await.unwrap();
         let mut role = host.role();
         let soon = world.clock.now() + Duration::from_secs(10);
-        let leads = world.until(soon, role.wait_for(|role| role.leads())).await;
+        let leads = world.until(soon, role.wait_for(|role| role.is_ready_leader())).await;
         leads.expect("a node alone leads").unwrap();
         hosts.push(host);
     }

@@ -85,7 +85,8 @@ async fn leadership_is_handed_on_and_nothing_is_lost() {
         let new = NodeId(old.0 % 3 + 1);
         cluster.host(old).transfer(new, cluster.soon()).await.unwrap();
         let mut role = cluster.host(new).role();
-        let leads = cluster.world.until(cluster.soon(), role.wait_for(|role| role.leads())).await;
+        let leads =
+            cluster.world.until(cluster.soon(), role.wait_for(|role| role.is_ready_leader())).await;
         leads.expect("it takes over").unwrap();
         cluster.add(1).await;
     }
@@ -101,7 +102,7 @@ async fn who_steps_down_has_somebody_lead_who_is_there() {
     cluster.add(1).await;
     let first = cluster.leader().await;
     cluster.host(first).step_down(cluster.soon()).await.unwrap();
-    assert!(!cluster.host(first).role().borrow().leads());
+    assert!(!cluster.host(first).role().borrow().is_ready_leader());
     cluster.add(1).await;
     let second = cluster.leader().await;
     let other = (1..=3).map(NodeId).find(|node| ![first, second].contains(node)).unwrap();
@@ -145,7 +146,7 @@ async fn harmed(harm: impl FnOnce(&std::path::Path)) -> (Cluster, NodeId) {
     cluster.nodes.remove(&victim);
     harm(&cluster.path(victim));
     // Nobody reaches it until the test has looked at it.
-    cluster.local.as_ref().unwrap().cut(victim);
+    cluster.local.as_ref().unwrap().isolate(victim);
     cluster.start(victim).await.unwrap();
     (cluster, victim)
 }
@@ -246,7 +247,7 @@ async fn emptied_nodes_do_not_form_a_group_that_forgot_everything() {
         let status = cluster.host(*node).status();
         assert!(status.rebuilding && status.leader.is_none(), "{status:?}");
     }
-    assert!(!cluster.host(leader).status().role.leads());
+    assert!(!cluster.host(leader).status().role.is_ready_leader());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -282,7 +283,7 @@ async fn a_node_that_joined_and_was_emptied_does_not_vote_as_if_it_were_new() {
     cluster.host(new).stop().await;
     cluster.nodes.remove(&new);
     fs::remove_dir_all(cluster.path(new)).unwrap();
-    cluster.local.as_ref().unwrap().cut(new);
+    cluster.local.as_ref().unwrap().isolate(new);
     cluster.start(new).await.unwrap();
     assert!(cluster.host(new).status().rebuilding, "it may have promised what it forgot");
     cluster.local.as_ref().unwrap().heal(new);

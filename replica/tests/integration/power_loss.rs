@@ -15,7 +15,7 @@ use crate::testing::power_disk::PowerDisk;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use replica::{Caller, Client, ClientId, Door, Error, GroupConfig, Host, LocalMesh};
+use replica::{Caller, Client, ClientId, Endpoint, Error, GroupConfig, Host, LocalMesh};
 use wire::NodeId;
 use world::{Time, World};
 
@@ -42,7 +42,7 @@ impl Machine {
 struct Way(Arc<Mutex<Option<Host<Sum>>>>);
 
 #[async_trait]
-impl Door for Way {
+impl Endpoint for Way {
     async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
         let host = self.0.lock().clone();
         host.ok_or(Error::NotLeader { leader: None })?.enrol(deadline).await
@@ -67,7 +67,7 @@ async fn power_goes(seed: u64, all: bool) {
         machines.insert(me, machine);
     }
     let doors = machines.iter().map(|(node, machine)| {
-        let door: Arc<dyn Door> = Arc::new(Way(machine.host.clone()));
+        let door: Arc<dyn Endpoint> = Arc::new(Way(machine.host.clone()));
         (*node, door)
     });
     let client = Arc::new(Client::new(&world, doors.collect()));

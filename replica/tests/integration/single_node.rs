@@ -18,7 +18,7 @@ async fn a_node_alone_leads_at_once_and_answers() {
     host.barrier(cluster.soon()).await.unwrap();
     assert_eq!(host.with(|sum| sum.sum), 12);
     let status = host.status();
-    assert!(status.role.leads());
+    assert!(status.role.is_ready_leader());
     assert_eq!(status.leader, Some(ME));
     assert_eq!(status.applied, status.last);
 }

@@ -64,7 +64,7 @@ async fn a_cut_off_leader_answers_no_barrier_and_the_others_go_on() {
     let mut cluster = Cluster::local(3).await;
     cluster.add(1).await;
     let old = cluster.leader().await;
-    cluster.local.as_ref().unwrap().cut(old);
+    cluster.local.as_ref().unwrap().isolate(old);
     let running = cluster.nodes.remove(&old).unwrap();
     let barrier = running.host.barrier(cluster.soon()).await;
     assert!(matches!(barrier, Err(Error::NotLeader { .. })), "{barrier:?}");

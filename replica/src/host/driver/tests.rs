@@ -34,7 +34,7 @@ async fn what_is_asked_for_while_somebody_looks_at_the_node_is_done() {
     let config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.path().to_owned());
     let transport = LocalMesh::new(&world).transport(me);
     let host = Host::open(&world, config, Nothing, transport).await.unwrap();
-    host.role().wait_for(|role| role.leads()).await.unwrap();
+    host.role().wait_for(|role| role.is_ready_leader()).await.unwrap();
     host.barrier(world.clock.now() + Duration::from_secs(5)).await.unwrap();
     // Nothing else is to wake it.
     world.clock.sleep(Duration::from_millis(300)).await;

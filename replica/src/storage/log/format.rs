@@ -83,10 +83,14 @@ pub(crate) fn check_version(
         return Err(Error::damaged(path, format!("its header fails its checksum; {REBUILD}")));
     }
     let version = Version(u16::try_from(u32_at(bytes, 8)).unwrap_or(u16::MAX));
-    if versions.know(version) {
+    if versions.contains(version) {
         Ok(version)
     } else {
-        Err(Error::Refused(format!("{}: {}", path.display(), versions.refusal(version))))
+        Err(Error::Refused(format!(
+            "{}: {}",
+            path.display(),
+            versions.explain_unsupported(version)
+        )))
     }
 }
 

@@ -14,7 +14,7 @@ use replica::{
     Damaged, Error, GroupConfig, GroupId, Host, Image, Index, LocalMesh, Mesh, StateMachine,
     Transport,
 };
-use wire::{ClusterId, Identity, NodeId, Role, Serving, VERSIONS, Versions};
+use wire::{ClusterId, Identity, NodeId, Role, ServerHandle, VERSIONS, Versions};
 use world::{Address, Time, World};
 
 /// Remembers the sum of all numbers and how many there were; each command is one number.
@@ -71,7 +71,7 @@ pub struct Cluster {
 pub struct Node {
     pub host: Host<Sum>,
     _mesh: Option<Arc<Mesh>>,
-    _serving: Option<Serving>,
+    _serving: Option<ServerHandle>,
 }
 
 impl Cluster {
@@ -188,7 +188,7 @@ impl Cluster {
         let deadline = self.soon();
         loop {
             for (node, running) in &self.nodes {
-                if running.host.role().borrow().leads() {
+                if running.host.role().borrow().is_ready_leader() {
                     return *node;
                 }
             }
