@@ -15,15 +15,15 @@ use fuser::{
 use self::dispatch::{LockApi, process};
 use crate::{
     Errno,
-    answer::{CallKind, Runner},
-    directory::Raw,
+    runner::{CallKind, Runner},
+    readdir::Raw,
     ioctl::Command,
     response::{
         Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
     },
-    system::FileSystem,
+    filesystem::FileSystem,
     types::{FileLock, Found, Ino, Kind, LockKind, RenameFlags, SetAttributes},
-    words::{
+    convert::{
         allocate_in, caller, flags_in, how_in, kind_in, lock_in, new_node, time_in, whence_in,
         xattr_mode_in,
     },

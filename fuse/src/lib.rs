@@ -7,42 +7,40 @@
 //! It knows no disks, no locks, no network and nothing of what a file system does with a request.
 
 mod adapter;
-mod answer;
+mod runner;
 mod attach;
-mod directory;
+mod readdir;
 mod error;
 mod init;
 mod ioctl;
-mod kernel;
-mod listen;
+mod mount_point;
+mod readers;
 mod loop_device;
 mod notify;
 mod options;
-mod own;
+mod own_mount;
 mod process;
-mod queue;
 mod response;
 mod session;
-mod signals;
-mod size;
-mod system;
-mod table;
+mod interrupt;
+mod filesystem;
+mod mount_table;
 mod types;
 pub mod watchdog;
-mod windows;
-mod words;
+mod reply_barrier;
+mod convert;
 
 pub use attach::remount;
 pub use error::Error;
-pub use kernel::{abort, check, unmount};
+pub use mount_point::{abort, check, unmount};
 pub use notify::{Notifier, Size, Stale, StaleName, Stuck};
 pub use options::{ExtraOptions, Options, Without};
 pub use process::Process;
 pub use rustix::io::Errno;
 pub use session::{Ended, Session, serve, serve_with};
-pub use signals::Interrupted;
-pub use system::FileSystem;
-pub use table::{MountFlags, Mounted, mounted, mounts};
+pub use interrupt::Interrupted;
+pub use filesystem::FileSystem;
+pub use mount_table::{MountFlags, Mounted, mounted, mounts};
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,
     OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteHow, XattrMode,

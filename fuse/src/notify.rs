@@ -5,6 +5,8 @@
 //! every wait has a deadline.
 
 mod names;
+mod queue;
+mod size;
 mod version;
 
 use std::{
@@ -20,12 +22,10 @@ use rustix::io::Errno;
 use world::World;
 
 pub use self::names::StaleName;
-use self::{names::Batches, version::KernelVersion};
+use self::{names::Batches, queue::{Queue, Refused}, version::KernelVersion};
 use crate::{
-    queue::{Queue, Refused},
-    size,
     types::Ino,
-    windows::Windows,
+    reply_barrier::Windows,
 };
 
 /// An invalidation was not done in time: the kernel holds a page of it for a request that is not answered.

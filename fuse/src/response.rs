@@ -17,9 +17,9 @@ use world::Wall;
 
 use crate::{
     Errno, FileSystem,
-    directory::{self, Raw},
+    readdir::{self, Raw},
     types::{Attributes, DirEntry, Entry, FileLock, Found, Ino, OpenFlags, Opened, Space},
-    words::{attributes_out, errno, lock_kind_out, nothing, opened_out, time_out},
+    convert::{attributes_out, errno, lock_kind_out, nothing, opened_out, time_out},
 };
 
 /// The means to answer one request.
@@ -201,7 +201,7 @@ impl Response for Vec<DirEntry> {
     type Reply = ReplyDirectory;
 
     fn send(self, reply: ReplyDirectory, _: &impl FileSystem) {
-        directory::reply(reply, &self);
+        readdir::reply(reply, &self);
     }
 }
 
@@ -217,12 +217,12 @@ impl Response for Listing {
 
     fn send(self, reply: ReplyDirectoryPlus, system: &impl FileSystem) {
         let forget = |ino| system.forget(ino, 1);
-        directory::reply_plus(reply, &self.lines, &self.raw, self.request, forget);
+        readdir::reply_plus(reply, &self.lines, &self.raw, self.request, forget);
     }
 
     async fn discard(self, system: &impl FileSystem) {
         for line in self.lines {
-            if line.entry.is_some() && !directory::is_dots(&line.name) {
+            if line.entry.is_some() && !readdir::is_dots(&line.name) {
                 system.forget(line.ino, 1);
             }
         }

@@ -16,14 +16,14 @@ use world::{Time, World};
 use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
     adapter::Adapter,
-    answer::{Runner, Waiting},
+    runner::{Runner, Waiting},
     attach::Request,
-    directory::Raw,
-    kernel,
-    listen::Listeners,
+    readdir::Raw,
+    mount_point,
+    readers::Listeners,
     notify::Notifier,
-    own::{FlagWatcher, OwnMount},
-    windows::Windows,
+    own_mount::{FlagWatcher, OwnMount},
+    reply_barrier::Windows,
 };
 
 /// How long a forced unmount lets remaining users finish before it aborts the connection.
@@ -122,7 +122,7 @@ pub async fn serve_with<F: FileSystem>(
     );
     if let Some(mounted) = own.mounted() {
         read_ahead(mounted, options.read_ahead);
-        if let Ok(waiting) = kernel::waiting(mounted.connection) {
+        if let Ok(waiting) = mount_point::waiting(mounted.connection) {
             listeners.count(waiting);
         }
     }
@@ -143,11 +143,11 @@ fn pin_mount_namespace() {
 
 /// A mount point that looks taken may only be dead; whoever asks that may have to wait.
 async fn checked(world: &World, path: &Path, hide: bool) -> Result<PathBuf, Error> {
-    match kernel::check(path, hide) {
+    match mount_point::check(path, hide) {
         Err(Error::AlreadyMounted { path, what }) => {
             let probe = path.clone();
             let deadline = world.clock.now() + Duration::from_secs(1);
-            let dead = world.until(deadline, world.blocking(move || kernel::is_dead(&probe))).await;
+            let dead = world.until(deadline, world.blocking(move || mount_point::is_dead(&probe))).await;
             match dead {
                 Ok(true) => Err(Error::Dead(path)),
                 Ok(false) | Err(_) => Err(Error::AlreadyMounted { path, what }),

@@ -4,19 +4,19 @@
 //! less its margin), and what the kernel has been told, so that it can be made to forget. It knows no
 //! network and no disks.
 
-mod claims;
+mod lock_owners;
 pub mod control;
 mod error;
-mod flights;
-mod kernel;
-mod known;
+mod in_flight;
+mod invalidate;
+mod lookups;
 mod names;
-mod served;
-mod sizes;
-mod system;
+mod lifecycle;
+mod size_hints;
+mod filesystem;
 mod teardown;
-mod words;
+mod convert;
 
 pub use error::Error;
 pub use fuse::{Ended, ExtraOptions, Options, Without, abort, mounted, mounts, unmount};
-pub use served::{Mount, Numbers, serve, serve_with};
+pub use lifecycle::{Mount, Numbers, serve, serve_with};

@@ -7,9 +7,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyEntry, Request};
 use super::Adapter;
 use crate::{
     Errno, FileLock, FileSystem, Ino, NewNode, Process, Result,
-    answer::{Call, CallKind},
+    runner::{Call, CallKind},
     response::{Destroyed, Reply as _, Response},
-    words::caller,
+    convert::caller,
 };
 
 /// The system call that asked for an advisory lock.

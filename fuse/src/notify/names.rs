@@ -10,8 +10,8 @@ use std::{
 
 use world::Time;
 
-use super::{KernelVersion, Notifier, Shared, Stuck, report, send};
-use crate::{queue::Refused, types::Ino};
+use super::{KernelVersion, Notifier, Shared, Stuck, queue::Refused, report, send};
+use crate::types::Ino;
 
 const CODE_ENTRY: i32 = 3;
 const FLAG_EXPIRE_ONLY: u32 = 1;

@@ -9,7 +9,7 @@ use world::Time;
 use super::System;
 use crate::{
     names::{REPLY_DELAY, Reply, Snapshot, Target},
-    words::{ino_in, ino_out, kind_out},
+    convert::{ino_in, ino_out, kind_out},
 };
 
 /// The least time given to a removal, even of names that should have timed out already.

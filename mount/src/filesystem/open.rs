@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use fuse::{Entry, Ino, NewNode, OpenFlags, Opened, Result};
 
 use super::System;
-use crate::words::{error_out, ino_in, maker_in};
+use crate::convert::{error_out, ino_in, maker_in};
 
 /// Set in the handle of a file that is read and written past the kernel's pages. Its flags do not tell: fcntl changes them.
 const DIRECT: u64 = 1 << 63;

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use world::World;
 
 use crate::{
-    flights::{ALL, Flights, Range, around},
-    known::Known,
+    in_flight::{ALL, Flights, Range, around},
+    lookups::Known,
     names::Names,
-    sizes::Sizes,
-    words::ino_out,
+    size_hints::Sizes,
+    convert::ino_out,
 };
 
 /// How long one invalidation may take. A page is held by a request that is being answered, and each

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::{
     types::{Attributes, DirEntry, Entry, Ino},
-    words::{attributes_out, kind_out},
+    convert::{attributes_out, kind_out},
 };
 
 /// The device, for answers past the crate; there from when the session is.

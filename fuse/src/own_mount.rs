@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    Error, MountFlags, Mounted, kernel,
-    table::{self, Row},
+    Error, MountFlags, Mounted, mount_point,
+    mount_table::{self, Row},
     watchdog,
 };
 
@@ -35,8 +35,8 @@ pub(crate) struct OwnMount {
 impl OwnMount {
     /// Identifies the mount that was just made on `path` with `device`.
     pub(crate) fn find(path: &Path, device: OwnedFd) -> Result<Self, Error> {
-        let rows = table::rows()?;
-        let row = table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
+        let rows = mount_table::rows()?;
+        let row = mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
         let abort_file = row.and_then(|row| watchdog::hold(row.mounted.connection).ok());
         let own = Self { row: row.cloned(), device, abort_file };
         Ok(if own.is_connected() { own } else { Self { row: None, abort_file: None, ..own } })
@@ -64,13 +64,13 @@ impl OwnMount {
     /// Unmounts this mount if it is still attached and alive. An aborted mount is left in place,
     /// so that programs get errors instead of writing to the directory underneath.
     pub(crate) fn unmount(&self, detach: bool) -> Result<(), Error> {
-        let rows = table::rows()?;
+        let rows = mount_table::rows()?;
         let Some(row) = self.current(&rows) else { return Ok(()) };
         let path = &row.mounted.path;
-        if table::topmost(&rows, path) != Some(row) {
+        if mount_table::topmost(&rows, path) != Some(row) {
             return Err(Error::Busy(path.clone()));
         }
-        match kernel::unmount(path, detach) {
+        match mount_point::unmount(path, detach) {
             Err(Error::NotMounted(_)) => Ok(()),
             other => other,
         }
@@ -85,10 +85,10 @@ impl OwnMount {
         if let Some(mut file) = self.abort_file.as_ref() {
             return file.write_all(b"1").map_err(failed);
         }
-        let rows = table::rows()?;
+        let rows = mount_table::rows()?;
         match self.current(&rows) {
-            Some(row) if table::topmost(&rows, &row.mounted.path) == Some(row) => {
-                kernel::abort(&row.mounted.path)
+            Some(row) if mount_table::topmost(&rows, &row.mounted.path) == Some(row) => {
+                mount_point::abort(&row.mounted.path)
             }
             _ => Err(failed(io::Error::other("fusectl is not mounted"))),
         }
@@ -105,7 +105,7 @@ pub(crate) struct FlagWatcher {
 
 impl FlagWatcher {
     pub(crate) fn start(world: &World, own: Arc<OwnMount>) -> io::Result<Self> {
-        let table = OpenOptions::new().read(true).open(table::MOUNTINFO)?;
+        let table = OpenOptions::new().read(true).open(mount_table::MOUNTINFO)?;
         let (stopped, stop) = io::pipe()?;
         let (sender, flags) = watch::channel(own.row.as_ref().map(|row| row.flags));
         let work = move || follow_flags(&own, &table, &stopped, &sender);
@@ -121,7 +121,7 @@ fn follow_flags(
     sender: &watch::Sender<Option<MountFlags>>,
 ) {
     loop {
-        if let Ok(rows) = table::rows() {
+        if let Ok(rows) = mount_table::rows() {
             let flags = own.current(&rows).map(|row| row.flags);
             sender.send_if_modified(|known| std::mem::replace(known, flags) != flags);
         }

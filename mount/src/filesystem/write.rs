@@ -8,8 +8,8 @@ use fuse::{Allocate, Ino, Process, Result, SetAttributes, Stale, Whence, WriteHo
 
 use super::System;
 use crate::{
-    flights::{ALL, PAGE, Range, Request},
-    words::{allocate_in, error_out, ino_in},
+    in_flight::{ALL, PAGE, Range, Request},
+    convert::{allocate_in, error_out, ino_in},
 };
 
 /// How long a page that a write has made wrong may take to be dropped.

@@ -14,7 +14,7 @@ use rustix::{
 
 use crate::{
     Error,
-    table::{absolute, mounted},
+    mount_table::{absolute, mounted},
 };
 
 /// The file in which the kernel says how many requests of a connection are not answered.

@@ -24,10 +24,10 @@ use world::World;
 
 use crate::{
     FileSystem, Interrupted, Process, Result,
-    listen::Listeners,
+    readers::Listeners,
     response::{Reply as _, Response},
-    signals::Interrupts,
-    windows::Windows,
+    interrupt::Interrupts,
+    reply_barrier::Windows,
 };
 
 /// How often an interrupted caller is checked for a fatal signal. The kernel reports only the first

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    claims::Claims, error::Error, flights::Flights, kernel::Kernel, known::Known, system::System,
+    lock_owners::Claims, error::Error, in_flight::Flights, invalidate::Kernel, lookups::Known, filesystem::System,
     teardown::Teardown,
 };
 

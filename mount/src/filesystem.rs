@@ -26,14 +26,14 @@ use parking_lot::{Mutex, RwLock};
 use world::{Time, Wall, World};
 
 use crate::{
-    claims::Claims,
+    lock_owners::Claims,
     control,
-    flights::{Flights, Request},
-    known::Known,
+    in_flight::{Flights, Request},
+    lookups::Known,
     names::{Names, Target},
-    sizes::Sizes,
+    size_hints::Sizes,
     teardown::Teardown,
-    words::{
+    convert::{
         attributes_out, caller_in, error_out, ino_in, ino_out, kind_in, kind_out, maker_in,
         rename_mode_in,
     },

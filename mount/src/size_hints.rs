@@ -6,7 +6,7 @@ use std::time::Duration;
 use fuse::{Ino, Notifier, Size};
 use tokio::sync::RwLock;
 
-use crate::flights::{Range, free_page};
+use crate::in_flight::{Range, free_page};
 
 /// How long a size is waited for that has been sent: the kernel has it then, and waits for a page to no purpose.
 const PATIENCE: Duration = fs::HELD_BACK.saturating_mul(2);

@@ -5,7 +5,7 @@ use fuse::{Errno, Result};
 use futures_util::FutureExt as _;
 
 use super::System;
-use crate::{control, words::error_out};
+use crate::{control, convert::error_out};
 
 impl System {
     pub(crate) async fn sync_mount(&self) -> Result<()> {

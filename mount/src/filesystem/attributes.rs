@@ -6,7 +6,7 @@ use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, XattrMode};
 use world::Wall;
 
 use super::System;
-use crate::words::{attributes_out, error_out, ino_in, set_in, xattr_mode_in};
+use crate::convert::{attributes_out, error_out, ino_in, set_in, xattr_mode_in};
 
 const SETGID: u32 = 0o2000;
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";

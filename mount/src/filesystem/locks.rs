@@ -8,8 +8,8 @@ use world::Time;
 
 use super::System;
 use crate::{
-    claims::{Key, Records, Request},
-    words::{LAST_BYTE, claim_in, claimed_out, error_out, ino_in, lock_kind_out},
+    lock_owners::{Key, Records, Request},
+    convert::{LAST_BYTE, claim_in, claimed_out, error_out, ino_in, lock_kind_out},
 };
 
 /// How long after a close a conflicting request waits for the RELEASE that may follow.
