@@ -1,5 +1,5 @@
-//! The translation between fuser's words and ours, request by request. It decides nothing: what it
-//! cannot translate it refuses. Results travel back through `response`.
+//! Translates each fuser callback into a [`FileSystem`] call. The adapter has no policy: it only
+//! rejects requests that it cannot translate. Results are sent by the `response` module.
 
 mod dispatch;
 
@@ -15,28 +15,30 @@ use fuser::{
 use self::dispatch::{LockApi, process};
 use crate::{
     Errno,
-    runner::{CallKind, Runner},
-    readdir::Raw,
+    convert::{
+        allocate_in, caller, flags_in, kind_in, lock_in, new_node, time_in, whence_in,
+        write_options_in, xattr_mode_in,
+    },
+    filesystem::FileSystem,
     ioctl::Command,
+    readdir::RawDevice,
     response::{
         Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
     },
-    filesystem::FileSystem,
+    runner::{CallKind, Runner},
     types::{FileLock, Found, Ino, Kind, LockKind, RenameFlags, SetAttributes},
-    convert::{
-        allocate_in, caller, flags_in, how_in, kind_in, lock_in, new_node, time_in, whence_in,
-        xattr_mode_in,
-    },
 };
 
-/// Lines asked for at once: what fits in the kernel's usual 32 KiB.
-const LINES: usize = 1024;
-const LINES_WITH_ATTRIBUTES: usize = 192;
+/// Directory entries requested per READDIR: about what fits in the kernel's usual 32 KiB buffer.
+const READDIR_BATCH: usize = 1024;
+/// The same limit for READDIRPLUS, whose entries are larger.
+const READDIRPLUS_BATCH: usize = 192;
 
+/// Implements fuser's trait on top of a [`FileSystem`].
 pub(crate) struct Adapter<F> {
-    pub(crate) system: Arc<F>,
+    pub(crate) fs: Arc<F>,
     pub(crate) runner: Runner,
-    pub(crate) raw: Arc<Raw>,
+    pub(crate) raw: Arc<RawDevice>,
 }
 
 // Skipped because rustfmt would put each of fuser's many parameters on its own line, and a trait
@@ -59,26 +61,26 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
-        self.run(request, reply, |system| async move {
+        self.run(request, reply, |fs| async move {
             // The kernel looks up `.` and `..` only to resolve a file handle.
             match name.as_slice() {
-                b"." => Box::pin(system.lookup_inode(parent)).await.map(Found::Entry),
-                b".." => Box::pin(system.lookup_parent(parent)).await.map(Found::Entry),
-                name => system.lookup(parent, name).await,
+                b"." => Box::pin(fs.lookup_inode(parent)).await.map(Found::Entry),
+                b".." => Box::pin(fs.lookup_parent(parent)).await.map(Found::Entry),
+                name => fs.lookup(parent, name).await,
             }
         });
     }
 
     fn forget(&self, request: &Request, ino: INodeNo, count: u64) {
-        self.system.forget(Ino(ino.0), count);
-        self.runner.listeners().linger(request.request_id().0);
+        self.fs.forget(Ino(ino.0), count);
+        self.runner.readers().after_forget(request.request_id().0);
     }
 
     fn getattr(
         &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr,
     ) {
         let handle = handle.map(|handle| handle.0);
-        self.run(request, reply, |system| async move { system.getattr(Ino(ino.0), handle).await });
+        self.run(request, reply, |fs| async move { fs.getattr(Ino(ino.0), handle).await });
     }
 
     fn statx(
@@ -86,7 +88,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _: fuser::StatxMask, reply: fuser::ReplyStatx,
     ) {
         let handle = handle.map(|handle| handle.0);
-        self.run(request, reply, |system| async move { system.statx(Ino(ino.0), handle).await });
+        self.run(request, reply, |fs| async move { fs.statx(Ino(ino.0), handle).await });
     }
 
     fn setattr(
@@ -100,14 +102,14 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let (atime, mtime) = (atime.map(time_in), mtime.map(time_in));
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
         let process = process(request);
-        self.run(request, reply, |system| async move {
-            system.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
+        self.run(request, reply, |fs| async move {
+            fs.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
         });
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.run(request, reply, |system| async move {
-            Ok(vec![system.readlink(Ino(ino.0)).await?])
+        self.run(request, reply, |fs| async move {
+            Ok(vec![fs.readlink(Ino(ino.0)).await?])
         });
     }
 
@@ -128,12 +130,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |system| async move { system.unlink(Ino(parent.0), &name).await });
+        self.run(request, reply, |fs| async move { fs.unlink(Ino(parent.0), &name).await });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |system| async move { system.rmdir(Ino(parent.0), &name).await });
+        self.run(request, reply, |fs| async move { fs.rmdir(Ino(parent.0), &name).await });
     }
 
     fn symlink(
@@ -142,8 +144,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
         let caller = caller(request);
-        self.run(request, reply, |system| async move {
-            system.symlink(Ino(parent.0), &name, &target, caller).await
+        self.run(request, reply, |fs| async move {
+            fs.symlink(Ino(parent.0), &name, &target, caller).await
         });
     }
 
@@ -157,11 +159,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
             exchange: flags.contains(fuser::RenameFlags::RENAME_EXCHANGE),
         };
         let (name, new_name) = (name.as_bytes().to_vec(), new_name.as_bytes().to_vec());
-        self.run(request, reply, |system| async move {
+        self.run(request, reply, |fs| async move {
             let (from, to) = ((Ino(parent.0), &name[..]), (Ino(new_parent.0), &new_name[..]));
             match whiteout {
-                Some(caller) => system.rename_whiteout(from, to, flags, caller).await,
-                None => system.rename(from, to, flags).await,
+                Some(caller) => fs.rename_whiteout(from, to, flags, caller).await,
+                None => fs.rename(from, to, flags).await,
             }
         });
     }
@@ -170,8 +172,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry,
     ) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |system| async move {
-            system.link(Ino(ino.0), Ino(parent.0), &name).await
+        self.run(request, reply, |fs| async move {
+            fs.link(Ino(ino.0), Ino(parent.0), &name).await
         });
     }
 
@@ -182,8 +184,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyOpen,
     ) {
         let (ino, flags) = (Ino(ino.0), flags_in(flags.0));
-        self.run(request, reply, |system| async move {
-            Ok(OpenFile(ino, system.open(ino, flags).await?, flags))
+        self.run(request, reply, |fs| async move {
+            Ok(OpenFile(ino, fs.open(ino, flags).await?, flags))
         });
     }
 
@@ -193,8 +195,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let (name, flags) = (name.as_bytes().to_vec(), flags_in(flags));
         let new = new_node(request, Kind::File, mode, umask, 0);
-        self.run(request, reply, |system| async move {
-            Ok(Created(system.create(Ino(parent.0), &name, new, flags).await?, flags))
+        self.run(request, reply, |fs| async move {
+            Ok(Created(fs.create(Ino(parent.0), &name, new, flags).await?, flags))
         });
     }
 
@@ -203,8 +205,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
         let (new, flags) = (new_node(request, Kind::File, mode, umask, 0), flags_in(flags));
-        self.run(request, reply, |system| async move {
-            Ok(Created(system.create_unnamed(Ino(parent.0), new, flags).await?, flags))
+        self.run(request, reply, |fs| async move {
+            Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
         });
     }
 
@@ -213,10 +215,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         owner: Option<LockOwner>, _flush: bool, reply: ReplyEmpty,
     ) {
         let (ino, flags, owner) = (Ino(ino.0), flags_in(flags.0), owner.map(|owner| owner.0));
-        self.run(request, reply, |system| async move {
-            // What cannot be told now ends with the session.
-            let _ = system.unlock(ino, owner, Some(handle.0)).await;
-            system.release(ino, handle.0, flags).await
+        self.run(request, reply, |fs| async move {
+            // If the unlock fails, the locks are released when the session ends.
+            let _ = fs.unlock(ino, owner, Some(handle.0)).await;
+            fs.release(ino, handle.0, flags).await
         });
     }
 
@@ -224,9 +226,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64, size: u32,
         _: OpenFlags, _: Option<LockOwner>, reply: ReplyData,
     ) {
-        self.runner.listeners().copies(size as usize);
-        self.run(request, reply, |system| async move {
-            system.read(Ino(ino.0), handle.0, offset, size).await
+        self.runner.readers().before_copy(size as usize);
+        self.run(request, reply, |fs| async move {
+            fs.read(Ino(ino.0), handle.0, offset, size).await
         });
     }
 
@@ -234,12 +236,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64, data: &[u8],
         write_flags: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
-        self.runner.listeners().copies(data.len());
-        // The event loop's buffer is used again for the next request.
+        self.runner.readers().before_copy(data.len());
+        // Copy the data, because the event loop reuses its buffer for the next request.
         let (bytes, written) = (Bytes::copy_from_slice(data), Written(data.len() as u32));
-        let (how, process) = (how_in(write_flags, flags.0), process(request));
-        self.run(request, reply, |system| async move {
-            system.write_by(Ino(ino.0), handle.0, offset, bytes, how, process).await?;
+        let (options, process) = (write_options_in(write_flags, flags.0), process(request));
+        self.run(request, reply, |fs| async move {
+            fs.write_by(Ino(ino.0), handle.0, offset, bytes, options, process).await?;
             Ok(written)
         });
     }
@@ -248,9 +250,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        self.run_as(CallKind::Close, request, reply, |system| async move {
-            let unlocked = system.unlock(Ino(ino.0), Some(owner.0), None).await;
-            system.flush(Ino(ino.0), handle.0).await.and(unlocked)
+        self.run_as(CallKind::Close, request, reply, |fs| async move {
+            let unlocked = fs.unlock(Ino(ino.0), Some(owner.0), None).await;
+            fs.flush(Ino(ino.0), handle.0).await.and(unlocked)
         });
     }
 
@@ -259,9 +261,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         last: u64, kind: i32, pid: u32, reply: ReplyLock,
     ) {
         let lock = lock_in(owner, pid, (first, last), kind);
-        self.run(request, reply, |system| async move {
+        self.run(request, reply, |fs| async move {
             let lock = lock.ok_or(Errno::INVAL)?;
-            let conflict = system.getlk(Ino(ino.0), lock).await?;
+            let conflict = fs.getlk(Ino(ino.0), lock).await?;
             Ok(conflict.unwrap_or(FileLock { kind: LockKind::Unlock, ..lock }))
         });
     }
@@ -285,24 +287,24 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn fsync(
         &self, request: &Request, ino: INodeNo, _: FileHandle, datasync: bool, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |system| async move { system.fsync(Ino(ino.0), datasync).await });
+        self.run(request, reply, |fs| async move { fs.fsync(Ino(ino.0), datasync).await });
     }
 
     fn syncfs(&self, request: &Request, _: INodeNo, reply: ReplyEmpty) {
-        self.run(request, reply, |system| async move { system.syncfs().await });
+        self.run(request, reply, |fs| async move { fs.syncfs().await });
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.run(request, reply, |system| async move {
-            Ok(OpenDirectory(Ino(ino.0), system.opendir(Ino(ino.0)).await?))
+        self.run(request, reply, |fs| async move {
+            Ok(OpenDirectory(Ino(ino.0), fs.opendir(Ino(ino.0)).await?))
         });
     }
 
     fn readdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory,
     ) {
-        self.run(request, reply, |system| async move {
-            system.readdir(Ino(ino.0), offset, LINES, false).await
+        self.run(request, reply, |fs| async move {
+            fs.readdir(Ino(ino.0), offset, READDIR_BATCH, false).await
         });
     }
 
@@ -311,42 +313,42 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyDirectoryPlus,
     ) {
         let (raw, id) = (self.raw.clone(), request.request_id().0);
-        self.run(request, reply, |system| async move {
-            let lines = system.readdir(Ino(ino.0), offset, LINES_WITH_ATTRIBUTES, true).await?;
-            Ok(Listing { lines, raw, request: id })
+        self.run(request, reply, |fs| async move {
+            let entries = fs.readdir(Ino(ino.0), offset, READDIRPLUS_BATCH, true).await?;
+            Ok(Listing { entries, raw, request: id })
         });
     }
 
     fn releasedir(
         &self, request: &Request, ino: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |system| async move {
-            system.releasedir(Ino(ino.0), handle.0).await
+        self.run(request, reply, |fs| async move {
+            fs.releasedir(Ino(ino.0), handle.0).await
         });
     }
 
     fn fsyncdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |system| async move { system.fsyncdir(Ino(ino.0)).await });
+        self.run(request, reply, |fs| async move { fs.fsyncdir(Ino(ino.0)).await });
     }
 
     fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
-        self.run(request, reply, |system| async move { system.space().await });
+        self.run(request, reply, |fs| async move { fs.space().await });
     }
 
     fn getxattr(
         &self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr,
     ) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |system| async move {
-            Ok(Xattr(system.getxattr(Ino(ino.0), &name).await?, size))
+        self.run(request, reply, |fs| async move {
+            Ok(Xattr(fs.getxattr(Ino(ino.0), &name).await?, size))
         });
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.run(request, reply, |system| async move {
-            let names = system.listxattr(Ino(ino.0)).await?;
+        self.run(request, reply, |fs| async move {
+            let names = fs.listxattr(Ino(ino.0)).await?;
             let list = names.into_iter().flat_map(|name| name.into_iter().chain([0]));
             Ok(Xattr(list.collect(), size))
         });
@@ -358,15 +360,15 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let Some(mode) = xattr_mode_in(flags) else { return reply.fail(Errno::INVAL) };
         let (name, value, process) = (name.as_bytes().to_vec(), value.to_vec(), process(request));
-        self.run(request, reply, |system| async move {
-            system.setxattr_by(Ino(ino.0), &name, &value, mode, process).await
+        self.run(request, reply, |fs| async move {
+            fs.setxattr_by(Ino(ino.0), &name, &value, mode, process).await
         });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |system| async move {
-            system.removexattr(Ino(ino.0), &name).await
+        self.run(request, reply, |fs| async move {
+            fs.removexattr(Ino(ino.0), &name).await
         });
     }
 
@@ -376,12 +378,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let Some(whence) = whence_in(whence) else { return reply.fail(Errno::INVAL) };
         let Ok(offset) = u64::try_from(offset) else { return reply.fail(Errno::NXIO) };
-        self.run(request, reply, |system| async move {
-            system.seek(Ino(ino.0), offset, whence).await.map(Offset)
+        self.run(request, reply, |fs| async move {
+            fs.seek(Ino(ino.0), offset, whence).await.map(Offset)
         });
     }
 
-    // The kernel asks once, remembers the ENOSYS, and answers by itself from then on.
+    // The kernel remembers the ENOSYS and checks permissions itself from then on.
     fn access(&self, _: &Request, _: INodeNo, _: fuser::AccessFlags, reply: ReplyEmpty) {
         reply.fail(Errno::NOSYS);
     }
@@ -390,10 +392,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, length: u64, mode: i32,
         reply: ReplyEmpty,
     ) {
-        let Some(what) = allocate_in(mode) else { return reply.fail(Errno::OPNOTSUPP) };
+        let Some(operation) = allocate_in(mode) else { return reply.fail(Errno::OPNOTSUPP) };
         let process = process(request);
-        self.run(request, reply, |system| async move {
-            system.allocate_by(Ino(ino.0), offset, length, what, process).await
+        self.run(request, reply, |fs| async move {
+            fs.allocate_by(Ino(ino.0), offset, length, operation, process).await
         });
     }
 
@@ -402,8 +404,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         input: &[u8], _output_size: u32, reply: fuser::ReplyIoctl,
     ) {
         let command = Command::decode(command, input);
-        self.run(request, reply, |system| async move {
-            command?.run(&*system, Ino(ino.0)).await.map(IoctlOutput)
+        self.run(request, reply, |fs| async move {
+            command?.run(&*fs, Ino(ino.0)).await.map(IoctlOutput)
         });
     }
 }

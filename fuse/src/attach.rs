@@ -21,30 +21,30 @@ use rustix::{
 };
 use world::World;
 
-use crate::{Error, ExtraOptions, Options, Without, loop_device::LoopDevice};
+use crate::{Error, ExtraOptions, Options, Restriction, loop_device::LoopDevice};
 
-/// Everything that decides how the kernel mounts.
+/// All options that determine how the kernel mounts.
 #[derive(Clone)]
-pub(crate) struct Request {
+pub(crate) struct MountRequest {
     pub(crate) options: Options,
     pub(crate) extra: ExtraOptions,
 }
 
-impl Request {
-    /// Mounts `system` on `path`, which is canonical, and negotiates with the kernel. Blocks.
+impl MountRequest {
+    /// Mounts `fs` on `path`, which is canonical, and negotiates with the kernel. Blocks.
     pub(crate) fn attach<F: fuser::Filesystem>(
         &self,
         world: &World,
-        system: F,
+        fs: F,
         path: &Path,
     ) -> Result<fuser::Session<F>, Error> {
         let config = self.config();
         let session = match self.mount_directly(world, path) {
-            Ok(Some(device)) => fuser::Session::from_fd(system, device, config.acl, config),
-            Ok(None) => fuser::Session::new(system, path, &config),
+            Ok(Some(device)) => fuser::Session::from_fd(fs, device, config.acl, config),
+            Ok(None) => fuser::Session::new(fs, path, &config),
             Err(error) => Err(error),
         };
-        session.map_err(|error| refused(path, error))
+        session.map_err(|error| mount_error(path, error))
     }
 
     /// Returns the FUSE device of the new mount, or `None` if only `fusermount3` may mount.
@@ -92,8 +92,8 @@ impl Request {
         std::fs::create_dir_all(directory)?;
         mknodat(CWD, source, FileType::BlockDevice, Mode::RWXU, block_device.number()?)?;
         // The type keeps `fuse.SUBTYPE` as its suffix, for scripts that search the mount table.
-        let more = format!("blksize=4096,subtype=fuse.{}", self.options.subtype);
-        let data = mount_data(&device, &more)?;
+        let extra_data = format!("blksize=4096,subtype=fuse.{}", self.options.subtype);
+        let data = mount_data(&device, &extra_data)?;
         let target = path.strip_prefix("/").map_err(io::Error::other)?;
         mount(source, target, "fuseblk", self.flags(), data.as_c_str())?;
         Ok(device)
@@ -103,9 +103,9 @@ impl Request {
         let (options, extra) = (&self.options, self.extra);
         let mut flags = MountFlags::empty();
         flags.set(MountFlags::RDONLY, options.read_only);
-        flags.set(MountFlags::NOSUID, options.without.contains(&Without::Suid));
-        flags.set(MountFlags::NODEV, options.without.contains(&Without::Devices));
-        flags.set(MountFlags::NOEXEC, options.without.contains(&Without::Programs));
+        flags.set(MountFlags::NOSUID, options.without.contains(&Restriction::Suid));
+        flags.set(MountFlags::NODEV, options.without.contains(&Restriction::Devices));
+        flags.set(MountFlags::NOEXEC, options.without.contains(&Restriction::Programs));
         // A remount without any atime flag would keep the previous one.
         flags.insert(if extra.no_atime { MountFlags::NOATIME } else { MountFlags::RELATIME });
         flags.set(MountFlags::NODIRATIME, extra.no_dir_atime);
@@ -126,7 +126,7 @@ impl Request {
             MountOption::DefaultPermissions,
             if options.read_only { MountOption::RO } else { MountOption::RW },
         ];
-        if options.without.contains(&Without::Programs) {
+        if options.without.contains(&Restriction::Programs) {
             config.mount_options.push(MountOption::NoExec);
         }
         if self.extra.no_atime {
@@ -146,7 +146,7 @@ impl Request {
 /// [`Error::Io`] with the kernel's reason: `EPERM` for an ordinary user, `EBUSY` for a change to
 /// read-only while files are open for writing.
 pub fn remount(path: &Path, options: &Options, extra: ExtraOptions) -> Result<(), Error> {
-    let flags = Request { options: options.clone(), extra }.flags();
+    let flags = MountRequest { options: options.clone(), extra }.flags();
     mount_remount(path, flags, "")
         .map_err(|error| Error::io(format!("remounting {}", path.display()), error))
 }
@@ -157,10 +157,10 @@ fn open_fuse() -> io::Result<OwnedFd> {
 
 /// The file system options of a mount made by root. As on a local disk, every user has access,
 /// subject to the permission bits.
-fn mount_data(device: &OwnedFd, more: &str) -> io::Result<CString> {
+fn mount_data(device: &OwnedFd, extra_data: &str) -> io::Result<CString> {
     let (fd, uid, gid) = (device.as_raw_fd(), getuid().as_raw(), getgid().as_raw());
     Ok(CString::new(format!(
-        "fd={fd},rootmode=40000,user_id={uid},group_id={gid},default_permissions,allow_other,{more}"
+        "fd={fd},rootmode=40000,user_id={uid},group_id={gid},default_permissions,allow_other,{extra_data}"
     ))?)
 }
 
@@ -179,7 +179,7 @@ fn enter_empty_root() -> io::Result<()> {
     Ok(fchdir(&old_root)?)
 }
 
-fn refused(path: &Path, error: io::Error) -> Error {
+fn mount_error(path: &Path, error: io::Error) -> Error {
     let text = error.to_string();
     if text.contains("user_allow_other") {
         let remedy = "allow_other needs the line user_allow_other in /etc/fuse.conf";

@@ -1,4 +1,5 @@
-//! The words of the crate that speaks to the kernel, and ours, one to one. Pure; what is done with them is not known here.
+//! Conversions between fuser's types and this crate's. `*_in` converts from the kernel, and `*_out`
+//! to the kernel.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,7 +9,7 @@ use world::Wall;
 
 use crate::types::{
     Allocate, Attributes, Caller, FileLock, Ino, Kind, LockKind, NewNode, OpenFlags, Opened,
-    SetTime, Whence, WriteHow, XattrMode,
+    SetTime, Whence, WriteOptions, XattrMode,
 };
 
 pub(crate) fn errno(error: Errno) -> fuser::Errno {
@@ -27,7 +28,7 @@ pub(crate) fn kind_out(kind: Kind) -> FileType {
     }
 }
 
-/// The kind in the upper bits of a mode.
+/// The file type in the `S_IFMT` bits of a mode.
 pub(crate) fn kind_in(mode: u32) -> Option<Kind> {
     Some(match mode & 0o170_000 {
         0 | 0o100_000 => Kind::File,
@@ -88,7 +89,7 @@ pub(crate) fn attributes_out(from: &Attributes) -> FileAttr {
         uid: from.uid,
         gid: from.gid,
         rdev: from.rdev,
-        // What `cp` and friends use as the size of their buffer.
+        // `cp` and similar tools use this as their buffer size.
         blksize: 128 << 10,
         flags: 0,
     }
@@ -124,7 +125,7 @@ pub(crate) fn new_node(request: &Request, kind: Kind, mode: u32, umask: u32, rde
     NewNode { kind, mode, umask, rdev, caller: caller(request) }
 }
 
-/// The mode of fallocate(2); `None` for what is not supported (collapsing and inserting ranges).
+/// The mode of fallocate(2); `None` if unsupported (collapsing and inserting ranges).
 pub(crate) fn allocate_in(mode: i32) -> Option<Allocate> {
     let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
     match mode & !libc::FALLOC_FL_KEEP_SIZE {
@@ -152,7 +153,7 @@ pub(crate) fn xattr_mode_in(flags: i32) -> Option<XattrMode> {
     }
 }
 
-/// A lock as the kernel describes it; `None` if its kind is none that there is.
+/// Converts a lock request; `None` if its type is invalid.
 pub(crate) fn lock_in(
     owner: LockOwner,
     process: u32,
@@ -176,22 +177,22 @@ pub(crate) fn lock_kind_out(kind: LockKind) -> i32 {
     }
 }
 
-/// How the bytes of a write are to be taken.
-pub(crate) fn how_in(write: WriteFlags, open: i32) -> WriteHow {
+/// The options of a write, from its flags and the flags of the open file.
+pub(crate) fn write_options_in(write: WriteFlags, open: i32) -> WriteOptions {
     let mapped = write.contains(WriteFlags::FUSE_WRITE_CACHE);
-    WriteHow {
-        // What comes from a mapping goes where the mapping has it.
+    WriteOptions {
+        // Write-back of a mapping always goes to its own offset.
         append: open & libc::O_APPEND != 0 && !mapped,
-        // O_DSYNC is a part of O_SYNC.
+        // O_SYNC includes the O_DSYNC bit.
         sync: open & libc::O_DSYNC != 0,
         strip: write.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         mapped,
     }
 }
 
-/// The attributes of an inode that is not there.
-pub(crate) fn nothing() -> FileAttr {
-    let never = Wall { seconds: 0, nanos: 0 };
+/// The attributes of a negative entry.
+pub(crate) fn negative_attributes() -> FileAttr {
+    let zero = Wall { seconds: 0, nanos: 0 };
     attributes_out(&Attributes {
         ino: Ino(0),
         generation: 0,
@@ -203,9 +204,9 @@ pub(crate) fn nothing() -> FileAttr {
         rdev: 0,
         size: 0,
         blocks: 0,
-        atime: never,
-        mtime: never,
-        ctime: never,
+        atime: zero,
+        mtime: zero,
+        ctime: zero,
     })
 }
 
@@ -220,7 +221,7 @@ mod tests {
     use crate::types::{Allocate, Kind, OpenFlags, SetTime};
 
     #[test]
-    fn times_before_1970_survive_the_way_in_and_out() {
+    fn times_before_1970_round_trip() {
         for wall in [
             Wall { seconds: -2, nanos: 250_000_000 },
             Wall { seconds: -1, nanos: 0 },
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_punched_only_where_the_size_stays() {
+    fn punch_hole_requires_keep_size() {
         assert_eq!(allocate_in(0), Some(Allocate::Reserve { keep_size: false }));
         assert_eq!(allocate_in(3), Some(Allocate::Punch));
         assert_eq!(allocate_in(2), None);
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn open_flags_and_modes_are_read_as_the_kernel_writes_them() {
+    fn decodes_open_flags_and_modes() {
         let read = OpenFlags { read: true, ..OpenFlags::default() };
         assert_eq!(flags_in(0), read);
         assert_eq!(flags_in(1), OpenFlags { read: false, write: true, ..read });

@@ -1,76 +1,77 @@
-//! What can go wrong with a mount as such. What goes wrong with an operation is an error number.
+//! Errors of mounting and unmounting. File system operations fail with an errno instead.
 
 use std::{io, path::PathBuf};
 
-/// A mount could not be made, used or ended.
+/// A mount could not be created, used or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kernel has no FUSE, or this container does not show it.
+    /// The kernel lacks FUSE, or the container does not expose the device.
     #[error(
-        "there is no /dev/fuse: load the module (modprobe fuse), or give the container the device (--device /dev/fuse)"
+        "/dev/fuse does not exist: load the module (modprobe fuse), or give the container the \
+         device (--device /dev/fuse)"
     )]
     NoFuse,
-    /// The device is there but may not be opened.
-    #[error(
-        "/dev/fuse may not be opened ({0}): run as root, or as a user in the group that owns it"
-    )]
+    /// The FUSE device exists but cannot be opened.
+    #[error("cannot open /dev/fuse ({0}): run as root, or as a user in the group that owns it")]
     DeviceDenied(io::Error),
-    /// Nothing at the mount point.
-    #[error("the mount point {0} does not exist: make it first (mkdir -p {0})")]
+    /// The mount point does not exist.
+    #[error("the mount point {0} does not exist: create it first (mkdir -p {0})")]
     Missing(PathBuf),
-    /// Not a directory.
+    /// The mount point is not a directory.
     #[error("the mount point {0} is not a directory: choose an empty directory")]
     NotDirectory(PathBuf),
-    /// Something is in it that would be hidden.
+    /// The mount point has entries that the mount would hide.
     #[error(
-        "the mount point {0} is not empty: a mount would hide what is in it; choose an empty directory"
+        "the mount point {0} is not empty: mounting would hide its contents; choose an empty \
+         directory"
     )]
     NotEmpty(PathBuf),
-    /// Something is mounted there.
+    /// Another file system is mounted on the path.
     #[error(
         "{what} is already mounted on {path}: unmount it first (plumeria umount {path}), or choose another directory"
     )]
     AlreadyMounted {
         /// The mount point.
         path: PathBuf,
-        /// The source of the mount that is there.
+        /// The source of the existing mount.
         what: String,
     },
-    /// A dead mount lies there.
-    #[error("a dead FUSE mount lies on {0}: remove it (plumeria umount --force {0})")]
+    /// A FUSE mount whose daemon is gone occupies the path.
+    #[error("a dead FUSE mount occupies {0}: remove it (plumeria umount --force {0})")]
     Dead(PathBuf),
-    /// Nothing is mounted there.
+    /// Nothing is mounted on the path.
     #[error("nothing is mounted on {0}")]
     NotMounted(PathBuf),
-    /// Open files or working directories.
+    /// The mount is in use by open files or working directories.
     #[error(
-        "{0} is in use: close the files and leave the directories under it (fuser -vm {0} lists who), then unmount again"
+        "{0} is in use: close its files and leave its directories (fuser -vm {0} lists the \
+         processes), then unmount again"
     )]
     Busy(PathBuf),
-    /// The kernel said no.
+    /// The kernel or `fusermount3` refused to mount.
     #[error(
         "mounting on {path} is not permitted ({reason}): run as root, or install fuse3 for fusermount3"
     )]
     NotPermitted {
         /// The mount point.
         path: PathBuf,
-        /// What was said.
+        /// The underlying error message.
         reason: String,
     },
-    /// The mount did not end in time.
-    #[error("{what} did not end in {seconds} s")]
+    /// Unmounting timed out.
+    #[error("timed out after {seconds} s waiting for {what}")]
     Slow {
-        /// What was waited for.
+        /// The step that timed out.
         what: String,
-        /// For how long.
+        /// The timeout.
         seconds: u64,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("{what}: {error}")]
     Io {
-        /// What was being done.
+        /// The action that failed.
         what: String,
-        /// What the operating system said.
+        /// The operating system's error.
         #[source]
         error: io::Error,
     },

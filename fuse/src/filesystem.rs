@@ -1,5 +1,5 @@
-//! What a file system must answer. Every method may be polled on an event-loop thread of the mount:
-//! it must not block, and it may await for as long as it must.
+//! The trait that a file system implements. Any method may be polled on an event-loop thread, so it
+//! must not block, but it may await for as long as it needs.
 
 use bytes::Bytes;
 use world::Wall;
@@ -8,20 +8,21 @@ use crate::{
     Errno, Interrupted, Process, Result,
     types::{
         Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, NewNode, OpenFlags,
-        Opened, RenameFlags, SetAttributes, Space, Whence, WriteHow, XattrMode,
+        Opened, RenameFlags, SetAttributes, Space, Whence, WriteOptions, XattrMode,
     },
 };
 
-/// A file system as the kernel asks for it. Methods answer an error number; what they leave
-/// unanswered for longer than [`crate::Options::answer_within`] is answered `EIO` in their place,
-/// and `EINTR` if the caller is killed. See [`FileSystem::poll_cancelled`] for what happens then.
+/// The operations that the kernel requests. Methods fail with an errno. A request that is pending
+/// for longer than [`crate::Options::answer_within`] fails with `EIO`, and one whose caller is
+/// killed fails with `EINTR`. See [`FileSystem::poll_cancelled`] for what then happens to the
+/// operation.
 ///
-/// The result must be computed in the same poll that returns it: a kernel cache that is
-/// invalidated waits for the answers that were being computed then.
+/// A result must be computed in the same poll that returns it, because an invalidation waits only
+/// for the polls that are in progress.
 pub trait FileSystem: Send + Sync + 'static {
-    /// Runs `poll`, which polls an operation whose request has already been answered with an error.
-    /// The operation should clean up and fail, and must not begin a change: the kernel no longer
-    /// orders it with other requests.
+    /// Runs `poll`, which polls an operation whose request has already failed. The operation should
+    /// clean up and fail, and must not begin a change: the kernel no longer orders it with other
+    /// requests.
     fn poll_cancelled<T>(&self, poll: impl FnOnce() -> T) -> T {
         poll()
     }
@@ -31,7 +32,7 @@ pub trait FileSystem: Send + Sync + 'static {
         0
     }
 
-    /// Looks a name up.
+    /// Looks up `name` in `parent`.
     fn lookup(&self, parent: Ino, name: &[u8]) -> impl Future<Output = Result<Found>> + Send;
 
     /// Looks up the inode of a file handle; `ESTALE` if there is none. `ino` can be any number.
@@ -46,11 +47,11 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Err(Errno::STALE))
     }
 
-    /// The kernel gives back `count` look-ups of an inode.
+    /// FUSE_FORGET: the kernel drops `count` lookups of an inode.
     fn forget(&self, ino: Ino, count: u64);
 
-    /// The attributes of an inode, and for how long the kernel may use them. It names a handle when it is about to read
-    /// through that, or to seek its end.
+    /// Returns the attributes of an inode and how long the kernel may cache them. The kernel passes
+    /// a handle when it is about to read from the file or seek to its end.
     fn getattr(
         &self,
         ino: Ino,
@@ -79,8 +80,8 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Err(Errno::NOTTY))
     }
 
-    /// Changes attributes. A change of the owner, and a change of the size by anybody but root, takes the
-    /// set-user-id and set-group-id bits away; the kernel leaves that to the file system.
+    /// Changes attributes. The file system, not the kernel, must clear the setuid and setgid bits
+    /// when the owner changes, or when a caller other than root changes the size.
     fn setattr(
         &self,
         ino: Ino,
@@ -104,7 +105,7 @@ pub trait FileSystem: Send + Sync + 'static {
     /// The target of a symbolic link.
     fn readlink(&self, ino: Ino) -> impl Future<Output = Result<Bytes>> + Send;
 
-    /// Makes a directory, a device, a pipe, a socket, or a file that is not opened.
+    /// Creates a directory, device, pipe, socket or regular file, without opening it.
     fn make(
         &self,
         parent: Ino,
@@ -112,7 +113,7 @@ pub trait FileSystem: Send + Sync + 'static {
         new: NewNode,
     ) -> impl Future<Output = Result<Entry>> + Send;
 
-    /// Makes a file and opens it.
+    /// Creates and opens a file.
     fn create(
         &self,
         parent: Ino,
@@ -121,7 +122,7 @@ pub trait FileSystem: Send + Sync + 'static {
         flags: OpenFlags,
     ) -> impl Future<Output = Result<(Entry, Opened)>> + Send;
 
-    /// Makes and opens a file without a name, for `O_TMPFILE`.
+    /// Creates and opens a file without a name, for `O_TMPFILE`.
     fn create_unnamed(
         &self,
         parent: Ino,
@@ -132,7 +133,7 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Err(Errno::OPNOTSUPP))
     }
 
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     fn symlink(
         &self,
         parent: Ino,
@@ -141,7 +142,7 @@ pub trait FileSystem: Send + Sync + 'static {
         caller: Caller,
     ) -> impl Future<Output = Result<Entry>> + Send;
 
-    /// Gives an inode one more name.
+    /// Creates a hard link.
     fn link(
         &self,
         ino: Ino,
@@ -149,13 +150,13 @@ pub trait FileSystem: Send + Sync + 'static {
         name: &[u8],
     ) -> impl Future<Output = Result<Entry>> + Send;
 
-    /// Takes a name away.
+    /// Removes a name.
     fn unlink(&self, parent: Ino, name: &[u8]) -> impl Future<Output = Result<()>> + Send;
 
-    /// Takes an empty directory away.
+    /// Removes an empty directory.
     fn rmdir(&self, parent: Ino, name: &[u8]) -> impl Future<Output = Result<()>> + Send;
 
-    /// Moves a name.
+    /// Renames a directory entry.
     fn rename(
         &self,
         from: (Ino, &[u8]),
@@ -178,7 +179,7 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, ino: Ino, flags: OpenFlags) -> impl Future<Output = Result<Opened>> + Send;
 
-    /// The last reference to an open file is gone. Its error reaches nobody.
+    /// Called when the last reference to an open file is gone. The kernel ignores errors.
     fn release(
         &self,
         ino: Ino,
@@ -186,7 +187,7 @@ pub trait FileSystem: Send + Sync + 'static {
         flags: OpenFlags,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Reads up to `length` bytes; less only at the end of the file.
+    /// Reads `length` bytes, or fewer at the end of the file.
     fn read(
         &self,
         ino: Ino,
@@ -195,14 +196,14 @@ pub trait FileSystem: Send + Sync + 'static {
         length: u32,
     ) -> impl Future<Output = Result<Vec<Bytes>>> + Send;
 
-    /// Writes all of `bytes` at `offset`, or at the end of the file. Answers where they went.
+    /// Writes all of `bytes` at `offset`, or appends them. Returns the offset that was written.
     fn write(
         &self,
         ino: Ino,
         handle: u64,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
     ) -> impl Future<Output = Result<u64>> + Send;
 
     /// As [`FileSystem::write`], with the calling thread.
@@ -212,24 +213,24 @@ pub trait FileSystem: Send + Sync + 'static {
         handle: u64,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
         process: Process,
     ) -> impl Future<Output = Result<u64>> + Send {
         let _ = process;
-        self.write(ino, handle, offset, bytes, how)
+        self.write(ino, handle, offset, bytes, options)
     }
 
-    /// A descriptor of the file is closed; the error reaches `close`.
+    /// Called when a descriptor of the file is closed. `close` returns the error.
     fn flush(&self, ino: Ino, handle: u64) -> impl Future<Output = Result<()>> + Send;
 
-    /// Brings a file to stable storage.
+    /// Makes a file durable.
     fn fsync(&self, ino: Ino, data_only: bool) -> impl Future<Output = Result<()>> + Send;
 
     /// Opens a directory.
     fn opendir(&self, ino: Ino) -> impl Future<Output = Result<Opened>> + Send;
 
-    /// The next lines of a directory after `cookie` (0: from the start), at most `max`; none at the end.
-    /// With `attributes`, lines carry entries where they are at hand.
+    /// Returns up to `max` entries after `cookie` (0 for the start), or none at the end. With
+    /// `attributes`, entries include their attributes where these are available without waiting.
     fn readdir(
         &self,
         ino: Ino,
@@ -238,25 +239,26 @@ pub trait FileSystem: Send + Sync + 'static {
         attributes: bool,
     ) -> impl Future<Output = Result<Vec<DirEntry>>> + Send;
 
-    /// The last reference to an open directory is gone.
+    /// Called when the last reference to an open directory is gone.
     fn releasedir(&self, ino: Ino, handle: u64) -> impl Future<Output = Result<()>> + Send;
 
-    /// Brings a directory to stable storage.
+    /// Makes a directory durable.
     fn fsyncdir(&self, ino: Ino) -> impl Future<Output = Result<()>> + Send;
 
-    /// Brings the whole mount to stable storage, for `sync` and `syncfs`. The kernel sends this
-    /// request only on `fuseblk` mounts.
+    /// Makes the whole mount durable, for `sync` and `syncfs`. The kernel sends this request only
+    /// on `fuseblk` mounts.
     fn syncfs(&self) -> impl Future<Output = Result<()>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// The mount ends; called once, and no request follows. On a `fuseblk` mount `umount` waits for
-    /// the result. Otherwise the connection is already gone, or the mount failed. An error is logged.
+    /// Called once when the mount ends; no request follows. On a `fuseblk` mount, `umount` waits
+    /// for the result. Otherwise the connection is already gone, or the mount failed. An error is
+    /// logged.
     fn destroy(&self) -> impl Future<Output = Result<()>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// How much space there is.
+    /// Returns the space usage, for `statfs`.
     fn space(&self) -> impl Future<Output = Result<Space>> + Send;
 
     /// The value of an extended attribute; `ENODATA` if there is none.
@@ -296,13 +298,13 @@ pub trait FileSystem: Send + Sync + 'static {
         self.setxattr(ino, name, value, mode, process.caller())
     }
 
-    /// Takes an extended attribute away; `ENODATA` if there is none.
+    /// Removes an extended attribute; `ENODATA` if there is none.
     fn removexattr(&self, ino: Ino, name: &[u8]) -> impl Future<Output = Result<()>> + Send {
         let _ = (ino, name);
         std::future::ready(Err(Errno::OPNOTSUPP))
     }
 
-    /// Who is in the way of an advisory lock, if anybody is.
+    /// Returns an advisory lock that conflicts with `lock`, if any.
     fn getlk(
         &self,
         ino: Ino,
@@ -312,8 +314,9 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Err(Errno::NOSYS))
     }
 
-    /// Takes or gives up an advisory lock. Without `wait` it is `EAGAIN` if others are in the way;
-    /// with it, it waits for them until interrupted. This alone may take as long as it likes.
+    /// Acquires or releases an advisory lock. On a conflict, fails with `EAGAIN` if `wait` is
+    /// `None`, and otherwise waits until interrupted. Only such a wait is exempt from the request
+    /// timeout.
     fn setlk(
         &self,
         ino: Ino,
@@ -336,8 +339,8 @@ pub trait FileSystem: Send + Sync + 'static {
         self.setlk(ino, handle, lock, wait)
     }
 
-    /// The locks that end with a close: all of this owner, or, at the last close of an open file, all
-    /// that came through its handle, too.
+    /// Releases the locks that end with a close: all locks of `owner` and, at the last close of an
+    /// open file, all locks that were taken through `handle`.
     fn unlock(
         &self,
         ino: Ino,
@@ -348,15 +351,15 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Reserves, punches or zeroes `length` bytes of a file from `offset` on.
+    /// Reserves, punches or zeroes `length` bytes of a file, starting at `offset`.
     fn allocate(
         &self,
         ino: Ino,
         offset: u64,
         length: u64,
-        what: Allocate,
+        mode: Allocate,
     ) -> impl Future<Output = Result<()>> + Send {
-        let _ = (ino, offset, length, what);
+        let _ = (ino, offset, length, mode);
         std::future::ready(Err(Errno::OPNOTSUPP))
     }
 
@@ -367,14 +370,14 @@ pub trait FileSystem: Send + Sync + 'static {
         ino: Ino,
         offset: u64,
         length: u64,
-        what: Allocate,
+        mode: Allocate,
         process: Process,
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = process;
-        self.allocate(ino, offset, length, what)
+        self.allocate(ino, offset, length, mode)
     }
 
-    /// The first offset, from `offset` on, of what is looked for; `ENXIO` if there is none.
+    /// Finds the first data or hole at or after `offset`; `ENXIO` if there is none.
     fn seek(
         &self,
         ino: Ino,

@@ -1,10 +1,10 @@
-//! What is agreed with the kernel when a mount begins. Why each ability is wanted is said beside it.
+//! Negotiates FUSE capabilities and limits with the kernel (FUSE_INIT).
 
 use fuser::{InitFlags, KernelConfig};
 
-/// The largest read and write; the kernel's own limit unless a sysctl raises it.
+/// Maximum size of a read or write. This is the kernel's limit unless a sysctl raises it.
 const MAX_WRITE: u32 = 1 << 20;
-/// Requests that the kernel may have under way without anybody waiting (read-ahead, releases).
+/// Maximum number of background requests in flight, such as read-ahead and releases.
 const MAX_BACKGROUND: u16 = 64;
 
 pub(crate) fn negotiate(config: &mut KernelConfig) {
@@ -12,19 +12,19 @@ pub(crate) fn negotiate(config: &mut KernelConfig) {
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,
         InitFlags::FUSE_READDIRPLUS_AUTO,
-        // Cached reads look at the attributes first, so their validity ends with the lease too.
+        // Cached reads check the attributes first, so cached data also expires with the lease.
         InitFlags::FUSE_AUTO_INVAL_DATA,
         InitFlags::FUSE_CACHE_SYMLINKS,
         InitFlags::FUSE_ASYNC_DIO,
-        // What is opened to be appended to goes past the kernel's pages, and may be mapped all the same.
+        // Files opened for appending use direct I/O, and must still support mmap.
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-        // Locks of processes are locks of the whole cluster.
+        // Advisory locks are cluster-wide.
         InitFlags::FUSE_POSIX_LOCKS,
         InitFlags::FUSE_FLOCK_LOCKS,
-        // The kernel checks access lists; what is made inherits them here, and so the umask comes here.
+        // The kernel enforces ACLs. The file system applies default ACLs, so it needs the umask.
         InitFlags::FUSE_POSIX_ACL,
         InitFlags::FUSE_DONT_MASK,
-        // Else it would ask for an extended attribute before each write.
+        // Without this flag, the kernel would send a GETXATTR before each write.
         InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         // A file handle must open after the kernel has evicted its inode.
         InitFlags::FUSE_EXPORT_SUPPORT,
@@ -33,12 +33,12 @@ pub(crate) fn negotiate(config: &mut KernelConfig) {
     ];
     for flag in wanted {
         if config.add_capabilities(flag).is_err() {
-            tracing::info!(?flag, "this kernel lacks a FUSE ability; going on without");
+            tracing::info!(?flag, "the kernel lacks a FUSE capability; continuing without it");
         }
     }
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
-    if let Err(most) = config.set_max_readahead(MAX_WRITE) {
-        let _ = config.set_max_readahead(most);
+    if let Err(limit) = config.set_max_readahead(MAX_WRITE) {
+        let _ = config.set_max_readahead(limit);
     }
 }

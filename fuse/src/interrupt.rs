@@ -79,7 +79,7 @@ mod tests {
     use crate::Process;
 
     #[test]
-    fn an_interrupt_reaches_only_its_request_and_the_entry_ends_with_the_last_listener() {
+    fn interrupt_reaches_only_its_request() {
         let interrupts = Arc::new(Interrupts::default());
         let [first, second, other] = [2, 2, 4].map(|id| interrupts.register(id, Process::UNKNOWN));
         drop(first);

@@ -49,15 +49,15 @@ impl Command {
     }
 
     /// Returns the bytes that the ioctl outputs.
-    pub(crate) async fn run(self, system: &impl FileSystem, ino: Ino) -> Result<Vec<u8>> {
+    pub(crate) async fn run(self, fs: &impl FileSystem, ino: Ino) -> Result<Vec<u8>> {
         match self {
-            Self::GetFlags => Ok(system.inode_flags(ino).await?.to_ne_bytes().to_vec()),
+            Self::GetFlags => Ok(fs.inode_flags(ino).await?.to_ne_bytes().to_vec()),
             Self::GetFsxattr => {
                 let mut fsxattr = Fsxattr::default();
-                fsxattr[0] = to_xflags(system.inode_flags(ino).await?).to_ne_bytes();
+                fsxattr[0] = to_xflags(fs.inode_flags(ino).await?).to_ne_bytes();
                 Ok(fsxattr.concat())
             }
-            Self::SetFlags(flags) => system.set_inode_flags(ino, flags).await.map(|()| Vec::new()),
+            Self::SetFlags(flags) => fs.set_inode_flags(ino, flags).await.map(|()| Vec::new()),
         }
     }
 }

@@ -1,50 +1,54 @@
-//! The `fuse` room: the only one that knows the Linux kernel's FUSE interface.
+//! The only crate that speaks the Linux kernel's FUSE protocol.
 //!
-//! It gives a file system (the narrow trait [`FileSystem`], own types, async) a mount point: decodes requests, polls each
-//! operation once on the event-loop thread and hands the same future to the runtime if it must wait,
-//! replies, and tells the kernel what to forget ([`Notifier`]).
+//! It mounts an implementation of the async [`FileSystem`] trait, decodes requests, runs them and
+//! sends the replies. Each operation is polled once on an event-loop thread, and moves to the async
+//! runtime only if it has to wait. [`Notifier`] invalidates the kernel's caches.
 //!
-//! It knows no disks, no locks, no network and nothing of what a file system does with a request.
+//! In this crate, "forget" always means FUSE_FORGET: the kernel dropping lookup counts. The crate
+//! knows nothing about disks, distributed locks or the network.
 
 mod adapter;
-mod runner;
 mod attach;
-mod readdir;
+mod compat;
+mod convert;
 mod error;
+mod filesystem;
 mod init;
+mod interrupt;
 mod ioctl;
-mod mount_point;
-mod readers;
 mod loop_device;
+mod mount_point;
+mod mount_table;
 mod notify;
 mod options;
 mod own_mount;
 mod process;
+mod readdir;
+mod readers;
+mod reply_barrier;
 mod response;
+mod runner;
 mod session;
-mod interrupt;
-mod filesystem;
-mod mount_table;
 mod types;
 pub mod watchdog;
-mod reply_barrier;
-mod convert;
 
 pub use attach::remount;
+#[doc(hidden)]
+pub use compat::*;
 pub use error::Error;
+pub use filesystem::FileSystem;
+pub use interrupt::Interrupted;
 pub use mount_point::{abort, check, unmount};
-pub use notify::{Notifier, Size, Stale, StaleName, Stuck};
-pub use options::{ExtraOptions, Options, Without};
+pub use mount_table::{MountFlags, Mounted, mounted, mounts};
+pub use notify::{Invalidation, InvalidationTimeout, Notifier, SizeHint, StaleName};
+pub use options::{ExtraOptions, Options, Restriction};
 pub use process::Process;
 pub use rustix::io::Errno;
 pub use session::{Ended, Session, serve, serve_with};
-pub use interrupt::Interrupted;
-pub use filesystem::FileSystem;
-pub use mount_table::{MountFlags, Mounted, mounted, mounts};
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,
-    OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteHow, XattrMode,
+    OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteOptions, XattrMode,
 };
 
-/// What an operation answers.
+/// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, Errno>;

@@ -17,17 +17,17 @@ use crate::{
     mount_table::{absolute, mounted},
 };
 
-/// The file in which the kernel says how many requests of a connection are not answered.
-pub(crate) fn waiting(connection: u32) -> io::Result<std::fs::File> {
+/// Opens the fusectl file that reports how many requests of a connection are outstanding.
+pub(crate) fn open_waiting_file(connection: u32) -> io::Result<std::fs::File> {
     let name = format!("/sys/fs/fuse/connections/{connection}/waiting");
     std::fs::OpenOptions::new().read(true).open(name)
 }
 
-/// Ends the kernel's connection of the FUSE mount on `path`: every request on it, also those that wait
-/// for an answer, fails at once. If somebody still uses it, the dead mount stays until it is unmounted.
+/// Aborts the connection of the FUSE mount on `path`. All requests fail at once, including those in
+/// flight. A mount that is still in use remains as a dead mount until it is unmounted.
 ///
 /// # Errors
-/// [`Error::NotMounted`]; [`Error::Io`] if the connection may not be aborted.
+/// [`Error::NotMounted`]; [`Error::Io`] if aborting is not permitted.
 pub fn abort(path: &Path) -> Result<(), Error> {
     let found = mounted(path)?.filter(|found| found.kind.starts_with("fuse"));
     let Some(found) = found else { return Err(Error::NotMounted(path.to_owned())) };
@@ -38,7 +38,8 @@ pub fn abort(path: &Path) -> Result<(), Error> {
         .and_then(|mut file| io::Write::write_all(&mut file, b"1"));
     match written {
         Ok(()) => Ok(()),
-        // No fusectl is mounted here. A forced unmount aborts first, and may then find the mount in use.
+        // fusectl is not mounted. A forced unmount aborts the connection first, so EBUSY afterwards
+        // is fine.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             match rustix::mount::unmount(&found.path, UnmountFlags::FORCE) {
                 Ok(()) | Err(Errno::BUSY | Errno::INVAL) => Ok(()),
@@ -49,9 +50,9 @@ pub fn abort(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Unmounts what is mounted on `path`. With `detach` also when it is in use: it then disappears
-/// from the tree now and ends when its last user is gone. Removing the last mount of a `fuseblk`
-/// file system blocks, uninterruptibly, until its daemon answers or its connection is aborted.
+/// Unmounts the file system on `path`. With `detach`, a busy mount is removed from the tree at once
+/// and ends when its last user is gone. Removing the last mount of a `fuseblk` file system blocks,
+/// uninterruptibly, until its daemon replies or its connection is aborted.
 ///
 /// # Errors
 /// [`Error::NotMounted`], [`Error::Busy`].
@@ -67,7 +68,7 @@ pub fn unmount(path: &Path, detach: bool) -> Result<(), Error> {
     }
 }
 
-/// Only the set-user-id helper may unmount for an ordinary user.
+/// An ordinary user can unmount only through the setuid helper.
 fn unmount_as_user(path: &Path, detach: bool) -> Result<(), Error> {
     let mut helper = Command::new("fusermount3");
     helper.arg("-u");
@@ -82,19 +83,18 @@ fn unmount_as_user(path: &Path, detach: bool) -> Result<(), Error> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if said.contains("busy") {
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if stderr.contains("busy") {
         return Err(Error::Busy(path.to_owned()));
     }
-    Err(Error::io(format!("unmounting {}", path.display()), io::Error::other(said)))
+    Err(Error::io(format!("unmounting {}", path.display()), io::Error::other(stderr)))
 }
 
-/// Everything that would make mounting on `path` fail or be regretted, said before it is tried.
-/// Returns the absolute path. With `may_hide` the directory may have entries, or a mount other
-/// than a Plumeria one.
+/// Checks that FUSE is available and `path` is a suitable mount point, and returns the canonical
+/// path. With `may_hide`, the directory may have entries, or a mount other than a Plumeria one.
 ///
 /// # Errors
-/// One per cause: see [`Error`].
+/// One variant per cause: see [`Error`].
 pub fn check(path: &Path, may_hide: bool) -> Result<PathBuf, Error> {
     match open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) {
         Ok(_) => {}
@@ -109,7 +109,7 @@ pub fn check(path: &Path, may_hide: bool) -> Result<PathBuf, Error> {
         Err(Errno::NOENT) => return Err(Error::Missing(path.to_owned())),
         Err(Errno::NOTCONN) => return Err(Error::Dead(path.to_owned())),
         Err(Errno::NOTDIR) => return Err(Error::NotDirectory(path.to_owned())),
-        Err(error) => return Err(Error::io(format!("looking at {}", path.display()), error)),
+        Err(error) => return Err(Error::io(format!("checking {}", path.display()), error)),
     };
     if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
         return Err(Error::NotDirectory(path.to_owned()));
@@ -124,8 +124,8 @@ pub fn check(path: &Path, may_hide: bool) -> Result<PathBuf, Error> {
     path.canonicalize().map_err(|error| Error::io(format!("resolving {}", path.display()), error))
 }
 
-/// Whether the daemon behind the FUSE mount on `path` is gone. Asks it, so it waits for as long as the daemon does:
-/// call it with a deadline.
+/// Whether the daemon of the FUSE mount on `path` is gone. This sends a request and blocks while
+/// the daemon does, so call it with a deadline.
 pub(crate) fn is_dead(path: &Path) -> bool {
     let flags = AtFlags::STATX_FORCE_SYNC;
     matches!(
@@ -142,7 +142,7 @@ mod tests {
     use crate::Error;
 
     #[test]
-    fn each_bad_mount_point_gets_its_own_sentence() {
+    fn bad_mount_points_get_distinct_errors() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(&file).unwrap();

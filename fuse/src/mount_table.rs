@@ -1,5 +1,5 @@
 //! The kernel's mount table. Reading the table sends no request to any file system, so it cannot
-//! block on a daemon that does not answer.
+//! block on an unresponsive daemon.
 
 use std::{
     ffi::OsString,
@@ -19,7 +19,7 @@ const MAX_SYMLINKS: usize = 40;
 /// A line of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mounted {
-    /// Where.
+    /// The mount point.
     pub path: PathBuf,
     /// The source string, for instance `plumeria`.
     pub source: String,
@@ -137,7 +137,7 @@ fn parse_row(line: &[u8]) -> Option<Row> {
     Some(Row { id, flags, mounted: Mounted { path, source, kind, connection } })
 }
 
-/// Blanks, tabs, newlines and backslashes are written as three octal digits.
+/// Decodes the three-digit octal escapes of spaces, tabs, newlines and backslashes.
 fn unescape(bytes: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(bytes.len());
     let mut at = 0;
@@ -168,7 +168,7 @@ mod tests {
     use super::{MountFlags, parse_row};
 
     #[test]
-    fn a_mount_line_with_an_escaped_blank_and_optional_fields_is_understood() {
+    fn parses_escapes_and_optional_fields() {
         let line = b"412 29 0:57 / /mnt/a\\040b rw,nosuid,relatime shared:7 master:1 - fuse.plumeria plumeria rw,user_id=0";
         let found = parse_row(line).unwrap().mounted;
         assert_eq!(found.path, Path::new("/mnt/a b"));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fuseblk_line_with_non_utf8_bytes_is_parsed() {
+    fn parses_non_utf8_fuseblk_line() {
         let line = b"9 2 7:3 / /m\xff ro,noatime - fuseblk.fuse.plumeria /my\\040data/c.toml ro";
         let row = parse_row(line).unwrap();
         assert_eq!((row.id, row.flags), (9, MountFlags { read_only: true, no_atime: true }));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_cut_short_is_passed_over() {
+    fn skips_truncated_lines() {
         assert_eq!(parse_row(b"412 29 0:57 / /mnt"), None);
         assert_eq!(parse_row(b""), None);
     }

@@ -22,33 +22,37 @@ use rustix::io::Errno;
 use world::World;
 
 pub use self::names::StaleName;
-use self::{names::Batches, queue::{Queue, Refused}, version::KernelVersion};
-use crate::{
-    types::Ino,
-    reply_barrier::Windows,
+use self::{
+    names::Batches,
+    queue::{Queue, Refused},
+    version::KernelVersion,
 };
+use crate::{reply_barrier::ReplyBarrier, types::Ino};
 
-/// An invalidation was not done in time: the kernel holds a page of it for a request that is not answered.
+/// An invalidation timed out: the kernel holds a page or directory lock for a request that has no
+/// reply yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the kernel did not forget inode {0:?} in time: a request on it is not answered")]
-pub struct Stuck(pub Ino);
+#[error("timed out invalidating inode {0:?} in the kernel: a request on it has no reply yet")]
+pub struct InvalidationTimeout(pub Ino);
 
-/// How many inodes may wait at once.
-const LIMIT: usize = 4096;
-/// One that is blocked on a page must not keep the others waiting: two mounts could wait for each other so.
-const PAGE_THREADS: usize = 4;
-/// How long a busy machine may take to begin to tell a size.
-const SIZE_PATIENCE: Duration = Duration::from_secs(1);
-/// How long the end of a notification in progress is waited for when the notifier is disarmed.
-const DISARM_PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum number of inodes in each queue.
+const MAX_QUEUED_INODES: usize = 4096;
+/// Threads per queue. A notification that is blocked on a page must not delay the others, or two
+/// mounts could deadlock.
+const THREADS_PER_QUEUE: usize = 4;
+/// How long to wait for a notifier thread to start sending a size, on a busy machine.
+const SIZE_START_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long pausing or stopping a queue waits for notifications in progress.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The oldest kernel on which the mount relies on pages being dropped before a direct write.
 const DROPS_PAGES_SINCE: KernelVersion = KernelVersion(6, 16);
 
-const CODE_INODE: i32 = 2;
+/// `FUSE_NOTIFY_INVAL_INODE`.
+const NOTIFY_INVAL_INODE: i32 = 2;
 
-/// Tells the kernel what to forget. Cheap to clone. Never await it from a request that the kernel
-/// waits for.
+/// Invalidates the kernel's caches. Cheap to clone. Never await a notification from a request that
+/// holds what the notification needs, such as a locked page.
 #[derive(Clone)]
 pub struct Notifier {
     shared: Arc<Shared>,
@@ -56,65 +60,68 @@ pub struct Notifier {
 
 struct Shared {
     world: World,
-    pages: Queue<Ino, Wanted>,
-    sizes: Queue<Ino, (Size, Arc<AtomicBool>)>,
+    pages: Queue<Ino, MergedInvalidation>,
+    /// Each size hint has a flag that is set when sending starts.
+    sizes: Queue<Ino, (SizeHint, Arc<AtomicBool>)>,
     names: Queue<Ino, Batches>,
-    windows: Arc<Windows>,
+    barrier: Arc<ReplyBarrier>,
     kernel: KernelVersion,
 }
 
-/// How long a file is, for [`Notifier::tell_size`].
+/// A lower bound on a file's size, for [`Notifier::send_size_hint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Size {
-    /// Bytes of the file.
+pub struct SizeHint {
+    /// The file size in bytes.
     pub bytes: u64,
-    /// A page of the file, by its first byte, that no request holds. At most 1 MiB before the end.
+    /// The offset of a page that no request has locked, at most 1 MiB before the end of the file.
     pub free_page: u64,
 }
 
-/// What of an inode the kernel has to forget.
+/// What to invalidate of one inode, with flags that report the progress.
 #[derive(Clone, Debug)]
-pub struct Stale {
-    /// Pages, by the first byte and the one behind the last; only the attributes if there are none.
+pub struct Invalidation {
+    /// The half-open byte range of the pages. `None` invalidates only the attributes.
     pages: Option<(u64, u64)>,
-    begun: Arc<AtomicBool>,
-    missed: Arc<AtomicBool>,
+    started: Arc<AtomicBool>,
+    inode_missing: Arc<AtomicBool>,
 }
 
-impl Stale {
-    /// Pages and attributes.
+impl Invalidation {
+    /// Invalidates the attributes, and the pages in the byte range `from..to`.
     #[must_use]
     pub fn pages(from: u64, to: u64) -> Self {
-        Self { pages: Some((from, to)), begun: Arc::default(), missed: Arc::default() }
+        Self { pages: Some((from, to)), started: Arc::default(), inode_missing: Arc::default() }
     }
 
-    /// Attributes only: the kernel never waits for a request on their account.
+    /// Invalidates only the attributes. This never blocks on a request.
     #[must_use]
     pub fn attributes() -> Self {
-        Self { pages: None, begun: Arc::default(), missed: Arc::default() }
+        Self { pages: None, started: Arc::default(), inode_missing: Arc::default() }
     }
 
-    /// Becomes true when the kernel is told; it forgets the attributes first, and may then wait for pages.
+    /// A flag that is set when the notification is sent. The kernel invalidates the attributes
+    /// first, and may then block on locked pages.
     #[must_use]
-    pub fn begun(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.begun)
+    pub fn started(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.started)
     }
 
-    /// Becomes true if the kernel had no such inode: not any more, or not yet.
+    /// A flag that is set if the kernel did not have the inode: it was evicted, or is not
+    /// instantiated yet.
     #[must_use]
-    pub fn missed(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.missed)
+    pub fn inode_missing(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.inode_missing)
     }
 }
 
-/// What is to be forgotten of an inode by one message, and who wants to know how it went.
-struct Wanted {
+/// The merged invalidations of one inode, with the progress flags of all their callers.
+struct MergedInvalidation {
     pages: Option<(u64, u64)>,
-    begun: Vec<Arc<AtomicBool>>,
-    missed: Vec<Arc<AtomicBool>>,
+    started: Vec<Arc<AtomicBool>>,
+    inode_missing: Vec<Arc<AtomicBool>>,
 }
 
-impl Wanted {
+impl MergedInvalidation {
     fn merge(&mut self, other: Self) {
         self.pages = match (self.pages, other.pages) {
             (Some((from, to)), Some((other_from, other_to))) => {
@@ -122,33 +129,38 @@ impl Wanted {
             }
             (one, other) => one.or(other),
         };
-        self.begun.extend(other.begun);
-        self.missed.extend(other.missed);
+        self.started.extend(other.started);
+        self.inode_missing.extend(other.inode_missing);
     }
 }
 
-impl From<Stale> for Wanted {
-    fn from(stale: Stale) -> Self {
-        Self { pages: stale.pages, begun: vec![stale.begun], missed: vec![stale.missed] }
+impl From<Invalidation> for MergedInvalidation {
+    fn from(invalidation: Invalidation) -> Self {
+        Self {
+            pages: invalidation.pages,
+            started: vec![invalidation.started],
+            inode_missing: vec![invalidation.inode_missing],
+        }
     }
 }
 
 impl Notifier {
-    /// `device` is duplicated for each thread. Starts threads, which end with [`Notifier::disarm`].
+    /// Starts the notifier threads, each with a duplicate of `device`. They run until
+    /// [`Notifier::stop`].
     pub(crate) fn start(
         world: &World,
         device: &OwnedFd,
-        windows: Arc<Windows>,
+        barrier: Arc<ReplyBarrier>,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             world: world.clone(),
-            pages: Queue::new(LIMIT),
-            sizes: Queue::new(LIMIT),
-            names: Queue::new(LIMIT),
-            windows,
+            pages: Queue::new(MAX_QUEUED_INODES),
+            sizes: Queue::new(MAX_QUEUED_INODES),
+            names: Queue::new(MAX_QUEUED_INODES),
+            barrier,
             kernel: KernelVersion::detect(),
         });
-        for _ in 0..PAGE_THREADS {
+        for _ in 0..THREADS_PER_QUEUE {
             let (pages, for_pages) = (device.try_clone()?, shared.clone());
             world.tasks.thread("fuse-pages", Box::new(move || for_pages.serve_pages(&pages)));
             let (sizes, for_sizes) = (device.try_clone()?, shared.clone());
@@ -165,130 +177,127 @@ impl Notifier {
         self.shared.kernel >= DROPS_PAGES_SINCE
     }
 
-    /// Always false: invalidating all names at once detaches mounts and breaks `getcwd`.
-    #[deprecated(note = "use `invalidate_names`, which works on every kernel")]
-    #[must_use]
-    pub fn can_forget_names(&self) -> bool {
-        false
-    }
-
-    /// Always zero.
-    #[deprecated(note = "names are no longer invalidated all at once")]
-    #[must_use]
-    pub fn epochs(&self) -> u64 {
-        0
-    }
-
-    /// The kernel learns how long a file is at least, for up to `patience`. To be called before
-    /// [`Notifier::forget`]: the kernel drops the answers to the questions that it asked before an
-    /// invalidation, and a read would go on with a size that may be very old. It learns at once; what may take longer
-    /// is that a page which a request holds meanwhile is waited for, to no purpose.
-    pub async fn tell_size(&self, ino: Ino, size: Size, patience: Duration) {
-        let begun = Arc::new(AtomicBool::new(false));
-        // The later word is the better one. With too many waiting it is left out: it is a race that is lost.
-        let said = (size, Arc::clone(&begun));
-        let Ok(done) = self.shared.sizes.push(&ino, said, |old, new| *old = new) else { return };
+    /// Raises the kernel's cached size of a file to at least `size`, waiting about `timeout`.
+    ///
+    /// Call this before [`Notifier::invalidate`]. The kernel discards replies to GETATTR requests that
+    /// predate an invalidation, and a read would then use a size that may be very old. The size
+    /// takes effect at once. The notification may then block on a locked page, which is not worth
+    /// waiting for.
+    pub async fn send_size_hint(&self, ino: Ino, size: SizeHint, timeout: Duration) {
+        let started = Arc::new(AtomicBool::new(false));
+        // The newer size wins. If the queue is full, skip the hint and accept the race.
+        let hint = (size, Arc::clone(&started));
+        let Ok(done) = self.shared.sizes.push(&ino, hint, |old, new| *old = new) else { return };
         let world = &self.shared.world;
-        let end = world.clock.now() + SIZE_PATIENCE;
+        let end = world.clock.now() + SIZE_START_TIMEOUT;
         let mut done = std::pin::pin!(done);
-        // A word that comes after the lock has gone would be wrong: it must be out.
-        while world.until(world.clock.now() + patience, &mut done).await.is_err()
-            && !begun.load(Ordering::Relaxed)
+        // Keep waiting until sending has started: a size sent after the lock is released could be
+        // wrong.
+        while world.until(world.clock.now() + timeout, &mut done).await.is_err()
+            && !started.load(Ordering::Relaxed)
             && world.clock.now() < end
         {}
     }
 
-    /// The kernel forgets pages and attributes of an inode; pages that a mapping has dirtied are written
-    /// first. READs and WRITEs on it must be answered meanwhile.
+    /// Invalidates pages and attributes of an inode. The kernel first writes back pages that were
+    /// dirtied through a mapping. READs and WRITEs on the inode must be served meanwhile.
     ///
     /// # Errors
-    /// [`Stuck`] after `patience`; the kernel may still forget later.
-    pub async fn forget(&self, ino: Ino, stale: Stale, patience: Duration) -> Result<(), Stuck> {
+    /// [`InvalidationTimeout`] after `timeout`. The invalidation may still complete later.
+    pub async fn invalidate(
+        &self,
+        ino: Ino,
+        invalidation: Invalidation,
+        timeout: Duration,
+    ) -> Result<(), InvalidationTimeout> {
         let world = &self.shared.world;
-        let deadline = world.clock.now() + patience;
+        let deadline = world.clock.now() + timeout;
         let done = loop {
-            match self.shared.pages.push(&ino, stale.clone().into(), Wanted::merge) {
+            match self.shared.pages.push(
+                &ino,
+                invalidation.clone().into(),
+                MergedInvalidation::merge,
+            ) {
                 Ok(done) => break done,
                 Err(Refused::Stopped) => return Ok(()),
-                Err(Refused::Full) if world.clock.now() >= deadline => return Err(Stuck(ino)),
+                Err(Refused::Full) if world.clock.now() >= deadline => {
+                    return Err(InvalidationTimeout(ino));
+                }
                 Err(Refused::Full) => world.clock.sleep(Duration::from_millis(1)).await,
             }
         };
         match world.until(deadline, done).await {
-            // Dropped without a word: disarmed, there is no kernel cache any more.
+            // A dropped sender means that the notifier was stopped, so no kernel cache is left.
             Ok(_) => Ok(()),
             Err(_) => {
                 tracing::warn!(
                     ?ino,
-                    "the kernel does not forget an inode: a request on it is unanswered"
+                    "kernel cache invalidation timed out: a request on the inode has no reply yet"
                 );
-                Err(Stuck(ino))
+                Err(InvalidationTimeout(ino))
             }
         }
     }
 
-    /// Does nothing, as on every kernel for which `can_forget_names` is false.
-    #[deprecated(note = "use `invalidate_names`, which works on every kernel")]
-    pub fn forget_all_names(&self) {}
-
-    /// Holds notifications back while the kernel unmounts: one in its midst would meet the dying mount.
+    /// Pauses notifications during an unmount, where they would race with the mount's teardown.
     pub(crate) fn pause(&self) {
-        self.shared.pages.pause(DISARM_PATIENCE);
-        self.shared.sizes.pause(DISARM_PATIENCE);
-        self.shared.names.pause(DISARM_PATIENCE);
+        self.shared.pages.pause(STOP_TIMEOUT);
+        self.shared.sizes.pause(STOP_TIMEOUT);
+        self.shared.names.pause(STOP_TIMEOUT);
     }
 
-    /// Goes on: the mount lives.
+    /// Resumes notifications after an unmount that left the connection alive.
     pub(crate) fn resume(&self) {
         self.shared.pages.resume();
         self.shared.sizes.resume();
         self.shared.names.resume();
     }
 
-    /// Nothing is sent any more; whoever waits is released. Blocks for at most three seconds, if a notification is stuck.
-    pub(crate) fn disarm(&self) {
-        self.shared.pages.stop(DISARM_PATIENCE);
-        self.shared.sizes.stop(DISARM_PATIENCE);
-        self.shared.names.stop(DISARM_PATIENCE);
+    /// Stops all notifications and releases their waiters. Blocks for up to three seconds if
+    /// notifications are stuck.
+    pub(crate) fn stop(&self) {
+        self.shared.pages.stop(STOP_TIMEOUT);
+        self.shared.sizes.stop(STOP_TIMEOUT);
+        self.shared.names.stop(STOP_TIMEOUT);
     }
 }
 
 impl Shared {
     fn serve_pages(&self, device: &OwnedFd) {
-        self.pages.serve(|ino, wanted| {
-            self.windows.pass();
-            let (offset, length): (i64, i64) = match wanted.pages {
+        self.pages.serve(|ino, merged| {
+            self.barrier.wait();
+            let (offset, length): (i64, i64) = match merged.pages {
                 None => (-1, 0),
                 Some((from, to)) => {
                     let from = i64::try_from(from).unwrap_or(i64::MAX);
-                    // A length of 0 means: to the end.
+                    // A length of 0 means up to the end of the file.
                     (from, i64::try_from(to).map_or(0, |to| to.saturating_sub(from).max(1)))
                 }
             };
-            for begun in &wanted.begun {
-                begun.store(true, Ordering::Relaxed);
+            for started in &merged.started {
+                started.store(true, Ordering::Relaxed);
             }
             let mut payload = [0; 24];
             payload[..8].copy_from_slice(&ino.0.to_ne_bytes());
             payload[8..16].copy_from_slice(&offset.to_ne_bytes());
             payload[16..].copy_from_slice(&length.to_ne_bytes());
-            let sent = send(device, CODE_INODE, &payload);
-            for missed in &wanted.missed {
-                missed.store(sent == Err(Errno::NOENT), Ordering::Relaxed);
+            let sent = send(device, NOTIFY_INVAL_INODE, &payload);
+            for inode_missing in &merged.inode_missing {
+                inode_missing.store(sent == Err(Errno::NOENT), Ordering::Relaxed);
             }
             report("inode", sent);
         });
     }
 
     fn serve_sizes(&self, device: &OwnedFd) {
-        self.sizes.serve(|ino, (size, begun)| {
-            begun.store(true, Ordering::Relaxed);
-            report("size", size::tell(device, *ino, size.free_page, size.bytes));
+        self.sizes.serve(|ino, (size, started)| {
+            started.store(true, Ordering::Relaxed);
+            report("size", size::send_size(device, *ino, size.free_page, size.bytes));
         });
     }
 }
 
-/// A notification is a reply to no request, with a code in the place of the error.
+/// A notification is encoded as a reply with request ID 0, and its code in the error field.
 fn send(device: &OwnedFd, code: i32, payload: &[u8]) -> Result<(), Errno> {
     let mut message = Vec::with_capacity(16 + payload.len());
     message.extend_from_slice(&u32::try_from(16 + payload.len()).unwrap_or(u32::MAX).to_ne_bytes());
@@ -300,25 +309,25 @@ fn send(device: &OwnedFd, code: i32, payload: &[u8]) -> Result<(), Errno> {
 
 fn report(what: &str, sent: Result<(), Errno>) {
     match sent {
-        // Unknown to the kernel: it has nothing to forget.
+        // The kernel has not cached the inode or name, so there is nothing to invalidate.
         Ok(()) | Err(Errno::NOENT | Errno::NOTDIR) => {}
         // Unmounted or aborted.
         Err(Errno::NODEV | Errno::NOTCONN | Errno::PERM) => {}
-        Err(error) => tracing::warn!(what, %error, "the kernel refused a notification"),
+        Err(error) => tracing::warn!(what, %error, "the kernel rejected a FUSE notification"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Stale, Wanted};
+    use super::{Invalidation, MergedInvalidation};
 
     #[test]
-    fn ranges_of_one_inode_merge_into_one_that_covers_them() {
-        let mut wanted = Wanted::from(Stale::attributes());
-        wanted.merge(Stale::pages(8, 16).into());
-        wanted.merge(Stale::attributes().into());
-        wanted.merge(Stale::pages(2, 4).into());
-        assert_eq!(wanted.pages, Some((2, 16)));
-        assert_eq!(wanted.begun.len(), 4);
+    fn invalidations_merge_their_ranges() {
+        let mut merged = MergedInvalidation::from(Invalidation::attributes());
+        merged.merge(Invalidation::pages(8, 16).into());
+        merged.merge(Invalidation::attributes().into());
+        merged.merge(Invalidation::pages(2, 4).into());
+        assert_eq!(merged.pages, Some((2, 16)));
+        assert_eq!(merged.started.len(), 4);
     }
 }

@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-/// How to mount.
+/// Mount options.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The source string that `mount` and `df` show.
     pub source: String,
-    /// The type that is shown after `fuse.`.
+    /// The file system subtype, shown after `fuse.`.
     pub subtype: String,
-    /// Nothing may be changed.
+    /// Mount read-only.
     pub read_only: bool,
-    /// Every change is on stable storage when it is answered; the file system sees to it.
+    /// Make every change durable before replying. The file system must implement this.
     pub synchronous: bool,
-    /// What the kernel shall refuse on this mount.
-    pub without: Vec<Without>,
+    /// The restrictions that the kernel enforces on this mount.
+    pub without: Vec<Restriction>,
     /// Allow a mount point that is not empty, or on which another file system is mounted.
     pub hide: bool,
-    /// Event-loop threads.
+    /// The number of event-loop threads.
     pub threads: usize,
-    /// After how long a request that still waits is answered EIO.
+    /// The request timeout. A request that is still pending then fails with `EIO`.
     pub answer_within: Duration,
-    /// Read-ahead of the kernel in bytes; needs root, else the kernel's own stays.
+    /// The kernel's read-ahead in bytes. Setting it needs root; otherwise the default remains.
     pub read_ahead: u32,
 }
 
@@ -41,14 +41,14 @@ impl Default for Options {
     }
 }
 
-/// What a mount may be made without.
+/// A feature that a mount option disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Without {
-    /// The set-user-id and set-group-id bits of programs count for nothing (`nosuid`).
+pub enum Restriction {
+    /// Ignore the setuid and setgid bits of programs (`nosuid`).
     Suid,
     /// Device files cannot be opened (`nodev`).
     Devices,
-    /// Programs cannot be started (`noexec`).
+    /// Programs cannot be executed (`noexec`).
     Programs,
 }
 

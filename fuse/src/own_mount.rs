@@ -36,8 +36,9 @@ impl OwnMount {
     /// Identifies the mount that was just made on `path` with `device`.
     pub(crate) fn find(path: &Path, device: OwnedFd) -> Result<Self, Error> {
         let rows = mount_table::rows()?;
-        let row = mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
-        let abort_file = row.and_then(|row| watchdog::hold(row.mounted.connection).ok());
+        let row =
+            mount_table::topmost(&rows, path).filter(|row| row.mounted.kind.starts_with("fuse"));
+        let abort_file = row.and_then(|row| watchdog::open_abort_file(row.mounted.connection).ok());
         let own = Self { row: row.cloned(), device, abort_file };
         Ok(if own.is_connected() { own } else { Self { row: None, abort_file: None, ..own } })
     }

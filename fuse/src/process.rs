@@ -162,7 +162,7 @@ mod tests {
     use super::{has_fatal_signal, is_mapped};
 
     #[test]
-    fn a_pending_signal_is_fatal_only_if_its_action_terminates_the_process() {
+    fn only_terminating_signals_are_fatal() {
         let status = |signal: i32, other: &str, tracer: u32| {
             let bit = 1_u64 << (signal - 1);
             format!("TracerPid:\t{tracer}\nShdPnd:\t{bit:016x}\n{other}:\t{bit:016x}\n")
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_mapped_if_a_range_of_outside_ids_contains_it() {
+    fn gid_map_matches_outside_ids() {
         let map = "   0   1000   1\n   1 100000 65536\n";
         assert!([1000, 100_000, 165_535].iter().all(|gid| is_mapped(map, *gid)));
         assert!([0, 1001, 165_536].iter().all(|gid| !is_mapped(map, *gid)));

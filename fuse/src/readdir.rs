@@ -1,8 +1,8 @@
-//! Answers to directory listings.
+//! Replies to READDIR and READDIRPLUS.
 //!
-//! Lines of a listing with attributes may lack them (nobody waits for a lock to list a directory).
-//! The kernel has a form for that, a line with node 0, which the crate cannot write; such an answer
-//! is written past the crate. What the lines mean is not known here.
+//! A READDIRPLUS entry may lack attributes, because a listing never waits for an inode's lock. The
+//! protocol encodes such an entry with node ID 0. fuser cannot produce that form, so these replies
+//! are written directly to the FUSE device.
 
 use std::{
     io::IoSlice,
@@ -14,15 +14,15 @@ use fuser::{Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 
 use crate::{
-    types::{Attributes, DirEntry, Entry, Ino},
     convert::{attributes_out, kind_out},
+    types::{Attributes, DirEntry, Entry, Ino},
 };
 
-/// The device, for answers past the crate; there from when the session is.
+/// The FUSE device, for replies that bypass fuser. Set while the session runs.
 #[derive(Default)]
-pub(crate) struct Raw(Mutex<Option<OwnedFd>>);
+pub(crate) struct RawDevice(Mutex<Option<OwnedFd>>);
 
-impl Raw {
+impl RawDevice {
     pub(crate) fn set(&self, device: Option<OwnedFd>) {
         *self.0.lock() = device;
     }
@@ -30,17 +30,17 @@ impl Raw {
     fn send(&self, unique: u64, payload: &[u8]) -> bool {
         let device = self.0.lock();
         let Some(device) = device.as_ref() else { return false };
-        let mut head = [0; 16];
-        head[..4].copy_from_slice(&((16 + payload.len()) as u32).to_ne_bytes());
-        head[8..].copy_from_slice(&unique.to_ne_bytes());
-        rustix::io::writev(device, &[IoSlice::new(&head), IoSlice::new(payload)]).is_ok()
+        let mut header = [0; 16];
+        header[..4].copy_from_slice(&((16 + payload.len()) as u32).to_ne_bytes());
+        header[8..].copy_from_slice(&unique.to_ne_bytes());
+        rustix::io::writev(device, &[IoSlice::new(&header), IoSlice::new(payload)]).is_ok()
     }
 }
 
-pub(crate) fn reply(mut reply: ReplyDirectory, lines: &[DirEntry]) {
-    for line in lines {
-        let name = std::ffi::OsStr::from_bytes(&line.name);
-        if reply.add(INodeNo(line.ino.0), line.cookie, kind_out(line.kind), name) {
+pub(crate) fn reply(mut reply: ReplyDirectory, dirents: &[DirEntry]) {
+    for dirent in dirents {
+        let name = std::ffi::OsStr::from_bytes(&dirent.name);
+        if reply.add(INodeNo(dirent.ino.0), dirent.cookie, kind_out(dirent.kind), name) {
             break;
         }
     }
@@ -51,46 +51,47 @@ pub(crate) fn is_dots(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
 
-/// Lines that do not fit are given back with `forget`: each carried a look-up that the kernel never saw.
+/// Replies to READDIRPLUS. Calls `forget` for each entry that does not fit, because the entry holds
+/// a lookup count that the kernel never receives.
 pub(crate) fn reply_plus(
     mut reply: ReplyDirectoryPlus,
-    lines: &[DirEntry],
-    raw: &Raw,
+    dirents: &[DirEntry],
+    raw: &RawDevice,
     unique: u64,
     forget: impl Fn(Ino),
 ) {
-    if lines.iter().any(|line| line.entry.is_none() && !is_dots(&line.name)) {
-        return reply_without(reply, lines, raw, unique, forget);
+    if dirents.iter().any(|dirent| dirent.entry.is_none() && !is_dots(&dirent.name)) {
+        return reply_raw(reply, dirents, raw, unique, forget);
     }
     let mut full = false;
-    for line in lines {
-        // The kernel does not look at the attributes of `.` and `..`.
-        let entry = line.entry.unwrap_or_else(|| blank(line));
-        let name = std::ffi::OsStr::from_bytes(&line.name);
-        let valid = entry.name_for.min(entry.attributes_for);
+    for dirent in dirents {
+        // The kernel ignores the attributes of `.` and `..`.
+        let entry = dirent.entry.unwrap_or_else(|| placeholder(dirent));
+        let name = std::ffi::OsStr::from_bytes(&dirent.name);
+        let ttl = entry.name_for.min(entry.attributes_for);
         full = full
             || reply.add(
-                INodeNo(line.ino.0),
-                line.cookie,
+                INodeNo(dirent.ino.0),
+                dirent.cookie,
                 name,
-                &valid,
+                &ttl,
                 &attributes_out(&entry.attributes),
                 Generation(entry.attributes.generation),
             );
-        if full && !is_dots(&line.name) {
-            forget(line.ino);
+        if full && !is_dots(&dirent.name) {
+            forget(dirent.ino);
         }
     }
     reply.ok();
 }
 
-/// What stands for the attributes of a line that needs none.
-fn blank(line: &DirEntry) -> Entry {
+/// Placeholder attributes for `.` and `..`.
+fn placeholder(dirent: &DirEntry) -> Entry {
     let (atime, mtime, ctime) = Default::default();
     let attributes = Attributes {
-        ino: line.ino,
+        ino: dirent.ino,
         generation: 0,
-        kind: line.kind,
+        kind: dirent.kind,
         mode: 0,
         links: 1,
         uid: 0,
@@ -105,83 +106,85 @@ fn blank(line: &DirEntry) -> Entry {
     Entry { attributes, name_for: Duration::ZERO, attributes_for: Duration::ZERO }
 }
 
-/// The smallest buffer that the kernel lists with; the crate does not tell the real one.
-const SAFE: usize = 4096;
+/// The smallest buffer that the kernel uses for a listing. fuser does not expose the actual size.
+const MIN_BUFFER_BYTES: usize = 4096;
 
-fn reply_without(
+/// Replies directly through the device, for a listing in which some entries lack attributes.
+fn reply_raw(
     reply: ReplyDirectoryPlus,
-    lines: &[DirEntry],
-    raw: &Raw,
+    dirents: &[DirEntry],
+    raw: &RawDevice,
     unique: u64,
     forget: impl Fn(Ino),
 ) {
-    let (payload, taken) = pack(lines);
-    for line in &lines[taken..] {
-        if line.entry.is_some() && !is_dots(&line.name) {
-            forget(line.ino);
+    let (payload, count) = pack(dirents);
+    for dirent in &dirents[count..] {
+        if dirent.entry.is_some() && !is_dots(&dirent.name) {
+            forget(dirent.ino);
         }
     }
     if !raw.send(unique, &payload) {
         return reply.error(fuser::Errno::EIO);
     }
-    // The crate answers EIO for a reply that is dropped; the kernel no longer knows the request and ignores it.
+    // fuser sends EIO for a dropped reply. The kernel ignores it, as the request is already
+    // complete.
     drop(reply);
 }
 
-/// As many lines as fit, and how many these are. Once one does not fit none may follow, however short: the
-/// kernel goes on after the last one it got.
-fn pack(lines: &[DirEntry]) -> (Vec<u8>, usize) {
-    let mut payload = Vec::with_capacity(SAFE);
-    for (taken, line) in lines.iter().enumerate() {
-        if payload.len() + (152 + line.name.len()).next_multiple_of(8) > SAFE {
-            return (payload, taken);
+/// Encodes the entries that fit and returns their count. Stops at the first entry that does not
+/// fit, even if a later one would, because the kernel resumes after the last entry it received.
+fn pack(dirents: &[DirEntry]) -> (Vec<u8>, usize) {
+    let mut payload = Vec::with_capacity(MIN_BUFFER_BYTES);
+    for (count, dirent) in dirents.iter().enumerate() {
+        if payload.len() + (152 + dirent.name.len()).next_multiple_of(8) > MIN_BUFFER_BYTES {
+            return (payload, count);
         }
-        encode(line, &mut payload);
+        encode(dirent, &mut payload);
     }
-    (payload, lines.len())
+    (payload, dirents.len())
 }
 
 /// `struct fuse_direntplus`: entry_out (128 bytes), dirent (24 bytes), name, padded to 8.
-fn encode(line: &DirEntry, payload: &mut Vec<u8>) {
-    match &line.entry {
+fn encode(dirent: &DirEntry, payload: &mut Vec<u8>) {
+    match &dirent.entry {
         None => payload.extend_from_slice(&[0; 128]),
         Some(entry) => {
-            let of = &entry.attributes;
-            let valid = entry.name_for.min(entry.attributes_for);
-            payload.extend_from_slice(&of.ino.0.to_ne_bytes());
-            payload.extend_from_slice(&of.generation.to_ne_bytes());
-            payload.extend_from_slice(&valid.as_secs().to_ne_bytes());
-            payload.extend_from_slice(&valid.as_secs().to_ne_bytes());
-            payload.extend_from_slice(&valid.subsec_nanos().to_ne_bytes());
-            payload.extend_from_slice(&valid.subsec_nanos().to_ne_bytes());
-            encode_attributes(of, payload);
+            let attributes = &entry.attributes;
+            let ttl = entry.name_for.min(entry.attributes_for);
+            payload.extend_from_slice(&attributes.ino.0.to_ne_bytes());
+            payload.extend_from_slice(&attributes.generation.to_ne_bytes());
+            payload.extend_from_slice(&ttl.as_secs().to_ne_bytes());
+            payload.extend_from_slice(&ttl.as_secs().to_ne_bytes());
+            payload.extend_from_slice(&ttl.subsec_nanos().to_ne_bytes());
+            payload.extend_from_slice(&ttl.subsec_nanos().to_ne_bytes());
+            encode_attributes(attributes, payload);
         }
     }
-    payload.extend_from_slice(&line.ino.0.to_ne_bytes());
-    payload.extend_from_slice(&line.cookie.to_ne_bytes());
-    payload.extend_from_slice(&(line.name.len() as u32).to_ne_bytes());
-    payload.extend_from_slice(&(mode(line.kind, 0) >> 12).to_ne_bytes());
-    payload.extend_from_slice(&line.name);
+    payload.extend_from_slice(&dirent.ino.0.to_ne_bytes());
+    payload.extend_from_slice(&dirent.cookie.to_ne_bytes());
+    payload.extend_from_slice(&(dirent.name.len() as u32).to_ne_bytes());
+    payload.extend_from_slice(&(mode(dirent.kind, 0) >> 12).to_ne_bytes());
+    payload.extend_from_slice(&dirent.name);
     payload.resize(payload.len().next_multiple_of(8), 0);
 }
 
 /// `struct fuse_attr`: 88 bytes.
-fn encode_attributes(of: &Attributes, payload: &mut Vec<u8>) {
-    for number in [of.ino.0, of.size, of.blocks] {
+fn encode_attributes(attributes: &Attributes, payload: &mut Vec<u8>) {
+    for number in [attributes.ino.0, attributes.size, attributes.blocks] {
         payload.extend_from_slice(&number.to_ne_bytes());
     }
-    for time in [of.atime, of.mtime, of.ctime] {
+    for time in [attributes.atime, attributes.mtime, attributes.ctime] {
         payload.extend_from_slice(&time.seconds.to_ne_bytes());
     }
     let rest = [
-        of.atime.nanos,
-        of.mtime.nanos,
-        of.ctime.nanos,
-        mode(of.kind, of.mode),
-        of.links,
-        of.uid,
-        of.gid,
-        of.rdev,
+        attributes.atime.nanos,
+        attributes.mtime.nanos,
+        attributes.ctime.nanos,
+        mode(attributes.kind, attributes.mode),
+        attributes.links,
+        attributes.uid,
+        attributes.gid,
+        attributes.rdev,
         128 << 10,
         0,
     ];
@@ -210,29 +213,29 @@ mod tests {
 
     use world::Wall;
 
-    use super::{SAFE, encode, pack};
+    use super::{MIN_BUFFER_BYTES, encode, pack};
     use crate::{Attributes, DirEntry, Entry, Ino, Kind};
 
     #[test]
-    fn a_name_that_does_not_fit_is_not_skipped_for_a_shorter_one_behind_it() {
-        let line = |length: usize, cookie| DirEntry {
+    fn packing_stops_at_first_misfit() {
+        let dirent = |length: usize, cookie| DirEntry {
             ino: Ino(9),
             kind: Kind::File,
             name: vec![b'n'; length],
             cookie,
             entry: None,
         };
-        // Room for one of 8 bytes is left when the long one comes.
-        let mut lines: Vec<DirEntry> = (0..24).map(|cookie| line(8, cookie)).collect();
-        lines.extend([line(255, 24), line(8, 25)]);
-        let (payload, taken) = pack(&lines);
-        assert_eq!((payload.len(), taken), (24 * 160, 24));
-        assert!(payload.len() + 160 <= SAFE, "the short one would have fitted");
-        assert_eq!(pack(&lines[24..]).1, 2);
+        // When the long name arrives, there is still space for an 8-byte name.
+        let mut dirents: Vec<DirEntry> = (0..24).map(|cookie| dirent(8, cookie)).collect();
+        dirents.extend([dirent(255, 24), dirent(8, 25)]);
+        let (payload, count) = pack(&dirents);
+        assert_eq!((payload.len(), count), (24 * 160, 24));
+        assert!(payload.len() + 160 <= MIN_BUFFER_BYTES, "the short name would have fit");
+        assert_eq!(pack(&dirents[24..]).1, 2);
     }
 
     #[test]
-    fn a_line_has_the_size_that_the_kernel_steps_over_with_and_without_attributes() {
+    fn direntplus_matches_kernel_layout() {
         let wall = Wall { seconds: 1, nanos: 2 };
         let attributes = Attributes {
             ino: Ino(9),
@@ -249,10 +252,10 @@ mod tests {
             mtime: wall,
             ctime: wall,
         };
-        let valid = Duration::from_secs(2);
-        let entry = Entry { attributes, name_for: valid, attributes_for: valid };
+        let ttl = Duration::from_secs(2);
+        let entry = Entry { attributes, name_for: ttl, attributes_for: ttl };
         for entry in [None, Some(entry)] {
-            let line = DirEntry {
+            let dirent = DirEntry {
                 ino: Ino(9),
                 kind: Kind::File,
                 name: b"abc".to_vec(),
@@ -260,7 +263,7 @@ mod tests {
                 entry,
             };
             let mut payload = Vec::new();
-            encode(&line, &mut payload);
+            encode(&dirent, &mut payload);
             assert_eq!(payload.len(), 160);
             assert_eq!(payload[..8], (if entry.is_some() { 9_u64 } else { 0 }).to_ne_bytes());
             assert_eq!(payload[128..136], 9_u64.to_ne_bytes());

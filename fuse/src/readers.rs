@@ -1,10 +1,12 @@
-//! Which event-loop thread listens to the kernel, and how.
+//! Schedules the event-loop threads that read requests from the FUSE device.
 //!
-//! A request that finds its thread asleep costs more than its answer: two changes of task, and where the machine is
-//! virtual, interrupts between processors. So the thread that has answered looks for the next request for a moment
-//! before it sleeps. The others rest meanwhile, for the kernel wakes one of those that are asleep in `read` for
-//! every request, whoever takes it. They are called when the listener has its hands full: with a large request, or when
-//! several wait. What a request is, is not known here.
+//! Waking a sleeping thread costs more than serving a typical request: two context switches, plus
+//! inter-processor interrupts in a virtual machine. After a reply, a thread therefore busy-polls
+//! briefly for the next request before it blocks in `read`.
+//!
+//! The other threads park meanwhile, because the kernel wakes a thread blocked in `read` for every
+//! request, no matter which thread takes it. A parked thread is unparked when the active one is
+//! busy with a large request, or when several requests are queued.
 
 use std::{
     cell::RefCell,
@@ -21,244 +23,255 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use world::{Time, World};
 
-/// How long to look for the next request. Programs that work through files come back after 5 to 30 microseconds.
-const MOMENT: Duration = Duration::from_micros(50);
-/// After so many looks in vain there is no other until a request has come that one would have seen.
-const IN_VAIN: u32 = 4;
-/// So many requests in a row were there at the first look. That may be because the one program that asks has this
-/// thread's processor, so it is then counted how many wait.
-const IN_A_ROW: u32 = 64;
-/// So many programs that wait are too many for one thread.
-const CROWD: u32 = 4;
-/// From this size on, copying takes longer than waking another thread.
-const LARGE: usize = 128 << 10;
-/// With [`Listeners::expect_destroy`], a thread stops resting after this long without a request.
-const IDLE_REST_LIMIT: Duration = Duration::from_millis(10);
+/// How long to busy-poll. Programs that work through files send their next request after 5 to 30
+/// microseconds.
+const SPIN_TIME: Duration = Duration::from_micros(50);
+/// After this many failed spins in a row, spinning stops until a request arrives that a spin would
+/// have caught.
+const MAX_SPIN_MISSES: u32 = 4;
+/// After this many consecutive requests that were ready at the first poll, check the queue depth.
+/// Such a streak does not prove a backlog: a single caller may be sharing this thread's CPU.
+const BACKLOG_CHECK_STREAK: u32 = 64;
+/// The number of outstanding requests at which another thread is unparked.
+const BACKLOG_THRESHOLD: u32 = 4;
+/// From this request size on, copying takes longer than waking another thread.
+const LARGE_REQUEST_BYTES: usize = 128 << 10;
+/// With [`Readers::expect_destroy`], a thread unparks after this long without a request.
+const IDLE_PARK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The event-loop threads of one mount.
-pub(crate) struct Listeners {
+pub(crate) struct Readers {
     world: World,
     device: OnceLock<OwnedFd>,
-    /// Where the kernel says how many requests are not answered. Only root may look.
-    waiting: OnceLock<File>,
-    seats: Mutex<Seats>,
-    called: Condvar,
-    /// Looks in vain since the last that was not.
-    vain: AtomicU32,
-    /// When the last look ended in vain, in the clock's nanoseconds.
-    since: AtomicU64,
-    /// The last request that had no answer.
-    unanswered: AtomicU64,
+    /// The fusectl file with the number of outstanding requests. Only root can read it.
+    waiting_file: OnceLock<File>,
+    threads: Mutex<Threads>,
+    unparked: Condvar,
+    /// Consecutive spins that found no request.
+    spin_misses: AtomicU32,
+    /// When the last unsuccessful spin ended, in clock nanoseconds.
+    last_miss: AtomicU64,
+    /// The ID of the last request that needs no reply.
+    last_forget: AtomicU64,
 }
 
-/// How the threads that have had a request are placed. One of them always listens, unless all have a large one.
+/// The state of the threads that have handled at least one request. At least one is active, unless
+/// all are busy with large requests.
 #[derive(Default)]
-struct Seats {
-    listening: u32,
-    resting: u32,
-    /// Resting ones that were called and have not noticed yet; they count as listening.
-    called: u32,
-    /// A thread has ended, and so all will.
-    over: bool,
+struct Threads {
+    /// Threads that are reading, or will read, from the device.
+    active: u32,
+    parked: u32,
+    /// Threads that were unparked but have not woken yet. They count as active.
+    wakeups: u32,
+    /// Set when one thread has exited; the others will follow.
+    exiting: bool,
     /// Requests handled so far.
     handled: u64,
-    /// See [`Listeners::expect_destroy`].
+    /// See [`Readers::expect_destroy`].
     expects_destroy: bool,
 }
 
-/// What a look saw.
+/// The outcome of polling the device.
 #[derive(PartialEq, Eq)]
-enum Look {
-    Waiting,
-    Soon,
-    Nothing,
+enum PollOutcome {
+    /// A request was ready at the first poll.
+    Ready,
+    /// A request arrived while spinning.
+    AfterSpin,
+    Empty,
 }
 
-/// A thread's place; it ends with the thread.
-struct Seat {
-    listeners: Arc<Listeners>,
-    /// It has a large request in hand and does not count as listening.
-    away: bool,
-    /// Requests in a row that were there at the first look.
-    row: u32,
+/// Per-thread state. Dropped when the thread exits.
+struct ThreadState {
+    readers: Arc<Readers>,
+    /// The thread is copying a large request and does not count as active.
+    copying: bool,
+    /// Consecutive requests that were ready at the first poll.
+    ready_streak: u32,
 }
 
 thread_local! {
-    static SEAT: RefCell<Option<Seat>> = const { RefCell::new(None) };
+    static THREAD: RefCell<Option<ThreadState>> = const { RefCell::new(None) };
 }
 
-impl Drop for Seat {
+impl Drop for ThreadState {
     fn drop(&mut self) {
-        self.listeners.seats.lock().over = true;
-        self.listeners.called.notify_all();
+        self.readers.threads.lock().exiting = true;
+        self.readers.unparked.notify_all();
     }
 }
 
-impl Listeners {
+impl Readers {
     pub(crate) fn new(world: &World) -> Arc<Self> {
         Arc::new(Self {
             world: world.clone(),
             device: OnceLock::new(),
-            waiting: OnceLock::new(),
-            seats: Mutex::default(),
-            called: Condvar::new(),
-            vain: AtomicU32::new(0),
-            since: AtomicU64::new(0),
-            unanswered: AtomicU64::new(0),
+            waiting_file: OnceLock::new(),
+            threads: Mutex::default(),
+            unparked: Condvar::new(),
+            spin_misses: AtomicU32::new(0),
+            last_miss: AtomicU64::new(0),
+            last_forget: AtomicU64::new(0),
         })
     }
 
-    /// From now on there is a device to look at.
-    pub(crate) fn watch(&self, device: OwnedFd) {
+    /// Sets the device to poll.
+    pub(crate) fn set_device(&self, device: OwnedFd) {
         let _ = self.device.set(device);
     }
 
-    /// From now on it can be asked how many requests wait.
-    pub(crate) fn count(&self, waiting: File) {
-        let _ = self.waiting.set(waiting);
+    /// Sets the file from which the queue depth is read.
+    pub(crate) fn set_waiting_file(&self, waiting: File) {
+        let _ = self.waiting_file.set(waiting);
     }
 
-    /// Limits how long a thread rests on an idle mount. A thread rests inside a request handler,
-    /// and fuser handles DESTROY only after every handler has returned, so a thread that rested
-    /// indefinitely would block the `umount` of a `fuseblk` mount.
+    /// Limits how long a thread stays parked on an idle mount. A thread parks inside a request
+    /// handler, and fuser handles DESTROY only after every handler has returned, so a thread that
+    /// parked indefinitely would block the `umount` of a `fuseblk` mount.
     pub(crate) fn expect_destroy(&self) {
-        self.seats.lock().expects_destroy = true;
+        self.threads.lock().expects_destroy = true;
     }
 
-    fn waiting(&self) -> u32 {
+    fn queue_depth(&self) -> u32 {
         let mut text = [0; 16];
-        let read = self.waiting.get().and_then(|file| file.read_at(&mut text, 0).ok());
+        let read = self.waiting_file.get().and_then(|file| file.read_at(&mut text, 0).ok());
         let text = std::str::from_utf8(&text[..read.unwrap_or(0)]).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
     }
 
-    /// A request has come. Had it been seen if somebody had looked?
-    pub(crate) fn took(&self) {
-        if self.vain.load(Ordering::Relaxed) >= IN_VAIN {
-            let since = Time(self.since.load(Ordering::Relaxed));
-            if self.world.clock.now().since(since) < MOMENT {
-                self.vain.store(0, Ordering::Relaxed);
+    /// Called when a request arrives. Re-enables spinning if a spin would have caught the request.
+    pub(crate) fn before_request(&self) {
+        if self.spin_misses.load(Ordering::Relaxed) >= MAX_SPIN_MISSES {
+            let last_miss = Time(self.last_miss.load(Ordering::Relaxed));
+            if self.world.clock.now().since(last_miss) < SPIN_TIME {
+                self.spin_misses.store(0, Ordering::Relaxed);
             }
         }
     }
 
-    /// This thread begins with `bytes` of data: if that is much, another one listens meanwhile.
-    pub(crate) fn copies(&self, bytes: usize) {
-        if bytes < LARGE {
+    /// Called before this thread copies `bytes` of data. For a large copy, another thread takes
+    /// over reading.
+    pub(crate) fn before_copy(&self, bytes: usize) {
+        if bytes < LARGE_REQUEST_BYTES {
             return;
         }
-        SEAT.with_borrow_mut(|seat| {
-            if let Some(seat) = seat.as_mut().filter(|seat| !seat.away) {
-                seat.away = true;
-                let mut seats = self.seats.lock();
-                seats.listening -= 1;
-                if seats.listening == 0 {
-                    self.call(&mut seats);
+        THREAD.with_borrow_mut(|thread| {
+            if let Some(thread) = thread.as_mut().filter(|thread| !thread.copying) {
+                thread.copying = true;
+                let mut threads = self.threads.lock();
+                threads.active -= 1;
+                if threads.active == 0 {
+                    self.unpark_one(&mut threads);
                 }
             }
         });
     }
 
-    /// This thread is done with a request and will read the next one: it looks whether that is soon, or rests if
-    /// another thread listens.
-    pub(crate) fn next(self: &Arc<Self>) {
+    /// Called after a request. Polls for the next one, and parks if there is none and another
+    /// thread is active.
+    pub(crate) fn after_request(self: &Arc<Self>) {
         let Some(device) = self.device.get() else { return };
-        SEAT.with_borrow_mut(|seat| {
-            let seat = seat.get_or_insert_with(|| {
-                self.seats.lock().listening += 1;
-                Seat { listeners: self.clone(), away: false, row: 0 }
+        THREAD.with_borrow_mut(|thread| {
+            let thread = thread.get_or_insert_with(|| {
+                self.threads.lock().active += 1;
+                ThreadState { readers: self.clone(), copying: false, ready_streak: 0 }
             });
-            if std::mem::take(&mut seat.away) {
-                self.seats.lock().listening += 1;
+            if std::mem::take(&mut thread.copying) {
+                self.threads.lock().active += 1;
             }
             let alone = {
-                let mut seats = self.seats.lock();
-                seats.handled += 1;
-                seats.listening == 1
+                let mut threads = self.threads.lock();
+                threads.handled += 1;
+                threads.active == 1
             };
-            let seen = self.look(device, alone);
-            seat.row = if seen == Look::Waiting { seat.row + 1 } else { 0 };
-            if seat.row == IN_A_ROW {
-                seat.row = 0;
-                if self.waiting() >= CROWD {
-                    self.call(&mut self.seats.lock());
+            let outcome = self.poll_device(device, alone);
+            thread.ready_streak =
+                if outcome == PollOutcome::Ready { thread.ready_streak + 1 } else { 0 };
+            if thread.ready_streak == BACKLOG_CHECK_STREAK {
+                thread.ready_streak = 0;
+                if self.queue_depth() >= BACKLOG_THRESHOLD {
+                    self.unpark_one(&mut self.threads.lock());
                 }
             }
-            if seen == Look::Nothing {
-                self.rest();
+            if outcome == PollOutcome::Empty {
+                self.park();
             }
         });
     }
 
-    /// This thread is done with a part of a `request` that has no answer, such as follows every unlink. It looks for the next
-    /// one after the first part, which mostly is the only one; it cannot rest, since more may follow.
-    pub(crate) fn linger(&self, request: u64) {
-        if self.unanswered.swap(request, Ordering::Relaxed) != request
+    /// Called after each item of a FORGET or BATCH_FORGET, which follows every unlink and gets no
+    /// reply. Spins only after the first item, which is usually the only one. Never parks, because
+    /// more items may follow.
+    pub(crate) fn after_forget(&self, request: u64) {
+        if self.last_forget.swap(request, Ordering::Relaxed) != request
             && let Some(device) = self.device.get()
         {
-            let alone = self.seats.lock().listening == 1;
-            self.look(device, alone);
+            let alone = self.threads.lock().active == 1;
+            self.poll_device(device, alone);
         }
     }
 
-    /// Only who listens alone looks longer than once: of two, each would be woken by what the other takes.
-    fn look(&self, device: &OwnedFd, alone: bool) -> Look {
-        let begun = self.world.clock.now();
-        let mut now = begun;
-        let mut seen = Look::Waiting;
-        if self.vain.load(Ordering::Relaxed) < IN_VAIN {
-            while now.since(begun) < MOMENT {
+    /// Polls the device. Only a sole active thread spins: two would each be woken by the requests
+    /// that the other takes.
+    fn poll_device(&self, device: &OwnedFd, alone: bool) -> PollOutcome {
+        let start = self.world.clock.now();
+        let mut now = start;
+        let mut outcome = PollOutcome::Ready;
+        if self.spin_misses.load(Ordering::Relaxed) < MAX_SPIN_MISSES {
+            while now.since(start) < SPIN_TIME {
                 let mut device = [PollFd::new(device, PollFlags::IN)];
-                // An error is for `read` to find.
+                // Leave errors for `read` to report.
                 if poll(&mut device, Some(&Timespec::default())) != Ok(0) {
-                    self.vain.store(0, Ordering::Relaxed);
-                    return seen;
+                    self.spin_misses.store(0, Ordering::Relaxed);
+                    return outcome;
                 }
                 if !alone {
-                    return Look::Nothing;
+                    return PollOutcome::Empty;
                 }
-                seen = Look::Soon;
+                outcome = PollOutcome::AfterSpin;
                 std::thread::yield_now();
                 now = self.world.clock.now();
             }
-            self.vain.fetch_add(1, Ordering::Relaxed);
+            self.spin_misses.fetch_add(1, Ordering::Relaxed);
         }
-        self.since.store(now.0, Ordering::Relaxed);
-        Look::Nothing
+        self.last_miss.store(now.0, Ordering::Relaxed);
+        PollOutcome::Empty
     }
 
-    fn call(&self, seats: &mut Seats) {
-        if seats.resting > 0 {
-            seats.resting -= 1;
-            seats.listening += 1;
-            seats.called += 1;
-            self.called.notify_one();
+    fn unpark_one(&self, threads: &mut Threads) {
+        if threads.parked > 0 {
+            threads.parked -= 1;
+            threads.active += 1;
+            threads.wakeups += 1;
+            self.unparked.notify_one();
         }
     }
 
-    /// Waits to be called, unless nobody else listens. Whoever listens ends with the mount at the latest, and then this does, too.
-    fn rest(&self) {
-        let mut seats = self.seats.lock();
-        if seats.listening <= 1 || seats.over {
+    /// Parks until unparked, unless no other thread is active. The active thread exits with the
+    /// mount at the latest, which also unparks this one.
+    fn park(&self) {
+        let mut threads = self.threads.lock();
+        if threads.active <= 1 || threads.exiting {
             return;
         }
-        seats.listening -= 1;
-        seats.resting += 1;
-        while seats.called == 0 && !seats.over {
-            let handled = seats.handled;
-            if !seats.expects_destroy {
-                self.called.wait(&mut seats);
-            } else if self.called.wait_for(&mut seats, IDLE_REST_LIMIT).timed_out()
-                && seats.handled == handled
-                && seats.called == 0
+        threads.active -= 1;
+        threads.parked += 1;
+        while threads.wakeups == 0 && !threads.exiting {
+            let handled = threads.handled;
+            if !threads.expects_destroy {
+                self.unparked.wait(&mut threads);
+            } else if self.unparked.wait_for(&mut threads, IDLE_PARK_TIMEOUT).timed_out()
+                && threads.handled == handled
+                && threads.wakeups == 0
             {
-                seats.resting -= 1;
-                seats.listening += 1;
+                threads.parked -= 1;
+                threads.active += 1;
                 return;
             }
         }
-        if seats.called > 0 {
-            seats.called -= 1;
+        if threads.wakeups > 0 {
+            threads.wakeups -= 1;
         }
     }
 }
@@ -269,119 +282,127 @@ mod tests {
 
     use super::*;
 
-    /// Two threads of a mount that has the end of a pipe for a device, and what the pipe is written through.
-    fn mounted() -> (Arc<Listeners>, OwnedFd) {
-        let listeners = Listeners::new(&World::real());
+    /// Readers whose device is the read end of a pipe, and the pipe's write end.
+    fn pipe_readers() -> (Arc<Readers>, OwnedFd) {
+        let readers = Readers::new(&World::real());
         let (device, kernel) = std::io::pipe().unwrap();
-        listeners.watch(device.into());
-        (listeners, kernel.into())
+        readers.set_device(device.into());
+        (readers, kernel.into())
     }
 
-    /// What another thread does, as if it were one of the mount's.
-    fn other(
-        listeners: &Arc<Listeners>,
-        work: impl FnOnce(&Arc<Listeners>) + Send + 'static,
+    /// Runs `work` on another thread, as an event-loop thread would.
+    fn spawn_reader(
+        readers: &Arc<Readers>,
+        work: impl FnOnce(&Arc<Readers>) + Send + 'static,
     ) -> std::sync::mpsc::Receiver<()> {
         let (done, ended) = std::sync::mpsc::channel();
-        let listeners = listeners.clone();
-        let tasks = listeners.world.tasks.clone();
+        let readers = readers.clone();
+        let tasks = readers.world.tasks.clone();
         tasks.thread(
-            "listener",
+            "reader",
             Box::new(move || {
-                work(&listeners);
+                work(&readers);
                 let _ = done.send(());
             }),
         );
         ended
     }
 
-    fn until(listeners: &Listeners, holds: impl Fn(&Seats) -> bool) {
-        let begun = listeners.world.clock.now();
-        while !holds(&listeners.seats.lock()) {
-            assert!(listeners.world.clock.now().since(begun) < Duration::from_secs(20));
+    fn wait_until(readers: &Readers, condition: impl Fn(&Threads) -> bool) {
+        let start = readers.world.clock.now();
+        while !condition(&readers.threads.lock()) {
+            assert!(readers.world.clock.now().since(start) < Duration::from_secs(20));
             std::thread::yield_now();
         }
     }
 
     #[tokio::test]
-    async fn the_second_rests_until_the_first_has_a_large_request() {
-        let (listeners, _kernel) = mounted();
-        listeners.next();
-        let second = other(&listeners, |listeners| listeners.next());
-        until(&listeners, |seats| seats.resting == 1 && seats.listening == 1);
-        listeners.copies(100);
-        assert!(second.try_recv().is_err(), "a small one calls nobody");
-        listeners.copies(LARGE);
+    async fn large_request_unparks_a_thread() {
+        let (readers, _kernel) = pipe_readers();
+        readers.after_request();
+        let second = spawn_reader(&readers, |readers| readers.after_request());
+        wait_until(&readers, |threads| threads.parked == 1 && threads.active == 1);
+        readers.before_copy(100);
+        assert!(second.try_recv().is_err(), "a small request must not unpark a thread");
+        readers.before_copy(LARGE_REQUEST_BYTES);
         second.recv_timeout(Duration::from_secs(20)).unwrap();
     }
 
     #[tokio::test]
-    async fn many_that_wait_call_the_second_and_one_that_is_quick_does_not() {
-        let (listeners, kernel) = mounted();
-        listeners.next();
-        let second = other(&listeners, |listeners| listeners.next());
-        until(&listeners, |seats| seats.resting == 1);
+    async fn only_a_backlog_unparks_a_thread() {
+        let (readers, kernel) = pipe_readers();
+        readers.after_request();
+        let second = spawn_reader(&readers, |readers| readers.after_request());
+        wait_until(&readers, |threads| threads.parked == 1);
         rustix::io::write(&kernel, b"request").unwrap();
-        listeners.vain.store(0, Ordering::Relaxed);
+        readers.spin_misses.store(0, Ordering::Relaxed);
         let mut waiting = tempfile::tempfile().unwrap();
-        listeners.count(waiting.try_clone().unwrap());
-        for (count, resting) in [("1\n", 1), ("12\n", 0)] {
+        readers.set_waiting_file(waiting.try_clone().unwrap());
+        for (count, parked) in [("1\n", 1), ("12\n", 0)] {
             waiting.write_all_at(count.as_bytes(), 0).unwrap();
             waiting.flush().unwrap();
-            assert_eq!(listeners.seats.lock().resting, 1);
-            for _ in 0..IN_A_ROW {
-                listeners.next();
+            assert_eq!(readers.threads.lock().parked, 1);
+            for _ in 0..BACKLOG_CHECK_STREAK {
+                readers.after_request();
             }
-            assert_eq!(listeners.seats.lock().resting, resting);
+            assert_eq!(readers.threads.lock().parked, parked);
         }
         second.recv_timeout(Duration::from_secs(20)).unwrap();
     }
 
     #[tokio::test]
-    async fn a_request_without_an_answer_is_followed_by_one_look_however_many_parts_it_has() {
-        let (listeners, _kernel) = mounted();
-        listeners.seats.lock().listening = 1;
-        [7, 7, 7, 8].into_iter().for_each(|request| listeners.linger(request));
-        assert_eq!(listeners.vain.load(Ordering::Relaxed), 2);
+    async fn batch_forget_spins_once() {
+        let (readers, _kernel) = pipe_readers();
+        readers.threads.lock().active = 1;
+        [7, 7, 7, 8].into_iter().for_each(|request| readers.after_forget(request));
+        assert_eq!(readers.spin_misses.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]
-    async fn a_resting_thread_leaves_its_handler_on_an_idle_mount_that_expects_destroy() {
-        let (listeners, _kernel) = mounted();
-        listeners.expect_destroy();
-        listeners.next();
-        let second = other(&listeners, |listeners| listeners.next());
+    async fn idle_thread_unparks_for_destroy() {
+        let (readers, _kernel) = pipe_readers();
+        readers.expect_destroy();
+        readers.after_request();
+        let second = spawn_reader(&readers, |readers| readers.after_request());
         second.recv_timeout(Duration::from_secs(20)).unwrap();
-        let seats = listeners.seats.lock();
-        assert_eq!((seats.listening, seats.resting), (2, 0));
+        let threads = readers.threads.lock();
+        assert_eq!((threads.active, threads.parked), (2, 0));
     }
 
     #[tokio::test]
-    async fn who_rests_ends_with_who_listens() {
-        let (listeners, _kernel) = mounted();
-        let first = other(&listeners, |listeners| {
-            listeners.next();
-            until(listeners, |seats| seats.resting == 1);
+    async fn parked_thread_exits_with_active_one() {
+        let (readers, _kernel) = pipe_readers();
+        let first = spawn_reader(&readers, |readers| {
+            readers.after_request();
+            wait_until(readers, |threads| threads.parked == 1);
         });
-        until(&listeners, |seats| seats.listening == 1);
-        listeners.next();
+        wait_until(&readers, |threads| threads.active == 1);
+        readers.after_request();
         first.recv_timeout(Duration::from_secs(20)).unwrap();
     }
 
     #[tokio::test]
-    async fn a_quiet_mount_is_not_looked_at_until_requests_come_soon_again() {
-        let (listeners, kernel) = mounted();
-        for _ in 0..IN_VAIN {
-            listeners.next();
+    async fn spinning_stops_and_resumes() {
+        let (readers, kernel) = pipe_readers();
+        for _ in 0..MAX_SPIN_MISSES {
+            readers.after_request();
         }
         rustix::io::write(&kernel, b"request").unwrap();
-        listeners.next();
-        assert_eq!(listeners.vain.load(Ordering::Relaxed), IN_VAIN, "no look, no find");
-        listeners.since.store(0, Ordering::Relaxed);
-        listeners.took();
-        assert_eq!(listeners.vain.load(Ordering::Relaxed), IN_VAIN, "it came late");
-        listeners.since.store(listeners.world.clock.now().0, Ordering::Relaxed);
-        listeners.took();
-        assert_eq!(listeners.vain.load(Ordering::Relaxed), 0);
+        readers.after_request();
+        assert_eq!(
+            readers.spin_misses.load(Ordering::Relaxed),
+            MAX_SPIN_MISSES,
+            "spinning is disabled"
+        );
+        readers.last_miss.store(0, Ordering::Relaxed);
+        readers.before_request();
+        assert_eq!(
+            readers.spin_misses.load(Ordering::Relaxed),
+            MAX_SPIN_MISSES,
+            "the request came too late for a spin"
+        );
+        readers.last_miss.store(readers.world.clock.now().0, Ordering::Relaxed);
+        readers.before_request();
+        assert_eq!(readers.spin_misses.load(Ordering::Relaxed), 0);
     }
 }

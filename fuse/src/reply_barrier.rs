@@ -1,62 +1,71 @@
-//! Windows: the short stretches in which an answer is computed and sent.
+//! Orders replies before invalidations.
 //!
-//! An answer that was computed before a lock was given up must not reach the kernel after the
-//! kernel was told to forget. So each poll of an operation, together with the reply that follows it, is
-//! a window, and an invalidation first waits until the windows that were open when it began are
-//! closed. What is computed in a window is not known here.
+//! A reply that was computed before a lock was released must not reach the kernel after the
+//! invalidation for that lock, or the kernel would cache stale data. Each poll of an operation,
+//! together with sending its reply, therefore holds a [`ReplyGuard`]. An invalidation first waits for
+//! the guards that existed when it started, like an RCU grace period.
+//!
+//! Two other layers also track requests in flight, each for a fact that only it can see. The
+//! revocation gate in `fs` records which reads and writes used a lock while it was being revoked.
+//! `mount` records which page ranges the kernel keeps locked for pending requests. Neither covers
+//! the gap between an operation's return and the write of its reply, which exists only in this
+//! crate.
 
 use parking_lot::{Condvar, Mutex};
 
+/// Lets an invalidation wait for the replies that are being computed or sent.
 #[derive(Default)]
-pub(crate) struct Windows {
+pub(crate) struct ReplyBarrier {
     state: Mutex<State>,
-    closed: Condvar,
-    /// One invalidation flips the phase at a time.
-    turn: Mutex<()>,
+    drained: Condvar,
+    /// Serializes waiters, so that only one flips the phase at a time.
+    waiter: Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The index into `active` that new guards use.
     phase: usize,
-    open: [u64; 2],
+    /// The number of live guards in each phase.
+    active: [u64; 2],
 }
 
-/// An open window; dropping it closes it.
-pub(crate) struct Window<'a> {
-    windows: &'a Windows,
+/// Held during one poll and its reply.
+pub(crate) struct ReplyGuard<'a> {
+    barrier: &'a ReplyBarrier,
     phase: usize,
 }
 
-impl Windows {
-    pub(crate) fn open(&self) -> Window<'_> {
+impl ReplyBarrier {
+    pub(crate) fn enter(&self) -> ReplyGuard<'_> {
         let mut state = self.state.lock();
         let phase = state.phase;
-        state.open[phase] += 1;
-        Window { windows: self, phase }
+        state.active[phase] += 1;
+        ReplyGuard { barrier: self, phase }
     }
 
-    /// Blocks until every window that is open now is closed. Windows are bounded by one poll and one
-    /// reply, neither of which waits for anybody, so this has no deadline of its own.
-    pub(crate) fn pass(&self) {
-        let _turn = self.turn.lock();
+    /// Blocks until all guards that exist now are dropped. A guard spans one poll and one reply,
+    /// neither of which waits, so no timeout is needed.
+    pub(crate) fn wait(&self) {
+        let _waiter = self.waiter.lock();
         let mut state = self.state.lock();
         let before = state.phase;
-        if state.open == [0, 0] {
+        if state.active == [0, 0] {
             return;
         }
         state.phase = 1 - before;
-        while state.open[before] > 0 {
-            self.closed.wait(&mut state);
+        while state.active[before] > 0 {
+            self.drained.wait(&mut state);
         }
     }
 }
 
-impl Drop for Window<'_> {
+impl Drop for ReplyGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.windows.state.lock();
-        state.open[self.phase] -= 1;
-        if state.open[self.phase] == 0 && state.phase != self.phase {
-            self.windows.closed.notify_all();
+        let mut state = self.barrier.state.lock();
+        state.active[self.phase] -= 1;
+        if state.active[self.phase] == 0 && state.phase != self.phase {
+            self.barrier.drained.notify_all();
         }
     }
 }
@@ -68,41 +77,44 @@ mod tests {
         atomic::{AtomicBool, Ordering},
     };
 
-    use super::Windows;
+    use super::ReplyBarrier;
 
     #[test]
-    fn passing_waits_for_the_windows_open_before_it_and_not_for_later_ones() {
-        let windows = Arc::new(Windows::default());
-        let closed = Arc::new(AtomicBool::new(false));
-        let early = windows.open();
+    fn waits_only_for_earlier_guards() {
+        let barrier = Arc::new(ReplyBarrier::default());
+        let drained = Arc::new(AtomicBool::new(false));
+        let early = barrier.enter();
         std::thread::scope(|scope| {
-            let passer = {
-                let (windows, closed) = (windows.clone(), closed.clone());
+            let waiter = {
+                let (barrier, drained) = (barrier.clone(), drained.clone());
                 scope.spawn(move || {
-                    windows.pass();
-                    assert!(closed.load(Ordering::SeqCst), "passed while an early window was open");
+                    barrier.wait();
+                    assert!(
+                        drained.load(Ordering::SeqCst),
+                        "returned while an earlier guard was alive"
+                    );
                 })
             };
-            // The pass has begun when new windows open in the other phase.
+            // The wait has started once new guards get the other phase.
             let late = loop {
-                let window = windows.open();
-                if window.phase != early.phase {
-                    break window;
+                let guard = barrier.enter();
+                if guard.phase != early.phase {
+                    break guard;
                 }
                 std::thread::yield_now();
             };
-            closed.store(true, Ordering::SeqCst);
+            drained.store(true, Ordering::SeqCst);
             drop(early);
-            passer.join().expect("the pass ends while a late window is open");
+            waiter.join().expect("the wait ends while a later guard is alive");
             drop(late);
         });
     }
 
     #[test]
-    fn passing_with_no_window_open_returns_at_once() {
-        let windows = Windows::default();
-        drop(windows.open());
-        windows.pass();
-        assert_eq!(windows.open().phase, 0, "a pass with nothing to wait for changed the phase");
+    fn returns_at_once_without_guards() {
+        let barrier = ReplyBarrier::default();
+        drop(barrier.enter());
+        barrier.wait();
+        assert_eq!(barrier.enter().phase, 0, "a wait without guards changed the phase");
     }
 }

@@ -1,5 +1,5 @@
 //! The results of operations: how each is sent to the kernel, and how it is discarded when its
-//! request has already been answered with an error.
+//! request has already failed.
 
 use std::{
     io::IoSlice,
@@ -17,12 +17,12 @@ use world::Wall;
 
 use crate::{
     Errno, FileSystem,
-    readdir::{self, Raw},
+    convert::{attributes_out, errno, lock_kind_out, negative_attributes, opened_out, time_out},
+    readdir::{self, RawDevice},
     types::{Attributes, DirEntry, Entry, FileLock, Found, Ino, OpenFlags, Opened, Space},
-    convert::{attributes_out, errno, lock_kind_out, nothing, opened_out, time_out},
 };
 
-/// The means to answer one request.
+/// The reply handle of one request.
 pub(crate) trait Reply: Send + 'static {
     fn fail(self, error: Errno);
 }
@@ -45,9 +45,9 @@ replies!(ReplyWrite, ReplyXattr);
 pub(crate) trait Response: Sized + Send + 'static {
     type Reply: Reply;
 
-    fn send(self, reply: Self::Reply, system: &impl FileSystem);
+    fn send(self, reply: Self::Reply, fs: &impl FileSystem);
 
-    /// Returns the lookup counts and handles that the kernel will never learn of.
+    /// Releases the lookup counts and file handles that the kernel will never receive.
     fn discard(self, _system: &impl FileSystem) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -73,28 +73,28 @@ impl Response for Entry {
         );
     }
 
-    async fn discard(self, system: &impl FileSystem) {
-        system.forget(self.attributes.ino, 1);
+    async fn discard(self, fs: &impl FileSystem) {
+        fs.forget(self.attributes.ino, 1);
     }
 }
 
 impl Response for Found {
     type Reply = ReplyEntry;
 
-    fn send(self, reply: ReplyEntry, system: &impl FileSystem) {
+    fn send(self, reply: ReplyEntry, fs: &impl FileSystem) {
         match self {
-            Self::Entry(entry) => entry.send(reply, system),
-            Self::Nothing(valid) if valid.is_zero() => reply.fail(Errno::NOENT),
+            Self::Entry(entry) => entry.send(reply, fs),
+            Self::Nothing(ttl) if ttl.is_zero() => reply.fail(Errno::NOENT),
             // An entry of inode 0 is a negative entry that the kernel may cache.
-            Self::Nothing(valid) => {
-                reply.entry_with_ttls(&Duration::ZERO, &valid, &nothing(), Generation(0));
+            Self::Nothing(ttl) => {
+                reply.entry_with_ttls(&Duration::ZERO, &ttl, &negative_attributes(), Generation(0));
             }
         }
     }
 
-    async fn discard(self, system: &impl FileSystem) {
+    async fn discard(self, fs: &impl FileSystem) {
         if let Self::Entry(entry) = self {
-            entry.discard(system).await;
+            entry.discard(fs).await;
         }
     }
 }
@@ -111,9 +111,9 @@ impl Response for (Attributes, Option<Wall>, Duration) {
     type Reply = ReplyStatx;
 
     fn send(self, reply: ReplyStatx, _: &impl FileSystem) {
-        let (attributes, birth, valid) = self;
+        let (attributes, birth, ttl) = self;
         let basic = StatxAttr::from(attributes_out(&attributes));
-        reply.statx(&valid, &StatxAttr { btime: birth.map(time_out), ..basic });
+        reply.statx(&ttl, &StatxAttr { btime: birth.map(time_out), ..basic });
     }
 }
 
@@ -151,9 +151,9 @@ impl Response for OpenFile {
         reply.opened(FileHandle(self.1.handle), opened_out(self.1));
     }
 
-    async fn discard(self, system: &impl FileSystem) {
+    async fn discard(self, fs: &impl FileSystem) {
         // As with RELEASE, an error has no recipient.
-        let _ = system.release(self.0, self.1.handle, self.2).await;
+        let _ = fs.release(self.0, self.1.handle, self.2).await;
     }
 }
 
@@ -168,8 +168,8 @@ impl Response for OpenDirectory {
         reply.opened(FileHandle(self.1.handle), flags);
     }
 
-    async fn discard(self, system: &impl FileSystem) {
-        let _ = system.releasedir(self.0, self.1.handle).await;
+    async fn discard(self, fs: &impl FileSystem) {
+        let _ = fs.releasedir(self.0, self.1.handle).await;
     }
 }
 
@@ -190,10 +190,10 @@ impl Response for Created {
         );
     }
 
-    async fn discard(self, system: &impl FileSystem) {
+    async fn discard(self, fs: &impl FileSystem) {
         let (entry, opened) = self.0;
-        OpenFile(entry.attributes.ino, opened, self.1).discard(system).await;
-        entry.discard(system).await;
+        OpenFile(entry.attributes.ino, opened, self.1).discard(fs).await;
+        entry.discard(fs).await;
     }
 }
 
@@ -207,23 +207,24 @@ impl Response for Vec<DirEntry> {
 
 /// A directory listing with attributes.
 pub(crate) struct Listing {
-    pub(crate) lines: Vec<DirEntry>,
-    pub(crate) raw: Arc<Raw>,
+    pub(crate) entries: Vec<DirEntry>,
+    pub(crate) raw: Arc<RawDevice>,
+    /// The ID of the READDIRPLUS request.
     pub(crate) request: u64,
 }
 
 impl Response for Listing {
     type Reply = ReplyDirectoryPlus;
 
-    fn send(self, reply: ReplyDirectoryPlus, system: &impl FileSystem) {
-        let forget = |ino| system.forget(ino, 1);
-        readdir::reply_plus(reply, &self.lines, &self.raw, self.request, forget);
+    fn send(self, reply: ReplyDirectoryPlus, fs: &impl FileSystem) {
+        let forget = |ino| fs.forget(ino, 1);
+        readdir::reply_plus(reply, &self.entries, &self.raw, self.request, forget);
     }
 
-    async fn discard(self, system: &impl FileSystem) {
-        for line in self.lines {
-            if line.entry.is_some() && !readdir::is_dots(&line.name) {
-                system.forget(line.ino, 1);
+    async fn discard(self, fs: &impl FileSystem) {
+        for dirent in self.entries {
+            if dirent.entry.is_some() && !readdir::is_dots(&dirent.name) {
+                fs.forget(dirent.ino, 1);
             }
         }
     }

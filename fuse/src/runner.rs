@@ -1,9 +1,11 @@
-//! Running an operation: polled once on the event-loop thread, where it usually is ready, and
-//! handed to the runtime, the same future, if it is not. One code path for hit and miss, and no event-loop thread
-//! ever blocks.
+//! Runs file system operations.
 //!
-//! A waiting request is answered early with `EIO` after a timeout, or with `EINTR` when its caller
-//! is killed. Its operation is then cancelled, not dropped: it is polled to its end through
+//! An operation is polled once on the event-loop thread, where it usually completes. If it is
+//! pending, the same future moves to the async runtime. Cache hits and misses therefore share one
+//! code path, and event-loop threads never block.
+//!
+//! A pending request fails early with `EIO` after a timeout, or with `EINTR` when its caller is
+//! killed. Its operation is then cancelled, not dropped: it is polled to completion through
 //! [`FileSystem::poll_cancelled`], so that its cleanup runs, and a late result is discarded.
 
 use std::{
@@ -24,10 +26,10 @@ use world::World;
 
 use crate::{
     FileSystem, Interrupted, Process, Result,
-    readers::Listeners,
-    response::{Reply as _, Response},
     interrupt::Interrupts,
-    reply_barrier::Windows,
+    readers::Readers,
+    reply_barrier::ReplyBarrier,
+    response::{Reply as _, Response},
 };
 
 /// How often an interrupted caller is checked for a fatal signal. The kernel reports only the first
@@ -40,16 +42,17 @@ pub(crate) struct Runner(Arc<Shared>);
 
 struct Shared {
     world: World,
-    /// Futures may make timers at their first poll, which needs the runtime's context.
+    /// Entered for the first poll, because a future may create timers.
     runtime: Option<Handle>,
-    windows: Arc<Windows>,
-    waiting: Arc<Waiting>,
-    listeners: Arc<Listeners>,
+    barrier: Arc<ReplyBarrier>,
+    pending: Arc<PendingOperations>,
+    readers: Arc<Readers>,
     interrupts: Arc<Interrupts>,
-    within: Duration,
+    /// How long a request may wait without write-back progress before it fails with `EIO`.
+    timeout: Duration,
 }
 
-/// A request, as far as waiting for it is concerned.
+/// The identity of a request, and the rules for waiting on it.
 #[derive(Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) id: u64,
@@ -66,22 +69,24 @@ pub(crate) enum CallKind {
     Close,
 }
 
-/// Operations that were not ready at the first poll.
+/// Counts the operations that were still pending after their first poll.
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingOperations {
+    /// Operations that are still running.
     count: AtomicU64,
+    /// All such operations since the mount started.
     total: AtomicU64,
     changed: Notify,
 }
 
-impl Waiting {
-    /// How many operations had to wait since the mount was made.
+impl PendingOperations {
+    /// The number of operations that had to wait since the mount started.
     pub(crate) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Ready when no operation runs any more.
-    pub(crate) async fn none(&self) {
+    /// Completes when no pending operation is left.
+    pub(crate) async fn wait_until_idle(&self) {
         loop {
             let changed = self.changed.notified();
             if self.count.load(Ordering::SeqCst) == 0 {
@@ -92,17 +97,18 @@ impl Waiting {
     }
 }
 
-struct Counted(Arc<Waiting>);
+/// Counts one operation in [`PendingOperations`] until dropped.
+struct PendingGuard(Arc<PendingOperations>);
 
-impl Counted {
-    fn new(waiting: &Arc<Waiting>) -> Self {
-        waiting.count.fetch_add(1, Ordering::SeqCst);
-        waiting.total.fetch_add(1, Ordering::Relaxed);
-        Self(waiting.clone())
+impl PendingGuard {
+    fn new(pending: &Arc<PendingOperations>) -> Self {
+        pending.count.fetch_add(1, Ordering::SeqCst);
+        pending.total.fetch_add(1, Ordering::Relaxed);
+        Self(pending.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
         self.0.count.fetch_sub(1, Ordering::SeqCst);
         self.0.changed.notify_waiters();
@@ -112,69 +118,69 @@ impl Drop for Counted {
 impl Runner {
     pub(crate) fn new(
         world: &World,
-        windows: Arc<Windows>,
-        waiting: Arc<Waiting>,
-        listeners: Arc<Listeners>,
-        within: Duration,
+        barrier: Arc<ReplyBarrier>,
+        pending: Arc<PendingOperations>,
+        readers: Arc<Readers>,
+        timeout: Duration,
     ) -> Self {
         let (world, runtime) = (world.clone(), Handle::try_current().ok());
         let interrupts = Arc::default();
-        Self(Arc::new(Shared { world, runtime, windows, waiting, listeners, interrupts, within }))
+        Self(Arc::new(Shared { world, runtime, barrier, pending, readers, interrupts, timeout }))
     }
 
-    pub(crate) fn listeners(&self) -> &Arc<Listeners> {
-        &self.0.listeners
+    pub(crate) fn readers(&self) -> &Arc<Readers> {
+        &self.0.readers
     }
 
     pub(crate) fn interrupts(&self) -> &Arc<Interrupts> {
         &self.0.interrupts
     }
 
-    /// Runs `operation` from an event-loop thread and answers its request exactly once.
+    /// Runs `operation` from an event-loop thread and replies to its request exactly once.
     pub(crate) fn run<T: Response>(
         &self,
-        system: &Arc<impl FileSystem>,
+        fs: &Arc<impl FileSystem>,
         call: Call,
         reply: T::Reply,
         operation: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        self.0.listeners.took();
-        self.start(system, call, reply, operation);
-        self.0.listeners.next();
+        self.0.readers.before_request();
+        self.start(fs, call, reply, operation);
+        self.0.readers.after_request();
     }
 
-    /// As [`Runner::run`], from any thread.
+    /// Like [`Runner::run`], but callable from any thread.
     ///
-    /// A panic in the operation ends that request only: the reply is dropped, which answers EIO.
+    /// A panic in the operation fails only that request: dropping the reply sends `EIO`.
     pub(crate) fn start<T: Response>(
         &self,
-        system: &Arc<impl FileSystem>,
+        fs: &Arc<impl FileSystem>,
         call: Call,
         reply: T::Reply,
         operation: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        let _inside = self.0.runtime.as_ref().map(Handle::enter);
-        let mut job = Box::pin(self.clone().job(system.clone(), call, reply, operation));
+        let _entered = self.0.runtime.as_ref().map(Handle::enter);
+        let mut job = Box::pin(self.clone().job(fs.clone(), call, reply, operation));
         let polled = catch_unwind(AssertUnwindSafe(|| {
-            // Nobody is to be woken yet: the task polls again first thing, and then leaves its own waker.
+            // No waker is needed yet: the spawned task polls again at once and registers its own.
             job.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         }));
         match polled {
             Ok(Poll::Ready(())) => {}
             Ok(Poll::Pending) => {
-                let counted = Counted::new(&self.0.waiting);
+                let guard = PendingGuard::new(&self.0.pending);
                 self.0.world.spawn("fuse-operation", async move {
-                    let _counted = counted;
+                    let _guard = guard;
                     job.await;
                 });
             }
-            Err(_) => tracing::error!("an operation panicked; its request is answered EIO"),
+            Err(_) => tracing::error!("FUSE operation panicked; failing its request with EIO"),
         }
     }
 
     async fn job<T: Response>(
         self,
-        system: Arc<impl FileSystem>,
+        fs: Arc<impl FileSystem>,
         call: Call,
         reply: T::Reply,
         operation: impl Future<Output = Result<T>>,
@@ -182,37 +188,36 @@ impl Runner {
         let mut operation = pin!(operation);
         let mut reply = Some(reply);
         let mut early_error = None;
-        let late = std::future::poll_fn(|context| {
-            let window = self.0.windows.open();
-            let Some(pending) = reply.take() else {
-                return system.poll_cancelled(|| operation.as_mut().poll(context)).map(Result::ok);
+        let late_result = std::future::poll_fn(|context| {
+            let reply_guard = self.0.barrier.enter();
+            let Some(unsent) = reply.take() else {
+                return fs.poll_cancelled(|| operation.as_mut().poll(context)).map(Result::ok);
             };
-            if let Poll::Ready(answer) = operation.as_mut().poll(context) {
-                match answer {
-                    Ok(response) => response.send(pending, &*system),
-                    Err(error) => pending.fail(error),
+            if let Poll::Ready(result) = operation.as_mut().poll(context) {
+                match result {
+                    Ok(response) => response.send(unsent, &*fs),
+                    Err(error) => unsent.fail(error),
                 }
                 return Poll::Ready(None);
             }
-            drop(window);
-            let early =
-                early_error.get_or_insert_with(|| Box::pin(self.early_error(&*system, call)));
+            drop(reply_guard);
+            let early = early_error.get_or_insert_with(|| Box::pin(self.early_error(&*fs, call)));
             match early.as_mut().poll(context) {
-                Poll::Ready(error) => pending.fail(error),
-                Poll::Pending => reply = Some(pending),
+                Poll::Ready(error) => unsent.fail(error),
+                Poll::Pending => reply = Some(unsent),
             }
             Poll::Pending
         })
         .await;
-        if let Some(response) = late {
-            Box::pin(response.discard(&*system)).await;
+        if let Some(response) = late_result {
+            Box::pin(response.discard(&*fs)).await;
         }
     }
 
-    /// Ready with the error that answers a request in place of its operation.
-    async fn early_error(&self, system: &impl FileSystem, call: Call) -> Errno {
+    /// Completes with the error to reply with if the caller is killed or the request times out.
+    async fn early_error(&self, fs: &impl FileSystem, call: Call) -> Errno {
         let interrupted = self.0.interrupts.register(call.id, call.process);
-        let (killed, timed_out) = (self.killed(call, interrupted), self.timed_out(system, call));
+        let (killed, timed_out) = (self.killed(call, interrupted), self.timed_out(fs, call));
         select(pin!(killed), pin!(timed_out)).await.factor_first().0
     }
 
@@ -229,16 +234,16 @@ impl Runner {
         }
     }
 
-    async fn timed_out(&self, system: &impl FileSystem, call: Call) -> Errno {
+    async fn timed_out(&self, fs: &impl FileSystem, call: Call) -> Errno {
         if call.kind == CallKind::LockWait {
             return std::future::pending().await;
         }
         loop {
-            let before = system.progress();
-            self.0.world.clock.sleep(self.0.within).await;
-            if system.progress() == before {
-                let seconds = self.0.within.as_secs();
-                tracing::warn!(seconds, "an operation takes too long; its request is answered EIO");
+            let before = fs.progress();
+            self.0.world.clock.sleep(self.0.timeout).await;
+            if fs.progress() == before {
+                let seconds = self.0.timeout.as_secs();
+                tracing::warn!(seconds, "FUSE operation timed out; failing its request with EIO");
                 return Errno::IO;
             }
         }

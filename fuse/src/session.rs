@@ -1,5 +1,5 @@
-//! A mount from its beginning to its end: checks, options, event-loop threads, unmounting, aborting.
-//! What the mounted file system does is not known here.
+//! The life cycle of a FUSE session: checking the mount point, mounting, running the event-loop
+//! threads, and unmounting or aborting.
 
 use std::{
     fs::{File, OpenOptions},
@@ -16,14 +16,14 @@ use world::{Time, World};
 use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
     adapter::Adapter,
-    runner::{Runner, Waiting},
-    attach::Request,
-    readdir::Raw,
+    attach::MountRequest,
     mount_point,
-    readers::Listeners,
     notify::Notifier,
     own_mount::{FlagWatcher, OwnMount},
-    reply_barrier::Windows,
+    readdir::RawDevice,
+    readers::Readers,
+    reply_barrier::ReplyBarrier,
+    runner::{PendingOperations, Runner},
 };
 
 /// How long a forced unmount lets remaining users finish before it aborts the connection.
@@ -32,13 +32,13 @@ const FORCE_GRACE: Duration = Duration::from_millis(500);
 /// How a session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was unmounted, by us or by somebody else.
+    /// The file system was unmounted, by this process or another.
     Unmounted,
     /// The event loop failed.
     Failed(String),
 }
 
-/// A mounted file system. Dropping it unmounts: detached, if it is in use.
+/// A mounted file system. Dropping the session unmounts it, lazily if it is in use.
 pub struct Session {
     world: World,
     path: PathBuf,
@@ -47,21 +47,21 @@ pub struct Session {
     watcher: FlagWatcher,
     notifier: Notifier,
     ended: watch::Receiver<Option<Ended>>,
-    waiting: Arc<Waiting>,
-    raw: Arc<Raw>,
+    pending: Arc<PendingOperations>,
+    raw: Arc<RawDevice>,
 }
 
-/// Mounts `system` on `path`.
+/// Mounts `fs` on `path`.
 ///
 /// # Errors
-/// One per cause: see [`Error`]. Nothing is mounted then.
+/// One variant per cause: see [`Error`]. After an error, nothing is mounted.
 pub async fn serve<F: FileSystem>(
     world: &World,
-    system: Arc<F>,
+    fs: Arc<F>,
     path: &Path,
     options: &Options,
 ) -> Result<Session, Error> {
-    serve_with(world, system, path, options, ExtraOptions::default()).await
+    serve_with(world, fs, path, options, ExtraOptions::default()).await
 }
 
 /// As [`serve`], with further options.
@@ -70,38 +70,38 @@ pub async fn serve<F: FileSystem>(
 /// As for [`serve`].
 pub async fn serve_with<F: FileSystem>(
     world: &World,
-    system: Arc<F>,
+    fs: Arc<F>,
     path: &Path,
     options: &Options,
     extra: ExtraOptions,
 ) -> Result<Session, Error> {
-    let path = checked(world, path, options.hide).await?;
-    let windows = Arc::new(Windows::default());
-    let waiting = Arc::new(Waiting::default());
-    let raw = Arc::new(Raw::default());
-    let listeners = Listeners::new(world);
+    let path = check_mount_point(world, path, options.hide).await?;
+    let barrier = Arc::new(ReplyBarrier::default());
+    let pending = Arc::new(PendingOperations::default());
+    let raw = Arc::new(RawDevice::default());
+    let readers = Readers::new(world);
     if extra.fuseblk {
         pin_mount_namespace();
-        listeners.expect_destroy();
+        readers.expect_destroy();
     }
     let runner = Runner::new(
         world,
-        windows.clone(),
-        waiting.clone(),
-        listeners.clone(),
+        barrier.clone(),
+        pending.clone(),
+        readers.clone(),
         options.answer_within,
     );
-    let adapter = Adapter { system, runner, raw: raw.clone() };
-    let request = Request { options: options.clone(), extra };
+    let adapter = Adapter { fs, runner, raw: raw.clone() };
+    let request = MountRequest { options: options.clone(), extra };
     let (at, for_attach) = (path.clone(), world.clone());
     let session = world.blocking(move || request.attach(&for_attach, adapter, &at)).await?;
     let device = duplicate(session.as_fd())?;
     let own = Arc::new(OwnMount::find(&path, duplicate(&device)?)?);
     let watcher = FlagWatcher::start(world, own.clone())
         .map_err(|error| Error::io("watching the mount table", error))?;
-    let notifier = Notifier::start(world, &device, windows)
+    let notifier = Notifier::start(world, &device, barrier)
         .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
-    listeners.watch(duplicate(&device)?);
+    readers.set_device(duplicate(&device)?);
     raw.set(Some(device));
     let (sender, ended) = watch::channel(None);
     let for_session = own.clone();
@@ -116,18 +116,18 @@ pub async fn serve_with<F: FileSystem>(
                     Ended::Failed(error.to_string())
                 }
             };
-            tracing::debug!(?end, "the FUSE session has ended");
+            tracing::debug!(?end, "FUSE session ended");
             sender.send_replace(Some(end));
         }),
     );
     if let Some(mounted) = own.mounted() {
-        read_ahead(mounted, options.read_ahead);
-        if let Ok(waiting) = mount_point::waiting(mounted.connection) {
-            listeners.count(waiting);
+        set_read_ahead(mounted, options.read_ahead);
+        if let Ok(file) = mount_point::open_waiting_file(mounted.connection) {
+            readers.set_waiting_file(file);
         }
     }
     let (world, connection) = (world.clone(), own.mounted().map(|mounted| mounted.connection));
-    Ok(Session { world, path, connection, own, watcher, notifier, ended, waiting, raw })
+    Ok(Session { world, path, connection, own, watcher, notifier, ended, pending, raw })
 }
 
 /// Keeps this process's mount namespace open until the process exits.
@@ -141,13 +141,15 @@ fn pin_mount_namespace() {
     NAMESPACE.get_or_init(|| OpenOptions::new().read(true).open("/proc/self/ns/mnt").ok());
 }
 
-/// A mount point that looks taken may only be dead; whoever asks that may have to wait.
-async fn checked(world: &World, path: &Path, hide: bool) -> Result<PathBuf, Error> {
+/// Checks the mount point. If it is occupied, probes whether that mount is dead. The probe can
+/// block, so it has a timeout.
+async fn check_mount_point(world: &World, path: &Path, hide: bool) -> Result<PathBuf, Error> {
     match mount_point::check(path, hide) {
         Err(Error::AlreadyMounted { path, what }) => {
             let probe = path.clone();
             let deadline = world.clock.now() + Duration::from_secs(1);
-            let dead = world.until(deadline, world.blocking(move || mount_point::is_dead(&probe))).await;
+            let dead =
+                world.until(deadline, world.blocking(move || mount_point::is_dead(&probe))).await;
             match dead {
                 Ok(true) => Err(Error::Dead(path)),
                 Ok(false) | Err(_) => Err(Error::AlreadyMounted { path, what }),
@@ -164,32 +166,33 @@ fn duplicate(device: impl AsFd) -> Result<OwnedFd, Error> {
         .map_err(|error| Error::io("duplicating the FUSE descriptor", error))
 }
 
-/// The kernel starts with 128 KiB whatever was negotiated; more must be asked for by another door.
-fn read_ahead(mounted: &Mounted, bytes: u32) {
+/// Sets the read-ahead through sysfs. The kernel starts with 128 KiB regardless of the negotiated
+/// value.
+fn set_read_ahead(mounted: &Mounted, bytes: u32) {
     let name = mounted.bdi_directory().join("read_ahead_kb");
-    let asked = OpenOptions::new()
+    let written = OpenOptions::new()
         .write(true)
         .open(&name)
         .and_then(|mut file| file.write_all((bytes >> 10).to_string().as_bytes()));
-    if let Err(error) = asked {
-        tracing::debug!(?name, %error, "the kernel's read-ahead stays as it is");
+    if let Err(error) = written {
+        tracing::debug!(?name, %error, "cannot set the kernel's read-ahead; keeping the default");
     }
 }
 
 impl Session {
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The number of the kernel's connection; none if somebody unmounted it at once.
+    /// The kernel's connection number; `None` if the mount was removed right after mounting.
     #[must_use]
     pub const fn connection(&self) -> Option<u32> {
         self.connection
     }
 
-    /// Whether the kernel's connection is alive. It is while `umount` waits for DESTROY.
+    /// Whether the kernel's connection is alive. It stays alive while `umount` waits for DESTROY.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.own.is_connected()
@@ -202,45 +205,45 @@ impl Session {
         self.watcher.flags.clone()
     }
 
-    /// Tells the kernel what to forget.
+    /// The handle for invalidating the kernel's caches.
     #[must_use]
     pub fn notifier(&self) -> Notifier {
         self.notifier.clone()
     }
 
-    /// How many operations could not be answered at their first poll.
+    /// The number of operations that did not complete at their first poll.
     #[must_use]
     pub fn waited(&self) -> u64 {
-        self.waiting.total()
+        self.pending.total()
     }
 
-    /// Ready when the session has ended, also by somebody else's `umount`.
+    /// Completes when the session has ended, including by another process's `umount`.
     pub async fn ended(&self) -> Ended {
         let mut ended = self.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(end) => end.clone().unwrap_or(Ended::Unmounted),
-            Err(_) => Ended::Failed("the session's thread is gone".to_owned()),
+            Err(_) => Ended::Failed("the FUSE session thread exited".to_owned()),
         }
     }
 
-    /// Unmounts and waits for the operations under way. Every wait ends with `within`.
+    /// Unmounts, and waits up to `timeout` for the operations in flight.
     ///
     /// # Errors
-    /// [`Error::Busy`]: nothing has changed, the mount lives on. [`Error::Slow`]: it is unmounted, but an
-    /// operation still runs; [`Session::abort`] ends it for whoever waits.
-    pub async fn unmount(&self, within: Duration) -> Result<(), Error> {
-        let deadline = self.world.clock.now() + within;
+    /// [`Error::Busy`]: the mount is in use and stays mounted. [`Error::Slow`]: an operation is
+    /// still running after the unmount; [`Session::abort`] releases its caller.
+    pub async fn unmount(&self, timeout: Duration) -> Result<(), Error> {
+        let deadline = self.world.clock.now() + timeout;
         self.remove(deadline, false).await?;
         self.drain(deadline).await
     }
 
-    /// As [`Session::unmount`], but a mount that is in use disappears from the tree now, and its
-    /// connection is aborted: whoever still uses it gets errors.
+    /// Like [`Session::unmount`], but a busy mount is detached and its connection aborted, so its
+    /// remaining users get errors.
     ///
     /// # Errors
     /// [`Error::Slow`].
-    pub async fn force_unmount(&self, within: Duration) -> Result<(), Error> {
-        let deadline = self.world.clock.now() + within;
+    pub async fn force_unmount(&self, timeout: Duration) -> Result<(), Error> {
+        let deadline = self.world.clock.now() + timeout;
         let removed = match self.remove(deadline, false).await {
             Err(Error::Busy(_)) => self.remove(deadline, true).await,
             other => other,
@@ -253,7 +256,7 @@ impl Session {
         if self.world.until(grace, self.ended()).await.is_err() {
             self.abort()?;
         }
-        self.drain(self.world.clock.now() + within).await
+        self.drain(self.world.clock.now() + timeout).await
     }
 
     /// Removes this session's mount, and never another one, from the tree.
@@ -261,7 +264,7 @@ impl Session {
         if self.ended.borrow().is_some() {
             return Ok(());
         }
-        let within = deadline.since(self.world.clock.now());
+        let timeout = deadline.since(self.world.clock.now());
         let (own, notifier) = (self.own.clone(), self.notifier.clone());
         let removed = self.world.blocking(move || {
             notifier.pause();
@@ -272,21 +275,22 @@ impl Session {
             removed
         });
         let removed = self.world.until(deadline, removed).await;
-        removed.unwrap_or_else(|_| Err(self.slow("unmounting", within)))
+        removed.unwrap_or_else(|_| Err(self.timeout_error("the unmount", timeout)))
     }
 
-    /// The kernel has let go: nobody listens to notifications any more, and whoever waits for one is released.
+    /// After the unmount: waits for the session to end, stops notifications, and waits for pending
+    /// operations.
     async fn drain(&self, deadline: Time) -> Result<(), Error> {
-        let within = deadline.since(self.world.clock.now());
+        let timeout = deadline.since(self.world.clock.now());
         let ended = self.world.until(deadline, self.ended()).await;
         self.stop_notifications().await;
         self.raw.set(None);
         if ended.is_err() {
-            return Err(self.slow("the FUSE session", within));
+            return Err(self.timeout_error("the end of the FUSE session", timeout));
         }
-        match self.world.until(deadline, self.waiting.none()).await {
+        match self.world.until(deadline, self.pending.wait_until_idle()).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(self.slow("an operation", within)),
+            Err(_) => Err(self.timeout_error("an operation", timeout)),
         }
     }
 
@@ -294,20 +298,20 @@ impl Session {
     /// kernel no longer uses the file system, as after DESTROY.
     pub async fn stop_notifications(&self) {
         let notifier = self.notifier.clone();
-        self.world.blocking(move || notifier.disarm()).await;
+        self.world.blocking(move || notifier.stop()).await;
     }
 
-    fn slow(&self, what: &str, within: Duration) -> Error {
+    fn timeout_error(&self, what: &str, timeout: Duration) -> Error {
         Error::Slow {
             what: format!("{what} on {}", self.path.display()),
-            seconds: within.as_secs(),
+            seconds: timeout.as_secs(),
         }
     }
 
-    /// Ends the kernel's connection: whoever waits for an answer gets an error at once.
+    /// Aborts the kernel's connection. All pending requests fail at once.
     ///
     /// # Errors
-    /// If the kernel does not allow it.
+    /// If the kernel does not permit it.
     pub fn abort(&self) -> Result<(), Error> {
         self.own.abort()
     }
@@ -318,10 +322,10 @@ impl Drop for Session {
         if self.ended.borrow().is_none()
             && let Err(error) = self.own.unmount(true)
         {
-            tracing::warn!(%error, "a mount was dropped and could not be unmounted");
+            tracing::warn!(%error, "cannot unmount a dropped FUSE session");
         }
-        // The threads end by themselves: blocking here could wait for a stuck notification.
+        // Do not block here on a stuck notification. The threads exit by themselves.
         let notifier = self.notifier.clone();
-        self.world.tasks.blocking(Box::new(move || notifier.disarm()));
+        self.world.tasks.blocking(Box::new(move || notifier.stop()));
     }
 }

@@ -1,5 +1,5 @@
-//! The words in which the kernel and a file system talk, without the words of the crate that speaks
-//! to the kernel for us. What stands behind an inode is not known here.
+//! The argument and result types of [`FileSystem`](crate::FileSystem). They are independent of
+//! fuser's types.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl Ino {
     pub const ROOT: Self = Self(1);
 }
 
-/// What kind of thing an inode is.
+/// The file type of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A regular file.
@@ -36,15 +36,15 @@ pub enum Kind {
 /// The attributes of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attributes {
-    /// Whose attributes.
+    /// The inode number.
     pub ino: Ino,
-    /// Told apart from an earlier inode of the same number.
+    /// Distinguishes this inode from earlier ones with the same number.
     pub generation: u64,
-    /// What it is.
+    /// The file type.
     pub kind: Kind,
-    /// Permission bits, with set-user-id, set-group-id and sticky.
+    /// Permission bits, including setuid, setgid and sticky.
     pub mode: u16,
-    /// How many names it has.
+    /// The link count.
     pub links: u32,
     /// Owner.
     pub uid: u32,
@@ -54,7 +54,7 @@ pub struct Attributes {
     pub rdev: u32,
     /// Size in bytes.
     pub size: u64,
-    /// Space taken, in units of 512 bytes.
+    /// Allocated space, in units of 512 bytes.
     pub blocks: u64,
     /// Last access.
     pub atime: Wall,
@@ -64,43 +64,43 @@ pub struct Attributes {
     pub ctime: Wall,
 }
 
-/// A name that was found or made. Each one that is answered counts as one look-up, which the kernel
-/// takes back by [`crate::FileSystem::forget`].
+/// A directory entry that was found or created. Each reply with an entry increments the inode's
+/// lookup count, which the kernel later drops through [`crate::FileSystem::forget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// What the name stands for.
+    /// The attributes of the inode.
     pub attributes: Attributes,
-    /// For how long the kernel may use the name without asking.
+    /// How long the kernel may cache the name.
     pub name_for: Duration,
-    /// For how long the kernel may use the attributes without asking.
+    /// How long the kernel may cache the attributes.
     pub attributes_for: Duration,
 }
 
-/// The answer to a look-up.
+/// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The name is there.
+    /// The name exists.
     Entry(Entry),
-    /// It is not, and the kernel may rely on that for so long.
+    /// The name does not exist. The kernel may cache the negative entry for this long.
     Nothing(Duration),
 }
 
-/// One line of a directory.
+/// One entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
-    /// What the name stands for.
+    /// The inode number.
     pub ino: Ino,
-    /// Its kind.
+    /// The file type.
     pub kind: Kind,
     /// The name.
     pub name: Vec<u8>,
-    /// Where to go on after this line.
+    /// The position at which the listing resumes after this entry.
     pub cookie: u64,
-    /// With attributes, if they were asked for and are at hand. Counts as one look-up, except for `.` and `..`.
+    /// The attributes, if requested and available. Counts as one lookup, except for `.` and `..`.
     pub entry: Option<Entry>,
 }
 
-/// Who asks.
+/// The credentials of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// User.
@@ -109,31 +109,31 @@ pub struct Caller {
     pub gid: u32,
 }
 
-/// What a new inode begins with.
+/// The initial attributes of a new inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewNode {
-    /// Its kind.
+    /// The file type.
     pub kind: Kind,
-    /// Permission bits, as they were asked for.
+    /// The requested permission bits, before the umask is applied.
     pub mode: u16,
-    /// The bits that the caller's umask takes off, unless the directory has a default access list.
+    /// The caller's umask. It applies unless the directory has a default ACL.
     pub umask: u16,
     /// Device number, for devices.
     pub rdev: u32,
-    /// Who makes it.
+    /// The creator.
     pub caller: Caller,
 }
 
 /// A time to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetTime {
-    /// The time of the change.
+    /// The current time.
     Now,
-    /// This time.
+    /// The given time.
     At(Wall),
 }
 
-/// Attributes to change; what is `None` stays.
+/// Attributes to change. Fields that are `None` are left unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttributes {
     /// Permission bits.
@@ -150,134 +150,134 @@ pub struct SetAttributes {
     pub mtime: Option<SetTime>,
 }
 
-/// How a file is opened.
+/// The flags of an `open` call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenFlags {
-    /// Reads are meant.
+    /// Open for reading.
     pub read: bool,
-    /// Writes are meant.
+    /// Open for writing.
     pub write: bool,
-    /// Writes go to the end.
+    /// `O_APPEND`.
     pub append: bool,
-    /// The caller wants no cache.
+    /// `O_DIRECT`.
     pub direct: bool,
-    /// The name must be new.
+    /// `O_EXCL`.
     pub exclusive: bool,
-    /// What the file has is to go. Said only when it is to be made: else the kernel changes its size.
+    /// `O_TRUNC`. Only set on create; for an existing file the kernel sends a SETATTR instead.
     pub truncate: bool,
 }
 
-/// How bytes are written.
+/// The options of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WriteHow {
-    /// At the end of the file, wherever that is by now: the kernel does not know what others appended.
+pub struct WriteOptions {
+    /// Append at the current end of the file. The kernel's offset may miss other mounts' appends.
     pub append: bool,
-    /// On stable storage before it is answered.
+    /// Make the write durable before replying.
     pub sync: bool,
-    /// The file loses its set-user-id and set-group-id bits: who writes may not keep them.
+    /// Clear the setuid and setgid bits, because the writer lacks the privilege to keep them.
     pub strip: bool,
-    /// It comes from a mapping: no process waits for the answer.
+    /// The write is write-back of a shared mapping, so no process waits for the reply.
     pub mapped: bool,
 }
 
-/// Whether an extended attribute may, must or must not be there already when it is set.
+/// The precondition for setting an extended attribute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum XattrMode {
-    /// It may.
+    /// Create or replace the attribute.
     #[default]
     Set,
-    /// It must not.
+    /// The attribute must not exist.
     Create,
-    /// It must.
+    /// The attribute must exist.
     Replace,
 }
 
-/// What becomes of a range of a file.
+/// The mode of `fallocate`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allocate {
-    /// It may be written to without growing the file's use of space later, as far as that can be said; the
-    /// file grows to its end, if it is shorter and `keep_size` is not set.
+    /// Reserves space for the range, as far as the file system can. Extends a shorter file to the
+    /// end of the range, unless `keep_size` is set.
     Reserve {
-        /// The size stays.
+        /// Do not change the file size.
         keep_size: bool,
     },
-    /// It reads as zeros and takes no space; the size stays.
+    /// Deallocates the range, which then reads as zeros. The file size does not change.
     Punch,
-    /// It reads as zeros; the file grows to its end, if it is shorter and `keep_size` is not set.
+    /// Zeroes the range. Extends a shorter file to the end of the range, unless `keep_size` is set.
     Zero {
-        /// The size stays.
+        /// Do not change the file size.
         keep_size: bool,
     },
 }
 
-/// What is looked for in a file from an offset on.
+/// What `lseek` searches for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whence {
-    /// Bytes that were written.
+    /// `SEEK_DATA`.
     Data,
-    /// A hole; the end of the file is one.
+    /// `SEEK_HOLE`. The end of the file counts as a hole.
     Hole,
 }
 
-/// How bytes of a file are locked.
+/// The type of an advisory lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockKind {
-    /// Beside others like it.
+    /// A shared lock.
     Read,
-    /// Alone.
+    /// An exclusive lock.
     Write,
-    /// Not any more.
+    /// Releases the range.
     Unlock,
 }
 
-/// An advisory lock, of fcntl or of flock.
+/// An advisory lock, from `fcntl` or `flock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLock {
     /// A process (POSIX locks), or an open file (flock and OFD locks).
     pub owner: u64,
-    /// The process, for `F_GETLK`.
+    /// The process ID, for `F_GETLK`.
     pub process: u32,
     /// The first byte.
     pub first: u64,
-    /// The last byte.
+    /// The last byte, inclusive.
     pub last: u64,
-    /// How.
+    /// The lock type.
     pub kind: LockKind,
 }
 
-/// How the kernel is to treat a file or directory that was opened.
+/// How the kernel should treat an open file or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Opened {
-    /// Comes back with every request on the open file.
+    /// The file handle, which the kernel passes with every request on the open file.
     pub handle: u64,
-    /// The pages that the kernel has are still right.
+    /// Keep the cached pages, which are still valid.
     pub keep_cache: bool,
-    /// Reads and writes go past the kernel's cache.
+    /// Use direct I/O: reads and writes bypass the page cache.
     pub direct: bool,
-    /// Nothing is to be told at close, so the kernel need not ask.
+    /// Send no FLUSH on close.
     pub skip_flush: bool,
 }
 
-/// How a rename treats a name that is already there.
+/// How a rename treats an existing target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RenameFlags {
-    /// It is an error.
+    /// Fail if the target exists.
     pub no_replace: bool,
-    /// The two change places.
+    /// Swap the source and the target.
     pub exchange: bool,
 }
 
-/// Space, as `df` shows it.
+/// Space usage, as `df` shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// Unit of the block counts, in bytes.
     pub block_size: u32,
-    /// All blocks.
+    /// Total blocks.
     pub blocks: u64,
-    /// Free ones.
+    /// Free blocks.
     pub free: u64,
-    /// All inodes.
+    /// Total inodes.
     pub inodes: u64,
-    /// Free ones.
+    /// Free inodes.
     pub free_inodes: u64,
 }

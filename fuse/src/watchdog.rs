@@ -1,11 +1,11 @@
-//! The watchdog of a mount: another process that ends the kernel's connection when the mount's daemon
-//! has stopped beating. A daemon that is frozen cannot answer, and cannot tell the kernel what to forget once
-//! its lease has ended; without the watchdog whoever uses the mount would wait for as long as the frost lasts.
+//! The watchdog of a mount: a separate process that aborts the FUSE connection when the daemon
+//! stops sending heartbeats. A frozen daemon can neither reply to requests nor invalidate the
+//! kernel's caches when its lease expires. Without the watchdog, users of the mount would hang for
+//! as long as the daemon is frozen.
 //!
-//! The daemon holds the other end of a pipe. Each beat names the moment until which silence is no sign of
-//! anything, by the clock that all processes of the machine share. The end of the pipe is the end of
-//! the daemon, and with that the kernel ends the connection by itself. Not known here: leases, and
-//! who starts the process.
+//! The daemon writes heartbeats to a pipe. Each heartbeat carries the deadline for the next one, on
+//! the machine's monotonic clock. End of file means that the daemon has exited, in which case the
+//! kernel closes the connection by itself.
 
 use std::{
     fs::{File, OpenOptions},
@@ -23,76 +23,83 @@ use rustix::{
 };
 
 use crate::Error;
+#[doc(hidden)]
+pub use crate::compat::watchdog::*;
 
-/// A beat: nanoseconds of [`clock`], little-endian. Short enough for a pipe to take it whole or not at all.
-const BEAT: usize = 8;
+/// A heartbeat is a deadline in nanoseconds of [`clock`], little-endian. Pipe writes of this size
+/// are atomic.
+const HEARTBEAT_BYTES: usize = 8;
 
-/// The clock by which beats are understood: the machine's, so both sides read the same.
+/// The machine's monotonic clock, which the daemon and the watchdog share.
 #[must_use]
 pub fn clock() -> Duration {
     let now = clock_gettime(ClockId::Monotonic);
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default())
 }
 
-/// The daemon's side.
-pub struct Pulse(File);
+/// The daemon's end of the heartbeat pipe.
+pub struct HeartbeatSender(File);
 
-impl Pulse {
-    /// Beats go into `pipe`, which must not be shared with anybody.
+impl HeartbeatSender {
+    /// Sends heartbeats to `pipe`, which must have no other writer.
     ///
     /// # Errors
-    /// If it cannot be kept from blocking.
+    /// If the pipe cannot be made non-blocking.
     pub fn new(pipe: OwnedFd) -> io::Result<Self> {
         let flags = fcntl_getfl(&pipe)?;
         fcntl_setfl(&pipe, flags | OFlags::NONBLOCK)?;
         Ok(Self(pipe.into()))
     }
 
-    /// The daemon lives; silence until `until`, by [`clock`], is no sign that it does not.
+    /// Sends a heartbeat. The watchdog aborts the connection unless another one arrives by `deadline`,
+    /// measured on [`clock`].
     ///
     /// # Errors
-    /// If nobody reads any more. A watchdog that is only slow has beats enough to read: that is no error.
-    pub fn beat(&self, until: Duration) -> io::Result<()> {
-        let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
-        match (&self.0).write_all(&until.to_le_bytes()) {
+    /// If the watchdog has exited. A full pipe is not an error: the watchdog is only slow.
+    pub fn send(&self, deadline: Duration) -> io::Result<()> {
+        let deadline = u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX);
+        match (&self.0).write_all(&deadline.to_le_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
             other => other,
         }
     }
 }
 
-/// How a watch ended.
+/// Why [`watch`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Watched {
-    /// The daemon has ended, or gave the watch up; nothing was done.
+pub enum WatchOutcome {
+    /// The daemon exited or closed the pipe. The connection was not aborted.
     Ended,
-    /// The daemon fell silent; its connection was aborted.
+    /// The daemon missed its heartbeat deadline, and its connection was aborted.
     Aborted,
 }
 
-/// Watches over the mount with the kernel's connection `connection`: reads beats from `pipe` until that
-/// ends, or until silence has lasted for too long; then everyone who waits for the mount, and everyone who will
-/// use it, gets an error. Blocks.
+/// Watches FUSE connection `connection`. Blocks, reading heartbeats from `pipe`, until the pipe
+/// closes or a deadline passes. In the second case it aborts the connection, so all pending and
+/// future requests fail.
 ///
 /// # Errors
-/// If the connection cannot be taken hold of, or not be aborted.
-pub fn watch(pipe: impl AsFd, connection: u32) -> Result<Watched, Error> {
-    let held = hold(connection).map_err(|error| {
-        Error::io(format!("taking hold of FUSE connection {connection} (mount fusectl)"), error)
+/// If the connection's abort file cannot be opened or written.
+pub fn watch(pipe: impl AsFd, connection: u32) -> Result<WatchOutcome, Error> {
+    let abort_file = open_abort_file(connection).map_err(|error| {
+        Error::io(
+            format!("opening the abort file of FUSE connection {connection} (mount fusectl)"),
+            error,
+        )
     })?;
     let pipe = pipe
         .as_fd()
         .try_clone_to_owned()
         .map_err(|error| Error::io("duplicating the watchdog's pipe", error))?;
-    watch_with(pipe.into(), held)
+    watch_with(pipe.into(), abort_file)
 }
 
-/// The file by which a connection is aborted, opened while the connection is the daemon's own: the number may
-/// later be another mount's, but what is written to this file can reach no other connection.
-pub(crate) fn hold(connection: u32) -> io::Result<File> {
+/// Opens the abort file of a connection. Call this while the connection belongs to the daemon: the
+/// number may be reused later, but the open file can never affect another connection.
+pub(crate) fn open_abort_file(connection: u32) -> io::Result<File> {
     let name = format!("{connection}/abort");
     match OpenOptions::new().write(true).open(Path::new("/sys/fs/fuse/connections").join(&name)) {
-        // Nobody has mounted fusectl; root can have one for itself, which nobody else sees.
+        // fusectl is not mounted. Root can create a private, detached mount of it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let control = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
             fsconfig_create(&control)?;
@@ -104,34 +111,36 @@ pub(crate) fn hold(connection: u32) -> io::Result<File> {
     }
 }
 
-fn watch_with(mut pipe: File, mut held: File) -> Result<Watched, Error> {
-    let cannot = |error| Error::io("hearing a mount's daemon", error);
-    // The first beat comes with the start.
-    let mut until = clock() + Duration::from_secs(60);
+fn watch_with(mut pipe: File, mut abort_file: File) -> Result<WatchOutcome, Error> {
+    let read_error = |error| Error::io("reading heartbeats from the mount's daemon", error);
+    // The daemon sends its first heartbeat at startup.
+    let mut deadline = clock() + Duration::from_secs(60);
     loop {
-        let Some(left) = until.checked_sub(clock()) else {
-            held.write_all(b"1").map_err(|error| Error::io("aborting a connection", error))?;
-            return Ok(Watched::Aborted);
+        let Some(remaining) = deadline.checked_sub(clock()) else {
+            abort_file
+                .write_all(b"1")
+                .map_err(|error| Error::io("aborting a connection", error))?;
+            return Ok(WatchOutcome::Aborted);
         };
         let wait = Timespec {
-            tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
-            tv_nsec: i64::from(left.subsec_nanos()),
+            tv_sec: i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: i64::from(remaining.subsec_nanos()),
         };
         match poll(&mut [PollFd::new(&pipe, PollFlags::IN)], Some(&wait)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => continue,
             Ok(_) => {}
-            Err(error) => return Err(cannot(error.into())),
+            Err(error) => return Err(read_error(error.into())),
         }
-        // Beats are whole in the pipe, so whole ones come out of it.
-        let mut beats = [0; 64 * BEAT];
-        let length = pipe.read(&mut beats).map_err(cannot)?;
+        // Heartbeats are written atomically, so a read returns only whole ones.
+        let mut heartbeats = [0; 64 * HEARTBEAT_BYTES];
+        let length = pipe.read(&mut heartbeats).map_err(read_error)?;
         if length == 0 {
-            return Ok(Watched::Ended);
+            return Ok(WatchOutcome::Ended);
         }
-        let (whole, _) = beats[..length].as_chunks::<BEAT>();
-        // What was said last counts: a daemon may also say that it has less time than it thought.
+        let (whole, _) = heartbeats[..length].as_chunks::<HEARTBEAT_BYTES>();
+        // The latest heartbeat wins, even if it moves the deadline earlier.
         if let Some(last) = whole.last() {
-            until = Duration::from_nanos(u64::from_le_bytes(*last));
+            deadline = Duration::from_nanos(u64::from_le_bytes(*last));
         }
     }
 }
@@ -140,15 +149,15 @@ fn watch_with(mut pipe: File, mut held: File) -> Result<Watched, Error> {
 mod tests {
     use std::{fs::File, io::Read as _, time::Duration};
 
-    use super::{Pulse, Watched, clock, watch_with};
+    use super::{HeartbeatSender, WatchOutcome, clock, watch_with};
 
-    /// A pulse, the pipe that it beats into, and a file in place of the kernel's.
-    fn parts() -> (Pulse, File, File, tempfile::NamedTempFile) {
+    /// A sender, the read end of its pipe, and a temporary file that stands in for the abort file.
+    fn setup() -> (HeartbeatSender, File, File, tempfile::NamedTempFile) {
         let (reader, writer) = std::io::pipe().unwrap();
-        let held = tempfile::NamedTempFile::new().unwrap();
-        let pulse = Pulse::new(writer.into()).unwrap();
+        let abort_file = tempfile::NamedTempFile::new().unwrap();
+        let sender = HeartbeatSender::new(writer.into()).unwrap();
         let reader = std::os::fd::OwnedFd::from(reader).into();
-        (pulse, reader, held.reopen().unwrap(), held)
+        (sender, reader, abort_file.reopen().unwrap(), abort_file)
     }
 
     fn written(mut file: tempfile::NamedTempFile) -> String {
@@ -158,35 +167,35 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_stops_beating_is_cut_off_not_before_the_moment_that_it_named_last() {
-        let (pulse, reader, held, file) = parts();
-        pulse.beat(clock() + Duration::from_millis(5)).unwrap();
-        let named = clock() + Duration::from_millis(60);
-        pulse.beat(named).unwrap();
-        assert_eq!(watch_with(reader, held).unwrap(), Watched::Aborted);
-        assert!(clock() >= named);
+    fn aborts_after_the_latest_deadline() {
+        let (sender, reader, abort_file, file) = setup();
+        sender.send(clock() + Duration::from_millis(5)).unwrap();
+        let deadline = clock() + Duration::from_millis(60);
+        sender.send(deadline).unwrap();
+        assert_eq!(watch_with(reader, abort_file).unwrap(), WatchOutcome::Aborted);
+        assert!(clock() >= deadline);
         assert_eq!(written(file), "1");
-        assert!(pulse.beat(named).is_err(), "nobody hears it any more");
+        assert!(sender.send(deadline).is_err(), "the watchdog has exited");
     }
 
     #[test]
-    fn the_end_of_a_daemon_aborts_nothing() {
-        let (pulse, reader, held, file) = parts();
-        pulse.beat(clock() + Duration::from_secs(60)).unwrap();
-        drop(pulse);
-        assert_eq!(watch_with(reader, held).unwrap(), Watched::Ended);
+    fn daemon_exit_aborts_nothing() {
+        let (sender, reader, abort_file, file) = setup();
+        sender.send(clock() + Duration::from_secs(60)).unwrap();
+        drop(sender);
+        assert_eq!(watch_with(reader, abort_file).unwrap(), WatchOutcome::Ended);
         assert_eq!(written(file), "");
     }
 
     #[test]
-    fn a_watchdog_that_is_slow_to_read_holds_up_no_beat() {
-        let (pulse, reader, held, file) = parts();
-        // More than any pipe holds.
+    fn full_pipe_does_not_block_heartbeats() {
+        let (sender, reader, abort_file, file) = setup();
+        // More heartbeats than any pipe can buffer.
         for _ in 0..1 << 18 {
-            pulse.beat(clock() + Duration::from_secs(60)).unwrap();
+            sender.send(clock() + Duration::from_secs(60)).unwrap();
         }
-        drop(pulse);
-        assert_eq!(watch_with(reader, held).unwrap(), Watched::Ended);
+        drop(sender);
+        assert_eq!(watch_with(reader, abort_file).unwrap(), WatchOutcome::Ended);
         assert_eq!(written(file), "");
     }
 }

@@ -1,9 +1,10 @@
-//! The room against the real kernel: a tiny file system in memory, mounted. Skipped, and said so, where there is no FUSE.
+//! Tests against the real kernel, with a small in-memory file system. Without FUSE they are skipped
+//! with a message.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::print_stderr,
-    reason = "tests drive the real machine, and say why they are skipped"
+    reason = "tests use the real machine and print why they are skipped"
 )]
 
 mod tiny;
@@ -16,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fuse::{Ended, Error, Ino, Options, Session, Size, Stale, StaleName, serve};
+use fuse::{Ended, Error, Ino, Invalidation, Options, Session, SizeHint, StaleName, serve};
 use tiny::Tiny;
 use world::World;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A mounted tiny file system; unmounted, by abort if need be, when it is dropped, also by a failing test.
+/// A mounted [`Tiny`]. Dropping it unmounts, by abort if necessary, also when a test fails.
 struct Mount {
     tiny: Arc<Tiny>,
     session: Option<Session>,
@@ -74,7 +75,7 @@ impl Mount {
     }
 
     fn unmount(&self) -> Result<(), Error> {
-        self.runtime.block_on(self.session().unmount(PATIENCE))
+        self.runtime.block_on(self.session().unmount(TIMEOUT))
     }
 }
 
@@ -87,11 +88,15 @@ impl Drop for Mount {
         }
         let _guard = self.runtime.enter();
         drop(session);
+        // A session leaves an aborted mount in place, which would also keep the directory.
+        if is_mounted(self.dir.path()) {
+            let _ = fuse::unmount(self.dir.path(), true);
+        }
     }
 }
 
-fn all() -> Stale {
-    Stale::pages(0, u64::MAX)
+fn all_pages() -> Invalidation {
+    Invalidation::pages(0, u64::MAX)
 }
 
 fn is_mounted(path: &Path) -> bool {
@@ -99,7 +104,7 @@ fn is_mounted(path: &Path) -> bool {
 }
 
 #[test]
-fn files_directories_links_and_renames_work_and_the_mount_ends_cleanly() {
+fn basic_operations_and_clean_unmount() {
     let Some(mount) = Mount::new() else { return };
     let shown = fuse::mounted(mount.dir.path()).unwrap().unwrap();
     assert_eq!((shown.source.as_str(), shown.kind.as_str()), ("plumeria", "fuse.plumeria"));
@@ -123,7 +128,7 @@ fn files_directories_links_and_renames_work_and_the_mount_ends_cleanly() {
 }
 
 #[test]
-fn a_directory_of_many_names_is_listed_whole_with_and_without_attributes() {
+fn lists_large_directory() {
     let Some(mount) = Mount::new() else { return };
     for at in 0..1500 {
         mount.tiny.put(&format!("name-{at:05}"), b"x");
@@ -132,7 +137,7 @@ fn a_directory_of_many_names_is_listed_whole_with_and_without_attributes() {
         mount.tiny.omit_attributes.store(omit, Ordering::SeqCst);
         mount
             .runtime
-            .block_on(mount.session().notifier().forget(Ino::ROOT, all(), PATIENCE))
+            .block_on(mount.session().notifier().invalidate(Ino::ROOT, all_pages(), TIMEOUT))
             .unwrap();
         let mut names: Vec<_> = fs::read_dir(mount.dir.path())
             .unwrap()
@@ -149,7 +154,7 @@ fn a_directory_of_many_names_is_listed_whole_with_and_without_attributes() {
 }
 
 #[test]
-fn an_operation_that_must_wait_is_answered_later_and_blocks_nobody() {
+fn pending_operation_blocks_no_others() {
     let Some(mount) = Mount::new() else { return };
     let ino = mount.tiny.put("waits", b"slow data");
     mount.tiny.put("other", b"other data");
@@ -166,48 +171,59 @@ fn an_operation_that_must_wait_is_answered_later_and_blocks_nobody() {
             std::thread::yield_now();
         }
         assert_eq!(fs::read(mount.path("other")).unwrap(), b"other data");
-        // The page is held by the read that waits: the kernel cannot forget it yet.
+        // The pending read has the page locked, so the invalidation times out.
         let notifier = mount.session().notifier();
-        let stuck = mount.runtime.block_on(notifier.forget(ino, all(), Duration::from_millis(100)));
+        let stuck = mount.runtime.block_on(notifier.invalidate(
+            ino,
+            all_pages(),
+            Duration::from_millis(100),
+        ));
         assert!(stuck.is_err());
-        // Names still can be.
+        // Names can still be invalidated.
         mount.invalidate_name("other", true);
         mount.tiny.gate.add_permits(1000);
         for reader in readers {
             assert_eq!(reader.join().unwrap(), b"slow data");
         }
-        mount.runtime.block_on(notifier.forget(ino, all(), PATIENCE)).unwrap();
+        mount.runtime.block_on(notifier.invalidate(ino, all_pages(), TIMEOUT)).unwrap();
     });
     mount.unmount().unwrap();
 }
 
 #[test]
-fn what_changed_elsewhere_is_seen_after_it_was_forgotten_and_served_from_the_kernel_before() {
+fn kernel_caches_until_invalidated() {
     let Some(mount) = Mount::new() else { return };
     let ino = mount.tiny.put("file", b"first");
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"first");
     let reads = mount.tiny.reads.load(Ordering::SeqCst);
     mount.tiny.put("file", b"other");
-    assert_eq!(fs::read(mount.path("file")).unwrap(), b"first", "the kernel may still believe");
-    assert_eq!(mount.tiny.reads.load(Ordering::SeqCst), reads, "and does not ask");
+    assert_eq!(
+        fs::read(mount.path("served from the page cache")).unwrap(),
+        b"first",
+        "the kernel may still believe"
+    );
+    assert_eq!(mount.tiny.reads.load(Ordering::SeqCst), reads, "no READ was sent");
     let notifier = mount.session().notifier();
-    mount.runtime.block_on(notifier.forget(ino, all(), PATIENCE)).unwrap();
+    mount.runtime.block_on(notifier.invalidate(ino, all_pages(), TIMEOUT)).unwrap();
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"other");
 
     mount.tiny.put("file", b"longer than before");
-    mount.runtime.block_on(notifier.forget(ino, Stale::attributes(), PATIENCE)).unwrap();
+    mount.runtime.block_on(notifier.invalidate(ino, Invalidation::attributes(), TIMEOUT)).unwrap();
     assert_eq!(fs::metadata(mount.path("file")).unwrap().len(), 18);
 
     assert!(fs::metadata(mount.path("absent")).is_err());
     mount.tiny.put("absent", b"now here");
-    assert!(fs::metadata(mount.path("absent")).is_err(), "an absence is remembered");
+    assert!(
+        fs::metadata(mount.path("the negative entry is cached")).is_err(),
+        "an absence is remembered"
+    );
     mount.invalidate_name("absent", true);
     assert_eq!(fs::read(mount.path("absent")).unwrap(), b"now here");
-    mount.tiny.take("absent");
+    mount.tiny.remove("absent");
     assert!(fs::metadata(mount.path("absent")).is_ok());
     mount.invalidate_name("absent", false);
     assert!(fs::metadata(mount.path("absent")).is_err());
-    // A warm look at things asks the file system nothing.
+    // A stat of a cached file sends no lookup.
     fs::metadata(mount.path("file")).unwrap();
     let lookups = mount.tiny.lookups.load(Ordering::SeqCst);
     for _ in 0..100 {
@@ -217,7 +233,7 @@ fn what_changed_elsewhere_is_seen_after_it_was_forgotten_and_served_from_the_ker
 }
 
 #[test]
-fn a_file_that_grew_is_read_to_its_end_though_an_invalidation_overtakes_the_answer_on_its_size() {
+fn size_hint_prevents_false_eof() {
     use std::os::unix::fs::FileExt;
     let Some(mount) = Mount::new() else { return };
     let ino = mount.tiny.put("file", &[1; 10]);
@@ -226,14 +242,19 @@ fn a_file_that_grew_is_read_to_its_end_though_an_invalidation_overtakes_the_answ
     assert_eq!(file.read_at(&mut buffer, 0).unwrap(), 10);
     mount.tiny.put("file", &[2; 9000]);
     let notifier = mount.session().notifier();
-    let forget = |stale| mount.runtime.block_on(notifier.forget(ino, stale, PATIENCE)).unwrap();
-    let tell = |bytes, free_page| {
-        mount.runtime.block_on(notifier.tell_size(ino, Size { bytes, free_page }, PATIENCE));
+    let invalidate =
+        |stale| mount.runtime.block_on(notifier.invalidate(ino, stale, TIMEOUT)).unwrap();
+    let send_size = |bytes, free_page| {
+        mount.runtime.block_on(notifier.send_size_hint(
+            ino,
+            SizeHint { bytes, free_page },
+            TIMEOUT,
+        ));
     };
-    forget(all());
+    invalidate(all_pages());
     mount.tiny.slow_getattr.store(true, Ordering::SeqCst);
     std::thread::scope(|scope| {
-        // It asks for the size first.
+        // The read sends a GETATTR first.
         let reader = scope.spawn(|| {
             let mut buffer = [0; 100];
             (file.read_at(&mut buffer, 8950).unwrap(), buffer)
@@ -241,24 +262,28 @@ fn a_file_that_grew_is_read_to_its_end_though_an_invalidation_overtakes_the_answ
         while mount.session().waited() == 0 {
             std::thread::yield_now();
         }
-        tell(9000, 8192);
-        forget(all());
+        send_size(9000, 8192);
+        invalidate(all_pages());
         mount.tiny.gate.add_permits(1000);
         let (length, buffer) = reader.join().unwrap();
-        // Without the size the kernel drops the answer and goes on with the 10 bytes that it knew.
+        // Without the hint, the kernel would discard the reply and keep its old size of 10 bytes.
         assert_eq!((length, &buffer[..50]), (50, &[2; 50][..]));
     });
     mount.tiny.slow_getattr.store(false, Ordering::SeqCst);
     mount.tiny.put("file", &[3; 20]);
-    tell(20, 0);
-    forget(all());
-    assert_eq!(fs::read(mount.path("file")).unwrap(), [3; 20], "what it is told is a least size");
+    send_size(20, 0);
+    invalidate(all_pages());
+    assert_eq!(
+        fs::read(mount.path("a size hint is only a lower bound")).unwrap(),
+        [3; 20],
+        "what it is told is a least size"
+    );
     drop(file);
     mount.unmount().unwrap();
 }
 
 #[test]
-fn a_panic_and_an_answer_that_never_comes_are_errors_of_that_request_only() {
+fn panic_or_timeout_fails_one_request() {
     let options = Options { answer_within: Duration::from_millis(200), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     for _ in 0..5 {
@@ -267,14 +292,14 @@ fn a_panic_and_an_answer_that_never_comes_are_errors_of_that_request_only() {
     let began = Instant::now();
     let mut file = fs::File::create(mount.path("file")).unwrap();
     assert_eq!(file.write(b"never answered").unwrap_err().raw_os_error(), Some(5));
-    assert!(began.elapsed() < PATIENCE);
+    assert!(began.elapsed() < TIMEOUT);
     drop(file);
     fs::write(mount.path("still"), b"alive").unwrap();
     assert_eq!(fs::read(mount.path("still")).unwrap(), b"alive");
 }
 
 #[test]
-fn a_result_after_the_timeout_returns_its_lookup_count_and_its_handle() {
+fn late_result_releases_its_resources() {
     let options = Options { answer_within: Duration::from_millis(100), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     mount.tiny.put("cached", b"");
@@ -292,7 +317,7 @@ fn a_result_after_the_timeout_returns_its_lookup_count_and_its_handle() {
 }
 
 #[test]
-fn a_request_does_not_time_out_while_write_back_makes_progress() {
+fn write_back_progress_defers_timeout() {
     let options = Options { answer_within: Duration::from_millis(50), ..Options::default() };
     let Some(mount) = Mount::with(&options) else { return };
     mount.tiny.put("file", b"");
@@ -308,7 +333,7 @@ fn a_request_does_not_time_out_while_write_back_makes_progress() {
 }
 
 #[test]
-fn a_mount_in_use_stays_and_works_until_it_is_left() {
+fn busy_mount_stays_usable() {
     let Some(mount) = Mount::new() else { return };
     mount.tiny.put("file", b"content");
     let mut held = fs::File::open(mount.path("file")).unwrap();
@@ -319,7 +344,10 @@ fn a_mount_in_use_stays_and_works_until_it_is_left() {
     held.read_to_string(&mut content).unwrap();
     assert_eq!(content, "content");
     let ino = Ino(2);
-    mount.runtime.block_on(mount.session().notifier().forget(ino, all(), PATIENCE)).unwrap();
+    mount
+        .runtime
+        .block_on(mount.session().notifier().invalidate(ino, all_pages(), TIMEOUT))
+        .unwrap();
     let again = mount.runtime.block_on(async {
         let world = World::real();
         serve(&world, mount.tiny.clone(), mount.dir.path(), &Options::default()).await.map(|_| ())
@@ -331,7 +359,7 @@ fn a_mount_in_use_stays_and_works_until_it_is_left() {
 }
 
 #[test]
-fn an_abort_frees_whoever_waits_and_leaves_a_dead_mount_that_is_named_as_such() {
+fn abort_fails_callers_and_kills_mount() {
     let Some(mount) = Mount::new() else { return };
     mount.tiny.put("waits", b"slow data");
     std::thread::scope(|scope| {
@@ -354,7 +382,7 @@ fn an_abort_frees_whoever_waits_and_leaves_a_dead_mount_that_is_named_as_such() 
             let path = mount.dir.path();
             let again =
                 serve(&world, mount.tiny.clone(), path, &Options::default()).await.map(drop);
-            // The event loop hears of the abort a moment later than its callers.
+            // The event loop notices the abort slightly later than the callers.
             if !matches!(again, Err(Error::AlreadyMounted { .. })) || world.clock.now() > deadline {
                 return again;
             }

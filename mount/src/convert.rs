@@ -1,4 +1,5 @@
-//! The words of `fs` and those of `fuse`, one to one. Pure; nothing is decided here.
+//! Conversions between the types of `fuse` and `fs`. `*_in` converts from the kernel, and `*_out`
+//! to the kernel.
 
 use fs::{Claim, Claimant, Claimed, Mode, Stretch};
 use fuse::{Errno, FileLock, Ino, LockKind};
@@ -11,21 +12,21 @@ pub(crate) fn ino_out(ino: fs::InodeNo) -> Ino {
     Ino(ino.0)
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it stands in map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn error_out(error: fs::Error) -> Errno {
     let number = error.errno();
     if number == Errno::IO.raw_os_error() {
-        // The caller sees a number; the operator needs the sentence.
-        tracing::warn!(%error, "an operation failed");
+        // The caller only sees EIO, so log the cause for the operator.
+        tracing::warn!(%error, "file system operation failed with EIO");
     }
     Errno::from_raw_os_error(number)
 }
 
-/// Where a lock ends for the kernel that goes on however long its file becomes.
+/// The kernel's end offset for a lock that extends to the end of the file, however large it grows.
 pub(crate) const LAST_BYTE: u64 = Stretch::RECORDS.last();
 
-/// A record lock as the lock service knows it. The number of the file is that of its inode.
-pub(crate) fn claim_in(ino: Ino, lock: &FileLock) -> Result<Claim, Errno> {
+/// Converts a record lock for the lock service, which identifies the file by its inode number.
+pub(crate) fn lock_request_in(ino: Ino, lock: &FileLock) -> Result<Claim, Errno> {
     let stretch = Stretch::new(lock.first, lock.last.min(LAST_BYTE)).ok_or(Errno::INVAL)?;
     let mode = match lock.kind {
         LockKind::Read => Some(Mode::Shared),
@@ -43,9 +44,9 @@ pub(crate) fn lock_kind_out(mode: Mode) -> LockKind {
     }
 }
 
-/// What a process is told of its claim.
-pub(crate) fn claimed_out(claimed: Claimed) -> Result<(), Errno> {
-    match claimed {
+/// The result that the process sees for a lock request.
+pub(crate) fn lock_outcome_out(outcome: Claimed) -> Result<(), Errno> {
+    match outcome {
         Claimed::Done => Ok(()),
         Claimed::Busy(_) => Err(Errno::AGAIN),
         Claimed::Deadlock => Err(Errno::DEADLK),
@@ -78,21 +79,21 @@ pub(crate) fn kind_in(kind: fuse::Kind) -> fs::Kind {
     }
 }
 
-pub(crate) fn attributes_out(of: &fs::Attributes) -> fuse::Attributes {
+pub(crate) fn attributes_out(attributes: &fs::Attributes) -> fuse::Attributes {
     fuse::Attributes {
-        ino: ino_out(of.ino),
-        generation: of.generation,
-        kind: kind_out(of.kind),
-        mode: (of.mode & 0o7777) as u16,
-        links: of.nlink,
-        uid: of.uid,
-        gid: of.gid,
-        rdev: of.rdev,
-        size: of.size,
-        blocks: of.blocks,
-        atime: of.atime,
-        mtime: of.mtime,
-        ctime: of.ctime,
+        ino: ino_out(attributes.ino),
+        generation: attributes.generation,
+        kind: kind_out(attributes.kind),
+        mode: (attributes.mode & 0o7777) as u16,
+        links: attributes.nlink,
+        uid: attributes.uid,
+        gid: attributes.gid,
+        rdev: attributes.rdev,
+        size: attributes.size,
+        blocks: attributes.blocks,
+        atime: attributes.atime,
+        mtime: attributes.mtime,
+        ctime: attributes.ctime,
     }
 }
 
@@ -119,8 +120,8 @@ pub(crate) fn caller_in(caller: fuse::Caller) -> fs::Caller {
     fs::Caller { uid: caller.uid, gid: caller.gid, umask: 0 }
 }
 
-/// Who makes something.
-pub(crate) fn maker_in(new: &fuse::NewNode) -> fs::Caller {
+/// The credentials and umask of an inode's creator.
+pub(crate) fn creator_in(new: &fuse::NewNode) -> fs::Caller {
     fs::Caller { umask: u32::from(new.umask), ..caller_in(new.caller) }
 }
 
@@ -141,8 +142,8 @@ pub(crate) fn xattr_mode_in(mode: fuse::XattrMode) -> fs::XattrMode {
     }
 }
 
-pub(crate) fn allocate_in(what: fuse::Allocate) -> fs::Allocate {
-    match what {
+pub(crate) fn allocate_in(mode: fuse::Allocate) -> fs::Allocate {
+    match mode {
         fuse::Allocate::Reserve { keep_size } => fs::Allocate::Reserve { keep_size },
         fuse::Allocate::Punch => fs::Allocate::Punch,
         fuse::Allocate::Zero { keep_size } => fs::Allocate::Zero { keep_size },

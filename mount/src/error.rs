@@ -1,12 +1,12 @@
-//! What can go wrong with a mount as such.
+//! Errors of mounting and unmounting.
 
-/// A mount could not be made or ended.
+/// Mounting or unmounting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kernel's side.
+    /// The FUSE layer failed.
     #[error(transparent)]
     Fuse(#[from] fuse::Error),
-    /// The file system's side.
+    /// Closing the file system failed.
     #[error("the file system could not be closed: {0}")]
     Fs(#[from] fs::Error),
 }

@@ -1,4 +1,4 @@
-//! The operations of the kernel as operations of the file system.
+//! Implements [`fuse::FileSystem`] on top of [`Fs`].
 
 mod attributes;
 mod locks;
@@ -20,56 +20,57 @@ use fs::{Claimant, Fs};
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, FileSystem, Found, Ino, Interrupted,
     NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes, Space,
-    Whence, WriteHow, XattrMode,
+    Whence, WriteOptions, XattrMode,
 };
 use parking_lot::{Mutex, RwLock};
 use world::{Time, Wall, World};
 
 use crate::{
-    lock_owners::Claims,
     control,
-    in_flight::{Flights, Request},
-    lookups::Known,
-    names::{Names, Target},
-    size_hints::Sizes,
-    teardown::Teardown,
     convert::{
-        attributes_out, caller_in, error_out, ino_in, ino_out, kind_in, kind_out, maker_in,
+        attributes_out, caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out,
         rename_mode_in,
     },
+    in_flight::{InFlightIo, IoKind},
+    lock_owners::LockOwners,
+    lookups::LookupCounts,
+    names::{Names, Target},
+    size_hints::SizeHints,
+    teardown::Teardown,
 };
 
-pub(crate) struct System {
+/// The state of a mount that kernel requests use.
+pub(crate) struct MountedFs {
     pub(crate) world: World,
-    /// Another one when the mount has joined the cluster again. Who changes it has the kernel wait.
+    /// Replaced after a reconnect. Requests wait while the write lock is held.
     pub(crate) fs: Arc<RwLock<Arc<Fs>>>,
-    pub(crate) known: Arc<Known>,
-    pub(crate) flights: Arc<Flights>,
-    pub(crate) sizes: Arc<Sizes>,
-    pub(crate) claims: Claims,
-    /// Until when a look-up may be of a call that was told `ESTALE`.
-    pub(crate) retries_until: Mutex<Time>,
-    /// Whether the kernel may keep anything: only once revocations reach it.
+    pub(crate) lookups: Arc<LookupCounts>,
+    pub(crate) in_flight: Arc<InFlightIo>,
+    pub(crate) size_hints: Arc<SizeHints>,
+    pub(crate) lock_owners: LockOwners,
+    /// Until this time, a lookup may be the kernel's retry of a call that got `ESTALE`.
+    pub(crate) estale_retry_until: Mutex<Time>,
+    /// Set once revocations reach the kernel. Before that, the kernel may cache nothing.
     pub(crate) attached: AtomicBool,
     /// The names that the kernel caches.
     pub(crate) names: Arc<Mutex<Names>>,
-    /// Every change is on stable storage when it is answered.
+    /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,
     pub(crate) teardown: Teardown,
     /// The value of [`control::DAEMON`].
     pub(crate) description: Bytes,
-    /// There from when the mount is.
+    /// Set once the file system is mounted.
     pub(crate) notifier: RwLock<Option<Notifier>>,
 }
 
-impl System {
+impl MountedFs {
     pub(crate) fn fs(&self) -> Arc<Fs> {
         Arc::clone(&self.fs.read())
     }
 
     /// The reply for an inode, with a name that the kernel may not cache.
     fn entry(&self, entry: &fs::Entry) -> Entry {
-        self.known.add(ino_out(entry.attributes.ino), entry.attributes.generation);
+        self.lookups.add(ino_out(entry.attributes.ino), entry.attributes.generation);
         Entry {
             attributes: attributes_out(&entry.attributes),
             name_for: Duration::ZERO,
@@ -77,10 +78,11 @@ impl System {
         }
     }
 
-    fn left(&self, end: Time) -> Duration {
-        // An answer that waited for the disk may be older than a lock that went meanwhile.
+    /// The cache lifetime of a reply that is valid until `valid_until`.
+    fn cache_lifetime(&self, valid_until: Time) -> Duration {
+        // A reply that waited for the disk may predate a revocation that happened meanwhile.
         let attached = self.attached.load(Ordering::Relaxed) && !self.synchronous;
-        if attached { end.since(self.world.clock.now()) } else { Duration::ZERO }
+        if attached { valid_until.since(self.world.clock.now()) } else { Duration::ZERO }
     }
 
     /// Whether the kernel drops its pages before a write that bypasses them.
@@ -92,27 +94,28 @@ impl System {
         (attributes_out(&entry.attributes), self.attribute_lifetime(entry))
     }
 
-    /// As [`System::attributes`], for an inode that the kernel has cached.
+    /// As [`MountedFs::attributes`], for an inode that the kernel has cached.
     fn current_attributes(&self, ino: Ino, entry: &fs::Entry) -> Result<(Attributes, Duration)> {
-        // A working directory that another mount has removed, and whose number is another's by now. The kernel asks for its
-        // permissions before it does anything there.
-        if self.known.is_other(ino, entry.attributes.generation) {
-            return self.found(Err(fs::Error::Stale));
+        // Another mount removed a process's working directory, and the inode number was reused. The
+        // kernel fetches the permissions before any operation there, so the stale inode is caught
+        // here.
+        if self.lookups.is_reused(ino, entry.attributes.generation) {
+            return self.check_stale(Err(fs::Error::Stale));
         }
         Ok(self.attributes(entry))
     }
 
-    /// What was done is on stable storage before it is answered, if the mount is synchronous.
-    async fn settled<T>(&self, done: std::result::Result<T, fs::Error>) -> Result<T> {
-        let done = self.found(done)?;
+    /// Converts the result of a change. On a synchronous mount, makes the change durable first.
+    async fn commit_if_sync<T>(&self, result: std::result::Result<T, fs::Error>) -> Result<T> {
+        let result = self.check_stale(result)?;
         if self.synchronous {
             self.fs().sync_names().await.map_err(error_out)?;
         }
-        Ok(done)
+        Ok(result)
     }
 }
 
-impl FileSystem for System {
+impl FileSystem for MountedFs {
     fn poll_cancelled<T>(&self, poll: impl FnOnce() -> T) -> T {
         Fs::poll_cancelled(poll)
     }
@@ -123,7 +126,7 @@ impl FileSystem for System {
 
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
         let request = self.name_request(parent, name);
-        Ok(match self.find(parent, name).await? {
+        Ok(match self.lookup_name(parent, name).await? {
             fs::Lookup::Found(entry) => Found::Entry(self.named_entry(request, &entry)),
             fs::Lookup::Absent { valid_until } => {
                 Found::Nothing(self.name_lifetime(request, Target::Absent, valid_until))
@@ -143,14 +146,14 @@ impl FileSystem for System {
     }
 
     fn forget(&self, ino: Ino, count: u64) {
-        self.known.take(ino, count);
+        self.lookups.forget(ino, count);
         self.fs.read().forget(ino_in(ino), count);
     }
 
     async fn getattr(&self, ino: Ino, handle: Option<u64>) -> Result<(Attributes, Duration)> {
         // The kernel checks the permissions of a directory before it uses any cached name in it.
         self.verify_names(ino).await?;
-        let entry = self.found(match handle {
+        let entry = self.check_stale(match handle {
             Some(_) => self.fs().getattr_to_read(ino_in(ino)).await,
             None => self.fs().getattr(ino_in(ino)).await,
         })?;
@@ -166,7 +169,7 @@ impl FileSystem for System {
     }
 
     async fn inode_flags(&self, ino: Ino) -> Result<u32> {
-        Ok(self.found(self.fs().statx(ino_in(ino)).await)?.flags.bits())
+        Ok(self.check_stale(self.fs().statx(ino_in(ino)).await)?.flags.bits())
     }
 
     async fn set_inode_flags(&self, ino: Ino, flags: u32) -> Result<()> {
@@ -193,7 +196,7 @@ impl FileSystem for System {
     }
 
     async fn readlink(&self, ino: Ino) -> Result<Bytes> {
-        self.found(self.fs().readlink(ino_in(ino)).await)
+        self.check_stale(self.fs().readlink(ino_in(ino)).await)
     }
 
     async fn make(&self, parent: Ino, name: &[u8], new: NewNode) -> Result<Entry> {
@@ -204,8 +207,8 @@ impl FileSystem for System {
             target: Bytes::new(),
         };
         let request = self.name_request(parent, name);
-        let made = self.fs().make(ino_in(parent), name, node, maker_in(&new)).await;
-        self.settled(made).await.map(|entry| self.created_entry(request, &entry))
+        let made = self.fs().make(ino_in(parent), name, node, creator_in(&new)).await;
+        self.commit_if_sync(made).await.map(|entry| self.created_entry(request, &entry))
     }
 
     async fn create(
@@ -237,23 +240,23 @@ impl FileSystem for System {
         let node = fs::Node::symlink(Bytes::copy_from_slice(target));
         let request = self.name_request(parent, name);
         let made = self.fs().make(ino_in(parent), name, node, caller_in(caller)).await;
-        self.settled(made).await.map(|entry| self.created_entry(request, &entry))
+        self.commit_if_sync(made).await.map(|entry| self.created_entry(request, &entry))
     }
 
     async fn link(&self, ino: Ino, parent: Ino, name: &[u8]) -> Result<Entry> {
         let request = self.name_request(parent, name);
         let linked = self.fs().link(ino_in(ino), ino_in(parent), name).await;
-        self.settled(linked).await.map(|entry| self.created_entry(request, &entry))
+        self.commit_if_sync(linked).await.map(|entry| self.created_entry(request, &entry))
     }
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.settled(self.fs().unlink(ino_in(parent), name).await).await?;
+        self.commit_if_sync(self.fs().unlink(ino_in(parent), name).await).await?;
         self.names.lock().removed((parent, name), self.world.clock.now());
         Ok(())
     }
 
     async fn rmdir(&self, parent: Ino, name: &[u8]) -> Result<()> {
-        self.settled(self.fs().rmdir(ino_in(parent), name).await).await?;
+        self.commit_if_sync(self.fs().rmdir(ino_in(parent), name).await).await?;
         self.names.lock().removed((parent, name), self.world.clock.now());
         Ok(())
     }
@@ -261,7 +264,7 @@ impl FileSystem for System {
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        self.settled(self.fs().rename(old, from.1, new, to.1, mode).await).await?;
+        self.commit_if_sync(self.fs().rename(old, from.1, new, to.1, mode).await).await?;
         self.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
         Ok(())
     }
@@ -275,7 +278,7 @@ impl FileSystem for System {
     ) -> Result<()> {
         let (fs, mode, caller) = (self.fs(), rename_mode_in(flags)?, caller_in(caller));
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        self.settled(fs.rename_whiteout(old, from.1, new, to.1, mode, caller).await).await?;
+        self.commit_if_sync(fs.rename_whiteout(old, from.1, new, to.1, mode, caller).await).await?;
         // The kernel drops its entry for the old name, as after any rename.
         self.names.lock().renamed(from, to, false, self.world.clock.now());
         Ok(())
@@ -296,15 +299,15 @@ impl FileSystem for System {
 
     async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let length = u64::from(length);
-        self.known.note_read(ino);
-        let _flight =
-            self.flights.begin(self.world.clock.now(), ino, offset, length, Request::Read);
+        self.lookups.note_read(ino);
+        let _in_flight =
+            self.in_flight.begin(self.world.clock.now(), ino, offset, length, IoKind::Read);
         let (fs, ino) = (self.fs(), ino_in(ino));
-        let pieces = fs.read(ino, offset, length).await.map_err(error_out)?;
+        let buffers = fs.read(ino, offset, length).await.map_err(error_out)?;
         if !open::is_direct(handle) {
             fs.drop_behind(ino, offset, length);
         }
-        Ok(pieces)
+        Ok(buffers)
     }
 
     async fn write(
@@ -313,9 +316,9 @@ impl FileSystem for System {
         handle: u64,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
     ) -> Result<u64> {
-        self.write_by(ino, handle, offset, bytes, how, Process::UNKNOWN).await
+        self.write_by(ino, handle, offset, bytes, options, Process::UNKNOWN).await
     }
 
     async fn write_by(
@@ -324,18 +327,18 @@ impl FileSystem for System {
         handle: u64,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
-        if open::is_direct(handle) && !how.mapped {
-            self.write_direct(ino, offset, bytes, how, process).await
+        if open::is_direct(handle) && !options.mapped {
+            self.write_direct(ino, offset, bytes, options, process).await
         } else {
-            self.write_through(ino, offset, bytes, how, process).await
+            self.write_buffered(ino, offset, bytes, options, process).await
         }
     }
 
     async fn flush(&self, ino: Ino, handle: u64) -> Result<()> {
-        self.claims.records.lock().note_close(ino, handle, self.world.clock.now());
+        self.lock_owners.records.lock().note_close(ino, handle, self.world.clock.now());
         if !open::is_writable(handle) {
             return Ok(());
         }
@@ -379,7 +382,7 @@ impl FileSystem for System {
     }
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
-        self.found(self.fs().open(ino_in(ino), false).await)?;
+        self.check_stale(self.fs().open(ino_in(ino), false).await)?;
         Ok(self.opened(OpenFlags::default(), false))
     }
 
@@ -391,16 +394,18 @@ impl FileSystem for System {
         attributes: bool,
     ) -> Result<Vec<DirEntry>> {
         let request = self.name_request(ino, b"");
-        let lines =
+        let entries =
             self.fs().readdir(ino_in(ino), cookie, max, attributes).await.map_err(error_out)?;
-        let line = |line: fs::DirEntry| DirEntry {
-            ino: ino_out(line.ino),
-            kind: kind_out(line.kind),
-            cookie: line.cookie,
-            entry: line.entry.map(|entry| self.named_entry(request.with_name(&line.name), &entry)),
-            name: line.name.into(),
+        let dirent = |dirent: fs::DirEntry| DirEntry {
+            ino: ino_out(dirent.ino),
+            kind: kind_out(dirent.kind),
+            cookie: dirent.cookie,
+            entry: dirent
+                .entry
+                .map(|entry| self.named_entry(request.with_name(&dirent.name), &entry)),
+            name: dirent.name.into(),
         };
-        Ok(lines.into_iter().map(line).collect())
+        Ok(entries.into_iter().map(dirent).collect())
     }
 
     async fn releasedir(&self, ino: Ino, _handle: u64) -> Result<()> {
@@ -435,7 +440,7 @@ impl FileSystem for System {
         if name.starts_with(control::PREFIX) {
             return self.read_control_attribute(name).await;
         }
-        self.found(self.fs().getxattr(ino_in(ino), name).await)
+        self.check_stale(self.fs().getxattr(ino_in(ino), name).await)
     }
 
     async fn listxattr(&self, ino: Ino) -> Result<Vec<Vec<u8>>> {
@@ -465,7 +470,7 @@ impl FileSystem for System {
     }
 
     async fn removexattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
-        self.settled(self.fs().removexattr(ino_in(ino), name).await).await
+        self.commit_if_sync(self.fs().removexattr(ino_in(ino), name).await).await
     }
 
     async fn allocate_by(
@@ -473,10 +478,10 @@ impl FileSystem for System {
         ino: Ino,
         offset: u64,
         length: u64,
-        what: Allocate,
+        mode: Allocate,
         process: Process,
     ) -> Result<()> {
-        self.allocate_range(ino, offset, length, what, process).await
+        self.allocate_range(ino, offset, length, mode, process).await
     }
 
     async fn seek(&self, ino: Ino, offset: u64, whence: Whence) -> Result<u64> {

@@ -1,4 +1,5 @@
-//! Making the kernel forget, when the file system says so. Why and when is the file system's business.
+//! Implements [`fs::KernelCache`]: invalidates the kernel's caches when the file system gives up a
+//! lock.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -6,101 +7,115 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fuse::{Ino, Notifier, Stale};
+use fuse::{Ino, Invalidation, Notifier};
 use futures_util::{StreamExt, pin_mut, stream};
 use parking_lot::Mutex;
 use world::World;
 
 use crate::{
-    in_flight::{ALL, Flights, Range, around},
-    lookups::Known,
-    names::Names,
-    size_hints::Sizes,
     convert::ino_out,
+    in_flight::{ALL, InFlightIo, Range, subtract},
+    lookups::LookupCounts,
+    names::Names,
+    size_hints::SizeHints,
 };
 
-/// How long one invalidation may take. A page is held by a request that is being answered, and each
-/// request is answered, if need be with EIO, well before this.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// How long a READ or WRITE that is being answered may take before it is taken for one that waits for the lock
-/// which is on its way out.
-const WAITS: Duration = fs::HELD_BACK.saturating_mul(2);
-/// How long the kernel may take to make an inode of which it was told, and how often it is asked meanwhile.
-const ARRIVAL: Duration = Duration::from_secs(2);
-const AGAIN: Duration = Duration::from_millis(1);
-/// Invalidations under way at once, when all is forgotten.
-const ABREAST: usize = 256;
+/// The timeout of one invalidation. It can only be blocked by a request, and every request
+/// completes, with `EIO` if necessary, well before this.
+const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(180);
+/// A READ or WRITE that takes longer than this is assumed to be waiting for the lock that is being
+/// revoked.
+const BLOCKED_IO_THRESHOLD: Duration = fs::HELD_BACK.saturating_mul(2);
+/// How long to wait for the kernel to instantiate an inode from a reply.
+const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The retry interval during that wait.
+const INSTANTIATE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// Maximum number of concurrent invalidations when all inodes are invalidated.
+const MAX_CONCURRENT_INVALIDATIONS: usize = 256;
 
-pub(crate) struct Kernel {
+/// The kernel's caches of one mount.
+pub(crate) struct Invalidator {
     pub(crate) world: World,
-    pub(crate) flights: Arc<Flights>,
-    pub(crate) sizes: Arc<Sizes>,
+    pub(crate) in_flight: Arc<InFlightIo>,
+    pub(crate) size_hints: Arc<SizeHints>,
     pub(crate) notifier: Notifier,
-    pub(crate) known: Arc<Known>,
+    pub(crate) lookups: Arc<LookupCounts>,
     pub(crate) names: Arc<Mutex<Names>>,
 }
 
-impl Kernel {
-    async fn pages(&self, ino: Ino, size: fs::SizeNow<'_>) {
-        let flying = self.flights.within(ino, ALL);
-        self.sizes.tell(&self.notifier, ino, size, &flying).await;
-        for rest in around(ALL, &flying) {
-            self.forget(ino, rest).await;
+impl Invalidator {
+    /// Invalidates the attributes and pages of `ino`, except pages that pending requests have
+    /// locked.
+    async fn invalidate_inode(&self, ino: Ino, size: fs::SizeNow<'_>) {
+        let pending = self.in_flight.overlapping(ino, ALL);
+        self.size_hints.send(&self.notifier, ino, size, &pending).await;
+        for range in subtract(ALL, &pending) {
+            self.invalidate_range(ino, range).await;
         }
-        if flying.is_empty() {
+        if pending.is_empty() {
             return;
         }
-        // What was computed before this and not sent yet is sent after it. The rest waits, or is slow and
-        // will be seen by the file system to have slipped in, which then asks again.
-        if let Err(stuck) = self.notifier.forget(ino, Stale::attributes(), PATIENCE).await {
-            tracing::error!(%stuck, "attributes may be stale: unmount and mount again");
+        // Invalidating the attributes waits for replies that are computed but not yet sent. The
+        // remaining requests either wait for the lock or are slow. The file system detects a slow
+        // one and invalidates again.
+        if let Err(error) =
+            self.notifier.invalidate(ino, Invalidation::attributes(), INVALIDATE_TIMEOUT).await
+        {
+            tracing::error!(%error, "cached attributes may be stale; unmount and mount again");
         }
-        for (id, range) in flying {
-            if !self.flights.taint(ino, id) {
-                self.forget(ino, range).await;
+        for (id, range) in pending {
+            if !self.in_flight.defer_invalidation(ino, id) {
+                self.invalidate_range(ino, range).await;
             }
         }
     }
 
-    /// The kernel makes an inode only when the process that has looked it up runs again, and then with the attributes of that
-    /// answer. So one that it has not, and has not given back, is waited for.
-    async fn forget(&self, ino: Ino, range: Range) {
+    /// Invalidates `range` of `ino`. The kernel instantiates an inode only when the process that
+    /// looked it up runs again, and then uses the attributes from that reply. So if the kernel
+    /// reports no such inode while its lookup count is nonzero, retry.
+    async fn invalidate_range(&self, ino: Ino, range: Range) {
         let clock = &self.world.clock;
-        let end = clock.now() + ARRIVAL;
+        let deadline = clock.now() + INSTANTIATE_TIMEOUT;
         loop {
-            let stale = Stale::pages(range.0, range.1);
-            let missed = stale.missed();
-            self.forget_once(ino, stale).await;
-            if !missed.load(Ordering::Relaxed) || !self.known.has(ino) {
+            let invalidation = Invalidation::pages(range.0, range.1);
+            let inode_missing = invalidation.inode_missing();
+            self.invalidate_once(ino, invalidation).await;
+            if !inode_missing.load(Ordering::Relaxed) || !self.lookups.contains(ino) {
                 return;
             }
-            if clock.now() >= end {
-                tracing::warn!(?ino, "the kernel has not taken an answer: attributes may be stale");
+            if clock.now() >= deadline {
+                tracing::warn!(
+                    ?ino,
+                    "the kernel did not instantiate a looked-up inode; its attributes may be stale"
+                );
                 return;
             }
-            clock.sleep(AGAIN).await;
+            clock.sleep(INSTANTIATE_RETRY_INTERVAL).await;
         }
     }
 
-    async fn forget_once(&self, ino: Ino, stale: Stale) {
+    async fn invalidate_once(&self, ino: Ino, invalidation: Invalidation) {
         let clock = &self.world.clock;
         let start = clock.now();
-        let begun = stale.begun();
-        let forgotten = self.notifier.forget(ino, stale, PATIENCE);
-        pin_mut!(forgotten);
+        let started = invalidation.started();
+        let invalidated = self.notifier.invalidate(ino, invalidation, INVALIDATE_TIMEOUT);
+        pin_mut!(invalidated);
         loop {
-            match self.world.until(clock.now() + WAITS, &mut forgotten).await {
+            match self.world.until(clock.now() + BLOCKED_IO_THRESHOLD, &mut invalidated).await {
                 Ok(Ok(())) => return,
-                Ok(Err(stuck)) => {
-                    tracing::error!(%stuck, "pages may be stale: unmount and mount again");
+                Ok(Err(error)) => {
+                    tracing::error!(%error, "cached pages may be stale; unmount and mount again");
                     return;
                 }
-                // One that came in meanwhile holds a page and waits: the rest follows when it is answered.
+                // A newer request has locked a page and waits for the lock. The invalidation
+                // continues when that request completes.
                 Err(_)
-                    if begun.load(Ordering::Relaxed)
-                        && self.flights.taint_since(ino, clock.now() - WAITS) =>
+                    if started.load(Ordering::Relaxed)
+                        && self
+                            .in_flight
+                            .defer_older_than(ino, clock.now() - BLOCKED_IO_THRESHOLD) =>
                 {
-                    tracing::debug!(?ino, waited = ?clock.now().since(start), "a page is dropped later");
+                    tracing::debug!(?ino, waited = ?clock.now().since(start), "page invalidation deferred behind a pending request");
                     return;
                 }
                 Err(_) => {}
@@ -110,10 +125,10 @@ impl Kernel {
 }
 
 #[async_trait]
-impl fs::KernelCache for Kernel {
+impl fs::KernelCache for Invalidator {
     async fn drop_pages(&self, ino: fs::InodeNo, size: fs::SizeNow<'_>) {
-        // Also if it is not known: the answer that makes it so may be just under way.
-        self.pages(ino_out(ino), size).await;
+        // Invalidate even without a lookup count: the reply that creates one may be in flight.
+        self.invalidate_inode(ino_out(ino), size).await;
     }
 
     /// Only marks the directory. Removing a name needs the directory's kernel lock, whose holder may
@@ -124,7 +139,11 @@ impl fs::KernelCache for Kernel {
 
     async fn drop_all(&self) {
         self.names.lock().all_revoked(self.world.clock.now());
-        let all = self.known.all();
-        stream::iter(all).for_each_concurrent(ABREAST, |ino| self.pages(ino, &|| None)).await;
+        let all = self.lookups.all();
+        stream::iter(all)
+            .for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, |ino| {
+                self.invalidate_inode(ino, &|| None)
+            })
+            .await;
     }
 }

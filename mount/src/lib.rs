@@ -1,22 +1,25 @@
-//! The `mount` room: a file system of the `fs` room, served to the kernel through the `fuse` room.
+//! Serves a file system of the `fs` crate to the kernel through the `fuse` crate.
 //!
-//! It knows how the words of the two correspond, how long the kernel may believe an answer (until the lease ends,
-//! less its margin), and what the kernel has been told, so that it can be made to forget. It knows no
-//! network and no disks.
+//! This crate converts between the types of the two, sets how long the kernel may cache each reply
+//! (at most until the lease ends, minus its margin), and tracks what the kernel has cached so that
+//! it can be invalidated. It does no network or disk I/O.
 
-mod lock_owners;
+mod compat;
 pub mod control;
+mod convert;
 mod error;
+mod filesystem;
 mod in_flight;
 mod invalidate;
+mod lifecycle;
+mod lock_owners;
 mod lookups;
 mod names;
-mod lifecycle;
 mod size_hints;
-mod filesystem;
 mod teardown;
-mod convert;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use error::Error;
-pub use fuse::{Ended, ExtraOptions, Options, Without, abort, mounted, mounts, unmount};
-pub use lifecycle::{Mount, Numbers, serve, serve_with};
+pub use fuse::{Ended, ExtraOptions, Options, Restriction, abort, mounted, mounts, unmount};
+pub use lifecycle::{Mount, Stats, serve, serve_with};

@@ -1,4 +1,5 @@
-//! A served file system from its mounting to its closing.
+//! The life cycle of a mount: mounting, remounting, replacing the file system after a reconnect,
+//! and unmounting.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -9,23 +10,23 @@ use tokio::sync::watch;
 use world::World;
 
 use crate::{
-    lock_owners::Claims, error::Error, in_flight::Flights, invalidate::Kernel, lookups::Known, filesystem::System,
-    teardown::Teardown,
+    error::Error, filesystem::MountedFs, in_flight::InFlightIo, invalidate::Invalidator,
+    lock_owners::LockOwners, lookups::LookupCounts, teardown::Teardown,
 };
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
     session: Session,
-    system: Arc<System>,
-    kernel: Arc<Kernel>,
+    mounted: Arc<MountedFs>,
+    invalidator: Arc<Invalidator>,
     /// The kernel enforces `ro`, so the file system may accept changes after a remount.
     mounted_read_only: bool,
 }
 
-/// Mounts `fs`, which was started, on `path`.
+/// Mounts `fs` on `path`. The file system must have been started.
 ///
 /// # Errors
-/// If the kernel does not allow it; nothing is mounted then and `fs` is as before.
+/// If mounting fails. Nothing is mounted then, and `fs` remains usable.
 pub async fn serve(
     world: &World,
     fs: Arc<Fs>,
@@ -55,16 +56,16 @@ pub async fn serve_with(
     if options.read_only {
         fs.allow_write_upgrade();
     }
-    let known = Arc::new(Known::default());
-    let flights = Arc::new(Flights::default());
-    let system = Arc::new(System {
+    let lookups = Arc::new(LookupCounts::default());
+    let in_flight = Arc::new(InFlightIo::default());
+    let mounted = Arc::new(MountedFs {
         world: world.clone(),
         fs: Arc::new(RwLock::new(fs.clone())),
-        known: known.clone(),
-        flights: flights.clone(),
-        sizes: Arc::default(),
-        claims: Claims::default(),
-        retries_until: world.clock.now().into(),
+        lookups: lookups.clone(),
+        in_flight: in_flight.clone(),
+        size_hints: Arc::default(),
+        lock_owners: LockOwners::default(),
+        estale_retry_until: world.clock.now().into(),
         attached: false.into(),
         names: Arc::default(),
         notifier: None.into(),
@@ -72,35 +73,36 @@ pub async fn serve_with(
         teardown: Teardown::new(extra.fuseblk),
         description: description.into(),
     });
-    let session = fuse::serve_with(world, system.clone(), path, options, extra).await?;
-    world.spawn("mount flags", follow_flags(system.clone(), session.flags()));
+    let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
+    world.spawn("mount flags", follow_flags(mounted.clone(), session.flags()));
     let notifier = session.notifier();
-    let kernel = Arc::new(Kernel {
+    let invalidator = Arc::new(Invalidator {
         world: world.clone(),
-        flights,
-        sizes: system.sizes.clone(),
+        in_flight,
+        size_hints: mounted.size_hints.clone(),
         notifier: notifier.clone(),
-        known,
-        names: system.names.clone(),
+        lookups,
+        names: mounted.names.clone(),
     });
-    fs.attach_kernel(kernel.clone());
-    // Only now can a revocation reach the kernel; what was answered before had no time to keep.
-    *system.notifier.write() = Some(notifier);
-    system.attached.store(true, std::sync::atomic::Ordering::SeqCst);
-    Ok(Mount { session, system, kernel, mounted_read_only: options.read_only })
+    fs.attach_kernel(invalidator.clone());
+    // Revocations can reach the kernel only from here on. Earlier replies had a cache lifetime of
+    // zero.
+    *mounted.notifier.write() = Some(notifier);
+    mounted.attached.store(true, std::sync::atomic::Ordering::SeqCst);
+    Ok(Mount { session, mounted, invalidator, mounted_read_only: options.read_only })
 }
 
 /// Applies each remount to the file system. Ends with the session.
-async fn follow_flags(system: Arc<System>, mut flags: watch::Receiver<Option<MountFlags>>) {
+async fn follow_flags(mounted: Arc<MountedFs>, mut flags: watch::Receiver<Option<MountFlags>>) {
     while flags.changed().await.is_ok() {
         let current = *flags.borrow_and_update();
-        apply_flags(&system.fs(), current);
+        apply_flags(&mounted.fs(), current);
         // The kernel requests no write-back when a plain FUSE mount becomes read-only, or when a
         // mount is removed while the file system is still in use elsewhere.
         if current.is_none_or(|current| current.read_only) {
-            let system = system.clone();
-            system.world.clone().spawn("write-back after remount", async move {
-                if let Err(error) = system.sync_mount().await {
+            let mounted = mounted.clone();
+            mounted.world.clone().spawn("write-back after remount", async move {
+                if let Err(error) = mounted.sync_mount().await {
                     tracing::debug!(%error, "write-back after a remount or unmount failed");
                 }
             });
@@ -116,41 +118,42 @@ fn apply_flags(fs: &Fs, flags: Option<MountFlags>) {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        self.system.teardown.disarm();
+        self.mounted.teardown.disarm();
     }
 }
 
 impl Mount {
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.session.path()
     }
 
-    /// The number of the kernel's connection, for the mount's watchdog; none if somebody unmounted it at once.
+    /// The kernel's connection number, for the watchdog; `None` if the mount was removed right
+    /// after mounting.
     #[must_use]
     pub const fn connection(&self) -> Option<u32> {
         self.session.connection()
     }
 
-    /// Ready when the mount has ended, also by somebody else's `umount`. [`Mount::unmount`] is due then, to
-    /// close the file system.
+    /// Completes when the mount has ended, including by another process's `umount`. The caller must
+    /// then call [`Mount::unmount`] to close the file system.
     pub async fn ended(&self) -> Ended {
         tokio::select! {
             biased;
             ended = self.session.ended() => ended,
-            () = self.system.teardown.requested() => Ended::Unmounted,
+            () = self.mounted.teardown.requested() => Ended::Unmounted,
         }
     }
 
-    /// Unmounts, waits for the operations under way, writes everything out and gives the locks back.
-    /// With `force` also if files are open: their users get errors.
+    /// Unmounts, waits for the operations in flight, writes everything back and releases the locks.
+    /// With `force`, open files do not prevent this, and their users get errors.
     ///
     /// # Errors
-    /// [`fuse::Error::Busy`] without `force`: the mount lives on, unchanged. Else what could not be
-    /// written or did not end within `within`; it is unmounted then.
-    pub async fn unmount(&self, within: Duration, force: bool) -> Result<(), Error> {
-        let teardown = &self.system.teardown;
+    /// [`fuse::Error::Busy`] without `force`: the mount stays in place, unchanged. After any other
+    /// error, such as failed write-back or exceeding `timeout`, the file system is unmounted.
+    pub async fn unmount(&self, timeout: Duration, force: bool) -> Result<(), Error> {
+        let teardown = &self.mounted.teardown;
         // This process's own `umount` must not wait for write-back: if the process were killed
         // meanwhile, that thread could never exit.
         let was_armed = teardown.disarm_if_idle();
@@ -159,14 +162,14 @@ impl Mount {
             self.session.stop_notifications().await;
             let closed = self.fs().close().await;
             teardown.disarm();
-            self.session.force_unmount(within).await?;
+            self.session.force_unmount(timeout).await?;
             return Ok(closed?);
         }
         teardown.disarm();
         let ended = if force {
-            self.session.force_unmount(within).await
+            self.session.force_unmount(timeout).await
         } else {
-            self.session.unmount(within).await
+            self.session.unmount(timeout).await
         };
         if let Err(error @ fuse::Error::Busy(_)) = ended {
             if was_armed {
@@ -174,69 +177,69 @@ impl Mount {
             }
             return Err(error.into());
         }
-        // The kernel is gone or going; what was written must reach the disk in any case.
+        // Write back even if the unmount did not finish cleanly.
         let closed = self.fs().close().await;
         ended?;
         Ok(closed?)
     }
 
-    /// Ends the kernel's connection: whoever waits for an answer gets an error at once.
+    /// Aborts the kernel's connection. All pending requests fail at once.
     ///
     /// # Errors
-    /// If the kernel does not allow it.
+    /// If the kernel does not permit it.
     pub fn abort(&self) -> Result<(), Error> {
         Ok(self.session.abort()?)
     }
 
-    /// The file system.
+    /// The file system that currently serves the mount.
     #[must_use]
     pub fn fs(&self) -> Arc<Fs> {
-        self.system.fs()
+        self.mounted.fs()
     }
 
-    /// Has the kernel served by `next` from now on, another file system over the same volume, in place of one that is
-    /// [over](Fs::over). Files that are open stay open.
+    /// Replaces the [failed](Fs::over) file system with `next`, a new instance on the same volume.
+    /// Open files stay open.
     ///
     /// # Errors
-    /// If one of these is gone, or cannot be reached; the kernel is not served then.
-    pub async fn go_on(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
-        let last = self.fs();
+    /// If an open file no longer exists or cannot be reached. `next` is not installed then.
+    pub async fn replace_fs(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
+        let failed = self.fs();
         apply_flags(&next, *self.session.flags().borrow());
         if self.mounted_read_only {
             next.allow_write_upgrade();
         }
-        next.attach_kernel(self.kernel.clone());
-        next.reopen(&last).await?;
-        // Nothing is left of what the last one had answered before it ended.
-        fs::KernelCache::drop_all(&*self.kernel).await;
-        if !last.over().await {
-            // What the kernel gave back on that occasion had nowhere to go.
+        next.attach_kernel(self.invalidator.clone());
+        next.reopen(&failed).await?;
+        // Drop everything that the kernel cached from the failed file system.
+        fs::KernelCache::drop_all(&*self.invalidator).await;
+        if !failed.over().await {
+            // The invalidation wrote back dirty mapped pages, which the failed file system lost.
             return Err(fs::Error::Expired);
         }
-        let mut fs = self.system.fs.write();
-        next.inherit(&last);
+        let mut fs = self.mounted.fs.write();
+        next.inherit(&failed);
         *fs = next;
         Ok(())
     }
 
-    /// How many operations could not be answered at once, and how many inodes the kernel knows.
+    /// Statistics of the kernel interface.
     #[must_use]
-    pub fn numbers(&self) -> Numbers {
-        Numbers {
+    pub fn stats(&self) -> Stats {
+        Stats {
             waited: self.session.waited(),
             epochs: 0,
-            known: self.kernel.known.count() as u64,
+            known: self.invalidator.lookups.count() as u64,
         }
     }
 }
 
-/// Numbers of the kernel's side, for status and tests.
+/// Statistics of a mount's kernel interface, for status output and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct Stats {
     /// Operations that had to wait for a lock or the disk.
     pub waited: u64,
     /// Always zero: names are invalidated one by one.
     pub epochs: u64,
-    /// Inodes that the kernel knows.
+    /// Inodes that the kernel references.
     pub known: u64,
 }

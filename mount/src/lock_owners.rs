@@ -1,5 +1,5 @@
-//! Records through which open files each claimant has asked for advisory locks, so that a close
-//! knows which locks end. The locks themselves are in the lock service.
+//! Records the open files through which each lock owner has requested advisory locks, so that a
+//! close knows which locks end. The locks themselves are in the lock service.
 //!
 //! POSIX locks end at any close by their process, which the kernel reports synchronously with
 //! FLUSH. flock and OFD locks end with their open file, reported by a RELEASE that `close` does not
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
-/// A claimant's use of one open file.
+/// A lock owner's use of one open file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
     pub(crate) ino: Ino,
@@ -29,12 +29,13 @@ pub(crate) struct Key {
 
 #[derive(Default)]
 struct Record {
+    /// The number of lock requests in flight.
     in_flight: u32,
-    /// Whether the claimant probably holds a lock. Never used to skip an unlock.
+    /// Whether the owner probably holds a lock. Never used to skip an unlock.
     held: bool,
     /// When a descriptor of the open file was last closed. A RELEASE may follow.
     closed: Option<Time>,
-    /// RELEASE has arrived, and the locks are being given up.
+    /// RELEASE has arrived, and the locks are being released.
     releasing: bool,
 }
 
@@ -42,10 +43,10 @@ struct Record {
 pub(crate) struct Records(BTreeMap<Key, Record>);
 
 fn of_file(ino: Ino) -> RangeInclusive<Key> {
-    *of_claimant(ino, Claimant(0)).start()..=*of_claimant(ino, Claimant(u64::MAX)).end()
+    *of_owner(ino, Claimant(0)).start()..=*of_owner(ino, Claimant(u64::MAX)).end()
 }
 
-fn of_claimant(ino: Ino, by: Claimant) -> RangeInclusive<Key> {
+fn of_owner(ino: Ino, by: Claimant) -> RangeInclusive<Key> {
     Key { ino, by, handle: 0 }..=Key { ino, by, handle: u64::MAX }
 }
 
@@ -72,7 +73,7 @@ impl Records {
     }
 
     pub(crate) fn is_releasing(&self, ino: Ino, by: Claimant) -> bool {
-        self.0.range(of_claimant(ino, by)).any(|(_, record)| record.releasing)
+        self.0.range(of_owner(ino, by)).any(|(_, record)| record.releasing)
     }
 
     pub(crate) fn has_requests(&self, ino: Ino, handle: u64) -> bool {
@@ -82,7 +83,7 @@ impl Records {
     /// A process closed a descriptor of the file. Returns whether it may have had locks. A request
     /// of another thread keeps its record, since it may be granted after the close.
     pub(crate) fn close_by(&mut self, ino: Ino, by: Claimant) -> bool {
-        let keys: Vec<Key> = self.0.range(of_claimant(ino, by)).map(|(key, _)| *key).collect();
+        let keys: Vec<Key> = self.0.range(of_owner(ino, by)).map(|(key, _)| *key).collect();
         for key in &keys {
             if self.0.get(key).is_some_and(|record| record.in_flight == 0) {
                 self.0.remove(key);
@@ -98,14 +99,14 @@ impl Records {
         }
     }
 
-    /// An open file is gone. Returns the claimants whose locks end with it; a claimant that has
-    /// also locked through another open file keeps its locks.
+    /// An open file is gone. Returns the owners whose locks end with it; an owner that has also
+    /// locked through another open file keeps its locks.
     pub(crate) fn begin_release(&mut self, ino: Ino, handle: u64) -> Vec<Key> {
         let keys = self.0.range(of_file(ino)).map(|(key, _)| *key);
         let mut keys: Vec<Key> = keys.filter(|key| key.handle == handle).collect();
         keys.retain(|key| {
             self.0.remove(key);
-            let is_last = self.0.range(of_claimant(ino, key.by)).next().is_none();
+            let is_last = self.0.range(of_owner(ino, key.by)).next().is_none();
             if is_last {
                 self.0.insert(*key, Record { releasing: true, ..Record::default() });
             }
@@ -115,17 +116,18 @@ impl Records {
     }
 }
 
+/// The advisory lock bookkeeping of a mount. Also allocates file handles.
 #[derive(Default)]
-pub(crate) struct Claims {
+pub(crate) struct LockOwners {
     handles: AtomicU64,
     pub(crate) records: Mutex<Records>,
     changed: Notify,
 }
 
 /// A lock request in flight.
-pub(crate) struct Request<'a>(&'a Claims, Key);
+pub(crate) struct RequestGuard<'a>(&'a LockOwners, Key);
 
-impl Drop for Request<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         if let Some(record) = self.0.records.lock().0.get_mut(&self.1) {
             record.in_flight -= 1;
@@ -134,18 +136,18 @@ impl Drop for Request<'_> {
     }
 }
 
-impl Claims {
-    /// A handle that no open file has.
-    pub(crate) fn handle(&self) -> u64 {
+impl LockOwners {
+    /// Allocates an unused file handle.
+    pub(crate) fn next_handle(&self) -> u64 {
         self.handles.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    pub(crate) fn begin_request(&self, key: Key) -> Request<'_> {
+    pub(crate) fn begin_request(&self, key: Key) -> RequestGuard<'_> {
         self.records.lock().0.entry(key).or_default().in_flight += 1;
-        Request(self, key)
+        RequestGuard(self, key)
     }
 
-    /// Completes [`Records::begin_release`] for one claimant.
+    /// Completes [`Records::begin_release`] for one owner.
     pub(crate) fn end_release(&self, key: Key) {
         self.records.lock().0.remove(&key);
         self.changed.notify_waiters();
@@ -172,7 +174,7 @@ mod tests {
     use fs::Claimant;
     use fuse::Ino;
 
-    use super::{Claims, Key};
+    use super::{Key, LockOwners};
 
     const FILE: Ino = Ino(7);
 
@@ -181,24 +183,24 @@ mod tests {
     }
 
     #[test]
-    fn a_release_ends_only_the_locks_of_claimants_without_another_open_file() {
-        let claims = Claims::default();
+    fn release_spares_owners_with_other_files() {
+        let owners = LockOwners::default();
         for key in [key(1, 10), key(1, 11), key(2, 10), key(3, 11)] {
-            drop(claims.begin_request(key));
+            drop(owners.begin_request(key));
         }
-        assert_eq!(claims.records.lock().begin_release(FILE, 10), [key(2, 10)]);
-        assert!(claims.records.lock().is_releasing(FILE, Claimant(2)));
-        claims.end_release(key(2, 10));
-        assert_eq!(claims.records.lock().begin_release(FILE, 11), [key(1, 11), key(3, 11)]);
+        assert_eq!(owners.records.lock().begin_release(FILE, 10), [key(2, 10)]);
+        assert!(owners.records.lock().is_releasing(FILE, Claimant(2)));
+        owners.end_release(key(2, 10));
+        assert_eq!(owners.records.lock().begin_release(FILE, 11), [key(1, 11), key(3, 11)]);
     }
 
     #[test]
-    fn a_request_that_is_granted_after_a_close_is_ended_by_the_next_close() {
-        let claims = Claims::default();
-        let request = claims.begin_request(key(1, 10));
-        assert!(claims.records.lock().close_by(FILE, Claimant(1)));
+    fn late_grant_ends_at_the_next_close() {
+        let owners = LockOwners::default();
+        let request = owners.begin_request(key(1, 10));
+        assert!(owners.records.lock().close_by(FILE, Claimant(1)));
         drop(request);
-        assert!(claims.records.lock().close_by(FILE, Claimant(1)));
-        assert!(!claims.records.lock().close_by(FILE, Claimant(1)));
+        assert!(owners.records.lock().close_by(FILE, Claimant(1)));
+        assert!(!owners.records.lock().close_by(FILE, Claimant(1)));
     }
 }

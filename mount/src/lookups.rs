@@ -1,62 +1,63 @@
-//! Which inodes the kernel knows, with how many look-ups it has not given back. So a revocation of
-//! something that the kernel never saw costs no notification, and a lost lease finds all that must be dropped.
+//! The kernel's lookup count for each inode. The counts tell an invalidation whether the kernel
+//! should have an inode, and list the inodes to invalidate after a lost lease.
 
 use std::collections::BTreeMap;
 
 use fuse::Ino;
 use parking_lot::Mutex;
 
+/// The inodes that the kernel references, by inode number.
 #[derive(Default)]
-pub(crate) struct Known(Mutex<BTreeMap<u64, Node>>);
+pub(crate) struct LookupCounts(Mutex<BTreeMap<u64, CachedInode>>);
 
 #[derive(Default)]
-struct Node {
+struct CachedInode {
     lookups: u64,
-    /// Which of the files that have had its number the kernel was told of last.
+    /// The generation in the latest reply for this inode number.
     generation: u64,
-    /// It was read since [`Known::take_read`].
+    /// Whether the file was read since the last [`LookupCounts::take_read`].
     read: bool,
 }
 
-impl Known {
-    /// One more look-up is about to be answered.
+impl LookupCounts {
+    /// Counts a lookup that is about to be sent to the kernel.
     pub(crate) fn add(&self, ino: Ino, generation: u64) {
-        let mut known = self.0.lock();
-        let node = known.entry(ino.0).or_default();
-        node.lookups += 1;
-        node.generation = generation;
+        let mut counts = self.0.lock();
+        let inode = counts.entry(ino.0).or_default();
+        inode.lookups += 1;
+        inode.generation = generation;
     }
 
-    /// Whether the kernel means another file by this number.
-    pub(crate) fn is_other(&self, ino: Ino, generation: u64) -> bool {
-        self.0.lock().get(&ino.0).is_some_and(|node| node.generation != generation)
+    /// Whether the kernel knows this inode number under a different generation.
+    pub(crate) fn is_reused(&self, ino: Ino, generation: u64) -> bool {
+        self.0.lock().get(&ino.0).is_some_and(|inode| inode.generation != generation)
     }
 
-    /// The kernel gave look-ups back.
-    pub(crate) fn take(&self, ino: Ino, count: u64) {
-        let mut known = self.0.lock();
-        if let Some(Node { lookups: left, .. }) = known.get_mut(&ino.0) {
-            *left = left.saturating_sub(count);
-            if *left == 0 {
-                known.remove(&ino.0);
+    /// Handles FUSE_FORGET: subtracts `count` lookups.
+    pub(crate) fn forget(&self, ino: Ino, count: u64) {
+        let mut counts = self.0.lock();
+        if let Some(CachedInode { lookups: remaining, .. }) = counts.get_mut(&ino.0) {
+            *remaining = remaining.saturating_sub(count);
+            if *remaining == 0 {
+                counts.remove(&ino.0);
             }
         }
     }
 
-    /// The kernel is about to get bytes of a file.
+    /// Notes that the kernel is about to receive data of the file.
     pub(crate) fn note_read(&self, ino: Ino) {
-        if let Some(node) = self.0.lock().get_mut(&ino.0) {
-            node.read = true;
+        if let Some(inode) = self.0.lock().get_mut(&ino.0) {
+            inode.read = true;
         }
     }
 
-    /// Whether it got any since this was asked last.
+    /// Whether the file was read since the last call.
     pub(crate) fn take_read(&self, ino: Ino) -> bool {
-        self.0.lock().get_mut(&ino.0).is_some_and(|node| std::mem::take(&mut node.read))
+        self.0.lock().get_mut(&ino.0).is_some_and(|inode| std::mem::take(&mut inode.read))
     }
 
-    /// The root is always known: no look-up leads to it.
-    pub(crate) fn has(&self, ino: Ino) -> bool {
+    /// Whether the kernel references `ino`. The root needs no lookup and is always referenced.
+    pub(crate) fn contains(&self, ino: Ino) -> bool {
         ino == Ino::ROOT || self.0.lock().contains_key(&ino.0)
     }
 
@@ -75,19 +76,19 @@ impl Known {
 mod tests {
     use fuse::Ino;
 
-    use super::Known;
+    use super::LookupCounts;
 
     #[test]
-    fn an_inode_is_known_until_as_many_look_ups_are_given_back_as_were_answered() {
-        let known = Known::default();
-        known.add(Ino(7), 1);
-        known.add(Ino(7), 1);
-        known.take(Ino(7), 1);
-        assert!(known.has(Ino(7)));
-        known.take(Ino(7), 1);
-        assert!(!known.has(Ino(7)));
-        known.take(Ino(7), 5);
-        assert!(known.has(Ino::ROOT));
-        assert_eq!(known.all(), [Ino::ROOT]);
+    fn inode_stays_until_count_is_zero() {
+        let counts = LookupCounts::default();
+        counts.add(Ino(7), 1);
+        counts.add(Ino(7), 1);
+        counts.forget(Ino(7), 1);
+        assert!(counts.contains(Ino(7)));
+        counts.forget(Ino(7), 1);
+        assert!(!counts.contains(Ino(7)));
+        counts.forget(Ino(7), 5);
+        assert!(counts.contains(Ino::ROOT));
+        assert_eq!(counts.all(), [Ino::ROOT]);
     }
 }

@@ -1,39 +1,42 @@
-//! Telling the kernel sizes, in order with truncations (`docs/decisions/0017-sizes-told.md`). The kernel takes any size that is
-//! larger than its own: one from before a truncation must not reach it after the answer to that. When sizes are told is not known here.
+//! Sends size hints to the kernel, ordered with truncations (`docs/decisions/0017-size_hints-told.md`).
+//! The kernel accepts any size larger than its own, so a size read before a truncation must not
+//! arrive after the truncation's reply.
 
 use std::time::Duration;
 
-use fuse::{Ino, Notifier, Size};
+use fuse::{Ino, Notifier, SizeHint};
 use tokio::sync::RwLock;
 
-use crate::in_flight::{Range, free_page};
+use crate::in_flight::{Range, unlocked_page};
 
-/// How long a size is waited for that has been sent: the kernel has it then, and waits for a page to no purpose.
-const PATIENCE: Duration = fs::HELD_BACK.saturating_mul(2);
+/// How long to wait for a hint once it is being sent. The kernel has applied the size by then, and
+/// can only be blocked on a page.
+const SEND_TIMEOUT: Duration = fs::HELD_BACK.saturating_mul(2);
 
-/// The sizes that are on their way to the kernel; each shares the lock from before it was looked at.
+/// Each hint in flight holds this lock shared, from before it reads the size.
 #[derive(Default)]
-pub(crate) struct Sizes(RwLock<()>);
+pub(crate) struct SizeHints(RwLock<()>);
 
-impl Sizes {
-    /// The kernel learns the size of a file, unless requests hold every page of its end.
-    pub(crate) async fn tell(
+impl SizeHints {
+    /// Sends the file's size to the kernel, unless requests have locked every page near its end.
+    pub(crate) async fn send(
         &self,
         notifier: &Notifier,
         ino: Ino,
         size: fs::SizeNow<'_>,
-        flying: &[(u64, Range)],
+        locked: &[(u64, Range)],
     ) {
-        let _on_its_way = self.0.read().await;
+        let _in_flight = self.0.read().await;
         if let Some(bytes) = size()
-            && let Some(free_page) = free_page(bytes, flying)
+            && let Some(free_page) = unlocked_page(bytes, locked)
         {
-            notifier.tell_size(ino, Size { bytes, free_page }, PATIENCE).await;
+            notifier.send_size_hint(ino, SizeHint { bytes, free_page }, SEND_TIMEOUT).await;
         }
     }
 
-    /// Waits for the sizes that were looked at before now, each of which has a deadline. Says whether there were any.
-    pub(crate) async fn outwait(&self) -> bool {
+    /// Waits for the hints that have already read their size; each has a timeout. Returns whether
+    /// there were any.
+    pub(crate) async fn wait_for_pending(&self) -> bool {
         let any = self.0.try_write().is_err();
         if any {
             drop(self.0.write().await);

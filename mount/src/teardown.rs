@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// DESTROY is answered at once.
+    /// DESTROY gets its reply at once.
     Disarmed,
     /// DESTROY will wait.
     Armed,

@@ -1,9 +1,10 @@
-//! Two mounts of one volume, in memory, through the real kernel. Skipped, and said so, where there is no FUSE.
+//! Two mounts of one in-memory volume, through the real kernel. Without FUSE the tests are skipped
+//! with a message.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::print_stderr,
-    reason = "tests drive the real machine, and say why they are skipped"
+    reason = "tests use the real machine and print why they are skipped"
 )]
 
 use std::{
@@ -22,7 +23,7 @@ use mount::{Error, Mount, Options};
 use tokio::runtime::Runtime;
 use world::World;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Volume {
     runtime: Runtime,
@@ -31,7 +32,7 @@ struct Volume {
     locks: LocalLocks,
 }
 
-/// One mount; gone, by force if need be, when it is dropped, also by a failing test.
+/// One mount. Dropping it unmounts, by force if necessary, also when a test fails.
 struct Mounted<'a> {
     volume: &'a Volume,
     mount: Option<Mount>,
@@ -42,7 +43,7 @@ struct Mounted<'a> {
 
 impl Volume {
     fn new() -> Self {
-        // RUST_LOG=debug shows what the rooms do.
+        // Set RUST_LOG=debug to see the log.
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_writer(std::io::stderr)
@@ -69,7 +70,7 @@ impl Volume {
         let (fs, clerk, mount) = self.runtime.block_on(async {
             let clerk = self.locks.open("test").await.unwrap();
             let disk: Arc<dyn VirtualDisk> = self.disk.open(Fence(clerk.session().0));
-            let config = Config { patience: PATIENCE, ..Config::default() };
+            let config = Config { patience: TIMEOUT, ..Config::default() };
             let fs = Fs::new(self.world.clone(), disk.clone(), clerk.clone() as _, config);
             clerk.attach(fs.clone() as _, Some(Recovery::new(self.world.clone(), disk)));
             fs.start().await.unwrap();
@@ -100,7 +101,7 @@ impl Mounted<'_> {
 
     fn unmount(&self) -> Result<(), Error> {
         let mount = self.mount.as_ref().unwrap();
-        self.volume.runtime.block_on(mount.unmount(PATIENCE, false))
+        self.volume.runtime.block_on(mount.unmount(TIMEOUT, false))
     }
 }
 
@@ -121,7 +122,7 @@ fn names(path: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn what_a_program_does_with_files_works() {
+fn basic_file_operations() {
     let volume = Volume::new();
     let Some(mount) = volume.mount() else { return };
     let big: Vec<u8> = (0..5_000_000_u32).map(|at| (at % 253) as u8).collect();
@@ -158,7 +159,7 @@ fn what_a_program_does_with_files_works() {
 }
 
 #[test]
-fn each_mount_sees_at_once_what_the_other_did() {
+fn changes_are_visible_immediately() {
     let volume = Volume::new();
     let (Some(a), Some(b)) = (volume.mount(), volume.mount()) else { return };
     os::write(a.path("file"), b"from a").unwrap();
@@ -167,7 +168,7 @@ fn each_mount_sees_at_once_what_the_other_did() {
     assert_eq!(os::metadata(a.path("file")).unwrap().len(), 14);
     assert_eq!(os::read(a.path("file")).unwrap(), b"from b, longer");
 
-    // An absence that one remembers, a name that it remembers, a listing that it remembers.
+    // A cached negative entry, a cached name and a cached listing.
     assert!(os::metadata(a.path("later")).is_err());
     os::write(b.path("later"), b"now").unwrap();
     assert_eq!(os::read(a.path("later")).unwrap(), b"now");
@@ -193,7 +194,7 @@ fn each_mount_sees_at_once_what_the_other_did() {
 }
 
 #[test]
-fn two_mounts_that_write_in_turn_always_read_each_other_s_last_write() {
+fn alternating_writers_stay_coherent() {
     let volume = Volume::new();
     let (Some(a), Some(b)) = (volume.mount(), volume.mount()) else { return };
     os::create_dir(a.path("dir")).unwrap();
@@ -210,22 +211,22 @@ fn two_mounts_that_write_in_turn_always_read_each_other_s_last_write() {
     }
     let log = os::read_to_string(a.path("log")).unwrap();
     let expected: String = (0..40).map(|round| format!("{round}\n")).collect();
-    assert_eq!(log, expected, "appends of both are there, in order");
+    assert_eq!(log, expected, "the appends of both mounts are in order");
     b.unmount().unwrap();
     a.unmount().unwrap();
 }
 
 #[test]
-fn two_mounts_working_in_one_directory_at_once_end_with_every_file_whole() {
+fn concurrent_creates_in_one_directory() {
     let volume = Volume::new();
     let (Some(a), Some(b)) = (volume.mount(), volume.mount()) else { return };
     os::create_dir(a.path("dir")).unwrap();
     std::thread::scope(|scope| {
-        for (who, mount) in [("a", &a), ("b", &b)] {
+        for (owner, mount) in [("a", &a), ("b", &b)] {
             scope.spawn(move || {
                 for at in 0..100 {
-                    let path = mount.path(&format!("dir/{who}-{at}"));
-                    os::write(&path, format!("{who} {at}")).unwrap();
+                    let path = mount.path(&format!("dir/{owner}-{at}"));
+                    os::write(&path, format!("{owner} {at}")).unwrap();
                     os::read_dir(mount.path("dir")).unwrap().for_each(|entry| drop(entry.unwrap()));
                     if at % 10 == 9 {
                         os::remove_file(path).unwrap();
@@ -236,10 +237,10 @@ fn two_mounts_working_in_one_directory_at_once_end_with_every_file_whole() {
     });
     for mount in [&a, &b] {
         assert_eq!(names(&mount.path("dir")).len(), 180);
-        for who in ["a", "b"] {
+        for owner in ["a", "b"] {
             assert_eq!(
-                os::read_to_string(mount.path(&format!("dir/{who}-42"))).unwrap(),
-                format!("{who} 42")
+                os::read_to_string(mount.path(&format!("dir/{owner}-42"))).unwrap(),
+                format!("{owner} 42")
             );
         }
     }
@@ -248,7 +249,7 @@ fn two_mounts_working_in_one_directory_at_once_end_with_every_file_whole() {
 }
 
 #[test]
-fn what_is_warm_is_answered_by_the_kernel_and_a_clean_unmount_leaves_everything_on_the_disk() {
+fn cached_stats_and_durable_unmount() {
     let volume = Volume::new();
     let Some(mount) = volume.mount() else { return };
     os::write(mount.path("file"), b"content").unwrap();

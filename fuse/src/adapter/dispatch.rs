@@ -7,9 +7,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyEntry, Request};
 use super::Adapter;
 use crate::{
     Errno, FileLock, FileSystem, Ino, NewNode, Process, Result,
-    runner::{Call, CallKind},
-    response::{Destroyed, Reply as _, Response},
     convert::caller,
+    response::{Destroyed, Reply as _, Response},
+    runner::{Call, CallKind},
 };
 
 /// The system call that asked for an advisory lock.
@@ -41,7 +41,7 @@ impl<F: FileSystem> Adapter<F> {
         operation: impl FnOnce(Arc<F>) -> W,
     ) {
         let call = Call { id: request.request_id().0, process: process(request), kind };
-        self.runner.run(&self.system, call, reply, operation(self.system.clone()));
+        self.runner.run(&self.fs, call, reply, operation(self.fs.clone()));
     }
 
     pub(super) fn make(
@@ -53,7 +53,7 @@ impl<F: FileSystem> Adapter<F> {
         reply: ReplyEntry,
     ) {
         let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
-        self.run(request, reply, |system| async move { system.make(parent, &name, new).await });
+        self.run(request, reply, |fs| async move { fs.make(parent, &name, new).await });
     }
 
     pub(super) fn lock(
@@ -69,10 +69,10 @@ impl<F: FileSystem> Adapter<F> {
         let id = request.request_id().0;
         let wait = sleep.then(|| self.runner.interrupts().register(id, process(request)));
         let kind = if sleep { CallKind::LockWait } else { CallKind::Ordinary };
-        self.run_as(kind, request, reply, |system| async move {
+        self.run_as(kind, request, reply, |fs| async move {
             match api {
-                LockApi::Fcntl => system.setlk(Ino(ino.0), handle.0, lock, wait).await,
-                LockApi::Flock => system.flock(Ino(ino.0), handle.0, lock, wait).await,
+                LockApi::Fcntl => fs.setlk(Ino(ino.0), handle.0, lock, wait).await,
+                LockApi::Flock => fs.flock(Ino(ino.0), handle.0, lock, wait).await,
             }
         });
     }
@@ -82,9 +82,9 @@ impl<F: FileSystem> Adapter<F> {
         let (reply, result) = std::sync::mpsc::sync_channel(1);
         // The kernel never uses request id 0.
         let call = Call { id: 0, process: Process::UNKNOWN, kind: CallKind::Ordinary };
-        let system = self.system.clone();
-        let destroy = async move { system.destroy().await.map(|()| Destroyed) };
-        self.runner.start(&self.system, call, reply, destroy);
+        let fs = self.fs.clone();
+        let destroy = async move { fs.destroy().await.map(|()| Destroyed) };
+        self.runner.start(&self.fs, call, reply, destroy);
         if let Err(error) = result.recv().unwrap_or(Err(Errno::IO)) {
             tracing::error!(%error, "write-back at unmount failed; unsynced changes may be lost");
         }

@@ -10,10 +10,10 @@ use std::{
 
 use world::Time;
 
-use super::{KernelVersion, Notifier, Shared, Stuck, queue::Refused, report, send};
+use super::{InvalidationTimeout, KernelVersion, Notifier, Shared, queue::Refused, report, send};
 use crate::types::Ino;
 
-const CODE_ENTRY: i32 = 3;
+const NOTIFY_INVAL_ENTRY: i32 = 3;
 const FLAG_EXPIRE_ONLY: u32 = 1;
 /// Older kernels cannot expire a name and unhash it instead.
 const EXPIRE_SINCE: KernelVersion = KernelVersion(6, 2);
@@ -36,21 +36,25 @@ impl Notifier {
     /// Removes `names` of `directory` from the kernel's name cache.
     ///
     /// # Errors
-    /// [`Stuck`] if the directory's inode lock could not be taken before `deadline`.
+    /// [`InvalidationTimeout`] if the directory's inode lock could not be taken before `deadline`.
     pub async fn invalidate_names(
         &self,
         directory: Ino,
         names: Vec<StaleName>,
         deadline: Time,
-    ) -> Result<(), Stuck> {
+    ) -> Result<(), InvalidationTimeout> {
         let names: Arc<[StaleName]> = names.into();
         let world = &self.shared.world;
         match self.shared.names.push(&directory, vec![Arc::downgrade(&names)], Batches::extend) {
-            Ok(done) => world.until(deadline, done).await.map(drop).map_err(|_| Stuck(directory)),
+            Ok(done) => world
+                .until(deadline, done)
+                .await
+                .map(drop)
+                .map_err(|_| InvalidationTimeout(directory)),
             Err(Refused::Stopped) => Ok(()),
             Err(Refused::Full) => {
                 world.clock.sleep(deadline.since(world.clock.now())).await;
-                Err(Stuck(directory))
+                Err(InvalidationTimeout(directory))
             }
         }
     }
@@ -62,7 +66,10 @@ impl Shared {
             for batch in batches {
                 let names = (0..).map_while(|index| batch.upgrade()?.get(index).cloned());
                 for stale in names {
-                    report("name", send(device, CODE_ENTRY, &self.encode(*directory, &stale)));
+                    report(
+                        "name",
+                        send(device, NOTIFY_INVAL_ENTRY, &self.encode(*directory, &stale)),
+                    );
                 }
             }
         });

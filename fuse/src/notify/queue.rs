@@ -1,34 +1,35 @@
-//! The queue in front of a notifier thread: one item per key, merged while it waits, each with
-//! everybody who waits for it. What is done with an item is not known here.
+//! The work queue of the notifier threads. It holds one item per key: a new item is merged into the
+//! queued one, and all their callers are notified when it completes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-/// Items waiting for the thread that serves them.
+/// A bounded FIFO queue that merges items by key.
 pub(crate) struct Queue<K, V> {
     state: Mutex<State<K, V>>,
-    /// For the threads that serve: one is woken for each item.
+    /// Wakes one worker thread per item.
     changed: Condvar,
-    /// For who waits until none is busy.
+    /// Signalled when an item completes.
     done: Condvar,
+    /// Maximum number of queued keys.
     limit: usize,
 }
 
 struct State<K, V> {
     items: BTreeMap<K, (V, Vec<oneshot::Sender<()>>)>,
     order: VecDeque<K>,
-    /// Items being worked on.
+    /// The number of items in progress.
     busy: usize,
     paused: bool,
     stopped: bool,
 }
 
-/// Nothing more is accepted.
+/// Why an item was not queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// As many keys wait as may.
+    /// The queue holds the maximum number of keys.
     Full,
     /// The queue was stopped.
     Stopped,
@@ -46,8 +47,8 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         Self { state: Mutex::new(state), changed: Condvar::new(), done: Condvar::new(), limit }
     }
 
-    /// Adds an item, or merges it into the one that waits under the same key. The receiver hears when
-    /// the item is done, or is dropped when the queue is stopped.
+    /// Queues an item, or merges it into the queued item with the same key. The receiver completes
+    /// when the item is done, or fails when the queue is stopped.
     pub(crate) fn push(
         &self,
         key: &K,
@@ -59,8 +60,8 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         if state.stopped {
             return Err(Refused::Stopped);
         }
-        if let Some((waiting, senders)) = state.items.get_mut(key) {
-            merge(waiting, value);
+        if let Some((queued, senders)) = state.items.get_mut(key) {
+            merge(queued, value);
             senders.push(sender);
             return Ok(receiver);
         }
@@ -73,8 +74,8 @@ impl<K: Ord + Clone, V> Queue<K, V> {
         Ok(receiver)
     }
 
-    /// Takes items one after the other, oldest first, and does `work` on each, until the queue is stopped.
-    /// Several threads may serve one queue.
+    /// Runs `work` on each item in FIFO order until the queue is stopped. Several threads may serve
+    /// one queue.
     pub(crate) fn serve(&self, mut work: impl FnMut(&K, V)) {
         loop {
             let mut state = self.state.lock();
@@ -96,36 +97,38 @@ impl<K: Ord + Clone, V> Queue<K, V> {
             self.state.lock().busy -= 1;
             self.done.notify_all();
             for sender in senders {
-                // A waiter that has gone needs no answer.
+                // The caller may have stopped waiting.
                 let _ = sender.send(());
             }
         }
     }
 
-    /// Begins no more items until [`Queue::resume`], and waits for those in progress for at most `limit`.
-    pub(crate) fn pause(&self, limit: std::time::Duration) {
+    /// Starts no more items until [`Queue::resume`], and waits up to `timeout` for those in
+    /// progress.
+    pub(crate) fn pause(&self, timeout: std::time::Duration) {
         let mut state = self.state.lock();
         state.paused = true;
         if state.busy > 0 {
-            self.done.wait_while_for(&mut state, |state| state.busy > 0, limit);
+            self.done.wait_while_for(&mut state, |state| state.busy > 0, timeout);
         }
     }
 
-    /// Goes on after [`Queue::pause`].
+    /// Undoes [`Queue::pause`].
     pub(crate) fn resume(&self) {
         self.state.lock().paused = false;
         self.changed.notify_all();
     }
 
-    /// Drops what waits and ends the serving thread after the items that they are at. Waits for those items for at most `limit`.
-    pub(crate) fn stop(&self, limit: std::time::Duration) {
+    /// Drops the queued items and makes the workers exit after their current item. Waits up to
+    /// `timeout` for those items.
+    pub(crate) fn stop(&self, timeout: std::time::Duration) {
         let mut state = self.state.lock();
         state.stopped = true;
         state.items.clear();
         state.order.clear();
         self.changed.notify_all();
         if state.busy > 0 {
-            self.done.wait_while_for(&mut state, |state| state.busy > 0, limit);
+            self.done.wait_while_for(&mut state, |state| state.busy > 0, timeout);
         }
     }
 }
@@ -137,7 +140,7 @@ mod tests {
     use super::{Queue, Refused};
 
     #[test]
-    fn items_of_one_key_are_merged_and_all_who_wait_hear_of_it() {
+    fn merged_items_notify_all_waiters() {
         let queue = Arc::new(Queue::<u8, u32>::new(2));
         let first = queue.push(&7, 1, |old, new| *old += new).unwrap();
         let second = queue.push(&7, 10, |old, new| *old += new).unwrap();

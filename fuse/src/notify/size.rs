@@ -1,14 +1,15 @@
-//! Telling the kernel how long a file is, unasked.
+//! Pushes a file's size to the kernel.
 //!
-//! The kernel drops the answer to a GETATTR if the inode was invalidated after the question was put (Linux,
-//! fs/fuse/inode.c, `fuse_change_attributes`: the answer might be older than the invalidation). A read then
-//! goes on with the size that the kernel knew before, however long ago that was, and finds an end of the file
-//! that is none. No notification carries attributes; but one that stores bytes in the page cache lets
-//! the file grow to their end first. It is sent here with bytes that cannot be copied: the size stays, no
-//! page is touched, and the kernel says EFAULT.
+//! The kernel discards a GETATTR reply if the inode was invalidated after the request was sent,
+//! because the reply might be stale (Linux, fs/fuse/inode.c, `fuse_change_attributes`). A read then
+//! continues with the previously cached size, however old, and sees a false end of file.
 //!
-//! A file that became shorter needs no such care: the first READ beyond the new end is answered short,
-//! which the kernel takes for the end.
+//! No notification carries attributes. However, `FUSE_NOTIFY_STORE` extends the cached size to the
+//! end of the stored range before it copies the data. This module sends a store whose data is
+//! unreadable: the size is updated, no page changes, and the kernel returns `EFAULT`.
+//!
+//! A file that shrank needs no such step: the first READ past the new end returns short, which the
+//! kernel treats as the end of the file.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -16,47 +17,48 @@ use rustix::io::Errno;
 
 use crate::types::Ino;
 
-const CODE_STORE: i32 = 4;
-const HEADER: usize = 40;
-/// The most bytes that a message claims to store.
-const MOST: u64 = 1 << 20;
+const NOTIFY_STORE: i32 = 4;
+const HEADER_BYTES: usize = 40;
+/// Maximum data length that a store message declares.
+const MAX_STORE_BYTES: u64 = 1 << 20;
 
-/// The kernel learns that `ino` has at least `size` bytes. `page` (by its first byte, before `size`) is waited
-/// for if a request holds it.
-pub(crate) fn tell(device: &OwnedFd, ino: Ino, page: u64, size: u64) -> Result<(), Errno> {
-    let claimed = size.saturating_sub(page);
-    if claimed == 0 || claimed > MOST {
+/// Raises the kernel's size of `ino` to at least `size`. `page` is the offset of a page below
+/// `size`. The call blocks if a request has that page locked.
+pub(crate) fn send_size(device: &OwnedFd, ino: Ino, page: u64, size: u64) -> Result<(), Errno> {
+    let data_length = size.saturating_sub(page);
+    if data_length == 0 || data_length > MAX_STORE_BYTES {
         return Err(Errno::INVAL);
     }
-    let mut head = [0; HEADER];
-    let length = HEADER as u32 + claimed as u32;
-    head[..4].copy_from_slice(&length.to_ne_bytes());
-    head[4..8].copy_from_slice(&CODE_STORE.to_ne_bytes());
-    // A number of no request: 8 bytes of zeros.
-    head[16..24].copy_from_slice(&ino.0.to_ne_bytes());
-    head[24..32].copy_from_slice(&page.to_ne_bytes());
-    head[32..36].copy_from_slice(&(claimed as u32).to_ne_bytes());
-    match send(device, &head, claimed as usize) {
+    let mut header = [0; HEADER_BYTES];
+    let length = HEADER_BYTES as u32 + data_length as u32;
+    header[..4].copy_from_slice(&length.to_ne_bytes());
+    header[4..8].copy_from_slice(&NOTIFY_STORE.to_ne_bytes());
+    // Bytes 8..16, the request ID, stay zero.
+    header[16..24].copy_from_slice(&ino.0.to_ne_bytes());
+    header[24..32].copy_from_slice(&page.to_ne_bytes());
+    header[32..36].copy_from_slice(&(data_length as u32).to_ne_bytes());
+    match write_store(device, &header, data_length as usize) {
         Err(Errno::FAULT) => Ok(()),
         Ok(()) => Err(Errno::INVAL),
         Err(error) => Err(error),
     }
 }
 
-/// Sends `head` and `claimed` bytes that nobody can read.
-#[expect(
-    unsafe_code,
-    reason = "memory that cannot be read has no safe name, and that is the point"
-)]
-fn send(device: &OwnedFd, head: &[u8; HEADER], claimed: usize) -> Result<(), Errno> {
+/// Sends `header`, followed by `data_length` bytes at an unreadable address.
+#[expect(unsafe_code, reason = "safe Rust cannot refer to unreadable memory")]
+fn write_store(
+    device: &OwnedFd,
+    header: &[u8; HEADER_BYTES],
+    data_length: usize,
+) -> Result<(), Errno> {
     // The first page of the address space is never mapped.
-    let nowhere = std::ptr::without_provenance_mut(1);
+    let unmapped = std::ptr::without_provenance_mut(1);
     let parts = [
-        libc::iovec { iov_base: head.as_ptr().cast_mut().cast(), iov_len: HEADER },
-        libc::iovec { iov_base: nowhere, iov_len: claimed },
+        libc::iovec { iov_base: header.as_ptr().cast_mut().cast(), iov_len: HEADER_BYTES },
+        libc::iovec { iov_base: unmapped, iov_len: data_length },
     ];
-    // SAFETY: the call only reads from the two ranges. The first is `head`; of the second the kernel finds out
-    // itself that it cannot be read, and returns an error.
+    // SAFETY: the call only reads from the two ranges. The first is `header`. The kernel detects that
+    // the second is unreadable and returns an error.
     let sent = unsafe { libc::writev(device.as_raw_fd(), parts.as_ptr(), 2) };
     if sent >= 0 {
         return Ok(());

@@ -1,5 +1,5 @@
-//! A file system in memory that is just large enough to be mounted and to be made difficult: one read
-//! that waits until it is let go, one look-up that panics, one write that never ends.
+//! A minimal in-memory file system with injectable faults: a read that waits at a gate, a lookup
+//! that panics, and a write that never completes.
 
 use std::{
     collections::BTreeMap,
@@ -10,14 +10,15 @@ use std::{
 use bytes::Bytes;
 use fuse::{
     Attributes, Caller, DirEntry, Entry, Errno, FileSystem, Found, Ino, Kind, NewNode, OpenFlags,
-    Opened, RenameFlags, Result, SetAttributes, Space, WriteHow,
+    Opened, RenameFlags, Result, SetAttributes, Space, WriteOptions,
 };
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use world::Wall;
 
-/// How long the kernel may believe us: for ever, so that only invalidation can change its mind.
-const VALID: Duration = Duration::from_secs(3600);
+/// The cache lifetime of all replies. It outlasts every test, so only invalidation refreshes the
+/// kernel.
+const TTL: Duration = Duration::from_secs(3600);
 
 struct Node {
     attributes: Attributes,
@@ -31,7 +32,7 @@ pub(crate) struct Tiny {
     pub(crate) reads: AtomicU64,
     pub(crate) lookups: AtomicU64,
     pub(crate) omit_attributes: AtomicBool,
-    /// Questions for attributes wait at the gate.
+    /// GETATTR waits at the gate.
     pub(crate) slow_getattr: AtomicBool,
     /// Lookups and opens wait at the gate.
     pub(crate) slow_open: AtomicBool,
@@ -67,7 +68,7 @@ impl Tiny {
         }
     }
 
-    /// A change behind the kernel's back, as another machine would make it.
+    /// Writes a file without notifying the kernel, as another machine would.
     pub(crate) fn put(&self, name: &str, data: &[u8]) -> Ino {
         let mut nodes = self.nodes.lock();
         let known = nodes[&Ino::ROOT].names.get(name.as_bytes()).copied();
@@ -79,19 +80,19 @@ impl Tiny {
         ino
     }
 
-    pub(crate) fn take(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) {
         self.nodes.lock().get_mut(&Ino::ROOT).unwrap().names.remove(name.as_bytes());
     }
 
-    fn with<T>(&self, ino: Ino, look: impl FnOnce(&mut Node) -> T) -> Result<T> {
-        self.nodes.lock().get_mut(&ino).map(look).ok_or(Errno::NOENT)
+    fn with<T>(&self, ino: Ino, access: impl FnOnce(&mut Node) -> T) -> Result<T> {
+        self.nodes.lock().get_mut(&ino).map(access).ok_or(Errno::NOENT)
     }
 
     fn entry(&self, ino: Ino) -> Result<Entry> {
         self.with(ino, |node| Entry {
             attributes: node.attributes,
-            name_for: VALID,
-            attributes_for: VALID,
+            name_for: TTL,
+            attributes_for: TTL,
         })
     }
 }
@@ -120,10 +121,10 @@ impl FileSystem for Tiny {
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
         self.lookups.fetch_add(1, Ordering::SeqCst);
         self.wait_if_opens_are_slow().await;
-        assert_ne!(name, b"panic", "as the test asked for");
+        assert_ne!(name, b"injected panic", "as the test asked for");
         match self.with(parent, |node| node.names.get(name).copied())? {
             Some(ino) => self.entry(ino).map(Found::Entry),
-            None => Ok(Found::Nothing(VALID)),
+            None => Ok(Found::Nothing(TTL)),
         }
     }
 
@@ -139,7 +140,7 @@ impl FileSystem for Tiny {
         if self.slow_getattr.load(Ordering::SeqCst) {
             self.gate.acquire().await.map_err(|_| Errno::IO)?.forget();
         }
-        self.with(ino, |node| (node.attributes, VALID))
+        self.with(ino, |node| (node.attributes, TTL))
     }
 
     async fn setattr(
@@ -154,7 +155,7 @@ impl FileSystem for Tiny {
                 node.attributes.size = size;
             }
             node.attributes.mode = set.mode.unwrap_or(node.attributes.mode);
-            (node.attributes, VALID)
+            (node.attributes, TTL)
         })
     }
 
@@ -242,7 +243,7 @@ impl FileSystem for Tiny {
         }
         let from = (offset as usize).min(data.len());
         let to = (from + length as usize).min(data.len());
-        // In two parts, as a cache of pages would give them.
+        // Return two buffers, as a page cache would.
         let middle = from + (to - from) / 2;
         Ok(vec![
             Bytes::copy_from_slice(&data[from..middle]),
@@ -256,7 +257,7 @@ impl FileSystem for Tiny {
         _handle: u64,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        how: WriteOptions,
     ) -> Result<u64> {
         if bytes.starts_with(b"never") {
             std::future::pending::<()>().await;
@@ -292,8 +293,8 @@ impl FileSystem for Tiny {
     ) -> Result<Vec<DirEntry>> {
         let names = self.with(ino, |node| node.names.clone())?;
         let omit = self.omit_attributes.load(Ordering::SeqCst);
-        let lines = names.iter().enumerate().skip(cookie as usize).take(max);
-        lines
+        let entries = names.iter().enumerate().skip(cookie as usize).take(max);
+        entries
             .map(|(at, (name, ino))| {
                 let entry = self.entry(*ino)?;
                 Ok(DirEntry {

@@ -5,19 +5,20 @@ use std::time::Duration;
 use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, XattrMode};
 use world::Wall;
 
-use super::System;
+use super::MountedFs;
 use crate::convert::{attributes_out, error_out, ino_in, set_in, xattr_mode_in};
 
 const SETGID: u32 = 0o2000;
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
-impl System {
+impl MountedFs {
     pub(super) async fn attributes_with_birth_time(
         &self,
         ino: Ino,
     ) -> Result<(Attributes, Option<Wall>, Duration)> {
         self.verify_names(ino).await?;
-        let fs::Statx { entry, btime, .. } = self.found(self.fs().statx(ino_in(ino)).await)?;
+        let fs::Statx { entry, btime, .. } =
+            self.check_stale(self.fs().statx(ino_in(ino)).await)?;
         let (attributes, lifetime) = self.current_attributes(ino, &entry)?;
         Ok((attributes, Some(btime), lifetime))
     }
@@ -32,29 +33,29 @@ impl System {
         self.flush_stores_before_setattr(ino, &set).await;
         let (fs, ino) = (self.fs(), ino_in(ino));
         let (resized, clears) = (set.size.is_some(), clear_set_id && set.mode.is_none());
-        // Membership in the group before the change decides, and root is exempt.
+        // Membership in the previous group decides, and root is exempt.
         let old_gid = match set.gid {
             Some(_) if clears && process.caller().uid != 0 => {
-                Some(self.found(fs.getattr(ino).await)?.attributes.gid)
+                Some(self.check_stale(fs.getattr(ino).await)?.attributes.gid)
             }
             _ => None,
         };
-        let mut entry = self.found(fs.setattr(ino, set_in(set, clear_set_id)).await)?;
-        // A setgid bit without group execute permission is left. Only members may keep it.
+        let mut entry = self.check_stale(fs.setattr(ino, set_in(set, clear_set_id)).await)?;
+        // A setgid bit without group execute permission remains. Only group members may keep it.
         if clears
             && entry.attributes.mode & SETGID != 0
             && !process.in_group_or_capable(old_gid.unwrap_or(entry.attributes.gid))
         {
-            self.found(fs.strip_privileges(ino, |_| false).await)?;
+            self.check_stale(fs.strip_privileges(ino, |_| false).await)?;
             entry.attributes.mode &= !SETGID;
             entry.valid_until = self.world.clock.now();
         }
-        self.settled(Ok(())).await?;
+        self.commit_if_sync(Ok(())).await?;
         if resized && self.synchronous {
             fs.fsync(ino).await.map_err(error_out)?;
         }
-        if resized && self.sizes.outwait().await {
-            // The lock may have gone meanwhile.
+        if resized && self.size_hints.wait_for_pending().await {
+            // The lock may have been revoked during the wait, so the attributes must not be cached.
             return Ok((attributes_out(&entry.attributes), Duration::ZERO));
         }
         Ok(self.attributes(&entry))
@@ -77,16 +78,16 @@ impl System {
     ) -> Result<()> {
         let (fs, ino) = (self.fs(), ino_in(ino));
         let clear_setgid = name == ACCESS_ACL && {
-            let file = self.found(fs.getattr(ino).await)?.attributes;
+            let file = self.check_stale(fs.getattr(ino).await)?.attributes;
             file.mode & SETGID != 0 && !process.in_group_or_capable(file.gid)
         };
         let set = fs.setxattr_as(ino, name, value, xattr_mode_in(mode), clear_setgid).await;
-        self.settled(set).await
+        self.commit_if_sync(set).await
     }
 
     pub(super) async fn set_flags(&self, ino: Ino, flags: u32) -> Result<()> {
         let flags = fs::InodeFlags::from_bits(flags).ok_or(Errno::OPNOTSUPP)?;
-        self.settled(self.fs().set_flags(ino_in(ino), flags).await).await?;
+        self.commit_if_sync(self.fs().set_flags(ino_in(ino), flags).await).await?;
         // The kernel does not know that the ioctl changed the ctime.
         self.invalidate_attributes(ino).await;
         Ok(())

@@ -6,10 +6,10 @@ use std::time::Duration;
 use fuse::{Entry, Ino, Result, StaleName};
 use world::Time;
 
-use super::System;
+use super::MountedFs;
 use crate::{
-    names::{REPLY_DELAY, Reply, Snapshot, Target},
     convert::{ino_in, ino_out, kind_out},
+    names::{REPLY_DELAY, Reply, Snapshot, Target},
 };
 
 /// The least time given to a removal, even of names that should have timed out already.
@@ -30,7 +30,7 @@ impl NameRequest<'_> {
     }
 }
 
-impl System {
+impl MountedFs {
     /// Call this before the operation, so that a revocation during the operation is noticed.
     pub(super) fn name_request<'a>(&self, directory: Ino, name: &'a [u8]) -> NameRequest<'a> {
         NameRequest { directory, name, received: self.world.clock.now() }
@@ -61,7 +61,8 @@ impl System {
         if name == b"." || name == b".." {
             return Duration::ZERO;
         }
-        let reply = Reply { directory, name, target, received, lease: self.left(valid_until) };
+        let reply =
+            Reply { directory, name, target, received, lease: self.cache_lifetime(valid_until) };
         self.names.lock().record(reply, self.world.clock.now())
     }
 
@@ -69,7 +70,7 @@ impl System {
     pub(super) fn attribute_lifetime(&self, entry: &fs::Entry) -> Duration {
         let is_unverified = entry.attributes.kind == fs::Kind::Directory
             && self.names.lock().is_unverified(ino_out(entry.attributes.ino));
-        if is_unverified { Duration::ZERO } else { self.left(entry.valid_until) }
+        if is_unverified { Duration::ZERO } else { self.cache_lifetime(entry.valid_until) }
     }
 
     /// Returns once the kernel trusts no name in `directory` that changed before this call.
@@ -94,7 +95,7 @@ impl System {
             let found = match fs.resolve_name(ino_in(directory), &name).await {
                 // The directory was removed. The caller reports that.
                 Err(fs::Error::Stale | fs::Error::NotDirectory) => None,
-                found => self.found(found)?,
+                found => self.check_stale(found)?,
             };
             let current = found.map(|(ino, kind)| Target::Inode(ino_out(ino), kind_out(kind)));
             if current.unwrap_or(Target::Absent) != record.target {

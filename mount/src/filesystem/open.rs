@@ -1,24 +1,26 @@
-//! Opening files, and how the kernel is to treat each: through its pages, or past them
-//! (`docs/decisions/0031-appends-go-past-the-kernels-pages.md`). What is then read and written is not known here.
+//! Opens files, and chooses between the page cache and direct I/O for each
+//! (`docs/decisions/0031-appends-go-past-the-kernels-pages.md`).
 //!
-//! The kernel opens in two requests, a look-up and an open or a create, and another mount may remove or make the file in
-//! between. Told `ESTALE`, the kernel begins anew, but only once: so the second try must not be lost in the same way.
+//! The kernel opens a file with two requests: a lookup, then an open or a create. Another mount may
+//! remove or create the file in between. On `ESTALE` the kernel starts over, but only once, so the
+//! retry must not lose the same race.
 
 use std::{sync::Arc, time::Duration};
 
 use fuse::{Entry, Ino, NewNode, OpenFlags, Opened, Result};
 
-use super::System;
-use crate::convert::{error_out, ino_in, maker_in};
+use super::MountedFs;
+use crate::convert::{creator_in, error_out, ino_in};
 
-/// Set in the handle of a file that is read and written past the kernel's pages. Its flags do not tell: fcntl changes them.
+/// Set in the handle of a file that uses direct I/O. The open flags cannot be used for this,
+/// because `fcntl` can change them.
 const DIRECT: u64 = 1 << 63;
 
 /// Set in the handle of a file that was opened for writing.
 const WRITABLE: u64 = 1 << 62;
 
-/// How long the kernel may take for its second try.
-const RETRY: Duration = Duration::from_secs(1);
+/// How long the kernel may take to retry after `ESTALE`.
+const ESTALE_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 pub(super) const fn is_direct(handle: u64) -> bool {
     handle & DIRECT != 0
@@ -28,44 +30,50 @@ pub(super) const fn is_writable(handle: u64) -> bool {
     handle & WRITABLE != 0
 }
 
-/// Whether a file opened so can be mapped and written through the mapping, of which the kernel says nothing.
+/// Whether a file opened with `flags` can be written through a mapping, which the kernel does not
+/// report.
 pub(super) const fn can_map(flags: OpenFlags) -> bool {
     flags.read && flags.write
 }
 
-impl System {
-    /// The pages that the kernel has are right as long as nobody told it to forget them.
+impl MountedFs {
+    /// Allocates a handle and chooses the caching mode. Cached pages are kept, because they stay
+    /// valid until they are invalidated.
     pub(super) fn opened(&self, flags: OpenFlags, is_new: bool) -> Opened {
-        // Through its pages the kernel cuts a write where a page ends, and another mount's append could come in between.
+        // The page cache splits a write at page boundaries, so another mount's append could land in
+        // between.
         let appends = flags.write && flags.append;
-        // Nor is anything gained by pages of a new file that is only written: they go when its new times are seen.
-        let fills = is_new && !flags.read && self.drops_before_writing();
-        let direct = flags.direct || appends || fills;
-        let marks = if direct { DIRECT } else { 0 } | if flags.write { WRITABLE } else { 0 };
-        let handle = self.claims.handle() | marks;
+        // Caching a new write-only file is useless: the kernel drops the pages when it sees the new
+        // mtime.
+        let write_only_new = is_new && !flags.read && self.drops_before_writing();
+        let direct = flags.direct || appends || write_only_new;
+        let handle_flags = if direct { DIRECT } else { 0 } | if flags.write { WRITABLE } else { 0 };
+        let handle = self.lock_owners.next_handle() | handle_flags;
         // Every close must be reported, since closing any descriptor ends a process's POSIX locks.
         Opened { handle, keep_cache: true, direct, skip_flush: false }
     }
 
-    /// The answer to a request about what the kernel has found by its name.
-    pub(super) fn found<T>(&self, answer: std::result::Result<T, fs::Error>) -> Result<T> {
-        if matches!(answer, Err(fs::Error::Stale)) {
-            *self.retries_until.lock() = self.world.clock.now() + RETRY;
+    /// Converts the result of a request on an inode that the kernel resolved by name. On `ESTALE`,
+    /// starts the retry window.
+    pub(super) fn check_stale<T>(&self, result: std::result::Result<T, fs::Error>) -> Result<T> {
+        if matches!(result, Err(fs::Error::Stale)) {
+            *self.estale_retry_until.lock() = self.world.clock.now() + ESTALE_RETRY_WINDOW;
         }
-        answer.map_err(error_out)
+        result.map_err(error_out)
     }
 
-    /// Looks a name up. What a second try may have found is kept open until that must be over.
-    pub(super) async fn find(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
-        if self.world.clock.now() >= *self.retries_until.lock() {
-            return self.found(self.fs().lookup(ino_in(parent), name).await);
+    /// Looks up a name. During the retry window, keeps the inode open until the retry must have
+    /// finished.
+    pub(super) async fn lookup_name(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
+        if self.world.clock.now() >= *self.estale_retry_until.lock() {
+            return self.check_stale(self.fs().lookup(ino_in(parent), name).await);
         }
-        let found = self.found(self.fs().lookup_open(ino_in(parent), name).await)?;
+        let found = self.check_stale(self.fs().lookup_open(ino_in(parent), name).await)?;
         if let fs::Lookup::Found(entry) = &found {
             let (fs, ino) = (Arc::clone(&self.fs), entry.attributes.ino);
-            let over = self.world.clock.sleep(RETRY);
-            self.world.spawn("second try", async move {
-                over.await;
+            let expired = self.world.clock.sleep(ESTALE_RETRY_WINDOW);
+            self.world.spawn("ESTALE retry", async move {
+                expired.await;
                 fs.read().release(ino);
             });
         }
@@ -76,11 +84,11 @@ impl System {
         let (fs, ino) = (self.fs(), ino_in(ino));
         if flags.write {
             // The kernel does not know the immutable and append-only flags.
-            self.found(fs.check_open_for_write(ino, flags.append).await)?;
+            self.check_stale(fs.check_open_for_write(ino, flags.append).await)?;
         }
         let opened =
             if can_map(flags) { fs.open_mapped(ino).await } else { fs.open(ino, false).await };
-        self.found(opened)?;
+        self.check_stale(opened)?;
         Ok(self.opened(flags, false))
     }
 
@@ -91,8 +99,8 @@ impl System {
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
         let fs = self.fs();
-        let made = fs.create_unnamed(ino_in(parent), u32::from(new.mode), maker_in(&new)).await;
-        let made = self.found(made)?;
+        let made = fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(&new)).await;
+        let made = self.check_stale(made)?;
         if can_map(flags) {
             fs.map(made.attributes.ino);
         }
@@ -109,17 +117,18 @@ impl System {
         let request = self.name_request(parent, name);
         let (fs, parent, mode) = (self.fs(), ino_in(parent), u32::from(new.mode));
         let made = if flags.exclusive {
-            fs.create(parent, name, mode, maker_in(&new)).await
+            fs.create(parent, name, mode, creator_in(&new)).await
         } else {
-            match fs.create_or_open(parent, name, mode, maker_in(&new), flags.truncate).await {
-                // Another mount was faster, and the kernel must see whether the caller may open what that made.
-                Err(fs::Error::Exists) => return self.found(Err(fs::Error::Stale)),
+            match fs.create_or_open(parent, name, mode, creator_in(&new), flags.truncate).await {
+                // Another mount created the file first. The kernel must retry, to check that the
+                // caller may open it.
+                Err(fs::Error::Exists) => return self.check_stale(Err(fs::Error::Stale)),
                 made => made,
             }
         };
-        let made = self.settled(made).await?;
+        let made = self.commit_if_sync(made).await?;
         if can_map(flags) {
-            // Its lock is exclusive.
+            // The inode's lock is already held exclusively.
             fs.map(made.attributes.ino);
         }
         Ok((self.created_entry(request, &made), self.opened(flags, true)))

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use fuse::{Errno, Result};
 use futures_util::FutureExt as _;
 
-use super::System;
+use super::MountedFs;
 use crate::{control, convert::error_out};
 
-impl System {
+impl MountedFs {
     pub(crate) async fn sync_mount(&self) -> Result<()> {
         let fs = self.fs();
         if fs.over().now_or_never().is_none() {

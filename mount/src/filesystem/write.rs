@@ -1,72 +1,78 @@
-//! Writes, and what the kernel must forget because of them. One that came through the kernel's pages holds a page, so it cannot
-//! wait until that is dropped; one that went past them can, and does. When bytes reach the disk is not known here.
+//! Writes, and the invalidations that they require.
+//!
+//! A buffered write keeps a page locked, so it cannot wait for an invalidation of that page. A
+//! direct write locks no page, and waits.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuse::{Allocate, Ino, Process, Result, SetAttributes, Stale, Whence, WriteHow};
+use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, WriteOptions};
 
-use super::System;
+use super::MountedFs;
 use crate::{
-    in_flight::{ALL, PAGE, Range, Request},
     convert::{allocate_in, error_out, ino_in},
+    in_flight::{ALL, IoKind, PAGE, Range},
 };
 
-/// How long a page that a write has made wrong may take to be dropped.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// The timeout for invalidating pages that a write made stale.
+const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(180);
 
-impl System {
-    /// A write that the kernel has put into its pages, or taken from them. Returns where it went.
-    pub(super) async fn write_through(
+impl MountedFs {
+    /// A write from the page cache. Returns the offset that was written.
+    pub(super) async fn write_buffered(
         &self,
         ino: Ino,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
         let length = bytes.len() as u64;
-        let is_prompt = (how.mapped || length < PAGE) && self.fs().may_be_stored_to(ino_in(ino));
-        let request = if is_prompt { Request::Prompt } else { Request::Write };
-        let flight = self.flights.begin(self.world.clock.now(), ino, offset, length, request);
-        if how.strip && self.clear_set_id(ino, process).await? {
+        let is_non_blocking =
+            (options.mapped || length < PAGE) && self.fs().may_be_stored_to(ino_in(ino));
+        let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
+        let io = self.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
+        if options.strip && self.clear_set_id(ino, process).await? {
             self.world.spawn("mode changed", self.invalidate_attributes(ino));
         }
-        let written = self.put(ino, offset, bytes, how).await;
-        // The kernel has put an append where it thought that the file ends; or a revocation has passed this write over.
+        let written = self.write_to_fs(ino, offset, bytes, options).await;
+        // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
+        // this write.
         let misplaced = written.is_ok_and(|at| at != offset).then_some(ALL);
-        if let Some(range) = misplaced.or(flight.land()) {
-            self.world.spawn("drop-later", self.drop_pages(ino, range));
+        if let Some(range) = misplaced.or(io.finish()) {
+            self.world.spawn("deferred invalidation", self.invalidate_pages(ino, range));
         }
-        if how.mapped && written.is_err() {
+        if options.mapped && written.is_err() {
             self.fs().mourn();
         }
         written
     }
 
-    /// A write past the kernel's pages, for which the kernel takes no rights of a program away. Returns where it went.
+    /// A write that bypasses the page cache. The kernel does not clear the setuid and setgid bits
+    /// or file capabilities for it. Returns the offset that was written.
     pub(super) async fn write_direct(
         &self,
         ino: Ino,
         offset: u64,
         bytes: Bytes,
-        how: WriteHow,
+        options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
         let length = bytes.len() as u64;
-        let mode_changed = if how.strip {
+        let mode_changed = if options.strip {
             self.clear_set_id(ino, process).await?
         } else {
             self.fs().strip(ino_in(ino), false).await.map_err(error_out)?
         };
         if mode_changed {
-            // With the mode that it remembers the kernel would run the new bytes as their owner.
-            self.drop_pages(ino, ALL).await;
+            // With its cached mode, the kernel would still execute the new contents as setuid.
+            self.invalidate_pages(ino, ALL).await;
         }
-        let at = self.put(ino, offset, bytes, how).await?;
-        // The kernel has dropped the pages at `offset` before it asked, but a read may have brought them back since.
-        if self.known.take_read(ino) || at != offset || !self.drops_before_writing() {
-            self.drop_pages(ino, (at, at + length)).await;
+        let at = self.write_to_fs(ino, offset, bytes, options).await?;
+        // The kernel dropped the pages at `offset` before the request, but a read may have cached
+        // them again.
+        if self.lookups.take_read(ino) || at != offset || !self.drops_before_writing() {
+            self.invalidate_pages(ino, (at, at + length)).await;
         }
         Ok(at)
     }
@@ -77,33 +83,33 @@ impl System {
         ino: Ino,
         offset: u64,
         length: u64,
-        what: Allocate,
+        mode: Allocate,
         process: Process,
     ) -> Result<()> {
-        let (fs, what) = (self.fs(), allocate_in(what));
+        let (fs, mode) = (self.fs(), allocate_in(mode));
         let has_fsetid = process.can_keep_set_id();
         let groups = if has_fsetid { Vec::new() } else { process.groups() };
         let mode_changed =
-            fs.allocate_as(ino_in(ino), offset, length, what, has_fsetid, &groups).await;
+            fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, &groups).await;
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
         // A call that failed may have cleared the bit too.
         if !matches!(mode_changed, Ok(false)) {
             self.invalidate_attributes(ino).await;
         }
-        self.settled(mode_changed).await?;
+        self.commit_if_sync(mode_changed).await?;
         if self.synchronous {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         Ok(())
     }
 
-    /// Has the kernel write back earlier stores through mappings before an mtime is set. Their
+    /// Makes the kernel write back earlier stores through mappings before an mtime is set. Their
     /// write-back updates the mtime, and would otherwise overwrite the new value later.
     pub(super) async fn flush_stores_before_setattr(&self, ino: Ino, set: &SetAttributes) {
         // The kernel blocks the write-back of a file during a truncation, so this would deadlock.
         let truncates = set.size.is_some();
         if set.mtime.is_some() && !truncates && self.fs().may_be_stored_to(ino_in(ino)) {
-            self.drop_pages(ino, ALL).await;
+            self.invalidate_pages(ino, ALL).await;
         }
     }
 
@@ -131,42 +137,54 @@ impl System {
             if start >= end {
                 return found.map_err(error_out);
             }
-            self.drop_pages(ino, (start, end)).await;
+            self.invalidate_pages(ino, (start, end)).await;
             flushed = end;
         }
     }
 
-    async fn put(&self, ino: Ino, offset: u64, bytes: Bytes, how: WriteHow) -> Result<u64> {
+    async fn write_to_fs(
+        &self,
+        ino: Ino,
+        offset: u64,
+        bytes: Bytes,
+        options: WriteOptions,
+    ) -> Result<u64> {
         let (fs, ino) = (self.fs(), ino_in(ino));
-        let written = if how.append {
+        let written = if options.append {
             fs.append(ino, bytes).await
-        } else if how.mapped {
+        } else if options.mapped {
             fs.write_mapped(ino, offset, bytes).await.map(|()| offset)
         } else {
             fs.write(ino, offset, bytes).await.map(|()| offset)
         };
         let at = written.map_err(error_out)?;
-        if how.sync || self.synchronous {
+        if options.sync || self.synchronous {
             fs.fsync(ino).await.map_err(error_out)?;
         }
         Ok(at)
     }
 
     pub(super) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {
-        self.drop_pages(ino, (0, 0))
+        self.invalidate_pages(ino, (0, 0))
     }
 
-    /// Has the kernel forget some pages of a file, and its attributes.
-    fn drop_pages(&self, ino: Ino, (from, to): Range) -> impl Future<Output = ()> + use<> {
-        let (fs, flights, sizes, notifier) =
-            (self.fs(), self.flights.clone(), self.sizes.clone(), self.notifier.read().clone());
+    /// Invalidates a range of a file's pages, and its attributes.
+    fn invalidate_pages(&self, ino: Ino, (from, to): Range) -> impl Future<Output = ()> + use<> {
+        let (fs, in_flight, size_hints, notifier) = (
+            self.fs(),
+            self.in_flight.clone(),
+            self.size_hints.clone(),
+            self.notifier.read().clone(),
+        );
         async move {
             let Some(notifier) = notifier else { return };
-            sizes
-                .tell(&notifier, ino, &|| fs.size_of(ino_in(ino)), &flights.within(ino, ALL))
+            size_hints
+                .send(&notifier, ino, &|| fs.size_of(ino_in(ino)), &in_flight.overlapping(ino, ALL))
                 .await;
-            if let Err(stuck) = notifier.forget(ino, Stale::pages(from, to), PATIENCE).await {
-                tracing::error!(%stuck, "a written page may be stale");
+            if let Err(error) =
+                notifier.invalidate(ino, Invalidation::pages(from, to), INVALIDATE_TIMEOUT).await
+            {
+                tracing::error!(%error, "cannot invalidate written pages; the page cache may be stale");
             }
         }
     }

@@ -35,7 +35,7 @@ fn lifetime_follows_lease_and_local_changes() {
 }
 
 #[test]
-fn a_reply_overtaken_by_a_revocation_is_not_cached() {
+fn reply_racing_revocation_is_not_cached() {
     let mut names = Names::default();
     names.revoked(DIR, at(10));
     assert!(!names.is_unverified(DIR), "no name was cached");
@@ -45,7 +45,7 @@ fn a_reply_overtaken_by_a_revocation_is_not_cached() {
 }
 
 #[test]
-fn a_revocation_during_verification_needs_another() {
+fn revocation_restarts_verification() {
     let mut names = Names::default();
     look_up(&mut names, b"a", 0);
     names.revoked(DIR, at(1));
@@ -62,7 +62,7 @@ fn a_revocation_during_verification_needs_another() {
 }
 
 #[test]
-fn a_contended_directory_caches_nothing_until_it_is_quiet() {
+fn contended_directory_caches_nothing() {
     let mut names = Names::default();
     look_up(&mut names, b"a", 0);
     names.revoked(DIR, at(1));
