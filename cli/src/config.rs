@@ -182,7 +182,7 @@ impl Client {
             return Ok(path.to_owned());
         }
         if let Ok(path) = path.canonicalize()
-            && let Some(mounted) = crate::mounts::holding(&path)?
+            && let Some(mounted) = crate::mount_table::holding(&path)?
         {
             return Ok(mounted.source);
         }

@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
-    helper,
+    mount_helper,
 };
 
 /// Set in a child that must report on its standard output.
@@ -115,7 +115,7 @@ fn serves(process: &Path, mountpoint: &Path) -> bool {
 pub(crate) fn own_command() -> std::io::Result<Command> {
     let program = program()?;
     let mut command = Command::new(&program);
-    if helper::has_helper_name(&program) {
+    if mount_helper::has_helper_name(&program) {
         command.arg0("plumeria");
     }
     command.env_remove(REPORT).env_remove(TIED);

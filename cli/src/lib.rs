@@ -14,13 +14,13 @@ mod config;
 mod control;
 mod datadir;
 mod failure;
-mod helper;
+mod mount_helper;
 mod job;
 mod launch;
 mod logs;
 mod mountpoint;
-mod mounts;
-mod options;
+mod mount_table;
+mod mount_options;
 mod output;
 mod role;
 mod signals;
@@ -46,7 +46,7 @@ pub use mapreduce;
 /// The `plumeria` command.
 #[must_use]
 pub fn plumeria() -> ExitCode {
-    let arguments = Arguments::parse_from(helper::arguments(std::env::args_os().collect()));
+    let arguments = Arguments::parse_from(mount_helper::arguments(std::env::args_os().collect()));
     let output = Output::new(arguments.everywhere.json);
     let mut runtime = Builder::new_multi_thread();
     if matches!(arguments.command, Command::Block(_)) {
@@ -119,7 +119,7 @@ async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
         Command::Status(status) => command::status::run(&world, &status, timeout, output).await,
         Command::Fsck(cluster) => command::fsck::run(&world, &cluster, timeout, output).await,
         Command::Raft(raft) => command::raft::run(&world, &raft, timeout, output).await,
-        Command::Locks(locks) => command::groups::run(&world, locks, timeout, output).await,
+        Command::Locks(locks) => command::lock_groups::run(&world, locks, timeout, output).await,
         Command::Sessions(cluster) => {
             command::locks::sessions(&world, &cluster, timeout, output).await
         }

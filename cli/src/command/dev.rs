@@ -17,7 +17,7 @@ use crate::{
     failure::{Kind, OrFail as _, Outcome},
     launch::{self, Life},
     mountpoint,
-    options::MountOptions,
+    mount_options::MountOptions,
     output::{self, Output},
     role::{ClientIdentity, Embedded, Mounted},
     signals::Shutdown,

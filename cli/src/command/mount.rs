@@ -17,7 +17,7 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     launch::{self, Life},
     logs, mountpoint,
-    options::MountOptions,
+    mount_options::MountOptions,
     output::Output,
     role::{ClientIdentity, Mounted, Remote},
 };

@@ -1,9 +1,9 @@
 //! `plumeria mr`: runs MapReduce jobs, on a cluster or on the files of this machine, and shows how far they are.
 
 mod jobs;
-mod place;
+mod paths;
 mod run;
-mod show;
+mod report;
 mod streaming;
 
 use std::time::Duration;

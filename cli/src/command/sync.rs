@@ -14,14 +14,14 @@ use crate::{
     args::SyncMounts,
     control,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    mounts,
+    mount_table,
     output::Output,
 };
 
 pub(crate) fn run(sync: &SyncMounts, timeout: Duration, output: Output) -> Outcome {
     let everything = sync.paths.is_empty();
     let mountpoints: Vec<PathBuf> = if everything {
-        mounts::all()?.into_iter().map(|ours| ours.mountpoint).collect()
+        mount_table::all()?.into_iter().map(|ours| ours.mountpoint).collect()
     } else {
         sync.paths.iter().map(|path| mountpoint_of(path, timeout)).collect::<Outcome<_>>()?
     };
@@ -77,7 +77,7 @@ fn mountpoint_of(path: &Path, timeout: Duration) -> Outcome<PathBuf> {
     });
     let kind = if missing { Kind::Usage } else { Kind::Failed };
     let resolved = resolved.or_fail(kind, || format!("cannot sync {}", path.display()))?;
-    let holder = mounts::holding(&resolved)?.ok_or_else(|| {
+    let holder = mount_table::holding(&resolved)?.ok_or_else(|| {
         Failure::usage(format!("{} is not inside a mount of Plumeria", path.display()))
     })?;
     Ok(holder.mountpoint)

@@ -11,7 +11,7 @@ use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
 use serde_json::json;
 use world::{Task, World};
 
-use crate::role::{Access, known};
+use crate::role::{Access, membership};
 
 /// How often the stats for `plumeria status` are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -123,7 +123,7 @@ impl Hooks for StatusPublisher {
         if let Some(mountpoint) = &self.identity.mountpoint {
             let session = clerk.session().0.to_string();
             let info = json!({ "what": mountpoint, "owner": self.identity.owner });
-            known::register(&self.world, &clerk.registry(), (known::MOUNTS, &session), info).await;
+            membership::register(&self.world, &clerk.registry(), (membership::MOUNTS, &session), info).await;
         }
         let report = self.clone().report_stats(clerk.clone(), disk.clone(), fs.clone());
         Some(self.world.spawn("report", report))

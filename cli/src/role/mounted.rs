@@ -15,7 +15,7 @@ use crate::{
     control::Daemon,
     failure::{Kind, OrFail as _, Outcome},
     mountpoint::remove_dead_mounts,
-    options::MountOptions,
+    mount_options::MountOptions,
     role::{Access, ClientIdentity, watchdog},
     signals::Shutdown,
 };

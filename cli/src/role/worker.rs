@@ -13,7 +13,7 @@ use world::{File, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{Access, ClientIdentity, coordinator::lock_dir, known},
+    role::{Access, ClientIdentity, coordinator::lock_dir, membership},
 };
 
 /// How long a damaged worker lives on to tell the coordinators on which record it was struck, and that it leaves.
@@ -135,7 +135,7 @@ async fn serve(
     let serving = server.serve(&listen.address).await.or_fail(Kind::Failed, cannot)?;
     let about = json!({ "what": listen.address.to_string() });
     let node = config.node.to_string();
-    known::register(world, registry, (known::WORKERS, &node), about).await;
+    membership::register(world, registry, (membership::WORKERS, &node), about).await;
     Ok((worker, serving))
 }
 

@@ -4,7 +4,7 @@ use mapreduce::{Known, Peers, Place};
 use serde_json::json;
 use world::World;
 
-use super::{kind, show::phase};
+use super::{kind, report::phase};
 use crate::{
     args::{JobName, Mr},
     config::Client,

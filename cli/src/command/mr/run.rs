@@ -13,7 +13,7 @@ use mapreduce::{
 };
 use world::World;
 
-use super::{kind, place::Places, show};
+use super::{kind, paths::Places, report};
 use crate::{
     args::{Job, Native},
     config::Client,
@@ -116,7 +116,7 @@ async fn run_native(
     };
     let with = With { page: native.page, timeout, output };
     let summary = submit(world, target, submission, with).await?;
-    show::tell(&summary, &name, to, output);
+    report::tell(&summary, &name, to, output);
     Ok(())
 }
 
@@ -154,7 +154,7 @@ pub(super) async fn submit(
             Some(page)
         }
     };
-    let bar = world.spawn("progress", show::show(watch.progress.subscribe(), output));
+    let bar = world.spawn("progress", report::show(watch.progress.subscribe(), output));
     let done = match target {
         Target::Here(workers) => {
             let job = here(world, workers, submission, &watch);

@@ -7,9 +7,9 @@ use world::World;
 
 use super::{
     kind,
-    place::Places,
+    paths::Places,
     run::{self, Target, With},
-    show,
+    report,
 };
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -72,8 +72,8 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
     let submission = Submission { spec, uploads, programs: Programs::shipped() };
     let with = With { page, timeout, output };
     let summary = run::submit(world, target, submission, with).await?;
-    show::counters(&summary, output);
-    show::tell(&summary, &name, &to, output);
+    report::counters(&summary, output);
+    report::tell(&summary, &name, &to, output);
     if verbose {
         output.line(&format!("{} attempts failed and were made again", summary.failures));
     }

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
-    mounts,
+    mount_table,
 };
 
 /// The paths of a job.
@@ -56,14 +56,14 @@ impl Places {
 
 /// A path of this machine, as the mount that holds it and the path inside of it.
 struct Located {
-    mount: mounts::Ours,
+    mount: mount_table::Ours,
     inside: String,
 }
 
 fn locate(path: &Path) -> Outcome<Located> {
     let resolved = resolved(path)?;
     let shown = path.display();
-    let Some(mount) = mounts::holding(&resolved)? else {
+    let Some(mount) = mount_table::holding(&resolved)? else {
         return Err(Failure::usage(format!(
             "{shown} is not inside a mount of Plumeria (--local runs a job on any files of this machine)"
         )));

@@ -6,7 +6,7 @@ use mount::{ExtraOptions, Without};
 
 use crate::{
     failure::{Failure, Outcome},
-    mounts,
+    mount_table,
 };
 
 /// How something is mounted.
@@ -55,7 +55,7 @@ impl MountOptions {
     /// The options for a mount of the cluster whose configuration file is `source`.
     pub(crate) fn for_kernel(&self, source: &Path) -> (mount::Options, ExtraOptions) {
         let options = mount::Options {
-            source: mounts::encode_source(source),
+            source: mount_table::encode_source(source),
             read_only: self.read_only,
             synchronous: self.synchronous,
             without: self.without.clone(),
