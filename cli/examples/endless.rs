@@ -1,5 +1,5 @@
-//! A job binary whose function never returns from some records, as a faulty library might: what becomes of the processes
-//! that run it is tested with it. All other lines are passed on.
+//! A job binary for tests. Its mapper hangs on lines that start with `endless`, as a faulty library
+//! might, and emits all other lines.
 //!
 //! ```text
 //! endless run --local --task-timeout 1s --skip 3 LINES OUT

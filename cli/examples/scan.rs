@@ -1,6 +1,6 @@
-//! A job binary that measures: `read` reads its input as fast as the file-system library gives it and looks at nothing,
-//! `grep` is the one that comes with Plumeria. Both run on workers of this process, so that the difference is the job's own
-//! (`scripts/job-numbers grep`).
+//! A job binary for benchmarks (`scripts/job-numbers grep`). `read` reads its input as fast as the
+//! file system library delivers it, and `grep` is the built-in job. Both run on workers in this
+//! process, so the difference is the cost of the search.
 //!
 //! ```text
 //! scan run --job read --reduces 0 MOUNT/records MOUNT/out         files of whole megabytes

@@ -1,5 +1,6 @@
-//! A job binary: visits of web sites by site and hour of the day, from logs whose lines begin with the site and go on in
-//! the Common Log Format. The hours of a site come in their order, all in one part.
+//! An example job binary that counts visits by site and hour of the day. Each input line is a site
+//! name followed by an entry in the Common Log Format. All hours of a site end up in one output
+//! part, in order.
 //!
 //! ```text
 //! visits run --local LOGS OUT            on files of this machine
@@ -16,7 +17,7 @@ type SiteHour = (Text, u32);
 #[derive(Clone)]
 struct Visits;
 
-/// The hour of `SITE ... [10/Oct/2000:13:55:36 -0700] ...`.
+/// Parses the hour from `SITE ... [10/Oct/2000:13:55:36 -0700] ...`.
 fn hour(line: &str) -> Option<u32> {
     let (_, time) = line.split_once('[')?;
     time.split(':').nth(1)?.parse().ok().filter(|hour| *hour < 24)
@@ -43,7 +44,7 @@ impl Mapper for Visits {
     }
 }
 
-/// All hours of a site in one part.
+/// Sends all hours of a site to the same partition.
 struct BySite;
 
 impl Partitioner<SiteHour> for BySite {

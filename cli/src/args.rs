@@ -1,6 +1,7 @@
-//! What was typed: the commands and flags of `plumeria`. What they mean is decided elsewhere.
+//! The commands and flags of `plumeria`. The doc comments in this module are the `--help` text.
 
 mod mount;
+mod mr;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -8,33 +9,37 @@ use clap::{Args, Parser, Subcommand};
 
 use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
+pub(crate) use self::mr::{Job, JobName, JobOptions, Mr};
 
-/// A distributed file system: many machines mount one tree, coherent and fast.
+/// A distributed file system for Linux with coherent client-side caching.
 ///
-/// Start with `plumeria dev DIR MOUNTPOINT`, which runs a whole cluster in one process on one data
-/// directory. CLUSTER, where a command asks for it, is such a data directory, a client
-/// configuration file, or the environment variable PLUMERIA_CLUSTER.
+/// To get started, run `plumeria dev DIR MOUNTPOINT`, which runs a whole cluster in one process on
+/// one data directory. Commands that take CLUSTER accept such a data directory, a client
+/// configuration file, or a path inside a mount; most also read the environment variable
+/// PLUMERIA_CLUSTER. PLUMERIA_LOG sets the log level (default: warn).
 ///
-/// Exit codes: 0 done, 1 failed, 2 usage, 3 cluster unreachable, 4 damage found, 130 interrupted.
+/// Exit codes: 0 success, 1 failure, 2 usage error, 3 cluster unreachable, 4 damage found, 130
+/// interrupted.
 #[derive(Parser, Debug)]
 #[command(name = "plumeria", version, disable_help_subcommand = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
     #[command(flatten)]
-    pub(crate) everywhere: Everywhere,
+    pub(crate) global: GlobalFlags,
 }
 
-/// Flags that every command takes.
+/// Flags that every command accepts.
 #[derive(Args, Debug, Clone)]
-pub(crate) struct Everywhere {
-    /// Print JSON for scripts instead of tables for people.
+pub(crate) struct GlobalFlags {
+    /// Print JSON instead of tables and text.
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Give up after this long, for instance 500ms, 10s, 2m.
+    /// Time limit for waiting on the cluster, for example 500ms, 10s or 2m.
     #[arg(long, global = true, value_name = "D", value_parser = humantime::parse_duration, default_value = "30s")]
     pub(crate) timeout: Duration,
-    /// Allow listeners that other machines can reach: nothing is encrypted or authenticated yet.
+    /// Allow listening on addresses that other machines can reach. Traffic is neither encrypted nor
+    /// authenticated.
     #[arg(long, global = true, value_name = "WORD", value_parser = ["insecure"])]
     pub(crate) exposure: Option<String>,
 }
@@ -43,20 +48,20 @@ pub(crate) struct Everywhere {
 pub(crate) enum Command {
     /// Run a whole cluster on one data directory and mount it.
     Dev(Dev),
-    /// Stop the cluster that `dev` started on a data directory.
+    /// Stop the cluster that `plumeria dev` runs on a data directory.
     Stop(Stop),
-    /// Run one coordinator: a replica of the lock service and of the volume map.
+    /// Run a coordinator, which replicates the lock service and the volume map.
     Coordinator(Role),
-    /// Run one block server.
+    /// Run a block server.
     Block(Role),
-    /// Run one MapReduce worker.
+    /// Run a MapReduce worker.
     Worker(Role),
-    /// Mount a cluster.
+    /// Mount a cluster's file system.
     #[command(after_long_help = MOUNT_OPTIONS)]
     Mount(Mount),
-    /// Write back, unmount, and wait for the mount's process to end.
+    /// Write back cached changes, unmount, and wait for the mount's daemon to exit.
     Umount(Umount),
-    /// Make the unmount system call: started by `umount`, which must be able to time out.
+    /// Make the unmount system call for `plumeria umount`, which must be able to time out.
     #[command(hide = true)]
     UmountCall(UmountCall),
     /// Write back everything that a mount has cached, and report failures.
@@ -64,61 +69,65 @@ pub(crate) enum Command {
     /// Works on every mount, including those on which sync(1) has no effect. Exit codes: 0 written
     /// back, 1 failed, 2 not inside a mount, 3 no answer within --timeout.
     Sync(SyncMounts),
-    /// Watch over a mount: started by it, hears its beats on standard input, and ends the kernel's
-    /// connection if they stay away.
+    /// Abort a mount's kernel connection when its daemon stops sending heartbeats to standard
+    /// input. Started by the daemon.
     #[command(hide = true)]
     Watchdog(Watchdog),
     /// Show coordinators, block servers, mounts and workers.
     Status(Status),
-    /// Show, add, drain and remove block servers.
+    /// List, add, configure, drain and remove block servers.
     #[command(subcommand)]
     Server(ServerCommand),
-    /// Show the volume, and change how many copies it has.
+    /// Show the volume or change its number of replicas.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Check a volume that nobody has mounted, or the state last written to disk; never writes.
+    /// Check the file system for damage. Blocks writers while it runs.
+    ///
+    /// The volume may be mounted. The check takes shared locks, which forces every mount to write
+    /// back its changes and makes writers wait until the check ends. It may replay the journal of a
+    /// dead mount. It repairs nothing, and exits with 4 if it finds damage.
     Fsck(Cluster),
-    /// Show and change the consensus groups of the coordinators.
+    /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]
     Raft(Raft),
-    /// Show who holds which locks, who waits for whom, and since when; or the lock groups.
+    /// Show held and awaited locks, or manage lock groups.
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Locks(Locks),
-    /// Show the sessions of the lock service: mounts, workers, tools.
+    /// Show the lock service's sessions: mounts, workers and tools.
     Sessions(Cluster),
-    /// Look at the registry's nodes, change them, watch them.
+    /// Read, change and watch nodes of the registry.
     #[command(subcommand)]
     Registry(Registry),
-    /// Run MapReduce jobs.
+    /// Run and manage MapReduce jobs.
     #[command(subcommand)]
     Mr(Mr),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Dev {
-    /// Data directory; made if it is missing. Everything durable lies here.
+    /// Data directory, which holds all persistent state. Created if it does not exist.
     pub(crate) dir: PathBuf,
-    /// The directory to mount on.
+    /// Directory to mount on.
     pub(crate) mountpoint: PathBuf,
-    /// Coordinators: 1, 3 or 5. Fixed when the data directory is made (then 1 by default).
+    /// Number of coordinators: 1, 3 or 5. Fixed when the data directory is created [default: 1].
     #[arg(long, value_name = "N")]
     pub(crate) coordinators: Option<u8>,
-    /// Copies of every block: 1, 2 or 3, when the data directory is made (then 3 by default). `plumeria volume
-    /// replicas` changes them.
+    /// Number of replicas of each block in a new data directory: 1, 2 or 3. Change it later with
+    /// `plumeria volume replicas` [default: 3].
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u8>,
-    /// How long a silent mount keeps its locks, at least 2s. Fixed when the data directory is made
-    /// (then 30s by default).
+    /// Lease time: how long an unresponsive mount keeps its locks. At least 2s. Fixed when the data
+    /// directory is created [default: 30s].
     #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
     pub(crate) lease: Option<Duration>,
-    /// Consensus groups (shards) among which the locks are divided. Fixed when the data directory is
-    /// made (then 1 by default).
+    /// Number of lock shards, each a Raft group. Fixed when the data directory is created [default:
+    /// 1].
     #[arg(long, value_name = "N")]
     pub(crate) lock_shards: Option<u32>,
-    /// Run each role as a process of its own, with configuration, pid files and logs under DIR/run.
+    /// Run each role in its own process, with configuration files, pid files and logs in DIR/run.
     #[arg(long)]
     pub(crate) processes: bool,
-    /// Return when the mount is usable; stop later with `plumeria stop DIR`.
+    /// Run in the background and return once the mount is ready. Stop with `plumeria stop DIR`.
     #[arg(long)]
     pub(crate) detach: bool,
 }
@@ -126,17 +135,17 @@ pub(crate) struct Dev {
 #[derive(Args, Debug)]
 pub(crate) struct Locks {
     #[command(subcommand)]
-    pub(crate) what: Option<LockGroups>,
-    /// As for `plumeria status`.
+    pub(crate) command: Option<LockGroups>,
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
     #[arg(env = "PLUMERIA_CLUSTER", required = true)]
     pub(crate) cluster: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum LockGroups {
-    /// Show at which shard each lock group lies, and how much there is to do for it.
+    /// Show the shard and the load of each lock group.
     Groups(Cluster),
-    /// Move a lock group to another shard, while it is in use.
+    /// Move a lock group to another shard without interrupting clients.
     Move(MoveGroup),
 }
 
@@ -144,31 +153,31 @@ pub(crate) enum LockGroups {
 pub(crate) struct MoveGroup {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// The lock group, 0 to 99.
+    /// Lock group to move, 0 to 99.
     pub(crate) group: u8,
-    /// The shard that is to serve it from now on.
+    /// Destination shard.
     pub(crate) shard: u32,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// The data directory.
+    /// Data directory of the cluster.
     pub(crate) dir: PathBuf,
-    /// Stop even if other mounts of the cluster live; what they have not written back is lost.
+    /// Stop even if the cluster has other mounts. Their unwritten changes are lost.
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Role {
-    /// The role's configuration file; `plumeria dev --processes` writes examples to DIR/run.
+    /// Configuration file. `plumeria dev --processes` writes examples to DIR/run.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Watchdog {
-    /// The number of the kernel's connection, as below /sys/fs/fuse/connections.
+    /// ID of the kernel connection, as listed in /sys/fs/fuse/connections.
     pub(crate) connection: u32,
 }
 
@@ -181,17 +190,17 @@ pub(crate) struct Status {
 
 #[derive(Args, Debug)]
 pub(crate) struct Cluster {
-    /// A data directory of `plumeria dev` or a client configuration file.
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
 }
 
-/// A node of the registry.
+/// A registry node.
 #[derive(Args, Debug)]
-pub(crate) struct At {
-    /// A data directory of `plumeria dev` or a client configuration file.
+pub(crate) struct RegistryNode {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
     pub(crate) cluster: String,
-    /// The node, for instance /mounts.
+    /// Path of the node, for example /mounts.
     pub(crate) node: String,
 }
 
@@ -200,60 +209,60 @@ pub(crate) enum Registry {
     /// List a node's children.
     Ls {
         #[command(flatten)]
-        at: At,
+        at: RegistryNode,
     },
     /// Print a node's data.
     Get {
         #[command(flatten)]
-        at: At,
+        at: RegistryNode,
     },
     /// Create a node.
     Create {
         #[command(flatten)]
-        at: At,
-        /// What it says.
+        at: RegistryNode,
+        /// Node data.
         #[arg(default_value = "")]
         data: String,
-        /// Create what is missing above it, too.
+        /// Create missing parent nodes.
         #[arg(short, long)]
         parents: bool,
-        /// Put a number that only grows behind its name.
+        /// Append an increasing sequence number to the node name.
         #[arg(long)]
         sequential: bool,
     },
-    /// Change a node's data.
+    /// Replace a node's data.
     Set {
         #[command(flatten)]
-        at: At,
-        /// What it says from now on.
+        at: RegistryNode,
+        /// New node data.
         data: String,
-        /// Only if it has this version.
+        /// Fail unless the node has this version.
         #[arg(long = "if-version", value_name = "N")]
         revision: Option<u64>,
     },
     /// Delete a node that has no children.
     Delete {
         #[command(flatten)]
-        at: At,
-        /// Only if it has this version.
+        at: RegistryNode,
+        /// Fail unless the node has this version.
         #[arg(long = "if-version", value_name = "N")]
         revision: Option<u64>,
     },
-    /// Print what happens to a node; each wait ends after --timeout.
+    /// Print changes to a node. Fails if no change arrives within --timeout.
     Watch {
         #[command(flatten)]
-        at: At,
-        /// End after so many changes.
+        at: RegistryNode,
+        /// Exit after this many changes.
         #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
         count: u64,
-        /// Everything below it, too.
+        /// Also watch all descendants of the node.
         #[arg(long)]
         below: bool,
     },
 }
 
 impl Registry {
-    /// The cluster.
+    /// The CLUSTER argument.
     pub(crate) fn cluster(&self) -> &str {
         match self {
             Self::Ls { at }
@@ -268,14 +277,16 @@ impl Registry {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Raft {
-    /// Show every node of the groups: what it is, how far it is, who belongs to the group.
+    /// Show the members of each Raft group with their state and log position.
     Status(RaftGroup),
-    /// Have another coordinator lead.
+    /// Transfer leadership to another coordinator.
     Transfer(RaftNode),
-    /// Make a coordinator a member. It must be running, with `joining = true` in its configuration;
-    /// it is brought up to date before it counts.
+    /// Add a coordinator to the Raft groups.
+    ///
+    /// The coordinator must be running with `joining = true` in its configuration. It becomes a
+    /// voter once it has caught up.
     Add(RaftAdd),
-    /// Have a coordinator be a member no more; stop it afterwards.
+    /// Remove a coordinator from the Raft groups. Stop its process afterwards.
     Remove(RaftNode),
 }
 
@@ -284,7 +295,7 @@ pub(crate) struct RaftGroup {
     /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: String,
-    /// Only this group: `locks` or `map`. All of them by default.
+    /// Act on one Raft group: `locks`, `locks-N` (shard N) or `map` [default: all].
     #[arg(long, value_name = "G")]
     pub(crate) group: Option<String>,
 }
@@ -293,7 +304,7 @@ pub(crate) struct RaftGroup {
 pub(crate) struct RaftNode {
     #[command(flatten)]
     pub(crate) group: RaftGroup,
-    /// The coordinator's number.
+    /// Node ID of the coordinator.
     pub(crate) node: u64,
 }
 
@@ -301,24 +312,23 @@ pub(crate) struct RaftNode {
 pub(crate) struct RaftAdd {
     #[command(flatten)]
     pub(crate) node: RaftNode,
-    /// Where the coordinator is reached, if the cluster's configuration does not say it.
+    /// Address of the coordinator. Required unless the cluster's configuration lists it.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) address: Option<world::Address>,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ServerCommand {
-    /// Show the block servers: what they keep, and what is on its way to them.
+    /// List the block servers with their replicas, pending backfill and space.
     Ls(Cluster),
-    /// Let a block server join.
+    /// Allow a new block server to join the cluster.
     Add(ServerAdd),
-    /// Say what a block server that is there may fail together with, or what its share is; replicas then move in the
-    /// background as far as that asks for it.
+    /// Change a block server's weight or failure domain. Replicas are rebalanced in the background.
     Set(ServerSet),
-    /// Move all replicas of a block server to others, and wait until that is done.
-    Drain(ServerOne),
-    /// Take a block server that is empty, or gone for good, out of the cluster.
-    Remove(ServerOne),
+    /// Move all replicas off a block server and wait until it is empty.
+    Drain(ServerTarget),
+    /// Remove a block server that is empty or permanently lost.
+    Remove(ServerTarget),
 }
 
 #[derive(Args, Debug)]
@@ -326,13 +336,13 @@ pub(crate) struct ServerAdd {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: String,
-    /// The server's number.
+    /// Node ID of the block server.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) server: u64,
-    /// Its share of the replicas, relative to the others', which have 100 unless told otherwise.
+    /// Share of the replicas, relative to the weights of the other servers.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) weight: u32,
-    /// What it is likely to fail together with, a host or a rack: copies go to different ones.
+    /// Failure domain, such as a host or rack. Replicas of a block are spread across domains.
     #[arg(long, value_name = "NAME", default_value = "")]
     pub(crate) domain: String,
 }
@@ -343,36 +353,36 @@ pub(crate) struct ServerSet {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: String,
-    /// The server's number.
+    /// Node ID of the block server.
     #[arg(value_name = "ID")]
     pub(crate) server: u64,
-    /// Its share of the replicas, relative to the others'.
+    /// Share of the replicas, relative to the weights of the other servers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) weight: Option<u32>,
-    /// What it is likely to fail together with, a host or a rack: copies go to different ones. Empty: nothing but
-    /// itself.
+    /// Failure domain, such as a host or rack. Replicas of a block are spread across domains. An
+    /// empty name puts the server in a domain of its own.
     #[arg(long, value_name = "NAME")]
     pub(crate) domain: Option<String>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ServerOne {
+pub(crate) struct ServerTarget {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: String,
-    /// The server's number.
+    /// Node ID of the block server.
     #[arg(value_name = "ID")]
     pub(crate) server: u64,
-    /// With `drain`: return at once.
+    /// For `drain`: return without waiting for the replicas to move.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum VolumeCommand {
-    /// Show how many copies the volume has, and its space.
+    /// Show the volume's number of replicas and its free space.
     Ls(Cluster),
-    /// Keep so many copies of everything, and wait until they are there.
+    /// Set the number of replicas, and wait until every block has that many.
     Replicas(VolumeReplicas),
 }
 
@@ -381,123 +391,10 @@ pub(crate) struct VolumeReplicas {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: String,
-    /// How many, each on a block server of its own.
+    /// Number of replicas, 1 to 5. Each needs a separate block server.
     #[arg(value_name = "COPIES", value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) copies: u8,
-    /// Return at once.
+    /// Return without waiting for the change to complete.
     #[arg(long)]
     pub(crate) no_wait: bool,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum Mr {
-    /// Run one of the jobs that come with Plumeria.
-    #[command(subcommand)]
-    Run(Job),
-    /// Run programs that read and write lines, with the options of Hadoop Streaming (-input, -output,
-    /// -mapper, -reducer ...; without any, they are listed).
-    Streaming(Streaming),
-    /// List the jobs that run.
-    Ls(Cluster),
-    /// List the jobs that ended not long ago.
-    History(Cluster),
-    /// Show how far a job is, what runs, what failed and what was counted.
-    Status(JobName),
-    /// End a job; its output is removed.
-    Kill(JobName),
-    /// Show what the programs of a job said on standard error.
-    Logs(JobName),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct JobName {
-    /// The job, as `plumeria mr ls` shows it, or the begin of it.
-    pub(crate) job: String,
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(long, env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: String,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Streaming {
-    /// The options of Hadoop Streaming, with one dash.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
-    pub(crate) arguments: Vec<String>,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum Job {
-    /// Count the words (runs of non-blank bytes) of files and directories.
-    Wordcount(Native),
-    /// Find the lines that contain a string.
-    Grep {
-        /// The string, as it is.
-        pattern: String,
-        #[command(flatten)]
-        native: Native,
-    },
-    /// List, for each word, the files that it is in.
-    Index(Native),
-    /// Sort records; the parts of the output, one after the other, are in total order.
-    Sort {
-        /// Records are this many bytes each; otherwise they are lines.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
-        record_bytes: Option<u64>,
-        /// The key is this many bytes at the begin of a record; otherwise all of it.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
-        key_bytes: Option<u64>,
-        #[command(flatten)]
-        native: Native,
-    },
-    /// Count how often each URL was asked for, from logs in the Common Log Format.
-    Urls(Native),
-    /// List, for each target of a link in HTML files, the files that link to it.
-    Links(Native),
-    /// List, for each host, the most frequent words of its documents, which are lines of URL, tab, text.
-    Vectors {
-        /// Words of a host.
-        #[arg(long, value_name = "N", default_value = "10", value_parser = clap::value_parser!(u32).range(1..))]
-        terms: u32,
-        #[command(flatten)]
-        native: Native,
-    },
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Native {
-    /// Files, directories and patterns inside a mount.
-    #[arg(required = true)]
-    pub(crate) inputs: Vec<PathBuf>,
-    /// The output directory, inside the same mount; it must not exist yet.
-    pub(crate) output: PathBuf,
-    /// The cluster, if it is not to be found by the paths.
-    #[arg(long, env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: Option<String>,
-    /// Reduce tasks, one output file each (default: 4; 0 for grep, whose lines then keep their order).
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=10_000))]
-    pub(crate) reduces: Option<u32>,
-    /// Read files whose names begin with `.` or `_` too.
-    #[arg(long)]
-    pub(crate) all_files: bool,
-    /// Compress the output (part-00000.gz).
-    #[arg(long)]
-    pub(crate) gzip: bool,
-    /// Records of a split that may be left out after two attempts failed on each; the job names them.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) skip: u32,
-    /// Keys of a partition that may be left out, with all their values, after two reduces failed on each; the job names them.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) skip_groups: u32,
-    /// How long a function may neither return nor read, write or count anything; 0s: for ever.
-    #[arg(long, value_name = "D", value_parser = humantime::parse_duration, default_value = "10m")]
-    pub(crate) task_timeout: Duration,
-    /// Show the job in a browser of this machine, at this port (0: any that is free) while it runs.
-    #[arg(long, value_name = "PORT")]
-    pub(crate) page: Option<u16>,
-    /// Share of the workers when several jobs run: very_high, high, normal, low, very_low.
-    #[arg(long, value_name = "P", default_value = "normal", value_parser = ["very_high", "high", "normal", "low", "very_low"])]
-    pub(crate) priority: String,
-    /// On any files of this machine, without a cluster.
-    #[arg(long)]
-    pub(crate) local: bool,
 }

@@ -1,4 +1,4 @@
-//! The commands, one file each.
+//! The implementations of the subcommands.
 
 pub(crate) mod dev;
 pub(crate) mod fsck;

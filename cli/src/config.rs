@@ -1,5 +1,6 @@
-//! Configuration files: what each role and each client must know of the cluster. Written by
-//! `plumeria dev --processes`, by hand otherwise; unknown keys are refused.
+//! The TOML configuration files of clients and servers. `plumeria dev --processes` generates them;
+//! for other clusters the operator writes them. Unknown keys are rejected. A field is required
+//! unless it states a default.
 
 use std::{io::ErrorKind, path::Path, path::PathBuf, time::Duration};
 
@@ -8,72 +9,82 @@ use world::Address;
 
 use crate::failure::{Failure, Kind, OrFail as _, Outcome};
 
-/// A node and where it listens.
+/// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Peer {
+    /// The node ID, unique among the nodes of this role.
     pub(crate) node: u64,
+    /// The address that the node listens on and that others connect to: `IP:PORT` or `unix:PATH`.
+    /// Host names are not resolved.
     #[serde(with = "text")]
     pub(crate) address: Address,
 }
 
-/// What every client of a cluster must know.
+/// The client configuration file, and the `[client]` table of every server's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Client {
-    /// The cluster's id, 32 hexadecimal digits.
+    /// The cluster ID, as 32 hexadecimal digits. It must be the same on all nodes.
     #[serde(with = "hex")]
     pub(crate) cluster: u128,
-    /// How long a silent mount keeps its locks.
+    /// The session lease time, such as `"30s"`: how long an unresponsive client keeps its locks.
+    /// Only the coordinators' value has an effect. Block servers get a third of it, and at least 1
+    /// s.
     #[serde(with = "duration")]
     pub(crate) lease: Duration,
+    /// The coordinators.
     pub(crate) coordinators: Vec<Peer>,
-    /// Consensus groups among which the locks are divided. It may grow when all are restarted.
+    /// The number of lock shards, 1 to 100. Each is a Raft group. To increase it, restart all
+    /// coordinators with the new value. Default: 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub(crate) lock_shards: u32,
+    /// The MapReduce workers. Default: none.
     #[serde(default)]
     pub(crate) workers: Vec<Peer>,
-    #[serde(default, skip_serializing_if = "Cache::is_usual")]
+    /// The cache of a mount or worker. Default: see [`Cache`].
+    #[serde(default, skip_serializing_if = "Cache::is_default")]
     pub(crate) cache: Cache,
 }
 
-/// MiB of a cache in which the largest writes of the kernel find room, several at a time.
-const LEAST_CACHE: u64 = 16;
+/// The minimum cache size in MiB: enough for several of the kernel's largest write requests.
+const MIN_CACHE_MIB: u64 = 16;
 
-/// What a mount or worker keeps in memory, and for how long it may lie there alone.
+/// The `[cache]` table: the cache size and the write-back delays of a mount or worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Cache {
-    /// All of it, clean and dirty, in MiB; 16 at least.
+    /// The memory limit for clean and dirty data and metadata, in MiB. Values below 16 are raised
+    /// to 16. Default: 512.
     pub(crate) mib: u64,
-    /// Changed metadata is in the log after this long.
+    /// The delay after which changed metadata is committed to the journal. Default: `"5s"`.
     #[serde(with = "duration")]
     pub(crate) log_after: Duration,
-    /// Written data is on the disk after this long.
+    /// The delay after which written file data is written back. Default: `"30s"`.
     #[serde(with = "duration")]
     pub(crate) data_after: Duration,
 }
 
 impl Default for Cache {
     fn default() -> Self {
-        let usual = fs::Config::default();
+        let defaults = fs::Config::default();
         Self {
-            mib: usual.cache_bytes >> 20,
-            log_after: usual.log_push_after,
-            data_after: usual.data_push_after,
+            mib: defaults.cache_bytes >> 20,
+            log_after: defaults.log_push_after,
+            data_after: defaults.data_push_after,
         }
     }
 }
 
 impl Cache {
-    fn is_usual(&self) -> bool {
+    fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The settings of a file system that keeps to it.
+    /// The file system settings for this cache configuration.
     pub(crate) fn settings(&self) -> fs::Config {
         fs::Config {
-            cache_bytes: self.mib.max(LEAST_CACHE) << 20,
+            cache_bytes: self.mib.max(MIN_CACHE_MIB) << 20,
             log_push_after: self.log_after,
             data_push_after: self.data_after,
             ..fs::Config::default()
@@ -85,62 +96,76 @@ pub(crate) const fn one() -> u32 {
     1
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(rate: &u64) -> bool {
     *rate == 0
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 pub(crate) const fn is_one(shards: &u32) -> bool {
     *shards == 1
 }
 
-/// A coordinator's configuration.
+/// The configuration file of `plumeria coordinator`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Coordinator {
+    /// This coordinator's node ID. It listens on the address of that node in `client.coordinators`.
     pub(crate) node: u64,
-    /// Its data directory.
+    /// The data directory. Created if it does not exist.
     pub(crate) dir: PathBuf,
-    /// Copies of every block.
+    /// The initial number of replicas of each block, 1 to 5. `plumeria volume replicas` changes it
+    /// for an existing cluster.
     pub(crate) replicas: u8,
-    /// Block servers that the cluster is made of.
+    /// The node IDs of the initial block servers. `plumeria server` changes the set for an existing
+    /// cluster.
     pub(crate) servers: Vec<u64>,
-    /// Bytes a second that each block server may send to bring others what they lack; zero: no limit.
+    /// The limit on each block server's outgoing backfill traffic, in bytes per second. Default: 0,
+    /// which means unlimited.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) repair_rate: u64,
-    /// It joins a cluster that runs already: it waits for `plumeria raft add`. Counts only until it
-    /// has stored something.
+    /// Wait for `plumeria raft add` instead of bootstrapping a new cluster. Ignored once the
+    /// coordinator has stored Raft state. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) joining: bool,
+    /// The description of the cluster.
     pub(crate) client: Client,
 }
 
-/// A block server's configuration.
+/// The configuration file of `plumeria block`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Block {
+    /// This block server's node ID: one of the coordinators' `servers`, or one that was added with
+    /// `plumeria server add`.
     pub(crate) node: u64,
-    /// Its data directory.
+    /// The data directory. Created if it does not exist. Its file system must support `fallocate`.
     pub(crate) dir: PathBuf,
+    /// The address to listen on: `IP:PORT` or `unix:PATH`. The volume map advertises it to clients
+    /// and other block servers.
     #[serde(with = "text")]
     pub(crate) listen: Address,
+    /// The description of the cluster.
     pub(crate) client: Client,
 }
 
-/// A worker's configuration.
+/// The configuration file of `plumeria worker`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Worker {
+    /// This worker's node ID. It listens on the address of that node in `client.workers`.
     pub(crate) node: u64,
-    /// Where it keeps map output while a job runs; deleted afterwards.
+    /// The local directory for map output, which is deleted when its job ends. Created if it does
+    /// not exist.
     pub(crate) scratch: PathBuf,
-    /// Tasks at once.
+    /// The number of concurrent tasks. Default: 1.
     #[serde(default = "one")]
     pub(crate) slots: u32,
-    /// Memory of a task for its records, in MiB; beyond it, `scratch` is used.
+    /// The memory for the records of one task, in MiB. The excess spills to `scratch`. Default:
+    /// 256.
     #[serde(default = "task_mib")]
     pub(crate) task_mib: u64,
+    /// The description of the cluster.
     pub(crate) client: Client,
 }
 
@@ -165,8 +190,8 @@ pub(crate) fn write<T: Serialize>(path: &Path, value: &T) -> Outcome {
 }
 
 impl Client {
-    /// The configuration of the cluster that `name` stands for: a data directory, a file, or a path
-    /// inside a mount.
+    /// Reads the configuration of the cluster that `name` refers to: a data directory, a
+    /// configuration file, or a path inside a mount.
     pub(crate) fn find(name: impl AsRef<Path>) -> Outcome<Self> {
         read(&Self::locate(name.as_ref())?)
     }
@@ -182,7 +207,7 @@ impl Client {
             return Ok(path.to_owned());
         }
         if let Ok(path) = path.canonicalize()
-            && let Some(mounted) = crate::mount_table::holding(&path)?
+            && let Some(mounted) = crate::mount_table::containing(&path)?
         {
             return Ok(mounted.source);
         }
@@ -191,7 +216,7 @@ impl Client {
         }
         if generated.metadata().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
             return Err(Failure::usage(format!(
-                "cannot look into {name}: permission denied (a data directory is private to its owner)"
+                "cannot read {name}: permission denied (a data directory is private to its owner)"
             )));
         }
         if path.join("plumeria.toml").is_file() {
@@ -201,14 +226,15 @@ impl Client {
             return Err(Failure::new(Kind::Unreachable, message));
         }
         let message = format!(
-            "{path:?} is no cluster: give a data directory of `plumeria dev`, a client configuration file, or a path inside a mount"
+            "{path:?} is not a cluster: pass a data directory of `plumeria dev`, a client \
+             configuration file, or a path inside a mount"
         );
         Err(Failure::usage(message))
     }
 }
 
 mod text {
-    //! Addresses as text.
+    //! Serializes addresses as text.
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
     use world::Address;
 
@@ -222,7 +248,7 @@ mod text {
 }
 
 pub(crate) mod duration {
-    //! Durations as text, for instance `30s`.
+    //! Serializes durations as text, for example `30s`.
     use std::time::Duration;
 
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
@@ -237,7 +263,7 @@ pub(crate) mod duration {
 }
 
 pub(crate) mod hex {
-    //! Cluster ids as 32 hexadecimal digits.
+    //! Serializes cluster IDs as 32 hexadecimal digits.
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
     pub(crate) fn serialize<S: Serializer>(value: &u128, to: S) -> Result<S::Ok, S::Error> {

@@ -25,7 +25,7 @@ pub(crate) enum Error {
     Dead,
     #[error("the mount has failed (see its log), and changes it had not written back are lost")]
     Failed,
-    #[error("the daemon is of an earlier release, which cannot write back on request")]
+    #[error("the daemon is from an earlier release, which cannot write back on request")]
     Unsupported,
     #[error("the mount belongs to another user and was made without allow_other")]
     Denied,
@@ -80,7 +80,7 @@ pub(crate) fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Err
     serde_json::from_slice(&value).map_err(|_| Error::Unsupported)
 }
 
-/// Has the daemon of `mountpoint` write back everything in its cache.
+/// Makes the daemon of `mountpoint` write back its whole cache.
 pub(crate) fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
     read_attribute(mountpoint, mount::control::SYNC, timeout).map(drop)
 }

@@ -1,5 +1,5 @@
-//! The data directory of `plumeria dev`: what lies where in it, which format and cluster it is, and
-//! the lock that keeps a second process out.
+//! The data directory of `plumeria dev`: its layout, its format version and cluster ID, and the
+//! lock that excludes a second process.
 
 use std::{
     fs::Permissions,
@@ -18,31 +18,34 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 
-/// The version of the layout that this program writes and reads.
+/// The layout version that this program reads and writes.
 const FORMAT: u32 = 1;
-/// Block servers of a `dev` cluster.
+/// The initial number of block servers in a `dev` cluster.
 const SERVERS: u64 = 3;
-/// MapReduce workers of a `dev` cluster.
+/// The number of MapReduce workers in a `dev` cluster.
 const WORKERS: u64 = 2;
-/// The shortest lease: renewals every third of it must survive a busy machine.
-const LEASE_MIN: Duration = Duration::from_secs(2);
+/// The minimum lease time. Renewals, sent every third of a lease, must succeed on a busy machine.
+const MIN_LEASE: Duration = Duration::from_secs(2);
 /// A Unix socket's path must fit in the kernel's 108 bytes.
 const SOCKET_PATH_MAX: usize = 100;
 
-/// What is fixed when a data directory is made, and how many copies there are; `DIR/plumeria.toml`.
+/// The contents of `DIR/plumeria.toml`. Only `replicas` can change after the directory is created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Layout {
-    /// The version of the layout.
+    /// The layout version.
     pub(crate) format: u32,
-    /// The cluster's id.
+    /// The cluster ID.
     #[serde(with = "config::hex")]
     pub(crate) cluster: u128,
+    /// The number of coordinators.
     pub(crate) coordinators: u8,
+    /// The number of replicas of each block.
     pub(crate) replicas: u8,
+    /// The session lease time.
     #[serde(with = "config::duration")]
     pub(crate) lease: Duration,
-    /// Consensus groups among which the locks are divided.
+    /// The number of lock shards.
     #[serde(default = "config::one", skip_serializing_if = "config::is_one")]
     pub(crate) lock_shards: u32,
 }
@@ -51,31 +54,42 @@ pub(crate) struct Layout {
 pub(crate) struct DataDir {
     pub(crate) root: PathBuf,
     pub(crate) layout: Layout,
+    /// The directory of the Unix sockets.
     sockets: PathBuf,
     _lock: Arc<dyn File>,
 }
 
 impl DataDir {
-    /// Opens the data directory of `dev`, making it if there is none.
+    /// Opens the data directory of `dev`, and creates it if it does not exist.
     pub(crate) fn open(world: &World, dev: &Dev) -> Outcome<Self> {
-        let named = &dev.dir;
-        let io = |doing: &str| format!("cannot {doing} the data directory {}", named.display());
-        refuse_strangers(named)?;
-        if dev.processes && std::path::absolute(named).is_ok_and(|path| path.to_str().is_none()) {
+        let dir_path = &dev.dir;
+        let context =
+            |action: &str| format!("cannot {action} the data directory {}", dir_path.display());
+        reject_foreign_directory(dir_path)?;
+        if dev.processes && std::path::absolute(dir_path).is_ok_and(|path| path.to_str().is_none())
+        {
             return Err(Failure::usage(format!(
-                "--processes writes {} into TOML files, which needs a UTF-8 path: rename it, or leave the flag out",
-                named.display()
+                "--processes writes the path {} into TOML files, so it must be valid UTF-8: \
+                 rename the directory or omit the flag",
+                dir_path.display()
             )));
         }
-        world.disk.create_dir_all(&named.join("run")).or_fail(Kind::Failed, || io("make"))?;
-        let root = named.canonicalize().or_fail(Kind::Failed, || io("open"))?;
+        world
+            .disk
+            .create_dir_all(&dir_path.join("run"))
+            .or_fail(Kind::Failed, || context("create"))?;
+        let root = dir_path.canonicalize().or_fail(Kind::Failed, || context("open"))?;
         let lock = lock(world, &root)?;
         let file = root.join("plumeria.toml");
         let is_new = !file.is_file();
         let layout = if is_new {
             let layout = Layout::new(world, dev)?;
-            let text = toml::to_string(&layout).or_fail(Kind::Failed, || io("describe"))?;
-            world.disk.replace(&file, text.as_bytes()).or_fail(Kind::Failed, || io("write to"))?;
+            let text = toml::to_string(&layout)
+                .or_fail(Kind::Failed, || context("encode the layout of"))?;
+            world
+                .disk
+                .replace(&file, text.as_bytes())
+                .or_fail(Kind::Failed, || context("write to"))?;
             layout
         } else {
             let layout = read_layout(&file)?;
@@ -92,7 +106,7 @@ impl DataDir {
         self.root.join("run")
     }
 
-    /// The client configuration file, which also names the cluster in the kernel's table of mounts.
+    /// The client configuration file. It also identifies the cluster in the kernel's mount table.
     pub(crate) fn client_file(&self) -> PathBuf {
         self.run().join("client.toml")
     }
@@ -101,7 +115,7 @@ impl DataDir {
         Address::Unix(self.sockets.join(format!("{role}{node}.sock")))
     }
 
-    /// What clients must know.
+    /// The client configuration.
     pub(crate) fn client(&self) -> Client {
         let peers = |role: &str, nodes: &mut dyn Iterator<Item = u64>| -> Vec<Peer> {
             nodes.map(|node| Peer { node, address: self.socket(role, node) }).collect()
@@ -119,8 +133,8 @@ impl DataDir {
     /// The coordinators' configurations.
     pub(crate) fn coordinators(&self) -> Vec<config::Coordinator> {
         let client = self.client();
-        let servers: Vec<u64> = first_servers();
-        let one = |peer: &Peer| config::Coordinator {
+        let servers: Vec<u64> = initial_servers();
+        let to_config = |peer: &Peer| config::Coordinator {
             node: peer.node,
             dir: self.root.join(format!("coordinator-{}", peer.node)),
             replicas: self.layout.replicas,
@@ -129,32 +143,32 @@ impl DataDir {
             joining: false,
             client: client.clone(),
         };
-        client.coordinators.iter().map(one).collect()
+        client.coordinators.iter().map(to_config).collect()
     }
 
     /// The block servers' configurations.
     pub(crate) fn blocks(&self) -> Vec<config::Block> {
         let client = self.client();
-        let one = |node: u64| config::Block {
+        let to_config = |node: u64| config::Block {
             node,
             dir: self.root.join(format!("block-{node}")),
             listen: self.socket("b", node),
             client: client.clone(),
         };
-        servers(&self.root).into_iter().map(one).collect()
+        servers(&self.root).into_iter().map(to_config).collect()
     }
 
     /// The workers' configurations.
     pub(crate) fn workers(&self) -> Vec<config::Worker> {
         let client = self.client();
-        let one = |peer: &Peer| config::Worker {
+        let to_config = |peer: &Peer| config::Worker {
             node: peer.node,
             scratch: self.root.join(format!("worker-{}", peer.node)),
             slots: config::one(),
             task_mib: config::task_mib(),
             client: client.clone(),
         };
-        client.workers.iter().map(one).collect()
+        client.workers.iter().map(to_config).collect()
     }
 }
 
@@ -171,24 +185,24 @@ impl Layout {
             lock_shards: dev.lock_shards.unwrap_or(1),
         };
         if ![1, 3, 5].contains(&layout.coordinators) {
-            return Err(Failure::usage(
-                "--coordinators is 1, 3 or 5: a majority must be able to decide",
-            ));
+            return Err(Failure::usage("--coordinators must be 1, 3 or 5"));
         }
         if !(1..=SERVERS).contains(&u64::from(layout.replicas)) {
-            return Err(Failure::usage("--replicas is 1, 2 or 3: `dev` runs three block servers"));
+            return Err(Failure::usage(
+                "--replicas must be 1, 2 or 3, because `dev` runs three block servers",
+            ));
         }
         if !(1..=lockservice::Shard::MOST).contains(&layout.lock_shards) {
-            let most = lockservice::Shard::MOST;
-            return Err(Failure::usage(format!("--lock-shards is between 1 and {most}")));
+            let max = lockservice::Shard::MOST;
+            return Err(Failure::usage(format!("--lock-shards must be between 1 and {max}")));
         }
-        if layout.lease < LEASE_MIN {
-            return Err(Failure::usage("--lease is at least 2s"));
+        if layout.lease < MIN_LEASE {
+            return Err(Failure::usage("--lease must be at least 2s"));
         }
         Ok(layout)
     }
 
-    /// Refuses flags that contradict what was fixed when the directory was made.
+    /// Rejects flags that contradict the settings that were fixed when the directory was created.
     fn check(&self, dev: &Dev) -> Outcome {
         let fixed = [
             (
@@ -216,7 +230,8 @@ impl Layout {
             if !same {
                 let dir = dev.dir.display();
                 return Err(Failure::usage(format!(
-                    "{dir} was made with {flag} {value}, which is fixed: leave the flag out, or use another directory"
+                    "{dir} was created with {flag} {value}, which this flag cannot change: \
+                     omit the flag or use another directory"
                 )));
             }
         }
@@ -224,35 +239,35 @@ impl Layout {
     }
 }
 
-/// The block servers that a cluster is made with.
-fn first_servers() -> Vec<u64> {
+/// The node IDs of the initial block servers.
+fn initial_servers() -> Vec<u64> {
     (11..11 + SERVERS).collect()
 }
 
-/// The block servers that run in a data directory; `DIR/servers.toml` once that has changed.
+/// The contents of `DIR/servers.toml`, which exists once a block server was added or removed.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Servers {
     servers: Vec<u64>,
 }
 
-/// The block servers that run in a data directory.
+/// The node IDs of the block servers that `dev` runs on `root`.
 fn servers(root: &Path) -> Vec<u64> {
     match config::read::<Servers>(&root.join("servers.toml")) {
         Ok(Servers { servers }) => servers,
-        Err(_) => first_servers(),
+        Err(_) => initial_servers(),
     }
 }
 
-/// Notes that a block server was added or removed, if `cluster` is a data directory of `dev`: then
-/// `dev` runs it, or no longer. Says whether it is one.
-pub(crate) fn note_server(cluster: &Path, server: u64, there: bool) -> Outcome<bool> {
+/// If `cluster` is a data directory of `dev`, records whether `dev` should run `server`. Returns
+/// whether it is such a directory.
+pub(crate) fn record_server(cluster: &Path, server: u64, present: bool) -> Outcome<bool> {
     if !cluster.join("plumeria.toml").is_file() {
         return Ok(false);
     }
     let mut all = servers(cluster);
     all.retain(|other| *other != server);
-    if there {
+    if present {
         all.push(server);
     }
     all.sort_unstable();
@@ -260,8 +275,8 @@ pub(crate) fn note_server(cluster: &Path, server: u64, there: bool) -> Outcome<b
     Ok(true)
 }
 
-/// Notes how many copies there are now, if `cluster` is a data directory of `dev`.
-pub(crate) fn note_replicas(cluster: &Path, copies: u8) -> Outcome {
+/// If `cluster` is a data directory of `dev`, records the new number of replicas.
+pub(crate) fn record_replicas(cluster: &Path, copies: u8) -> Outcome {
     let file = cluster.join("plumeria.toml");
     if !file.is_file() {
         return Ok(());
@@ -278,7 +293,8 @@ fn read_layout(file: &Path) -> Outcome<Layout> {
     let Version { format } = config::read(file)?;
     if format != FORMAT {
         let message = format!(
-            "{} has format version {format}, but this program reads version {FORMAT}: use the program that made it; nothing was changed",
+            "{} has format version {format}, but this program reads version {FORMAT}: use the \
+             release that created it; nothing was changed",
             file.parent().unwrap_or(file).display()
         );
         return Err(Failure::usage(message));
@@ -286,20 +302,20 @@ fn read_layout(file: &Path) -> Outcome<Layout> {
     config::read(file)
 }
 
-/// A directory with content that is not ours stays untouched.
-fn refuse_strangers(dir: &Path) -> Outcome {
+/// Rejects a non-empty directory that is not a data directory.
+fn reject_foreign_directory(dir: &Path) -> Outcome {
     if !dir.exists() || dir.join("plumeria.toml").is_file() {
         return Ok(());
     }
     let shown = dir.display();
     let entries = std::fs::read_dir(dir)
         .or_fail(Kind::Usage, || format!("cannot read {shown} as a directory"))?;
-    let strange = entries
+    let has_foreign_entries = entries
         .filter_map(Result::ok)
         .any(|entry| entry.file_name() != "run" && entry.file_name() != "lock");
-    if strange {
+    if has_foreign_entries {
         return Err(Failure::usage(format!(
-            "{shown} is neither empty nor a data directory of Plumeria: name another one"
+            "{shown} is neither empty nor a Plumeria data directory: choose another one"
         )));
     }
     Ok(())
@@ -329,7 +345,7 @@ fn lock(world: &World, root: &Path) -> Outcome<Arc<dyn File>> {
     Ok(file)
 }
 
-/// Whether a process holds the data directory.
+/// Whether a process holds the lock on the data directory.
 pub(crate) fn in_use(world: &World, root: &Path) -> bool {
     match world.disk.open(&root.join("lock"), OpenMode::Write) {
         Ok(file) => file.lock().is_err(),
@@ -337,8 +353,8 @@ pub(crate) fn in_use(world: &World, root: &Path) -> bool {
     }
 }
 
-/// Where sockets lie: in the run directory, or under /tmp where that path is too long for a socket
-/// or, not being UTF-8, cannot be written into the client configuration.
+/// The directory for sockets: `DIR/run`, or a temporary directory if that path is too long for a
+/// socket or is not UTF-8 and so cannot appear in the client configuration.
 fn socket_dir(root: &Path, cluster: u128) -> Outcome<PathBuf> {
     let run = root.join("run");
     if run.join("c1.sock").as_os_str().len() + 4 <= SOCKET_PATH_MAX && run.to_str().is_some() {
@@ -346,10 +362,10 @@ fn socket_dir(root: &Path, cluster: u128) -> Outcome<PathBuf> {
     }
     let short = std::env::temp_dir().join(format!("plumeria-{cluster:032x}"));
     std::fs::create_dir_all(&short)
-        .or_fail(Kind::Failed, || format!("cannot make {}", short.display()))?;
+        .or_fail(Kind::Failed, || format!("cannot create {}", short.display()))?;
     // Only the owner may connect, as with the data directory itself.
     let mode = Permissions::from_mode(0o700);
     std::fs::set_permissions(&short, mode)
-        .or_fail(Kind::Failed, || format!("cannot protect {}", short.display()))?;
+        .or_fail(Kind::Failed, || format!("cannot set the permissions of {}", short.display()))?;
     Ok(short)
 }

@@ -1,20 +1,19 @@
-//! What a command ends with when it does not succeed: an error for people and an exit code for
-//! scripts.
+//! The error type of commands: a message for the user and an exit code for scripts.
 
 use std::process::ExitCode;
 
-/// Why a command did not succeed.
+/// The category of a failure. The discriminant is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The command failed.
     Failed = 1,
-    /// The arguments, or the configuration, cannot be right.
+    /// The arguments or the configuration are invalid.
     Usage = 2,
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     Unreachable = 3,
     /// A check found damage.
     Damage = 4,
-    /// Somebody did not want it to go on: as shells tell of Ctrl-C.
+    /// A signal interrupted the command. Shells report the same code for SIGINT.
     Interrupted = 130,
 }
 
@@ -29,7 +28,7 @@ pub(crate) struct Failure {
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    /// A failure with a message of its own.
+    /// A failure with the given message.
     pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, error: anyhow::Error::msg(message.into()) }
     }
@@ -39,9 +38,9 @@ impl Failure {
         Self::new(Kind::Usage, message)
     }
 
-    /// The same with words in front.
-    pub(crate) fn context(self, words: &'static str) -> Self {
-        Self { error: self.error.context(words), ..self }
+    /// Prefixes the message with `prefix`.
+    pub(crate) fn context(self, prefix: &'static str) -> Self {
+        Self { error: self.error.context(prefix), ..self }
     }
 
     /// The exit code.
@@ -49,7 +48,7 @@ impl Failure {
         ExitCode::from(self.kind as u8)
     }
 
-    /// As JSON for `--json`.
+    /// The failure in the format of `--json`.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::json!({
             "error": format!("{:#}", self.error),
@@ -74,9 +73,9 @@ impl From<client::Error> for Failure {
     }
 }
 
-/// Turns other errors into failures of a stated kind.
+/// Converts other errors into failures.
 pub(crate) trait OrFail<T> {
-    /// `kind`, with `context` in front of the error.
+    /// Converts the error into a failure of `kind`, prefixed with `context`.
     fn or_fail(self, kind: Kind, context: impl FnOnce() -> String) -> Outcome<T>;
 }
 

@@ -1,5 +1,5 @@
-//! Binaries with MapReduce jobs of their own: client and worker in one, as `plumeria` is for the jobs that it comes
-//! with. What the jobs do is not known here.
+//! The `main` function of a user's job binary. Such a binary is both the client and the worker for
+//! its jobs, as `plumeria` is for the built-in jobs.
 
 use std::process::ExitCode;
 
@@ -7,52 +7,53 @@ use clap::{Args, Parser, Subcommand};
 use world::World;
 
 use crate::{
-    args::{Everywhere, Native, Role},
+    args::{GlobalFlags, JobOptions, Role},
     command,
-    command::mr::Own,
+    command::mr::NativeJob,
     failure::{Failure, Outcome},
     output::Output,
 };
 
 pub use mapreduce::Programs;
 
-/// A binary of MapReduce jobs.
+/// Runs the MapReduce jobs that are compiled into this program.
 #[derive(Parser, Debug)]
 #[command(disable_help_subcommand = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    everywhere: Everywhere,
+    global: GlobalFlags,
 }
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run a job of this program on files inside a mount or, with --local, on any files.
+    /// Run a job on files inside a mount or, with --local, on local files.
     Run(Run),
-    /// Run one worker that knows the jobs of this program, for `run --remote`.
+    /// Run a worker that executes this program's jobs for `run --remote`.
     Worker(Role),
 }
 
 #[derive(Args, Debug)]
 struct Run {
-    /// Which job, if the program has several.
+    /// Job to run. Required if the program has several.
     #[arg(long)]
     job: Option<String>,
-    /// An argument of the job; may be given several times.
+    /// Argument for the job. May be repeated.
     #[arg(long = "arg", value_name = "A", allow_hyphen_values = true)]
     arguments: Vec<String>,
-    /// Workers in this process.
+    /// Number of workers to run in this process.
     #[arg(long, value_name = "N", default_value = "2", value_parser = clap::value_parser!(u32).range(1..=1000))]
     workers: u32,
-    /// On the workers of the cluster's configuration instead, which must be of this program.
+    /// Use the cluster's workers instead. They must run this program.
     #[arg(long, conflicts_with = "local")]
     remote: bool,
     #[command(flatten)]
-    native: Native,
+    native: JobOptions,
 }
 
-/// Makes `main` of a binary whose jobs these are: each with its name and a function that makes it of its arguments.
+/// Defines `main` for a job binary. Each entry maps a job name to a function that builds the job
+/// from its arguments.
 ///
 /// ```no_run
 /// use plumeria_cli::mapreduce::{Each, Emitter, Error, Job, Mapper, Record, Text, TextLines};
@@ -92,22 +93,22 @@ macro_rules! main {
     };
 }
 
-/// What [`main!`] calls.
+/// Parses the command line and runs one of `programs`. Called by [`main!`].
 #[must_use]
 pub fn main(programs: Programs) -> ExitCode {
     let arguments = Arguments::parse();
-    let output = Output::new(arguments.everywhere.json);
+    let output = Output::new(arguments.global.json);
     let runtime = tokio::runtime::Builder::new_multi_thread();
     crate::finish(crate::start(runtime, || dispatch(arguments, programs, output)), output)
 }
 
 async fn dispatch(arguments: Arguments, programs: Programs, output: Output) -> Outcome {
-    let Everywhere { timeout, exposure, .. } = arguments.everywhere;
+    let GlobalFlags { timeout, exposure, .. } = arguments.global;
     let world = World::real();
     match arguments.command {
         Command::Worker(role) => {
-            let with = (exposure.is_some(), timeout);
-            command::roles::worker(&world, &role, programs, with).await
+            let settings = (exposure.is_some(), timeout);
+            command::roles::worker(&world, &role, programs, settings).await
         }
         Command::Run(Run { job, arguments, workers, remote, native }) => {
             let names: Vec<_> = programs.names().map(str::to_owned).collect();
@@ -116,12 +117,14 @@ async fn dispatch(arguments: Arguments, programs: Programs, output: Output) -> O
                 (None, [only]) => only.clone(),
                 (None, names) => {
                     let names = names.join(", ");
-                    return Err(Failure::usage(format!("say --job, which is one of: {names}")));
+                    return Err(Failure::usage(format!(
+                        "--job is required; the jobs are: {names}"
+                    )));
                 }
             };
-            let crew = (!remote).then_some(workers);
-            let own = Own { name, arguments, programs, crew };
-            command::mr::run_own(&world, own, &native, (timeout, output)).await
+            let local_workers = (!remote).then_some(workers);
+            let native_job = NativeJob { name, arguments, programs, local_workers };
+            command::mr::run_custom(&world, native_job, &native, (timeout, output)).await
         }
     }
 }

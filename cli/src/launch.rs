@@ -1,7 +1,8 @@
-//! Processes: starting a role in the background and hearing when it is usable, pid files, signals.
+//! Process management: starting a role in the background, waiting until it is ready, pid files and
+//! signals.
 //!
-//! A child that is started here tells on its standard output, in one line, that it is ready or why
-//! it is not; its log goes to a file. What the roles do is not known here.
+//! A child writes one line to its standard output: `ready`, or an exit code and an error message.
+//! Its log goes to a file.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -21,33 +22,34 @@ use crate::{
     mount_helper,
 };
 
-/// Set in a child that must report on its standard output.
-const REPORT: &str = "PLUMERIA_REPORT";
-/// Set in a child that must not outlive its parent, which holds the other end of its standard input.
-const TIED: &str = "PLUMERIA_TIED";
+/// Environment variable, set in a child that must report its readiness on standard output.
+const REPORT_ENV: &str = "PLUMERIA_REPORT";
+/// Environment variable, set in a child that must exit with its parent. The parent holds the other
+/// end of the child's standard input.
+const TIED_ENV: &str = "PLUMERIA_TIED";
 
 /// Whether a child outlives the process that started it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Life {
-    /// It goes on by itself.
-    Free,
-    /// It ends with its parent, however that ends.
-    Tied,
+pub(crate) enum Lifetime {
+    /// The child keeps running after its parent has exited.
+    Independent,
+    /// The child exits when its parent does, even if the parent is killed.
+    TiedToParent,
 }
 
-/// A process that was started and said that it is ready.
+/// A child process that has reported that it is ready.
 pub(crate) struct Started {
     pub(crate) pid: u32,
     child: Child,
     pid_file: PathBuf,
 }
 
-/// Starts this program with `arguments` in the background and waits until it is ready. Its log is
-/// `log`; its pid is in the file beside it.
+/// Starts this program with `arguments` in the background and waits until it is ready. The child
+/// logs to `log`, and its pid file is next to the log.
 pub(crate) fn start(
     arguments: &[OsString],
     log: &Path,
-    life: Life,
+    life: Lifetime,
     timeout: Duration,
 ) -> Outcome<Started> {
     let shown = log.display();
@@ -57,19 +59,19 @@ pub(crate) fn start(
         .open(log)
         .or_fail(Kind::Failed, || format!("cannot open the log {shown}"))?;
     let mut command = own_command().or_fail(Kind::Failed, || "cannot find this program".into())?;
-    command.args(arguments).env(REPORT, "1").stdout(Stdio::piped()).stderr(file);
+    command.args(arguments).env(REPORT_ENV, "1").stdout(Stdio::piped()).stderr(file);
     match life {
         // The child stays in this process group until it is ready. While an automount is pending,
         // autofs blocks access to the mount point from every group but the automounter's.
-        Life::Free => command.stdin(Stdio::null()),
-        Life::Tied => command.env(TIED, "1").stdin(Stdio::piped()).process_group(0),
+        Lifetime::Independent => command.stdin(Stdio::null()),
+        Lifetime::TiedToParent => command.env(TIED_ENV, "1").stdin(Stdio::piped()).process_group(0),
     };
     let mut child = command.spawn().or_fail(Kind::Failed, || "cannot start a process".into())?;
     let pid = child.id();
     let pid_file = log.with_extension("pid");
     fs::write(&pid_file, format!("{pid}\n"))
         .or_fail(Kind::Failed, || format!("cannot write {}", pid_file.display()))?;
-    match hear(&mut child, timeout) {
+    match wait_until_ready(&mut child, timeout) {
         Ok(()) => Ok(Started { pid, child, pid_file }),
         Err(mut failure) => {
             let _ = child.kill();
@@ -81,19 +83,19 @@ pub(crate) fn start(
     }
 }
 
-/// A log in `dir` that no living process writes to: `name`, if no other mount of this name is served.
-pub(crate) fn free_log(dir: &Path, name: &str) -> PathBuf {
+/// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
+pub(crate) fn unused_log(dir: &Path, name: &str) -> PathBuf {
     let taken = |log: &Path| read_pid(&log.with_extension("pid")).is_some_and(is_alive);
     let more = (2_u32..).map(|number| dir.join(format!("{name}-{number}.log")));
     let mut all = std::iter::once(dir.join(format!("{name}.log"))).chain(more);
     all.find(|log| !taken(log)).unwrap_or_else(|| dir.join(name))
 }
 
-/// The process of `plumeria mount` that serves a mount point, judged by command lines. Used only
-/// when the daemon cannot be asked.
-pub(crate) fn server_of(mountpoint: &Path) -> Option<u32> {
-    let numbers = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+/// Finds the `plumeria mount` process that serves `mountpoint` by scanning command lines. Used only
+/// when the daemon cannot be queried.
+pub(crate) fn find_daemon(mountpoint: &Path) -> Option<u32> {
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.find(|pid| serves(&PathBuf::from(format!("/proc/{pid}")), mountpoint))
 }
 
@@ -104,11 +106,10 @@ fn serves(process: &Path, mountpoint: &Path) -> bool {
     if !program.as_bytes().starts_with(b"plumeria") || !words.any(|word| word == "mount") {
         return false;
     }
-    let inside = fs::read_link(process.join("cwd")).unwrap_or_default();
+    let cwd = fs::read_link(process.join("cwd")).unwrap_or_default();
     let rest: Vec<&OsStr> = words.collect();
-    // Who was told to detach only waits for the one that serves.
-    !rest.contains(&OsStr::new("--detach"))
-        && rest.iter().any(|word| inside.join(word) == mountpoint)
+    // A process with `--detach` only waits for the daemon that it has started.
+    !rest.contains(&OsStr::new("--detach")) && rest.iter().any(|word| cwd.join(word) == mountpoint)
 }
 
 /// A command that runs this program as `plumeria`, even if its file is named as a mount helper.
@@ -118,25 +119,26 @@ pub(crate) fn own_command() -> std::io::Result<Command> {
     if mount_helper::has_helper_name(&program) {
         command.arg0("plumeria");
     }
-    command.env_remove(REPORT).env_remove(TIED);
+    command.env_remove(REPORT_ENV).env_remove(TIED_ENV);
     Ok(command)
 }
 
-/// This program's file. When another build was put in its place since this process began, that one: so a
-/// server that is restarted after an upgrade is the new one.
+/// The path of this program. If the file was replaced after this process started, this is the new
+/// file, so that a server restarted after an upgrade runs the new release.
 fn program() -> std::io::Result<PathBuf> {
-    Ok(in_place(std::env::current_exe()?))
+    Ok(strip_deleted_suffix(std::env::current_exe()?))
 }
 
-/// What lies where the kernel says that a program's file was deleted.
-fn in_place(found: PathBuf) -> PathBuf {
-    let before = found.as_os_str().as_bytes().strip_suffix(b" (deleted)");
-    let before = before.map(|path| PathBuf::from(OsStr::from_bytes(path)));
-    before.filter(|path| path.exists() && !found.exists()).unwrap_or(found)
+/// Strips the kernel's ` (deleted)` suffix from a program path if a file has replaced the deleted
+/// one.
+fn strip_deleted_suffix(found: PathBuf) -> PathBuf {
+    let original = found.as_os_str().as_bytes().strip_suffix(b" (deleted)");
+    let original = original.map(|path| PathBuf::from(OsStr::from_bytes(path)));
+    original.filter(|path| path.exists() && !found.exists()).unwrap_or(found)
 }
 
-/// Waits for the one line.
-fn hear(child: &mut Child, timeout: Duration) -> Outcome {
+/// Waits for the child's readiness line.
+fn wait_until_ready(child: &mut Child, timeout: Duration) -> Outcome {
     let Some(stdout) = child.stdout.take() else {
         return Err(Failure::new(Kind::Failed, "the process has no standard output"));
     };
@@ -149,7 +151,7 @@ fn hear(child: &mut Child, timeout: Duration) -> Outcome {
     let line = receiver.recv_timeout(timeout).map_err(|_| {
         Failure::new(
             Kind::Unreachable,
-            format!("not usable after {}", humantime::format_duration(timeout)),
+            format!("not ready after {}", humantime::format_duration(timeout)),
         )
     })?;
     if line.trim() == "ready" {
@@ -165,39 +167,39 @@ fn hear(child: &mut Child, timeout: Duration) -> Outcome {
             };
             Err(Failure::new(kind, message))
         }
-        None => Err(Failure::new(Kind::Failed, "the process ended before it was usable")),
+        None => Err(Failure::new(Kind::Failed, "the process exited before it was ready")),
     }
 }
 
-/// A watchdog's process. Dropping it ends it, for it then hears no more.
-pub(crate) struct Watching {
+/// A watchdog process. Dropping this kills the process.
+pub(crate) struct WatchdogProcess {
     pub(crate) pulse: Pulse,
     child: Child,
 }
 
-/// Starts a watchdog over the mount with the kernel's connection `connection`; it shares this process's log.
-pub(crate) fn watchdog(connection: u32) -> std::io::Result<Watching> {
+/// Starts a watchdog for the kernel connection `connection`. It shares this process's log.
+pub(crate) fn watchdog(connection: u32) -> std::io::Result<WatchdogProcess> {
     let mut child = own_command()?
         .args(["watchdog", &connection.to_string()])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
-        // What ends the daemon from its terminal must not end the watchdog first.
+        // A signal from the daemon's terminal must not kill the watchdog first.
         .process_group(0)
         .spawn()?;
     let pipe = child.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
-    Ok(Watching { pulse: Pulse::new(pipe.into())?, child })
+    Ok(WatchdogProcess { pulse: Pulse::new(pipe.into())?, child })
 }
 
-impl Watching {
-    /// Whether it was killed by somebody; if it has ended by itself there is no use in another one.
+impl WatchdogProcess {
+    /// Whether a signal killed the process. If it exited by itself, a restart would not help.
     pub(crate) fn was_killed(mut self) -> bool {
         self.child.wait().is_ok_and(|status| status.code().is_none())
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchdogProcess {
     fn drop(&mut self) {
-        // It does nothing while the daemon lives but listen, so it may be ended at any moment.
+        // While the daemon lives the watchdog only reads heartbeats, so killing it is safe.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -205,37 +207,37 @@ impl Drop for Watching {
 
 /// Whether this process was started by [`start`].
 pub(crate) fn is_background() -> bool {
-    std::env::var_os(REPORT).is_some()
+    std::env::var_os(REPORT_ENV).is_some()
 }
 
-/// Ends this process at once when its parent is gone, if it is tied to it: for the rest of the
-/// cluster that is a crash of this role, which loses nothing that was flushed.
-pub(crate) fn end_with_parent() {
-    if std::env::var_os(TIED).is_none() {
+/// If this process is tied to its parent, exits as soon as the parent does. The rest of the cluster
+/// sees a crash of this role, which loses no flushed data.
+pub(crate) fn exit_with_parent() {
+    if std::env::var_os(TIED_ENV).is_none() {
         return;
     }
     std::thread::spawn(|| {
-        let mut nothing = [0; 1];
-        let _ = std::io::Read::read(&mut std::io::stdin(), &mut nothing);
+        let mut byte = [0; 1];
+        let _ = std::io::Read::read(&mut std::io::stdin(), &mut byte);
         std::process::exit(1);
     });
 }
 
-/// Tells whoever started this process in the background that it is usable. Does nothing otherwise.
-pub(crate) fn tell_ready() {
+/// Reports readiness to the parent, if this process was started by [`start`].
+pub(crate) fn report_ready() {
     if is_background() {
         // Leaves the caller's terminal. Fails, harmlessly, in a child that leads a process group.
         let _ = rustix::process::setsid();
     }
-    tell("ready");
+    report("ready");
 }
 
-/// Tells whoever started this process in the background why it is not usable.
-pub(crate) fn tell_failure(failure: &Failure) {
-    tell(&format!("{} {:#}", failure.kind as u8, failure.error).replace('\n', " "));
+/// Reports a startup failure to the parent, if this process was started by [`start`].
+pub(crate) fn report_failure(failure: &Failure) {
+    report(&format!("{} {:#}", failure.kind as u8, failure.error).replace('\n', " "));
 }
 
-fn tell(line: &str) {
+fn report(line: &str) {
     if is_background() {
         let mut out = std::io::stdout().lock();
         let _ = writeln!(out, "{line}");
@@ -244,18 +246,17 @@ fn tell(line: &str) {
 }
 
 impl Started {
-    /// Lets the process go on without this one.
-    pub(crate) fn leave(self) -> u32 {
+    /// Leaves the process running and returns its ID.
+    pub(crate) fn detach(self) -> u32 {
         self.pid
     }
 
-    /// Whether the process has ended by itself.
-    pub(crate) fn has_ended(&mut self) -> bool {
+    /// Whether the process has exited.
+    pub(crate) fn has_exited(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)) | Err(_))
     }
 
-    /// Asks the process to end, waits, and ends it by force at the deadline. Says whether it ended
-    /// by itself.
+    /// Sends SIGTERM, and SIGKILL after `timeout`. Returns whether the process exited in time.
     pub(crate) fn stop(mut self, timeout: Duration) -> bool {
         signal(self.pid, Signal::TERM);
         let ended = wait(timeout, || matches!(self.child.try_wait(), Ok(Some(_)) | Err(_)));
@@ -268,30 +269,29 @@ impl Started {
     }
 }
 
-/// Sends a signal; a process that is gone is no error.
+/// Sends a signal, and ignores a process that no longer exists.
 pub(crate) fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Whether a process with this id runs, or has files open while it ends. One that ended and was not waited for yet does
-/// not.
+/// Whether the process is running, or is exiting and still has open files. A zombie is not alive.
 pub(crate) fn is_alive(pid: u32) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
-    // `pid (name) state ...`; the name may hold anything.
+    // The format is `pid (name) state ...`, and the name may contain any character.
     let Some((_, rest)) = stat.rsplit_once(") ") else { return false };
-    // The first thread may end before the others, and only the last one closes what all have.
+    // The main thread may exit first, but files are closed only when the last thread exits.
     let threads = rest.split(' ').nth(17).and_then(|count| count.parse().ok()).unwrap_or(1);
     !rest.starts_with(['Z', 'X']) || threads > 1
 }
 
-/// The process id in a pid file.
+/// Reads a pid file.
 pub(crate) fn read_pid(path: &Path) -> Option<u32> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// Looks every 10 ms whether `done`, for at most `timeout`.
+/// Polls `done` every 10 ms for up to `timeout`. Returns whether it became true.
 pub(crate) fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
     let step = Duration::from_millis(10);
     let mut left = timeout;
@@ -309,18 +309,22 @@ pub(crate) fn wait(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
 mod tests {
     use std::path::PathBuf;
 
-    use super::in_place;
+    use super::strip_deleted_suffix;
 
     #[test]
-    fn a_program_that_was_replaced_is_the_one_in_its_place() {
+    fn replaced_program_resolves_to_new_file() {
         let dir = tempfile::tempdir().unwrap();
-        let here = dir.path().join("plumeria");
-        let gone = PathBuf::from(format!("{} (deleted)", here.display()));
-        assert_eq!(in_place(gone.clone()), gone, "nothing is there");
-        std::fs::write(&here, "").unwrap();
-        assert_eq!(in_place(gone.clone()), here);
-        assert_eq!(in_place(here.clone()), here);
-        std::fs::write(&gone, "").unwrap();
-        assert_eq!(in_place(gone.clone()), gone, "it is called so");
+        let current = dir.path().join("plumeria");
+        let deleted = PathBuf::from(format!("{} (deleted)", current.display()));
+        assert_eq!(strip_deleted_suffix(deleted.clone()), deleted, "no replacement exists");
+        std::fs::write(&current, "").unwrap();
+        assert_eq!(strip_deleted_suffix(deleted.clone()), current);
+        assert_eq!(strip_deleted_suffix(current.clone()), current);
+        std::fs::write(&deleted, "").unwrap();
+        assert_eq!(
+            strip_deleted_suffix(deleted.clone()),
+            deleted,
+            "the suffix is part of the real name"
+        );
     }
 }

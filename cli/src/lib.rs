@@ -1,11 +1,12 @@
-//! The `plumeria` binary: arguments, configuration, output, and the wiring of the rooms. It holds
-//! no logic of its own: what a lock, a block or a file is, the rooms know.
+//! The `plumeria` binary: argument parsing, configuration, output, process management, and the
+//! wiring of the other crates.
 //!
-//! It is a library for one reason: a binary with MapReduce jobs of its own ([`main!`]) is client and worker of a
-//! cluster in the same way.
+//! It is also a library, so that a binary with its own MapReduce jobs ([`main!`]) can be a client
+//! and a worker of a cluster in the same way.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the binary handles its own configuration files and processes outside of any daemon"
+    reason = "the binary manages its configuration files and processes directly, outside any simulated \
+     code"
 )]
 
 mod args;
@@ -14,13 +15,13 @@ mod config;
 mod control;
 mod datadir;
 mod failure;
-mod mount_helper;
 mod job;
 mod launch;
 mod logs;
-mod mountpoint;
-mod mount_table;
+mod mount_helper;
 mod mount_options;
+mod mount_table;
+mod mountpoint;
 mod output;
 mod role;
 mod signals;
@@ -35,7 +36,7 @@ use tokio::runtime::Builder;
 use world::World;
 
 use crate::{
-    args::{Arguments, Command, Everywhere},
+    args::{Arguments, Command, GlobalFlags},
     failure::{Kind, OrFail as _, Outcome},
     output::Output,
 };
@@ -43,25 +44,25 @@ use crate::{
 pub use job::{Programs, main};
 pub use mapreduce;
 
-/// The `plumeria` command.
+/// Runs the `plumeria` command with this process's arguments.
 #[must_use]
 pub fn plumeria() -> ExitCode {
     let arguments = Arguments::parse_from(mount_helper::arguments(std::env::args_os().collect()));
-    let output = Output::new(arguments.everywhere.json);
+    let output = Output::new(arguments.global.json);
     let mut runtime = Builder::new_multi_thread();
     if matches!(arguments.command, Command::Block(_)) {
-        // Its committer and whoever reads its disk have threads of their own. Workers beyond the processors that these leave do
-        // little but wake each other.
+        // The block server commits and reads on dedicated threads. Async workers beyond the
+        // remaining cores would mostly wake each other.
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         runtime.worker_threads(processors.div_ceil(2));
     }
     finish(start(runtime, || dispatch(arguments, output)), output)
 }
 
-/// Tells what became of a command.
-fn finish(done: Outcome, output: Output) -> ExitCode {
-    let Err(failure) = done else { return ExitCode::SUCCESS };
-    launch::tell_failure(&failure);
+/// Reports the result of a command and returns its exit code.
+fn finish(result: Outcome, output: Output) -> ExitCode {
+    let Err(failure) = result else { return ExitCode::SUCCESS };
+    launch::report_failure(&failure);
     if output.json && !launch::is_background() {
         output.json(&failure.json());
     } else {
@@ -70,12 +71,12 @@ fn finish(done: Outcome, output: Output) -> ExitCode {
     failure.code()
 }
 
-/// Runs a command on a runtime of its own.
+/// Sets up logging and runs a command on a new runtime.
 fn start<F: Future<Output = Outcome>>(
     mut runtime: Builder,
     command: impl FnOnce() -> F,
 ) -> Outcome {
-    launch::end_with_parent();
+    launch::exit_with_parent();
     let filter = tracing_subscriber::EnvFilter::try_from_env("PLUMERIA_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,fuser=off"));
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -88,14 +89,14 @@ fn start<F: Future<Output = Outcome>>(
         .init();
     let runtime =
         runtime.enable_all().build().or_fail(Kind::Failed, || "cannot start the runtime".into())?;
-    let done = runtime.block_on(async { command().await });
+    let result = runtime.block_on(async { command().await });
     // A blocking read of a dead disk must not keep the process alive.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
-    done
+    result
 }
 
 async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
-    let Everywhere { timeout, exposure, .. } = arguments.everywhere;
+    let GlobalFlags { timeout, exposure, .. } = arguments.global;
     let world = World::real();
     let exposed = exposure.is_some();
     match arguments.command {
@@ -123,23 +124,11 @@ async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
         Command::Sessions(cluster) => {
             command::locks::sessions(&world, &cluster, timeout, output).await
         }
-        Command::Registry(what) => command::registry::run(&world, &what, timeout, output).await,
+        Command::Registry(subcommand) => {
+            command::registry::run(&world, &subcommand, timeout, output).await
+        }
         Command::Server(server) => command::server::run(&world, &server, timeout, output).await,
         Command::Volume(volume) => command::volume::run(&world, &volume, timeout, output).await,
         Command::Mr(mr) => command::mr::run(&world, &mr, timeout, output).await,
     }
-}
-
-/// Waits for Ctrl-C or a request to end.
-async fn interrupted() -> Outcome {
-    use tokio::signal::unix::{SignalKind, signal};
-    let cannot = || "cannot wait for signals".to_owned();
-    let mut terminate = signal(SignalKind::terminate()).or_fail(Kind::Failed, cannot)?;
-    let mut interrupt = signal(SignalKind::interrupt()).or_fail(Kind::Failed, cannot)?;
-    tokio::select! {
-        biased;
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Chooses the log file of a background mount. The pid file lies next to the log.
+//! Chooses the log file of a background mount. The pid file is next to the log.
 
 use std::{
     fs::{DirBuilder, File},
@@ -26,11 +26,12 @@ pub(crate) fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
     let name = format!("mount-{}", name.chars().take(MAX_NAME_CHARS).collect::<String>());
     let usable = |dir: &Path| {
         access(dir, Access::WRITE_OK).ok()?;
-        let log = launch::free_log(dir, &name);
+        let log = launch::unused_log(dir, &name);
         File::options().create(true).append(true).open(&log).ok().map(|_| log)
     };
     let beside = source.parent().and_then(usable);
-    let elsewhere = || fallbacks().iter().filter(|dir| make_own(dir)).find_map(|dir| usable(dir));
+    let elsewhere =
+        || fallbacks().iter().filter(|dir| ensure_private_dir(dir)).find_map(|dir| usable(dir));
     beside.or_else(elsewhere).ok_or_else(|| {
         Failure::new(
             Kind::Failed,
@@ -42,18 +43,18 @@ pub(crate) fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
 fn fallbacks() -> Vec<PathBuf> {
     let variable =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let usual = if geteuid().is_root() {
+    let defaults = if geteuid().is_root() {
         [Some("/var/log".into()), Some("/run".into())]
     } else {
         [variable("HOME").map(|home| home.join(".local/state")), variable("XDG_RUNTIME_DIR")]
     };
-    let bases = std::iter::once(variable("XDG_STATE_HOME")).chain(usual).flatten();
+    let bases = std::iter::once(variable("XDG_STATE_HOME")).chain(defaults).flatten();
     let temporary = std::env::temp_dir().join(format!("plumeria-{}", geteuid().as_raw()));
     bases.map(|base| base.join("plumeria")).chain([temporary]).collect()
 }
 
 /// Creates `dir` if needed. Returns whether this user owns it and others cannot write to it.
-fn make_own(dir: &Path) -> bool {
+fn ensure_private_dir(dir: &Path) -> bool {
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     dir.symlink_metadata().is_ok_and(|found| {
         found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o002 == 0

@@ -1,5 +1,4 @@
-//! The `plumeria` binary. What it does is in the library of this crate, so that job binaries can be clients and workers
-//! of a cluster too.
+//! The `plumeria` binary. The implementation is in this crate's library, which job binaries share.
 
 fn main() -> std::process::ExitCode {
     plumeria_cli::plumeria()

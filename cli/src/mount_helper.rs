@@ -1,5 +1,6 @@
-//! Called by `mount(8)`: under the name `mount.plumeria` or `mount.fuse.plumeria` the program takes the arguments that
-//! `mount` gives to its helpers, so that a line in `/etc/fstab` with the type `plumeria` or `fuse.plumeria` works:
+//! Support for `mount(8)`. When invoked as `mount.plumeria` or `mount.fuse.plumeria`, the program
+//! accepts the arguments of a mount helper, so that an `/etc/fstab` entry of type `plumeria` or
+//! `fuse.plumeria` works:
 //!
 //! `/etc/plumeria/client.toml  /data  plumeria  defaults,_netdev  0 0`
 //!
@@ -11,7 +12,8 @@ use std::{
     path::Path,
 };
 
-/// The arguments of this process, those of a mount helper as those of `plumeria mount`.
+/// Translates the arguments of a mount helper into those of `plumeria mount`. Returns other command
+/// lines unchanged.
 pub(crate) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
     let is_helper = match &given[..] {
         [program, ..] if has_helper_name(Path::new(program)) => true,
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_helper_s_arguments_become_those_of_plumeria_mount() {
+    fn translates_helper_arguments() {
         let same = ["plumeria", "mount", "--detach", "/c.toml", "/mnt", "-o", "rw,_netdev"];
         let helper = "/sbin/mount.fuse.plumeria /c.toml /mnt -n -v -o rw,_netdev -t fuse.plumeria";
         assert_eq!(given(helper), same);
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn combined_switches_and_the_call_by_mount_fuse_are_translated() {
+    fn translates_switches_and_mount_fuse() {
         let expected = given("plumeria mount --detach /c.toml /mnt --sloppy --fake --quiet");
         assert_eq!(given("mount.plumeria /c.toml /mnt -sfn"), expected);
         let expected = given("plumeria mount --detach /c.toml /mnt -o rw --quiet");

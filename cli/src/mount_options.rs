@@ -1,4 +1,4 @@
-//! Mount options as `mount(8)` and `/etc/fstab` write them.
+//! Parses mount options in the syntax of `mount(8)` and `/etc/fstab`.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::{
     mount_table,
 };
 
-/// How something is mounted.
+/// The parsed options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MountOptions {
     pub(crate) read_only: bool,
@@ -18,6 +18,7 @@ pub(crate) struct MountOptions {
     pub(crate) remount: bool,
     /// Do not warn about a mount point that is not empty.
     pub(crate) nonempty: bool,
+    /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Without>,
     extra: ExtraOptions,
 }
@@ -92,10 +93,10 @@ impl MountOptions {
         true
     }
 
-    fn deny(&mut self, what: Without, denied: bool) {
-        self.without.retain(|known| *known != what);
+    fn deny(&mut self, feature: Without, denied: bool) {
+        self.without.retain(|other| *other != feature);
         if denied {
-            self.without.push(what);
+            self.without.push(feature);
         }
     }
 }
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_fstab_are_read_the_last_word_counts_and_unknown_ones_are_refused() {
+    fn parses_fstab_options_last_one_wins() {
         let strict = read("defaults,_netdev,nofail,x-systemd.automount,ro,sync,nosuid,nodev,suid");
         let strict = strict.unwrap();
         assert!(strict.read_only && strict.synchronous);
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn user_implies_nosuid_nodev_and_noexec_unless_a_later_option_overrides_them() {
+    fn user_implies_nosuid_nodev_noexec() {
         assert_eq!(read("user"), read("nosuid,nodev,noexec"));
         assert_eq!(read("user,exec"), read("nosuid,nodev"));
         assert_eq!(read("owner"), read("nosuid,nodev"));

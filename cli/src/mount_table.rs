@@ -1,4 +1,4 @@
-//! Which of the kernel's mounts are ours, and which one holds a path.
+//! Finds Plumeria mounts in the kernel's mount table.
 
 use std::{
     ffi::OsString,
@@ -8,26 +8,28 @@ use std::{
 
 use crate::failure::{Kind, OrFail as _, Outcome};
 
-/// A mount of Plumeria on this machine.
+/// A Plumeria mount on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ours {
-    /// Where.
+pub(crate) struct MountEntry {
+    /// The mount point.
     pub(crate) mountpoint: PathBuf,
     /// The client configuration file of its cluster.
     pub(crate) source: PathBuf,
 }
 
-/// All mounts of Plumeria, in the order of the kernel's table.
-pub(crate) fn all() -> Outcome<Vec<Ours>> {
+/// All Plumeria mounts, in the order of the mount table.
+pub(crate) fn all() -> Outcome<Vec<MountEntry>> {
     let all = fuse::mounts().or_fail(Kind::Failed, || "cannot list the mounts".into())?;
-    let ours = all.into_iter().filter(fuse::Mounted::is_plumeria);
-    Ok(ours.map(|one| Ours { mountpoint: one.path, source: decode_source(&one.source) }).collect())
+    let mounts = all.into_iter().filter(fuse::Mounted::is_plumeria);
+    Ok(mounts
+        .map(|entry| MountEntry { mountpoint: entry.path, source: decode_source(&entry.source) })
+        .collect())
 }
 
-/// The innermost mount of ours that holds `path` (absolute, without links).
-pub(crate) fn holding(path: &Path) -> Outcome<Option<Ours>> {
-    let holders = all()?.into_iter().filter(|ours| path.starts_with(&ours.mountpoint));
-    Ok(holders.max_by_key(|ours| ours.mountpoint.components().count()))
+/// The innermost Plumeria mount that contains `path`, which must be canonical.
+pub(crate) fn containing(path: &Path) -> Outcome<Option<MountEntry>> {
+    let candidates = all()?.into_iter().filter(|mount| path.starts_with(&mount.mountpoint));
+    Ok(candidates.max_by_key(|mount| mount.mountpoint.components().count()))
 }
 
 /// The source string of a mount whose configuration file is `path`. A source must be text, so a

@@ -19,7 +19,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// or configuration file of the cluster, which the mount must not hide.
 ///
 /// A dead Plumeria mount passes and stays in place until [`remove_dead_mounts`]: while the daemon
-/// joins the cluster, programs get errors instead of writing to the directory underneath.
+/// connects to the cluster, programs get errors instead of writing to the directory underneath.
 pub(crate) fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
     if let Some(dead) = dead_mount(path)? {
         return Ok(dead.path);
@@ -42,7 +42,7 @@ pub(crate) fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
     }
     if mountpoint.join("plumeria.toml").is_file() && mountpoint.join("lock").is_file() {
         return Err(Failure::usage(format!(
-            "the mount point {shown} is a data directory of Plumeria: are the arguments swapped?"
+            "the mount point {shown} is a Plumeria data directory: are the arguments swapped?"
         )));
     }
     Ok(mountpoint)

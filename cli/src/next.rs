@@ -1,4 +1,5 @@
-//! `plumeria` as the next release would be: of one more version on the wire, in logs and on disks. For tests of upgrades.
+//! A stand-in for the next release in upgrade tests: `plumeria` with one more protocol and format
+//! version.
 
 fn main() -> std::process::ExitCode {
     plumeria_cli::plumeria()

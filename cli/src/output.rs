@@ -1,4 +1,4 @@
-//! How a command talks: tables and colour on a terminal, plain text in a pipe, JSON on request.
+//! Command output: colored tables on a terminal, plain text in a pipe, or JSON.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -8,6 +8,7 @@ use comfy_table::{Cell, Color, Table, presets};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) json: bool,
+    /// Standard output is a terminal and `NO_COLOR` is not set.
     terminal: bool,
     quiet: bool,
 }
@@ -18,24 +19,24 @@ impl Output {
         Self { json, terminal: std::io::stdout().is_terminal() && !plain, quiet: false }
     }
 
-    /// The same, without lines for people.
+    /// Suppresses text lines.
     pub(crate) fn quiet(self) -> Self {
         Self { quiet: true, ..self }
     }
 
-    /// This, or JSON if that is asked for after all.
+    /// Switches to JSON if `json` is set.
     pub(crate) fn or_json(self, json: bool) -> Self {
         Self { json: self.json || json, ..self }
     }
 
-    /// A line for people; nothing with `--json`.
+    /// Prints a line of text, unless `--json` is set.
     pub(crate) fn line(self, text: &str) {
         if !self.json && !self.quiet {
             print(text);
         }
     }
 
-    /// A heading for people.
+    /// Prints a heading, unless `--json` is set.
     pub(crate) fn heading(self, text: &str) {
         if self.terminal {
             self.line(&format!("\x1b[1m{text}\x1b[0m"));
@@ -44,14 +45,14 @@ impl Output {
         }
     }
 
-    /// JSON for scripts; nothing without `--json`.
+    /// Prints a JSON value if `--json` is set.
     pub(crate) fn json(self, value: &serde_json::Value) {
         if self.json {
             print(&value.to_string());
         }
     }
 
-    /// A table for people.
+    /// Prints a table, unless `--json` is set.
     pub(crate) fn table(self, header: &[&str], rows: Vec<Vec<String>>) {
         if self.json {
             return;
@@ -86,19 +87,19 @@ impl Output {
     }
 }
 
-/// Writes a line to standard output. A closed pipe is the reader's wish to hear no more.
+/// Writes a line to standard output. Errors are ignored, because the reader may close the pipe.
 fn print(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{text}");
     let _ = out.flush();
 }
 
-/// Bytes for people: `1.5 GiB`.
+/// Formats a size, for example `1.5 GiB`.
 pub(crate) fn bytes(count: u64) -> String {
     indicatif::BinaryBytes(count).to_string()
 }
 
-/// A span of time for people: `3.2 s`.
+/// Formats a duration, for example `3.2 s`.
 pub(crate) fn seconds(duration: std::time::Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }

@@ -1,8 +1,9 @@
-//! The roles, wired from the rooms: what `plumeria dev` runs in one process and the role commands
-//! run alone. A client reaches a service by a function call if it is in this process, by wire if
-//! not; it cannot tell which.
+//! Assembles each role from the library crates. `plumeria dev` runs all roles in one process, and
+//! the role commands run one each. A client uses the same interface for a service in its own
+//! process (function calls) and a remote one (RPC).
 
 mod access;
+mod admin;
 mod block;
 mod connection;
 mod coordinator;
@@ -17,22 +18,23 @@ use wire::{ClusterId, Identity, NodeId, Role, Versions};
 
 use crate::config::Client;
 
-/// What this build speaks, reads and writes. With the feature `next-version` it stands for the release that will
-/// come next, so that upgrades are tried before there is one.
+/// The protocol and format versions that this build supports. The feature `next-version` adds one,
+/// so that upgrades can be tested before the next release exists.
 const VERSIONS: Versions =
     if cfg!(feature = "next-version") { wire::VERSIONS.next() } else { wire::VERSIONS };
 
-/// A node of the cluster that `client` describes.
+/// The identity of `node` in the cluster that `client` describes.
 fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
     Identity { versions: VERSIONS, ..Identity::new(ClusterId(client.cluster), node, role) }
 }
 
-pub(crate) use access::{Access, Remote, change, chart, coordinators, servers, sessions};
+pub(crate) use access::{Access, Remote};
+pub(crate) use admin::{change, coordinators, map_view, servers, sessions};
 pub(crate) use block::BlockServer;
 pub(crate) use connection::ClientIdentity;
 pub(crate) use coordinator::{Coordinator, groups};
 pub(crate) use embedded::Embedded;
-pub(crate) use membership::{Known, registered};
+pub(crate) use membership::{Registration, registered};
 pub(crate) use mounted::Mounted;
 pub(crate) use rows::{CoordinatorRow, ServerRow, SessionRow};
 pub(crate) use worker::Worker;

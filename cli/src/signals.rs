@@ -1,4 +1,4 @@
-//! The signals that ask a daemon to shut down.
+//! The signals that ask a daemon to shut down or a command to stop.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -20,6 +20,19 @@ impl Shutdown {
         let signals = self.0.iter_mut().map(|signal| Box::pin(signal.recv()));
         futures_util::future::select_all(signals).await;
     }
+}
+
+/// Waits for SIGINT or SIGTERM.
+pub(crate) async fn interrupted() -> Outcome {
+    let context = || "cannot wait for signals".to_owned();
+    let mut terminate = signal(SignalKind::terminate()).or_fail(Kind::Failed, context)?;
+    let mut interrupt = signal(SignalKind::interrupt()).or_fail(Kind::Failed, context)?;
+    tokio::select! {
+        biased;
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(())
 }
 
 /// Whether the process was started with SIGHUP ignored, as `nohup` does.

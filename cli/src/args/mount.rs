@@ -22,9 +22,10 @@ pub(crate) struct Mount {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) cluster: PathBuf,
-    /// The directory to mount on. A dead Plumeria mount there is replaced.
+    /// Directory to mount on. A dead Plumeria mount there is replaced.
     pub(crate) mountpoint: PathBuf,
-    /// Return when the mount is usable; unmount later with `plumeria umount MOUNTPOINT`.
+    /// Run in the background and return once the mount is ready. Unmount with `plumeria umount
+    /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
     /// Mount options, separated by commas; --help lists them.
@@ -39,24 +40,23 @@ pub(crate) struct Mount {
     /// Print nothing on success.
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Set by `plumeria dev --processes`, which holds the data directory and stops what it started.
+    /// Set by `plumeria dev --processes`, which locks the data directory and manages this mount.
     #[arg(long, hide = true)]
     pub(crate) of_dev: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Umount {
-    /// The mount point.
+    /// Mount point to unmount.
     pub(crate) mountpoint: PathBuf,
-    /// Abort the kernel connection of a mount whose daemon does not answer; what it has not written
-    /// back is lost.
+    /// Abort the kernel connection, for a daemon that does not respond. Unwritten changes are lost.
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct UmountCall {
-    /// The number of the kernel's connection. Any other mount on the mount point is left alone.
+    /// ID of the kernel connection. Any other mount on the mount point is left alone.
     pub(crate) connection: u32,
     /// The mount point.
     pub(crate) mountpoint: PathBuf,
@@ -64,7 +64,7 @@ pub(crate) struct UmountCall {
 
 #[derive(Args, Debug)]
 pub(crate) struct SyncMounts {
-    /// Mount points, or paths inside mounts. Without any: all Plumeria mounts of this machine.
+    /// Mount points or paths inside mounts [default: all Plumeria mounts on this machine].
     #[arg(value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
 }

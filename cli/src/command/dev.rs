@@ -1,33 +1,36 @@
-//! `plumeria dev`: a whole cluster on one data directory, in this process, in several, or in the
-//! background.
+//! `plumeria dev`: runs a whole cluster on one data directory, in one process or several, in the
+//! foreground or the background.
+
+mod supervisor;
 
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
-    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
 use world::World;
 
+use self::supervisor::Supervisor;
 use crate::{
     args::Dev,
     config,
     datadir::DataDir,
     failure::{Kind, OrFail as _, Outcome},
-    launch::{self, Life},
-    mountpoint,
+    launch::{self, Lifetime},
     mount_options::MountOptions,
+    mountpoint,
     output::{self, Output},
     role::{ClientIdentity, Embedded, Mounted},
     signals::Shutdown,
 };
 
-/// Starts the same command in the background and returns when the mount is usable.
+/// Starts the same command in the background and returns when the mount is ready.
 pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
-    // Opening it here tells what is wrong with it, makes it, and lets the lock go again.
+    // Create and validate the directory here, where errors reach the user. Then release its lock
+    // for the child.
     let dir = DataDir::open(world, dev)?;
     let (root, run, layout) = (dir.root.clone(), dir.run(), dir.layout.clone());
     drop(dir);
@@ -37,8 +40,9 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
         arguments.push("--processes".into());
     }
     arguments.extend(["--timeout".into(), humantime::format_duration(timeout).to_string().into()]);
-    let pid = launch::start(&arguments, &run.join("dev.log"), Life::Free, timeout)?.leave();
-    screen(output, &root, &mountpoint, layout.coordinators, begun.elapsed());
+    let pid =
+        launch::start(&arguments, &run.join("dev.log"), Lifetime::Independent, timeout)?.detach();
+    print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
     output.line(&format!("stop:    plumeria stop {}", dev.dir.display()));
     output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid}));
     Ok(())
@@ -46,10 +50,10 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
 
 /// Runs every role in this process.
 pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
     let dir = DataDir::open(world, dev)?;
-    let pid_file = prepare(&dir)?;
+    let pid_file = write_run_files(&dir)?;
     let embedded = Embedded::start(world, &dir).await?;
     let identity = ClientIdentity::mount(&mountpoint, true);
     let mounted = Mounted::start(
@@ -70,9 +74,15 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
         }
     };
     let workers = embedded.workers(world, &dir, &mounted).await?;
-    launch::tell_ready();
+    launch::report_ready();
     if !launch::is_background() {
-        screen(output, &dir.root, &mountpoint, dir.layout.coordinators, begun.elapsed());
+        print_summary(
+            output,
+            &dir.root,
+            &mountpoint,
+            dir.layout.coordinators,
+            started_at.elapsed(),
+        );
         output.line("stop:    Ctrl-C");
     }
     tokio::select! {
@@ -97,8 +107,8 @@ fn check_mountpoint(dev: &Dev) -> Outcome<PathBuf> {
     Ok(mountpoint)
 }
 
-/// The files by which other processes find the cluster.
-fn prepare(dir: &DataDir) -> Outcome<PathBuf> {
+/// Writes the files through which other processes find the cluster. Returns the pid file.
+fn write_run_files(dir: &DataDir) -> Outcome<PathBuf> {
     config::write(&dir.client_file(), &dir.client())?;
     let pid_file = dir.run().join("dev.pid");
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
@@ -106,47 +116,59 @@ fn prepare(dir: &DataDir) -> Outcome<PathBuf> {
     Ok(pid_file)
 }
 
-/// One clear screenful.
-fn screen(output: Output, root: &Path, mountpoint: &Path, coordinators: u8, took: Duration) {
+/// Prints where the cluster is and which commands to try next.
+fn print_summary(
+    output: Output,
+    root: &Path,
+    mountpoint: &Path,
+    coordinators: u8,
+    elapsed: Duration,
+) {
     let dir = root.display();
     output.heading(&format!(
-        "Plumeria is mounted on {} (usable after {})",
+        "Plumeria is mounted on {} (ready in {})",
         mountpoint.display(),
-        output::seconds(took)
+        output::seconds(elapsed)
     ));
     output.line(&format!("data:    {dir}"));
     output.line(&format!(
         "roles:   {coordinators} coordinator(s), 3 block servers, 1 mount, 2 workers"
     ));
-    output.line(&format!("mount it again:  plumeria mount {dir} OTHER_MOUNTPOINT"));
-    output.line(&format!("look at it:      plumeria status {dir}"));
+    output.line(&format!("mount again:     plumeria mount {dir} OTHER_MOUNTPOINT"));
+    output.line(&format!("show status:     plumeria status {dir}"));
     output.line(&format!(
         "count words:     plumeria mr run wordcount {0}/INPUT {0}/OUTPUT",
         mountpoint.display()
     ));
 }
 
-/// Runs every role as a process of its own and keeps them running.
+/// Runs every role in its own process, and restarts those that exit.
 pub(crate) async fn processes(
     world: &World,
     dev: &Dev,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
     let dir = DataDir::open(world, dev)?;
-    let pid_file = prepare(&dir)?;
-    let mut family = Family::default();
-    let started = family.start(&dir, &mountpoint, timeout);
+    let pid_file = write_run_files(&dir)?;
+    let mut supervisor = Supervisor::default();
+    let started = supervisor.start(&dir, &mountpoint, timeout);
     if let Err(failure) = started {
-        family.stop(timeout);
+        supervisor.stop(timeout);
         return Err(failure);
     }
     let mut shutdown = Shutdown::listen()?;
-    launch::tell_ready();
+    launch::report_ready();
     if !launch::is_background() {
-        screen(output, &dir.root, &mountpoint, dir.layout.coordinators, begun.elapsed());
+        print_summary(
+            output,
+            &dir.root,
+            &mountpoint,
+            dir.layout.coordinators,
+            started_at.elapsed(),
+        );
         output.line("stop:    Ctrl-C");
     }
     loop {
@@ -156,199 +178,14 @@ pub(crate) async fn processes(
             () = shutdown.requested() => break,
             () = pause => {}
         }
-        if let Err(failure) = family.follow(&dir, timeout) {
+        if let Err(failure) = supervisor.sync_block_servers(&dir, timeout) {
             tracing::error!("{:#}", failure.error);
         }
-        if family.mend(timeout) {
+        if supervisor.restart_exited(timeout) {
             break;
         }
     }
-    family.stop(timeout);
+    supervisor.stop(timeout);
     let _ = std::fs::remove_file(pid_file);
     Ok(())
-}
-
-/// A role in a process of its own.
-struct Member {
-    arguments: Vec<OsString>,
-    log: PathBuf,
-    process: Process,
-}
-
-/// What is known of a member's process.
-enum Process {
-    None,
-    /// It was started again and has not said yet that it is ready.
-    Starting(JoinHandle<Outcome<launch::Started>>),
-    Running(launch::Started),
-}
-
-/// All processes, in the order in which they start; they stop in the opposite order.
-#[derive(Default)]
-struct Family(Vec<Member>);
-
-impl Family {
-    fn start(&mut self, dir: &DataDir, mountpoint: &Path, timeout: Duration) -> Outcome {
-        let run = dir.run();
-        for config in dir.coordinators() {
-            let file = run.join(format!("coordinator-{}.toml", config.node));
-            config::write(&file, &config)?;
-            self.plan("coordinator", &file);
-        }
-        for config in dir.blocks() {
-            let file = run.join(format!("block-{}.toml", config.node));
-            config::write(&file, &config)?;
-            self.plan("block", &file);
-        }
-        let name = mountpoint.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        self.0.push(Member {
-            arguments: vec![
-                "mount".into(),
-                "--of-dev".into(),
-                dir.client_file().into(),
-                mountpoint.into(),
-            ],
-            log: run.join(format!("mount-{name}.log")),
-            process: Process::None,
-        });
-        for config in dir.workers() {
-            let file = run.join(format!("worker-{}.toml", config.node));
-            config::write(&file, &config)?;
-            self.plan("worker", &file);
-        }
-        // Coordinators and block servers need each other's majority, so none waits for the next.
-        // Clients start afterwards, so that a server's failure is reported without their timeout.
-        for roles in [["coordinator", "block"], ["mount", "worker"]] {
-            std::thread::scope(|scope| {
-                let members =
-                    self.0.iter_mut().filter(|member| roles.iter().any(|role| member.is(role)));
-                let starts: Vec<_> =
-                    members.map(|member| scope.spawn(move || member.start(timeout))).collect();
-                starts.into_iter().try_for_each(|start| start.join().unwrap_or(Ok(())))
-            })?;
-        }
-        Ok(())
-    }
-
-    fn plan(&mut self, role: &str, file: &Path) {
-        let arguments = vec![role.into(), "--config".into(), file.into()];
-        self.0.push(Member { arguments, log: file.with_extension("log"), process: Process::None });
-    }
-
-    /// Starts block servers that were added and stops those that were removed.
-    fn follow(&mut self, dir: &DataDir, timeout: Duration) -> Outcome {
-        let run = dir.run();
-        let file = |node: u64| run.join(format!("block-{node}.toml"));
-        let blocks = dir.blocks();
-        let wanted: Vec<OsString> = blocks.iter().map(|block| file(block.node).into()).collect();
-        let gone = |member: &mut Member| {
-            member.is("block") && member.arguments.last().is_some_and(|last| !wanted.contains(last))
-        };
-        for member in self.0.extract_if(.., gone) {
-            member.stop(timeout);
-        }
-        for block in blocks {
-            let file = file(block.node);
-            let runs = |member: &Member| {
-                member.arguments.last().is_some_and(|last| last.as_os_str() == file.as_os_str())
-            };
-            if !self.0.iter().any(runs) {
-                config::write(&file, &block)?;
-                self.plan("block", &file);
-            }
-        }
-        Ok(())
-    }
-
-    /// Starts servers again that have ended, without waiting for them: a worker is not usable before
-    /// the block servers are, and one of those may end meanwhile. Says whether the mount has ended:
-    /// then all is over.
-    fn mend(&mut self, timeout: Duration) -> bool {
-        for member in &mut self.0 {
-            if member.has_ended() {
-                if member.is_mount() {
-                    return true;
-                }
-                tracing::warn!("{} has ended; starting it again", member.log.display());
-                member.start_again(timeout);
-            }
-        }
-        false
-    }
-
-    fn stop(&mut self, timeout: Duration) {
-        // Clients first, so that they can write back; then block servers; coordinators last.
-        for roles in [&["mount", "worker"][..], &["block"], &["coordinator"]] {
-            let group: Vec<_> =
-                self.0.extract_if(.., |member| roles.iter().any(|role| member.is(role))).collect();
-            std::thread::scope(|scope| {
-                for member in group {
-                    scope.spawn(move || member.stop(timeout));
-                }
-            });
-        }
-    }
-}
-
-impl Member {
-    fn start(&mut self, timeout: Duration) -> Outcome {
-        self.process =
-            Process::Running(launch::start(&self.arguments, &self.log, Life::Tied, timeout)?);
-        Ok(())
-    }
-
-    /// Starts it in the background; [`Member::has_ended`] hears how that went.
-    fn start_again(&mut self, timeout: Duration) {
-        let (arguments, log) = (self.arguments.clone(), self.log.clone());
-        self.process = Process::Starting(std::thread::spawn(move || {
-            launch::start(&arguments, &log, Life::Tied, timeout)
-        }));
-    }
-
-    /// Whether nothing runs, and nothing is being started.
-    fn has_ended(&mut self) -> bool {
-        if let Process::Starting(thread) = &self.process
-            && !thread.is_finished()
-        {
-            return false;
-        }
-        self.process = match std::mem::replace(&mut self.process, Process::None) {
-            Process::Starting(thread) => match thread.join() {
-                Ok(Ok(started)) => Process::Running(started),
-                Ok(Err(failure)) => {
-                    tracing::error!("{:#}", failure.error);
-                    Process::None
-                }
-                Err(_) => Process::None,
-            },
-            known => known,
-        };
-        match &mut self.process {
-            Process::Running(started) => started.has_ended(),
-            Process::None | Process::Starting(_) => true,
-        }
-    }
-
-    fn stop(self, timeout: Duration) {
-        let started = match self.process {
-            Process::None => return,
-            Process::Running(started) => started,
-            Process::Starting(thread) => {
-                if let Some(pid) = launch::read_pid(&self.log.with_extension("pid")) {
-                    launch::signal(pid, rustix::process::Signal::TERM);
-                }
-                let Ok(Ok(started)) = thread.join() else { return };
-                started
-            }
-        };
-        started.stop(timeout);
-    }
-
-    fn is(&self, role: &str) -> bool {
-        self.arguments.first().is_some_and(|first| first == role)
-    }
-
-    fn is_mount(&self) -> bool {
-        self.is("mount")
-    }
 }

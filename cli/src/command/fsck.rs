@@ -1,6 +1,7 @@
-//! `plumeria fsck`: a check of the volume that only reads. It holds the locks of what it looks at
-//! shared: mounts write back what they have, dead ones are recovered, and nobody changes anything
-//! until the check is over.
+//! `plumeria fsck`: checks the volume and repairs nothing.
+//!
+//! The check holds shared locks on everything it reads. So live mounts write back their changes,
+//! dead mounts are recovered, and writers wait until the check ends.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,8 +18,8 @@ use crate::{
     role::{Access, ClientIdentity, Remote},
 };
 
-/// The check keeps nothing under its locks, so it can let them go at any time; what it has read by
-/// then may be a mixture, which it says.
+/// The check caches nothing under its locks, so a revocation needs no work. After one, the check
+/// may have read an inconsistent state, and it reports that.
 struct Reader;
 
 #[async_trait]
@@ -37,38 +38,39 @@ pub(crate) async fn run(
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
     let check = check(world, &access, timeout);
     let report = client::abort_if_suspended(world, &access.services.map, check).await?;
-    tell(&report, output);
+    print_report(&report, output);
     if report.is_clean() {
         return Ok(());
     }
     Err(Failure::new(
         Kind::Damage,
-        format!("{} damaged places; nothing was changed", report.damage),
+        format!("the check found {} damaged item(s); nothing was repaired", report.damage),
     ))
 }
 
 async fn check(world: &World, access: &Access, timeout: Duration) -> Outcome<Report> {
     let open = access.services.open_session(world, ClientIdentity::tool("fsck").session());
     let clerk = world.until(world.clock.now() + timeout, open);
-    let silent = || "the cluster does not answer: is it running?".into();
-    let clerk = clerk.await.or_fail(Kind::Unreachable, silent)??;
+    let unreachable = || "the cluster is unreachable: is it running?".into();
+    let clerk = clerk.await.or_fail(Kind::Unreachable, unreachable)??;
     let disk = access.services.open_disk(world, clerk.session(), None).await?;
     clerk.attach(Arc::new(Reader), Some(fs::Recovery::new(world.clone(), disk.clone())));
     let checked = fs::check::check(disk, Some(&*clerk)).await;
     let closed = world.until(world.clock.now() + timeout, clerk.close()).await;
     closed
-        .or_fail(Kind::Unreachable, || "cannot end the session".into())?
-        .or_fail(Kind::Unreachable, || "cannot end the session".into())?;
+        .or_fail(Kind::Unreachable, || "cannot close the session".into())?
+        .or_fail(Kind::Unreachable, || "cannot close the session".into())?;
     match checked {
         Err(fs::Error::Lock(error)) => Err(error).or_fail(Kind::Unreachable, || {
-            "cannot bring the mounts to rest: `plumeria status` shows which one does not answer"
+            "cannot lock the volume against the mounts: `plumeria status` shows which mount \
+             is unresponsive"
                 .into()
         }),
         checked => checked.or_fail(Kind::Failed, || "cannot check the volume".into()),
     }
 }
 
-fn tell(report: &Report, output: Output) {
+fn print_report(report: &Report, output: Output) {
     let Counts { files, directories, symlinks, others, orphans, entries, bytes, runs, .. } =
         report.counts;
     output.json(&serde_json::json!({
@@ -86,12 +88,13 @@ fn tell(report: &Report, output: Output) {
         "runs": runs,
     }));
     for finding in &report.findings {
-        let word = if finding.is_damage() { "damage" } else { "note" };
-        output.line(&format!("{word}: {finding}"));
+        let severity = if finding.is_damage() { "damage" } else { "note" };
+        output.line(&format!("{severity}: {finding}"));
     }
     let size = output::bytes(bytes);
     output.line(&format!(
-        "{files} files ({size}), {directories} directories, {symlinks} symlinks, {others} others, {entries} names, {orphans} orphans"
+        "{files} files ({size}), {directories} directories, {symlinks} symlinks, {others} \
+         special files, {entries} directory entries, {orphans} orphans"
     ));
     if report.is_clean() {
         output.line("clean");

@@ -1,5 +1,5 @@
-//! `plumeria locks groups` and `plumeria locks move`: where the lock groups lie, how busy each is, and
-//! how one goes elsewhere. Without either word, who holds what.
+//! `plumeria locks groups` and `plumeria locks move`: show and change the assignment of lock groups
+//! to shards. Also dispatches plain `plumeria locks`.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use crate::{
     output::Output,
 };
 
-/// Between two looks at a move that is under way.
-const PAUSE: Duration = Duration::from_millis(20);
+/// How often a move in progress is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) async fn run(world: &World, what: Locks, timeout: Duration, output: Output) -> Outcome {
-    match (what.what, what.cluster) {
+pub(crate) async fn run(world: &World, args: Locks, timeout: Duration, output: Output) -> Outcome {
+    match (args.command, args.cluster) {
         (Some(LockGroups::Groups(cluster)), _) => show(world, &cluster, timeout, output).await,
-        (Some(LockGroups::Move(asked)), _) => start_move(world, &asked, timeout, output).await,
+        (Some(LockGroups::Move(request)), _) => start_move(world, &request, timeout, output).await,
         (None, Some(cluster)) => {
             locks::locks(world, &Cluster { cluster: cluster.into() }, timeout, output).await
         }
-        (None, None) => Err(Failure::usage("which cluster?")),
+        (None, None) => Err(Failure::usage("the CLUSTER argument is required")),
     }
 }
 
@@ -39,24 +39,24 @@ async fn show(world: &World, cluster: &Cluster, timeout: Duration, output: Outpu
         .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     let groups: Vec<Value> = rows.iter().map(row_json).collect();
     output.json(&json!({ "shards": count, "groups": groups }));
-    output.heading(&format!("{} lock groups over {count} shard(s)", rows.len()));
-    let header = ["group", "shard", "move", "spans held", "waiting", "asked", "goes to"];
+    output.heading(&format!("{} lock groups on {count} shard(s)", rows.len()));
+    let header = ["group", "shard", "last move", "spans held", "waiters", "requests", "moving to"];
     output.table(&header, rows.iter().map(cells).collect());
     Ok(())
 }
 
 async fn start_move(
     world: &World,
-    asked: &MoveGroup,
+    request: &MoveGroup,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let service = service(world, &asked.cluster)?;
-    let Some(group) = LockGroup::new(asked.group) else {
+    let service = service(world, &request.cluster)?;
+    let Some(group) = LockGroup::new(request.group) else {
         let last = LockGroup::COUNT - 1;
-        return Err(Failure::usage(format!("there is no such lock group: they are 0 to {last}")));
+        return Err(Failure::usage(format!("no such lock group: valid groups are 0 to {last}")));
     };
-    let (deadline, to) = (world.clock.now() + timeout, Shard(asked.shard));
+    let (deadline, to) = (world.clock.now() + timeout, Shard(request.shard));
     let reply = service
         .direct(GroupCommand::Move { group, to }, deadline)
         .await
@@ -67,10 +67,11 @@ async fn start_move(
         return Err(Failure::new(
             Kind::Failed,
             format!(
-                "group {} cannot go to shard {}: there are {count} shards (0 to {}), and a group that \
-                 is on its way elsewhere must arrive first (see `plumeria locks groups`)",
-                asked.group,
-                asked.shard,
+                "cannot move group {} to shard {}: the cluster has {count} shard(s) (0 to \
+                 {}), and an earlier move of the group must finish first (see `plumeria locks \
+                 groups`)",
+                request.group,
+                request.shard,
                 count.saturating_sub(1)
             ),
         ));
@@ -78,17 +79,18 @@ async fn start_move(
     while world.clock.now() < deadline {
         let assignment =
             service.groups(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
-        let there = |row: &&GroupRow| row.group == group && row.moving.is_none();
-        if let Some(row) = assignment.groups.iter().find(there) {
-            output.json(&json!({ "group": asked.group, "shard": row.shard.0, "move": row.by.0 }));
-            output.line(&format!("group {} is served by shard {}", asked.group, row.shard.0));
+        let has_arrived = |row: &&GroupRow| row.group == group && row.moving.is_none();
+        if let Some(row) = assignment.groups.iter().find(has_arrived) {
+            output.json(&json!({ "group": request.group, "shard": row.shard.0, "move": row.by.0 }));
+            output.line(&format!("group {} is served by shard {}", request.group, row.shard.0));
             return Ok(());
         }
-        world.clock.sleep(PAUSE).await;
+        world.clock.sleep(POLL_INTERVAL).await;
     }
     Err(Failure::new(
         Kind::Unreachable,
-        "the move is recorded and goes on, but it was not done in time: see `plumeria locks groups`",
+        "timed out waiting for the move, which continues in the background: see `plumeria \
+         locks groups`",
     ))
 }
 

@@ -1,4 +1,4 @@
-//! `plumeria locks` and `plumeria sessions`: who holds what, who waits for whom, and since when.
+//! `plumeria locks` and `plumeria sessions`: show the lock table and the sessions.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use crate::{
 };
 
 pub(super) const UNREACHABLE: &str =
-    "the lock service does not answer: is the cluster running, and a majority of its coordinators?";
+    "the lock service is unreachable: is a majority of the coordinators running?";
 
-/// Who holds what, and who waits.
+/// Prints the held locks, their waiters, and the advisory locks.
 pub(crate) async fn locks(
     world: &World,
     cluster: &Cluster,
@@ -35,7 +35,7 @@ pub(crate) async fn locks(
     output.json(&json!({
         "locks": rows.locks.iter().map(lock_json).collect::<Vec<_>>(),
         "waiters": rows.waiters.iter().map(waiter_json).collect::<Vec<_>>(),
-        "advisory": rows.claims.iter().map(claim_json).collect::<Vec<_>>(),
+        "advisory": rows.claims.iter().map(advisory_json).collect::<Vec<_>>(),
         "more": rows.cut,
     }));
     output.heading("held");
@@ -45,21 +45,21 @@ pub(crate) async fn locks(
     );
     output.heading("waiting");
     output.table(
-        &["session", "from", "to", "mode", "for sessions", "waits for"],
+        &["session", "from", "to", "mode", "blocked by", "waited"],
         rows.waiters.iter().map(waiter_cells).collect(),
     );
     output.heading("advisory");
     output.table(
         &["session", "file", "process", "call", "from byte", "to byte", "mode", "state"],
-        rows.claims.iter().map(claim_cells).collect(),
+        rows.claims.iter().map(advisory_cells).collect(),
     );
     if rows.cut {
-        output.line("  (there are more than are shown)");
+        output.line("  (list truncated)");
     }
     Ok(())
 }
 
-/// The sessions, dead ones too.
+/// Prints the sessions, including expired ones that have not been recovered yet.
 pub(crate) async fn sessions(
     world: &World,
     cluster: &Cluster,
@@ -72,7 +72,17 @@ pub(crate) async fn sessions(
         .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     output.json(&json!({ "sessions": rows.iter().map(session_json).collect::<Vec<_>>() }));
     output.table(
-        &["session", "kind", "state", "lease left", "spans", "names", "waits", "flushing", "owner"],
+        &[
+            "session",
+            "kind",
+            "state",
+            "lease left",
+            "spans",
+            "names",
+            "waiting",
+            "revoking",
+            "owner",
+        ],
         rows.iter().map(session_cells).collect(),
     );
     Ok(())
@@ -93,12 +103,12 @@ const fn mode(mode: Mode) -> &'static str {
     }
 }
 
-/// The last name of a span, which people read more easily than the one behind it.
+/// The last name in `span`, which is easier to read than its exclusive end.
 fn last(span: Span) -> String {
     lockservice::Name(span.end().0 - 1).to_string()
 }
 
-fn list(sessions: impl Iterator<Item = u64>) -> String {
+fn join_sessions(sessions: impl Iterator<Item = u64>) -> String {
     let all: Vec<String> = sessions.map(|session| session.to_string()).collect();
     if all.is_empty() { "-".to_owned() } else { all.join(" ") }
 }
@@ -109,7 +119,7 @@ fn lock_cells(row: &LockRow) -> Vec<String> {
         row.span.start().to_string(),
         last(row.span),
         first.map_or("-", |owner| mode(owner.mode)).to_owned(),
-        list(row.owners.iter().map(|owner| owner.session.0)),
+        join_sessions(row.owners.iter().map(|owner| owner.session.0)),
         first.map_or_else(String::new, |owner| owner.grant.0.to_string()),
         row.held.map_or_else(|| "-".to_owned(), output::seconds),
     ]
@@ -121,21 +131,21 @@ fn waiter_cells(row: &WaiterRow) -> Vec<String> {
         row.need.start().to_string(),
         last(row.need),
         mode(row.mode).to_owned(),
-        list(row.on.iter().map(|session| session.0)),
+        join_sessions(row.on.iter().map(|session| session.0)),
         output::seconds(row.waited),
     ]
 }
 
 /// The system call that took an advisory lock. Version 4 mounts lock `WHOLE` for both.
-const fn call(stretch: Stretch) -> &'static str {
-    match stretch {
+const fn call(range: Stretch) -> &'static str {
+    match range {
         Stretch::FLOCK => "flock",
         Stretch::WHOLE => "unknown",
         _ => "fcntl",
     }
 }
 
-fn claim_cells(row: &ClaimRow) -> Vec<String> {
+fn advisory_cells(row: &ClaimRow) -> Vec<String> {
     let claim = &row.claim;
     vec![
         row.session.0.to_string(),
@@ -145,11 +155,11 @@ fn claim_cells(row: &ClaimRow) -> Vec<String> {
         claim.stretch.shown().first().to_string(),
         claim.stretch.shown().last().to_string(),
         claim.mode.map_or("-", mode).to_owned(),
-        if row.waits { "waits" } else { "held" }.to_owned(),
+        if row.waits { "waiting" } else { "held" }.to_owned(),
     ]
 }
 
-fn claim_json(row: &ClaimRow) -> Value {
+fn advisory_json(row: &ClaimRow) -> Value {
     let claim = &row.claim;
     json!({
         "session": row.session.0,

@@ -1,5 +1,5 @@
-//! `plumeria mount`: joins a cluster and mounts it, in front or in the background; or changes the
-//! flags of an existing mount.
+//! `plumeria mount`: mounts a cluster in the foreground or the background, or changes the flags of
+//! an existing mount.
 
 use std::{
     ffi::OsString,
@@ -15,17 +15,18 @@ use crate::{
     config::{self, Client},
     control,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    launch::{self, Life},
-    logs, mountpoint,
+    launch::{self, Lifetime},
+    logs,
     mount_options::MountOptions,
+    mountpoint,
     output::Output,
     role::{ClientIdentity, Mounted, Remote},
 };
 
-/// A checked request for a new mount.
+/// A validated request for a new mount.
 struct Plan {
     options: MountOptions,
-    /// The client configuration file; it names the cluster in the kernel's table of mounts.
+    /// The client configuration file. It identifies the cluster in the kernel's mount table.
     source: PathBuf,
     client: Client,
     mountpoint: PathBuf,
@@ -67,7 +68,7 @@ fn report_fake(mountpoint: &Path, output: Output) {
     output.json(&serde_json::json!({"mountpoint": mountpoint.to_string_lossy(), "fake": true}));
 }
 
-/// Starts the same command in the background and returns when the mount is usable.
+/// Starts the same command in the background and returns when the mount is ready.
 fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outcome {
     let mut arguments: Vec<OsString> =
         vec!["mount".into(), plan.source.clone().into(), plan.mountpoint.clone().into()];
@@ -75,7 +76,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
     let log = logs::for_mount(&plan.source, &plan.mountpoint)?;
-    let pid = launch::start(&arguments, &log, Life::Free, timeout)?.leave();
+    let pid = launch::start(&arguments, &log, Lifetime::Independent, timeout)?.detach();
     let shown = plan.mountpoint.to_string_lossy();
     output.line(&format!(
         "mounted on {shown} (process {pid}); unmount with: plumeria umount {shown}"
@@ -102,7 +103,7 @@ async fn serve(
     let identity = ClientIdentity::mount(mountpoint, of_dev);
     let (mounted, mut shutdown) =
         Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;
-    launch::tell_ready();
+    launch::report_ready();
     if !launch::is_background() {
         output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));
     }
@@ -114,11 +115,11 @@ async fn serve(
     mounted.stop(timeout).await
 }
 
-/// Replaces the flags of an existing mount. The daemon learns of them from the mount table.
+/// Replaces the flags of an existing mount. The daemon reads the new flags from the mount table.
 fn remount(mount: &Mount, options: &MountOptions, timeout: Duration, output: Output) -> Outcome {
     let shown = mount.mountpoint.display();
     let Some(mounted) = mountpoint::plumeria_mount(&mount.mountpoint)? else {
-        return Err(Failure::usage(format!("{shown} is no mount point of Plumeria")));
+        return Err(Failure::usage(format!("{shown} is not a Plumeria mount point")));
     };
     let cannot = || format!("cannot remount {shown}");
     let daemon = control::daemon(&mounted.path, timeout).or_fail(Kind::Failed, cannot)?;
@@ -146,7 +147,7 @@ fn remount(mount: &Mount, options: &MountOptions, timeout: Duration, output: Out
     })?;
     if options.read_only {
         control::sync(&mounted.path, timeout)
-            .or_fail(Kind::Failed, || format!("{shown} is read-only now, but not written back"))?;
+            .or_fail(Kind::Failed, || format!("{shown} is now read-only, but write-back failed"))?;
     }
     output.line(&format!("remounted {shown} {}", if options.read_only { "ro" } else { "rw" }));
     output.json(&serde_json::json!({"remounted": mounted.path.to_string_lossy()}));

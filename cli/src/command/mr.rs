@@ -1,16 +1,16 @@
-//! `plumeria mr`: runs MapReduce jobs, on a cluster or on the files of this machine, and shows how far they are.
+//! `plumeria mr`: runs MapReduce jobs on a cluster or on local files, and shows their progress.
 
 mod jobs;
 mod paths;
-mod run;
 mod report;
+mod run;
 mod streaming;
 
 use std::time::Duration;
 
 use world::World;
 
-pub(crate) use run::{Own, run_own};
+pub(crate) use run::{NativeJob, run_custom};
 
 use crate::{
     args::Mr,
@@ -28,7 +28,7 @@ pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: 
     }
 }
 
-/// What kind of failure an error of a job is.
+/// Maps a job's error to an exit code.
 fn kind(error: &mapreduce::Error) -> Kind {
     match error {
         mapreduce::Error::Spec(_) | mapreduce::Error::NoJob(_) => Kind::Usage,

@@ -1,5 +1,5 @@
-//! `plumeria raft`: the consensus groups of the coordinators, seen and changed by an operator. Which
-//! node leads is found by asking all that are known, those that a group itself names included.
+//! `plumeria raft`: shows and changes the coordinators' Raft groups. The leader is found by
+//! querying every configured coordinator and every member that those report.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,10 +16,10 @@ use crate::{
     role::{Remote, groups},
 };
 
-/// How long one coordinator may be silent.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two rounds of looking for the leader.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The timeout of a status request to one coordinator.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two attempts to find the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(
     world: &World,
@@ -29,122 +29,123 @@ pub(crate) async fn run(
 ) -> Outcome {
     let deadline = world.clock.now() + timeout;
     match command {
-        Raft::Status(group) => status(&Operator::new(world, group, deadline)?, group, output).await,
+        Raft::Status(group) => status(&Admin::new(world, group, deadline)?, group, output).await,
         Raft::Transfer(node) => {
-            let operator = Operator::new(world, &node.group, deadline)?;
-            let order = |_: &Known| Ok(Order::Transfer(NodeId(node.node)));
-            operator.order_all(node, "leads", order, output).await
+            let admin = Admin::new(world, &node.group, deadline)?;
+            let request = |_: &Survey| Ok(Order::Transfer(NodeId(node.node)));
+            admin.execute_all(node, "is the leader", request, output).await
         }
         Raft::Add(add) => {
-            let operator = Operator::new(world, &add.node.group, deadline)?;
+            let admin = Admin::new(world, &add.node.group, deadline)?;
             let id = NodeId(add.node.node);
-            let order = |known: &Known| {
-                let address = add.address.clone().or_else(|| known.addresses.get(&id).cloned());
+            let request = |survey: &Survey| {
+                let address = add.address.clone().or_else(|| survey.addresses.get(&id).cloned());
                 let address = address.ok_or_else(|| {
                     Failure::usage(format!(
-                        "where is coordinator {id} reached? It is not in the configuration of \
-                         this cluster: give --address"
+                        "the address of coordinator {id} is not in the cluster's \
+                         configuration: pass --address"
                     ))
                 })?;
                 Ok(Order::Change(Change::Add { node: id, address: address.to_string() }))
             };
-            operator.order_all(&add.node, "is a member", order, output).await
+            admin.execute_all(&add.node, "is a member", request, output).await
         }
         Raft::Remove(node) => {
-            let operator = Operator::new(world, &node.group, deadline)?;
-            let order = |_: &Known| Ok(Order::Change(Change::Remove(NodeId(node.node))));
-            operator.order_all(node, "is no member any more", order, output).await
+            let admin = Admin::new(world, &node.group, deadline)?;
+            let request = |_: &Survey| Ok(Order::Change(Change::Remove(NodeId(node.node))));
+            admin.execute_all(node, "was removed", request, output).await
         }
     }
 }
 
-/// The groups that are meant, with their names.
-fn chosen(client: &Client, group: &RaftGroup) -> Outcome<Vec<(GroupId, String)>> {
+/// The groups that `--group` selects, with their names.
+fn selected_groups(client: &Client, group: &RaftGroup) -> Outcome<Vec<(GroupId, String)>> {
     let all = groups(client.lock_shards);
     let Some(wanted) = &group.group else { return Ok(all) };
-    let is_it = |(id, name): &&(GroupId, String)| name == wanted || id.to_string() == *wanted;
-    match all.iter().find(is_it) {
+    let is_wanted = |(id, name): &&(GroupId, String)| name == wanted || id.to_string() == *wanted;
+    match all.iter().find(is_wanted) {
         Some(found) => Ok(vec![found.clone()]),
         None => Err(Failure::usage(format!(
-            "there is no group {wanted:?}: the groups are {}",
+            "unknown Raft group {wanted:?}; the groups are {}",
             all.into_iter().map(|(_, name)| name).collect::<Vec<_>>().join(", ")
         ))),
     }
 }
 
-/// What was found out about the coordinators.
+/// The state of the coordinators, as collected by one round of queries.
 #[derive(Default)]
-struct Known {
+struct Survey {
     addresses: BTreeMap<NodeId, Address>,
-    looks: BTreeMap<NodeId, Vec<Look>>,
+    /// The status of each group on each coordinator that replied.
+    replies: BTreeMap<NodeId, Vec<Look>>,
 }
 
-impl Known {
-    fn look(&self, node: NodeId, group: GroupId) -> Option<&Look> {
-        self.looks.get(&node)?.iter().find(|look| look.status.group == group)
+impl Survey {
+    fn reply(&self, node: NodeId, group: GroupId) -> Option<&Look> {
+        self.replies.get(&node)?.iter().find(|reply| reply.status.group == group)
     }
 
-    /// Who leads the group, in the newest term that anybody knows of.
+    /// The leader of `group` with the highest term.
     fn leader(&self, group: GroupId) -> Option<&Look> {
-        let looks = self.looks.values().flatten();
-        let leading = looks.filter(|look| {
-            look.status.group == group && matches!(look.status.role, State::Leader { .. })
+        let replies = self.replies.values().flatten();
+        let leaders = replies.filter(|reply| {
+            reply.status.group == group && matches!(reply.status.role, State::Leader { .. })
         });
-        leading.max_by_key(|look| look.status.term)
+        leaders.max_by_key(|reply| reply.status.term)
     }
 }
 
-/// Somebody who asks the coordinators of one cluster.
-struct Operator<'a> {
+/// Sends administrative requests to the coordinators of one cluster.
+struct Admin<'a> {
     world: &'a World,
     client: Client,
     me: Identity,
     deadline: Time,
 }
 
-impl<'a> Operator<'a> {
+impl<'a> Admin<'a> {
     fn new(world: &'a World, group: &RaftGroup, deadline: Time) -> Outcome<Self> {
         let client = Client::find(&group.cluster)?;
         let me = Remote::new(world, &client, Role::Tool, 0)?.me;
         Ok(Self { world, client, me, deadline })
     }
 
-    /// Asks all coordinators, and those that they name.
-    async fn look_around(&self) -> Known {
-        let mut known = Known::default();
+    /// Queries the configured coordinators and all members that they report.
+    async fn survey(&self) -> Survey {
+        let mut survey = Survey::default();
         let peers = self.client.coordinators.iter();
-        let mut unseen: BTreeMap<NodeId, Address> =
+        let mut pending: BTreeMap<NodeId, Address> =
             peers.map(|peer| (NodeId(peer.node), peer.address.clone())).collect();
-        while let Some((node, address)) = unseen.pop_first() {
-            let until = self.deadline.min(self.world.clock.now() + PATIENCE);
-            let looks = replica::look(self.world, self.me, &address, until).await;
-            known.addresses.insert(node, address);
-            let looks = looks.unwrap_or_default();
-            for (other, address) in looks.iter().flat_map(|look| &look.book) {
+        while let Some((node, address)) = pending.pop_first() {
+            let until = self.deadline.min(self.world.clock.now() + STATUS_TIMEOUT);
+            let replies = replica::look(self.world, self.me, &address, until).await;
+            survey.addresses.insert(node, address);
+            let replies = replies.unwrap_or_default();
+            for (other, address) in replies.iter().flat_map(|reply| &reply.book) {
                 if let (false, Ok(address)) =
-                    (known.addresses.contains_key(other), address.parse::<Address>())
+                    (survey.addresses.contains_key(other), address.parse::<Address>())
                 {
-                    unseen.entry(*other).or_insert(address);
+                    pending.entry(*other).or_insert(address);
                 }
             }
-            if !looks.is_empty() {
-                known.looks.insert(node, looks);
+            if !replies.is_empty() {
+                survey.replies.insert(node, replies);
             }
         }
-        known
+        survey
     }
 
-    /// Has an order carried out by each of the chosen groups.
-    async fn order_all(
+    /// Executes a request in each selected group. `done` describes the result to the user.
+    async fn execute_all(
         &self,
         node: &RaftNode,
         done: &str,
-        order: impl Fn(&Known) -> Outcome<Order>,
+        request: impl Fn(&Survey) -> Outcome<Order>,
         output: Output,
     ) -> Outcome {
         let mut rows = Vec::new();
-        for (group, name) in chosen(&self.client, &node.group)? {
-            self.order(group, &name, &order).await?;
+        for (group, name) in selected_groups(&self.client, &node.group)? {
+            self.execute(group, &name, &request).await?;
             output.line(&format!("{name}: coordinator {} {done}", node.node));
             rows.push(json!({ "group": name, "node": node.node }));
         }
@@ -152,76 +153,75 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Asks whoever leads, again while there is an election.
-    async fn order(
+    /// Sends a request to the leader of `group`, and retries during elections.
+    async fn execute(
         &self,
         group: GroupId,
         name: &str,
-        order: &impl Fn(&Known) -> Outcome<Order>,
+        request: &impl Fn(&Survey) -> Outcome<Order>,
     ) -> Outcome {
-        let mut last = None;
+        let mut last_error = None;
         while self.world.clock.now() < self.deadline {
-            let known = self.look_around().await;
-            let order = order(&known)?;
-            let leader = known.leader(group).map(|look| look.status.me);
-            if let (Order::Transfer(to), Some(leader)) = (&order, leader)
+            let survey = self.survey().await;
+            let request = request(&survey)?;
+            let leader = survey.leader(group).map(|reply| reply.status.me);
+            if let (Order::Transfer(to), Some(leader)) = (&request, leader)
                 && *to == leader
             {
                 return Ok(());
             }
-            if let Some(address) = leader.and_then(|leader| known.addresses.get(&leader)) {
-                let ask = (group, order);
-                match replica::order(self.world, self.me, address, ask, self.deadline).await {
+            if let Some(address) = leader.and_then(|leader| survey.addresses.get(&leader)) {
+                let message = (group, request);
+                match replica::order(self.world, self.me, address, message, self.deadline).await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(replica::Error::NotLeader { .. })) => {}
                     Ok(Err(error)) => {
                         return Err(Failure::new(Kind::Failed, format!("group {name}: {error}")));
                     }
-                    // Perhaps it was carried out; asking again does no harm.
-                    Err(error) => last = Some(error),
+                    // The request may have been applied. It is idempotent, so retry.
+                    Err(error) => last_error = Some(error),
                 }
             }
-            self.world.clock.sleep(PAUSE).await;
+            self.world.clock.sleep(RETRY_INTERVAL).await;
         }
-        let silent =
-            || format!("no coordinator leads the group {name}, or it did not finish in time");
-        match last {
-            Some(error) => Err(error).or_fail(Kind::Unreachable, silent),
-            None => Err(Failure::new(Kind::Unreachable, silent())),
+        let context = || format!("group {name} has no leader, or the request timed out");
+        match last_error {
+            Some(error) => Err(error).or_fail(Kind::Unreachable, context),
+            None => Err(Failure::new(Kind::Unreachable, context())),
         }
     }
 }
 
-async fn status(operator: &Operator<'_>, group: &RaftGroup, output: Output) -> Outcome {
-    let groups = chosen(&operator.client, group)?;
-    let known = operator.look_around().await;
-    if known.looks.is_empty() {
+async fn status(admin: &Admin<'_>, group: &RaftGroup, output: Output) -> Outcome {
+    let groups = selected_groups(&admin.client, group)?;
+    let survey = admin.survey().await;
+    if survey.replies.is_empty() {
         return Err(Failure::new(
             Kind::Unreachable,
-            "no coordinator answers: is the cluster running?",
+            "no coordinator is reachable: is the cluster running?",
         ));
     }
-    let shown = groups.iter().map(|(group, name)| group_json(&known, *group, name));
+    let shown = groups.iter().map(|(group, name)| group_json(&survey, *group, name));
     output.json(&json!({ "groups": shown.collect::<Vec<_>>() }));
     for (group, name) in groups {
-        output.heading(&format!("group {name}{}", members(&known, group)));
+        output.heading(&format!("group {name}{}", members(&survey, group)));
         let header = ["node", "state", "term", "commit", "applied", "lag", "checkpoint", "address"];
-        let rows = known.addresses.keys().map(|node| cells(&known, *node, group));
+        let rows = survey.addresses.keys().map(|node| cells(&survey, *node, group));
         output.table(&header, rows.collect());
     }
     Ok(())
 }
 
-/// The members, as whoever leads knows them.
-fn members(known: &Known, group: GroupId) -> String {
-    let Some(Look { status, .. }) = known.leader(group) else {
+/// The members of `group` according to its leader.
+fn members(survey: &Survey, group: GroupId) -> String {
+    let Some(Look { status, .. }) = survey.leader(group) else {
         return ": no leader".to_owned();
     };
     let list =
         |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let mut text = format!(": voters {}", list(&status.voters));
     if !status.outgoing.is_empty() {
-        text += &format!(", before {}", list(&status.outgoing));
+        text += &format!(", outgoing voters {}", list(&status.outgoing));
     }
     if !status.learners.is_empty() {
         text += &format!(", learners {}", list(&status.learners));
@@ -229,16 +229,16 @@ fn members(known: &Known, group: GroupId) -> String {
     text
 }
 
-/// What a node is in a group, in a word.
-fn state(known: &Known, node: NodeId, group: GroupId) -> &'static str {
-    let Some(Look { status, .. }) = known.look(node, group) else { return "down" };
+/// The state of `node` in `group`. These values also appear in JSON output.
+fn state(survey: &Survey, node: NodeId, group: GroupId) -> &'static str {
+    let Some(Look { status, .. }) = survey.reply(node, group) else { return "down" };
     match status.role {
         State::Stopped => "stopped",
         State::Leader { .. } => "leader",
         _ if status.rebuilding => "rebuilding",
         State::Candidate => "candidate",
         State::Follower { .. } => {
-            let leader = known.leader(group).map_or(status, |leader| &leader.status);
+            let leader = survey.leader(group).map_or(status, |leader| &leader.status);
             let votes = leader.voters.contains(&node) || leader.outgoing.contains(&node);
             match (votes, leader.learners.contains(&node)) {
                 (true, _) => "follower",
@@ -249,41 +249,41 @@ fn state(known: &Known, node: NodeId, group: GroupId) -> &'static str {
     }
 }
 
-/// Entries that are committed and not applied at a node.
-fn lag(known: &Known, node: NodeId, group: GroupId) -> Option<u64> {
-    let applied = known.look(node, group)?.status.applied;
-    Some(known.leader(group)?.status.commit.0.saturating_sub(applied.0))
+/// The number of committed entries that `node` has not applied.
+fn lag(survey: &Survey, node: NodeId, group: GroupId) -> Option<u64> {
+    let applied = survey.reply(node, group)?.status.applied;
+    Some(survey.leader(group)?.status.commit.0.saturating_sub(applied.0))
 }
 
-fn cells(known: &Known, node: NodeId, group: GroupId) -> Vec<String> {
-    let status = known.look(node, group).map(|look| &look.status);
+fn cells(survey: &Survey, node: NodeId, group: GroupId) -> Vec<String> {
+    let status = survey.reply(node, group).map(|reply| &reply.status);
     let text = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |n| n.to_string());
     vec![
         node.to_string(),
-        state(known, node, group).to_owned(),
+        state(survey, node, group).to_owned(),
         text(status.map(|status| status.term.0)),
         text(status.map(|status| status.commit.0)),
         text(status.map(|status| status.applied.0)),
-        text(lag(known, node, group)),
+        text(lag(survey, node, group)),
         text(status.map(|status| status.checkpoint.0)),
-        known.addresses[&node].to_string(),
+        survey.addresses[&node].to_string(),
     ]
 }
 
-fn group_json(known: &Known, group: GroupId, name: &str) -> Value {
-    let leader = known.leader(group).map(|look| &look.status);
+fn group_json(survey: &Survey, group: GroupId, name: &str) -> Value {
+    let leader = survey.leader(group).map(|reply| &reply.status);
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     let row = |node: &NodeId| {
-        let status = known.look(*node, group).map(|look| &look.status);
+        let status = survey.reply(*node, group).map(|reply| &reply.status);
         json!({
             "node": node.0,
-            "address": known.addresses[node].to_string(),
-            "state": state(known, *node, group),
+            "address": survey.addresses[node].to_string(),
+            "state": state(survey, *node, group),
             "term": status.map(|status| status.term.0),
             "last": status.map(|status| status.last.0),
             "commit": status.map(|status| status.commit.0),
             "applied": status.map(|status| status.applied.0),
-            "lag": lag(known, *node, group),
+            "lag": lag(survey, *node, group),
             "checkpoint": status.map(|status| status.checkpoint.0),
             "log_bytes": status.map(|status| status.log_bytes),
             "rebuilding": status.map(|status| status.rebuilding),
@@ -296,6 +296,6 @@ fn group_json(known: &Known, group: GroupId, name: &str) -> Value {
         "voters": leader.map(|status| ids(&status.voters)),
         "outgoing": leader.map(|status| ids(&status.outgoing)),
         "learners": leader.map(|status| ids(&status.learners)),
-        "nodes": known.addresses.keys().map(row).collect::<Vec<_>>(),
+        "nodes": survey.addresses.keys().map(row).collect::<Vec<_>>(),
     })
 }

@@ -1,4 +1,4 @@
-//! `plumeria registry`: look at the registry's nodes, change them, watch them.
+//! `plumeria registry`: reads, changes and watches registry nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     role::{self, ClientIdentity},
 };
 
-/// Runs one of the subcommands under a session of its own, which ends with it.
+/// Runs a subcommand in a temporary session.
 pub(crate) async fn run(
     world: &World,
     command: &args::Registry,
@@ -30,15 +30,15 @@ pub(crate) async fn run(
     let clerk: Arc<Clerk> = world
         .until(world.clock.now() + timeout, open)
         .await
-        .or_fail(Kind::Unreachable, || "the lock service does not answer".into())??;
+        .or_fail(Kind::Unreachable, || "the lock service is unreachable".into())??;
     clerk.attach(Arc::new(lockservice::clerk::Nothing), None);
-    let done = act(world, &clerk.registry(), command, timeout, output).await;
-    // A session that cannot be closed ends by itself a lease later.
+    let result = execute(world, &clerk.registry(), command, timeout, output).await;
+    // If closing fails, the session expires with its lease.
     let _ = clerk.close().await;
-    done
+    result
 }
 
-fn failed(error: Error) -> Failure {
+fn to_failure(error: Error) -> Failure {
     let kind = match error {
         Error::Unreachable => Kind::Unreachable,
         _ => Kind::Failed,
@@ -54,19 +54,19 @@ fn missing(node: &str) -> Failure {
     Failure::new(Kind::Failed, format!("there is no registry node {node}"))
 }
 
-async fn act(
+async fn execute(
     world: &World,
     registry: &Registry,
     command: &args::Registry,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    // What anybody wrote before this command began is seen.
-    registry.sync().await.map_err(failed)?;
+    // Make all writes that completed before this command visible.
+    registry.sync().await.map_err(to_failure)?;
     match command {
         args::Registry::Ls { at } => list(registry, &at.node, output).await,
         args::Registry::Get { at } => {
-            let found = registry.get(&path(&at.node)?).await.map_err(failed)?;
+            let found = registry.get(&path(&at.node)?).await.map_err(to_failure)?;
             let node = found.ok_or_else(|| missing(&at.node))?;
             output.json(&node_json(&at.node, &node));
             output.line(&String::from_utf8_lossy(&node.data));
@@ -74,24 +74,24 @@ async fn act(
         }
         args::Registry::Create { at, data, parents, sequential } => {
             let at = path(&at.node)?;
-            if let Some(above) = at.parent().filter(|_| *parents) {
-                registry.ensure(&above).await.map_err(failed)?;
+            if let Some(parent) = at.parent().filter(|_| *parents) {
+                registry.ensure(&parent).await.map_err(to_failure)?;
             }
             let make = Make { ephemeral: false, sequential: *sequential };
-            let made = registry.create(&at, data.clone(), make).await.map_err(failed)?;
-            output.json(&json!({ "path": made.as_str() }));
-            output.line(made.as_str());
+            let created = registry.create(&at, data.clone(), make).await.map_err(to_failure)?;
+            output.json(&json!({ "path": created.as_str() }));
+            output.line(created.as_str());
             Ok(())
         }
         args::Registry::Set { at, data, revision } => {
             let stat = registry.set(&path(&at.node)?, data.clone(), *revision).await;
-            let stat = stat.map_err(failed)?;
+            let stat = stat.map_err(to_failure)?;
             output.json(&stat_json(&at.node, &stat));
             output.line(&format!("version {}", stat.version));
             Ok(())
         }
         args::Registry::Delete { at, revision } => {
-            registry.delete(&path(&at.node)?, *revision).await.map_err(failed)?;
+            registry.delete(&path(&at.node)?, *revision).await.map_err(to_failure)?;
             output.json(&json!({ "path": at.node }));
             Ok(())
         }
@@ -104,13 +104,13 @@ async fn act(
 
 async fn list(registry: &Registry, node: &str, output: Output) -> Outcome {
     let at = path(node)?;
-    if registry.exists(&at).await.map_err(failed)?.is_none() {
+    if registry.exists(&at).await.map_err(to_failure)?.is_none() {
         return Err(missing(node));
     }
     let mut found = Vec::new();
-    for name in registry.children(&at).await.map_err(failed)? {
+    for name in registry.children(&at).await.map_err(to_failure)? {
         let child = at.child(&name).or_fail(Kind::Failed, || name.clone())?;
-        if let Some(stat) = registry.exists(&child).await.map_err(failed)? {
+        if let Some(stat) = registry.exists(&child).await.map_err(to_failure)? {
             found.push((child, stat));
         }
     }
@@ -137,12 +137,12 @@ async fn watch(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let watch = registry.watch(at, scope).await.map_err(failed)?;
-    // From here on nothing is missed: scripts may wait for this line.
+    let watch = registry.watch(at, scope).await.map_err(to_failure)?;
+    // Scripts may wait for this line: no later change is missed.
     output.json(&json!({ "path": at.as_str(), "happened": "watching" }));
     output.line(&format!("{at} watching"));
     for _ in 0..count {
-        let change = watch.next(world.clock.now() + timeout).await.map_err(failed)?;
+        let change = watch.next(world.clock.now() + timeout).await.map_err(to_failure)?;
         let happened = match change.happened {
             Happened::Created => "created",
             Happened::Set => "set",

@@ -1,5 +1,5 @@
-//! `plumeria coordinator`, `block` and `worker`: one role from one configuration file, in front
-//! until it is asked to end.
+//! `plumeria coordinator`, `block` and `worker`: each runs one role from a configuration file in
+//! the foreground, until a shutdown signal arrives.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Ou
     let config: config::Coordinator = config::read(&role.config)?;
     let coordinator = Coordinator::start_serving(world, &config, exposed).await?;
     let mut shutdown = Shutdown::listen()?;
-    launch::tell_ready();
+    launch::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
-        why = coordinator.failed() => return Err(why),
+        failure = coordinator.failed() => return Err(failure),
     }
     coordinator.stop().await;
     Ok(())
@@ -34,11 +34,11 @@ pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome 
     let lines = blockstore::bulk::Lines::new(world, remote.me);
     let server = BlockServer::start(world, &config, remote.link(world), &lines, exposed).await?;
     let mut shutdown = Shutdown::listen()?;
-    launch::tell_ready();
+    launch::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
-        why = server.failed() => return Err(why),
+        failure = server.failed() => return Err(failure),
     }
     server.stop().await
 }
@@ -54,14 +54,14 @@ pub(crate) async fn worker(
     let access = remote.access(world);
     let worker = Worker::start(world, &config, &access, programs, (exposed, timeout)).await?;
     let mut shutdown = Shutdown::listen()?;
-    launch::tell_ready();
+    launch::report_ready();
     tokio::select! {
         biased;
         () = shutdown.requested() => {}
-        why = worker.failed() => return Err(why),
-        why = worker.clogged() => {
+        failure = worker.failed() => return Err(failure),
+        failure = worker.too_many_hung_tasks() => {
             worker.stop(timeout).await?;
-            return Err(why);
+            return Err(failure);
         }
     }
     worker.stop(timeout).await

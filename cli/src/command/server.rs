@@ -1,4 +1,4 @@
-//! `plumeria server`: the block servers of a cluster, who may join, and how replicas move.
+//! `plumeria server`: lists, adds, configures, drains and removes block servers.
 
 use std::{path::Path, time::Duration};
 
@@ -9,7 +9,7 @@ use blockstore::{
 use world::World;
 
 use crate::{
-    args::{ServerAdd, ServerCommand, ServerOne, ServerSet},
+    args::{ServerAdd, ServerCommand, ServerSet, ServerTarget},
     config::Client,
     datadir,
     failure::{Failure, Kind, Outcome},
@@ -17,8 +17,8 @@ use crate::{
     role::{self, ServerRow},
 };
 
-/// How often progress is looked at.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the progress of a drain or backfill is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(
     world: &World,
@@ -38,15 +38,24 @@ pub(crate) async fn run(
         }
         ServerCommand::Add(add) => self::add(world, add, timeout, output).await,
         ServerCommand::Set(set) => self::set(world, set, timeout, output).await,
-        ServerCommand::Drain(one) => drain(world, one, timeout, output).await,
-        ServerCommand::Remove(one) => remove(world, one, timeout, output).await,
+        ServerCommand::Drain(target) => drain(world, target, timeout, output).await,
+        ServerCommand::Remove(target) => remove(world, target, timeout, output).await,
     }
 }
 
 fn table(output: Output, servers: &[ServerRow]) {
     output.table(
         &[
-            "node", "state", "groups", "to come", "left", "eta", "weight", "domain", "free", "of",
+            "node",
+            "state",
+            "groups",
+            "backfilling",
+            "backlog",
+            "eta",
+            "weight",
+            "domain",
+            "free",
+            "total",
             "address",
         ],
         servers.iter().map(ServerRow::placement).collect(),
@@ -61,23 +70,24 @@ async fn add(world: &World, add: &ServerAdd, timeout: Duration, output: Output) 
         domain: add.domain.clone(),
     };
     role::change(world, &client, change, timeout).await?;
-    let dev = datadir::note_server(Path::new(&add.cluster), add.server, true)?;
+    let dev = datadir::record_server(Path::new(&add.cluster), add.server, true)?;
     output.json(&serde_json::json!({"server": add.server, "starts": dev}));
     if dev {
         output.line(&format!(
-            "block server {} may join: `plumeria dev --processes` starts it at once, `plumeria dev` when it is started again",
+            "added block server {}: `plumeria dev --processes` starts it now, and `plumeria \
+             dev` at its next start",
             add.server
         ));
     } else {
         output.line(&format!(
-            "block server {} may join: start it with `plumeria block --config FILE`",
+            "added block server {}: start it with `plumeria block --config FILE`",
             add.server
         ));
     }
     Ok(())
 }
 
-/// Replicas move in the background; nobody needs to wait for it.
+/// Changes a server's weight or domain, without waiting for the rebalance.
 async fn set(world: &World, set: &ServerSet, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&set.cluster)?;
     let (server, weight, domain) = (ServerId(set.server), set.weight, set.domain.clone());
@@ -90,117 +100,123 @@ async fn set(world: &World, set: &ServerSet, timeout: Duration, output: Output) 
         "server": server.0, "weight": row.weight, "domain": row.domain,
     }));
     let domain = match row.domain.as_str() {
-        "" => "no failure domain but itself".to_owned(),
+        "" => "its own failure domain".to_owned(),
         domain => format!("failure domain {domain}"),
     };
     output.line(&format!(
-        "block server {server} has weight {} and {domain}; replicas that must move for it do so in the background: \
-         `plumeria server ls`",
+        "block server {server} has weight {} and {domain}; replicas are rebalanced in the \
+         background (see `plumeria server ls`)",
         row.weight
     ));
     Ok(())
 }
 
-/// Moves all replicas away, and shows how far that is.
-async fn drain(world: &World, one: &ServerOne, timeout: Duration, output: Output) -> Outcome {
-    let client = Client::find(&one.cluster)?;
-    begin_to_drain(world, &client, one.server, (timeout, output)).await?;
-    let left = async || {
+/// Moves all replicas off a server and shows the progress.
+async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: Output) -> Outcome {
+    let client = Client::find(&target.cluster)?;
+    start_drain(world, &client, target.server, (timeout, output)).await?;
+    let poll = async || {
         let servers = role::servers(world, &client, timeout).await?;
-        let Some(row) = servers.iter().find(|row| row.0.server.0 == one.server) else {
+        let Some(row) = servers.iter().find(|row| row.0.server.0 == target.server) else {
             return Err(Failure::new(
                 Kind::Failed,
-                format!("there is no block server {}", one.server),
+                format!("there is no block server {}", target.server),
             ));
         };
-        Ok((row.0.groups, owed(&servers)))
+        Ok((row.0.groups, backlog_bytes(&servers)))
     };
-    let stuck = |left| {
+    let stall_message = |left| {
         format!(
-            "nothing of block server {} moved for {timeout:?}: {left} groups are left, and it goes on being drained; \
-             `plumeria server ls` shows which servers are down or still lack something",
-            one.server
+            "draining block server {} made no progress for {timeout:?} and continues in the \
+             background with {left} groups left; `plumeria server ls` shows which servers are \
+             down or backfilling",
+            target.server
         )
     };
-    let patience = (!one.no_wait).then_some(timeout);
-    let left = moved(world, patience, output, left, stuck).await?;
-    output.json(&serde_json::json!({"server": one.server, "groups": left}));
+    let stall_timeout = (!target.no_wait).then_some(timeout);
+    let left = wait_for_backfill(world, stall_timeout, output, poll, stall_message).await?;
+    output.json(&serde_json::json!({"server": target.server, "groups": left}));
     output.line(&match left {
         0 => format!(
-            "block server {0} is empty: `plumeria server remove CLUSTER {0}` takes it out of the cluster",
-            one.server
+            "block server {0} is empty: remove it with `plumeria server remove CLUSTER {0}`",
+            target.server
         ),
-        left => format!("block server {} is being drained: {left} groups are left", one.server),
+        left => format!("block server {} is draining: {left} groups left", target.server),
     });
     Ok(())
 }
 
-/// Asks for it, and again as long as a server that was just added may yet come and make room for the replicas.
-async fn begin_to_drain(
+/// Requests the drain. Retries a refusal while a newly added server, which could take the replicas,
+/// has yet to register.
+async fn start_drain(
     world: &World,
     client: &Client,
     server: u64,
     (timeout, output): (Duration, Output),
 ) -> Outcome {
-    let (deadline, mut told) = (world.clock.now() + timeout, false);
+    let (deadline, mut announced) = (world.clock.now() + timeout, false);
     loop {
-        let asked = role::change(world, client, Change::Drain(ServerId(server)), timeout).await;
-        let Err(refused) = asked else { return Ok(()) };
-        if refused.kind != Kind::Failed || world.clock.now() >= deadline {
-            return Err(refused);
+        let result = role::change(world, client, Change::Drain(ServerId(server)), timeout).await;
+        let Err(refusal) = result else { return Ok(()) };
+        if refusal.kind != Kind::Failed || world.clock.now() >= deadline {
+            return Err(refusal);
         }
         let servers = role::servers(world, client, timeout).await?;
-        let is_there = servers.iter().any(|row| row.0.server.0 == server);
-        let coming = servers.iter().find(|row| row.0.state == ServerState::Expected);
-        let Some(coming) = coming.filter(|_| is_there) else { return Err(refused) };
-        if !std::mem::replace(&mut told, true) {
-            output.line(&format!(
-                "waiting for block server {}, which has not come yet",
-                coming.0.server
-            ));
+        let exists = servers.iter().any(|row| row.0.server.0 == server);
+        let expected = servers.iter().find(|row| row.0.state == ServerState::Expected);
+        let Some(expected) = expected.filter(|_| exists) else { return Err(refusal) };
+        if !std::mem::replace(&mut announced, true) {
+            output.line(&format!("waiting for block server {} to register", expected.0.server));
         }
-        world.clock.sleep(LOOK).await;
+        world.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Bytes that are still to be copied.
-pub(super) fn owed(servers: &[ServerRow]) -> u64 {
+/// The number of bytes that remain to be copied.
+pub(super) fn backlog_bytes(servers: &[ServerRow]) -> u64 {
     servers.iter().map(|row| row.0.owed).sum()
 }
 
-/// Waits until no groups are `left`, and shows how far that is and how many bytes are to be copied. It takes as long as
-/// that takes; if nothing moves for longer than `patience`, it fails with what `stuck` says of the groups that are left.
-/// Without patience it only looks how many there are.
-pub(super) async fn moved(
+/// Polls `poll`, which returns the groups and bytes that remain, and prints the progress until no
+/// group remains. Returns the number of remaining groups.
+///
+/// Fails with `stall_message` if nothing changes for `stall_timeout`. If that is `None`, polls
+/// only once.
+pub(super) async fn wait_for_backfill(
     world: &World,
-    patience: Option<Duration>,
+    stall_timeout: Option<Duration>,
     output: Output,
-    left: impl AsyncFn() -> Outcome<(u32, u64)>,
-    stuck: impl Fn(u32) -> String,
+    poll: impl AsyncFn() -> Outcome<(u32, u64)>,
+    stall_message: impl Fn(u32) -> String,
 ) -> Outcome<u32> {
-    let (mut shown, mut moved) = (None, world.clock.now());
+    let (mut last_state, mut last_progress) = (None, world.clock.now());
     loop {
-        let (groups, owed) = left().await?;
-        let Some(patience) = patience.filter(|_| groups > 0) else { return Ok(groups) };
-        if shown != Some((groups, owed)) {
-            output.line(&format!("{groups} groups are left; {} to copy", output::bytes(owed)));
-            (shown, moved) = (Some((groups, owed)), world.clock.now());
+        let (groups, backlog) = poll().await?;
+        let Some(stall_timeout) = stall_timeout.filter(|_| groups > 0) else { return Ok(groups) };
+        if last_state != Some((groups, backlog)) {
+            output.line(&format!("{groups} groups left, {} to copy", output::bytes(backlog)));
+            (last_state, last_progress) = (Some((groups, backlog)), world.clock.now());
         }
-        if world.clock.now().since(moved) > patience {
-            return Err(Failure::new(Kind::Failed, stuck(groups)));
+        if world.clock.now().since(last_progress) > stall_timeout {
+            return Err(Failure::new(Kind::Failed, stall_message(groups)));
         }
-        world.clock.sleep(LOOK).await;
+        world.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn remove(world: &World, one: &ServerOne, timeout: Duration, output: Output) -> Outcome {
-    let client = Client::find(&one.cluster)?;
-    role::change(world, &client, Change::Remove(ServerId(one.server)), timeout).await?;
-    datadir::note_server(Path::new(&one.cluster), one.server, false)?;
-    output.json(&serde_json::json!({"server": one.server}));
+async fn remove(
+    world: &World,
+    target: &ServerTarget,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let client = Client::find(&target.cluster)?;
+    role::change(world, &client, Change::Remove(ServerId(target.server)), timeout).await?;
+    datadir::record_server(Path::new(&target.cluster), target.server, false)?;
+    output.json(&serde_json::json!({"server": target.server}));
     output.line(&format!(
-        "block server {} is no part of the cluster any more; its data directory can be deleted",
-        one.server
+        "removed block server {}; its data directory can be deleted",
+        target.server
     ));
     Ok(())
 }

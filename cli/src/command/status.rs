@@ -1,4 +1,4 @@
-//! `plumeria status`: who is there and how they are.
+//! `plumeria status`: shows the state of every coordinator, block server, mount and worker.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     config::Client,
     failure::{Kind, OrFail as _, Outcome},
     output::Output,
-    role::{self, CoordinatorRow, Known, Remote, ServerRow, SessionRow},
+    role::{self, CoordinatorRow, Registration, Remote, ServerRow, SessionRow},
 };
 
 pub(crate) async fn run(
@@ -26,9 +26,9 @@ pub(crate) async fn run(
     let map = map.status(world.clock.now() + timeout).await;
     let map = map.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?;
     let sessions = role::sessions(world, &client, timeout).await?;
-    // The rest is worth showing without it.
+    // The rest of the status is useful even without the registry.
     let registered = role::registered(world, &client, timeout).await.unwrap_or_else(|failure| {
-        tracing::warn!(error = %failure.error, "the registry does not answer");
+        tracing::warn!(error = %failure.error, "cannot read the registry; omitting the registered clients");
         Vec::new()
     });
     let (mounts, others): (Vec<_>, Vec<_>) =
@@ -40,7 +40,7 @@ pub(crate) async fn run(
         "volume_map": map_json(&map),
         "mounts": mounts.iter().map(SessionRow::json).collect::<Vec<_>>(),
         "workers": others.iter().filter(|row| row.kind == "worker").map(SessionRow::json).collect::<Vec<_>>(),
-        "registered": registered.iter().map(Known::json).collect::<Vec<_>>(),
+        "registered": registered.iter().map(Registration::json).collect::<Vec<_>>(),
         "configured_workers": client.workers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>(),
     }));
     output.heading("coordinators");
@@ -50,23 +50,25 @@ pub(crate) async fn run(
     );
     output.heading("block servers");
     output.table(
-        &["node", "state", "free", "of", "lease left", "incarnation", "address"],
+        &["node", "state", "free", "total", "lease left", "incarnation", "address"],
         servers.iter().map(ServerRow::cells).collect(),
     );
     output.heading("mounts");
     output.table(
-        &["session", "state", "lease left", "dirty", "locks", "place"],
+        &["session", "state", "lease left", "dirty", "locks", "location"],
         mounts.iter().map(SessionRow::cells).collect(),
     );
     output.heading("workers");
     let workers =
         client.workers.iter().map(|peer| vec![peer.node.to_string(), peer.address.to_string()]);
     output.table(&["node", "address"], workers.collect());
-    output.heading("registered");
-    output
-        .table(&["node", "host", "process", "what"], registered.iter().map(Known::cells).collect());
+    output.heading("registered clients");
+    output.table(
+        &["node", "host", "process", "location"],
+        registered.iter().map(Registration::cells).collect(),
+    );
     if map.suspension().is_some() {
-        output.heading("the volume map is suspended: nothing is read or written");
+        output.heading("the volume map is suspended: all reads and writes are blocked");
     } else if !map.refusals.is_empty() {
         output.heading("refused block servers");
     }

@@ -1,4 +1,4 @@
-//! `plumeria stop`: ends what `plumeria dev` started on a data directory.
+//! `plumeria stop`: stops the cluster that `plumeria dev` runs on a data directory.
 
 use std::{path::Path, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: Output) -> Outcome {
     let shown = stop.dir.display();
     if !stop.dir.join("plumeria.toml").is_file() {
-        return Err(Failure::usage(format!("{shown} is no data directory of Plumeria")));
+        return Err(Failure::usage(format!("{shown} is not a Plumeria data directory")));
     }
     if !datadir::in_use(world, &stop.dir) {
         output.line(&format!("{shown} is not running"));
@@ -29,7 +29,8 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
         return Err(Failure::new(
             Kind::Failed,
             format!(
-                "{shown}/run/dev.pid is missing: end the process that holds {shown}/lock by hand"
+                "{shown}/run/dev.pid is missing: stop the process that holds {shown}/lock \
+                 manually"
             ),
         ));
     };
@@ -37,7 +38,8 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
         refuse_other_mounts(world, &stop.dir, timeout).await?;
     }
     launch::signal(pid, Signal::TERM);
-    // It is over when the process is: whoever starts the directory again at once must find the servers' own locks free.
+    // Wait for the process to exit too, so that an immediate restart finds the servers' own lock
+    // files free.
     if !launch::wait(timeout, || !datadir::in_use(world, &stop.dir) && !launch::is_alive(pid)) {
         return Err(Failure::new(
             Kind::Failed,
@@ -49,17 +51,17 @@ pub(crate) async fn run(world: &World, stop: &Stop, timeout: Duration, output: O
     Ok(())
 }
 
-/// Stopping the servers under a mount would leave it without its disk: name such mounts.
+/// Fails if the cluster has other live mounts, which would lose their disk.
 async fn refuse_other_mounts(world: &World, dir: &Path, timeout: Duration) -> Outcome {
     let client = Client::find(dir)?;
     let Ok(sessions) = role::sessions(world, &client, timeout).await else {
-        // A cluster that does not answer has no mount that could still write.
+        // No mount can write to an unreachable cluster anyway.
         return Ok(());
     };
     let others: Vec<String> = sessions
         .into_iter()
-        .filter(|session| session.is_live_mount() && !session.belongs_to_dev())
-        .map(|session| session.place)
+        .filter(|session| session.is_live_mount() && !session.is_managed_by_dev())
+        .map(|session| session.location)
         .collect();
     if others.is_empty() {
         return Ok(());
@@ -67,7 +69,8 @@ async fn refuse_other_mounts(world: &World, dir: &Path, timeout: Duration) -> Ou
     Err(Failure::new(
         Kind::Failed,
         format!(
-            "other mounts live: {}; unmount them first (`plumeria umount`), or use --force and lose what they have not written back",
+            "the cluster has other mounts: {}; unmount them first (`plumeria umount`), or use \
+             --force and lose their unwritten changes",
             others.join(", ")
         ),
     ))

@@ -21,7 +21,7 @@ use crate::{
 pub(crate) fn run(sync: &SyncMounts, timeout: Duration, output: Output) -> Outcome {
     let everything = sync.paths.is_empty();
     let mountpoints: Vec<PathBuf> = if everything {
-        mount_table::all()?.into_iter().map(|ours| ours.mountpoint).collect()
+        mount_table::all()?.into_iter().map(|mount| mount.mountpoint).collect()
     } else {
         sync.paths.iter().map(|path| mountpoint_of(path, timeout)).collect::<Outcome<_>>()?
     };
@@ -77,18 +77,18 @@ fn mountpoint_of(path: &Path, timeout: Duration) -> Outcome<PathBuf> {
     });
     let kind = if missing { Kind::Usage } else { Kind::Failed };
     let resolved = resolved.or_fail(kind, || format!("cannot sync {}", path.display()))?;
-    let holder = mount_table::holding(&resolved)?.ok_or_else(|| {
-        Failure::usage(format!("{} is not inside a mount of Plumeria", path.display()))
+    let holder = mount_table::containing(&resolved)?.ok_or_else(|| {
+        Failure::usage(format!("{} is not inside a Plumeria mount", path.display()))
     })?;
     Ok(holder.mountpoint)
 }
 
 fn sync_mount(mountpoint: &Path, timeout: Duration) -> Result<(), control::Error> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let owned = mountpoint.to_owned();
     let kernel = control::with_timeout(timeout, move || flush_kernel_pages(&owned))?;
     // The daemon's error is more specific than the kernel's, so it is reported first.
-    control::sync(mountpoint, timeout.saturating_sub(begun.elapsed())).map_err(|error| {
+    control::sync(mountpoint, timeout.saturating_sub(started_at.elapsed())).map_err(|error| {
         if matches!(error, control::Error::Timeout(_)) {
             control::Error::Timeout(timeout)
         } else {
@@ -98,7 +98,7 @@ fn sync_mount(mountpoint: &Path, timeout: Duration) -> Result<(), control::Error
     Ok(kernel?)
 }
 
-/// Has the kernel send pages that were changed through shared mappings to the daemon. Not every
+/// Makes the kernel send pages that were changed through shared mappings to the daemon. Not every
 /// kernel waits for these writes on FUSE; only `msync` guarantees them.
 fn flush_kernel_pages(mountpoint: &Path) -> Result<(), Errno> {
     match open(mountpoint, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {

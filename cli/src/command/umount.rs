@@ -32,7 +32,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     let left = || deadline.saturating_duration_since(Instant::now());
     let shown = umount.mountpoint.display();
     let Some(mounted) = mountpoint::plumeria_mount(&umount.mountpoint)? else {
-        return Err(Failure::usage(format!("{shown} is no mount point of Plumeria")));
+        return Err(Failure::usage(format!("{shown} is not a Plumeria mount point")));
     };
     let superblock = Superblock::of(&mounted);
     let probe_timeout = if umount.force { timeout.min(FORCE_PROBE_TIMEOUT) } else { timeout };
@@ -40,7 +40,7 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
     let pid = daemon_pid(&mounted, &daemon);
     if umount.force {
         abort_and_detach(&mounted)?;
-        // A daemon that is alive still writes back what it has.
+        // A live daemon still writes back its cache.
         launch::wait(left(), || !pid.is_some_and(launch::is_alive));
         output.line(&format!("unmounted {shown}"));
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
@@ -51,7 +51,8 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         return Err(Failure::new(
             Kind::Failed,
             format!(
-                "{shown} is still mounted: {error}; try again, or use --force and lose what is not written back"
+                "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
+                 changes"
             ),
         ));
     }
@@ -62,7 +63,8 @@ pub(crate) fn run(umount: &Umount, timeout: Duration, output: Output) -> Outcome
         return Err(Failure::new(
             Kind::Failed,
             format!(
-                "{shown} is unmounted, but its process is still writing back: wait for it before you switch anything off"
+                "{shown} is unmounted, but its daemon is still writing back: wait for it to \
+                 exit before you shut anything down"
             ),
         ));
     }
@@ -90,7 +92,7 @@ fn daemon_pid(mounted: &Mounted, daemon: &Result<control::Daemon, control::Error
     match daemon {
         Ok(daemon) => daemon.local_pid(),
         Err(control::Error::Unsupported | control::Error::Denied) => {
-            launch::server_of(&mounted.path)
+            launch::find_daemon(&mounted.path)
         }
         Err(_) => None,
     }

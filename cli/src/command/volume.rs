@@ -1,12 +1,11 @@
-//! `plumeria volume`: the virtual disk of a cluster, how many copies it has, and how many it shall have. Where they lie
-//! is the volume map's business.
+//! `plumeria volume`: shows the cluster's virtual disk and changes its number of replicas.
 
 use std::{path::Path, time::Duration};
 
 use blockstore::map::{Change, Chart};
 use world::World;
 
-use super::server::{moved, owed};
+use super::server::{backlog_bytes, wait_for_backfill};
 use crate::{
     args::{VolumeCommand, VolumeReplicas},
     config::Client,
@@ -26,67 +25,72 @@ pub(crate) async fn run(
         VolumeCommand::Ls(cluster) => {
             ls(world, &Client::find(&cluster.cluster)?, timeout, output).await
         }
-        VolumeCommand::Replicas(wanted) => replicas(world, wanted, timeout, output).await,
+        VolumeCommand::Replicas(request) => replicas(world, request, timeout, output).await,
     }
 }
 
 async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -> Outcome {
-    let chart = role::chart(world, client, timeout).await?;
+    let view = role::map_view(world, client, timeout).await?;
     let servers = role::servers(world, client, timeout).await?;
-    let copies = u64::from(chart.replication.max(1));
+    let copies = u64::from(view.replication.max(1));
     let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / copies;
-    let (groups, lacking) = (chart.bits.groups(), lacking(&chart));
+    let (groups, incomplete) = (view.bits.groups(), count_incomplete(&view));
     output.json(&serde_json::json!({"volumes": [{
         "name": "main",
         "copies": copies,
         "groups": groups,
-        "groups_that_lack_copies": lacking,
+        "groups_that_lack_copies": incomplete,
         "free_bytes": free,
     }]}));
     let row = [
         "main".into(),
         copies.to_string(),
         groups.to_string(),
-        lacking.to_string(),
+        incomplete.to_string(),
         output::bytes(free),
     ];
-    output.table(&["volume", "copies", "groups", "that lack some", "free"], vec![row.to_vec()]);
+    output
+        .table(&["volume", "replicas", "groups", "incomplete groups", "free"], vec![row.to_vec()]);
     Ok(())
 }
 
-/// Groups that do not have as many copies as they should, or more.
-fn lacking(chart: &Chart) -> u32 {
-    let copies = usize::from(chart.replication);
-    let whole = chart.chains.iter().filter(|chain| chain.equal && chain.members.len() == copies);
-    chart.bits.groups().saturating_sub(whole.count() as u32)
+/// The number of groups that are out of sync or have too few or too many replicas.
+fn count_incomplete(view: &Chart) -> u32 {
+    let copies = usize::from(view.replication);
+    let complete = view.chains.iter().filter(|chain| chain.equal && chain.members.len() == copies);
+    view.bits.groups().saturating_sub(complete.count() as u32)
 }
 
 async fn replicas(
     world: &World,
-    wanted: &VolumeReplicas,
+    request: &VolumeReplicas,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let client = Client::find(&wanted.cluster)?;
-    role::change(world, &client, Change::Replicate(wanted.copies), timeout).await?;
-    datadir::note_replicas(Path::new(&wanted.cluster), wanted.copies)?;
-    let left = async || {
-        let chart = role::chart(world, &client, timeout).await?;
-        Ok((lacking(&chart), owed(&role::servers(world, &client, timeout).await?)))
+    let client = Client::find(&request.cluster)?;
+    role::change(world, &client, Change::Replicate(request.copies), timeout).await?;
+    datadir::record_replicas(Path::new(&request.cluster), request.copies)?;
+    let poll = async || {
+        let view = role::map_view(world, &client, timeout).await?;
+        Ok((count_incomplete(&view), backlog_bytes(&role::servers(world, &client, timeout).await?)))
     };
-    let stuck = |left| {
+    let stall_message = |left| {
         format!(
-            "nothing was copied for {timeout:?}: {left} groups do not have {} copies yet, and go on getting them; \
-             `plumeria server ls` shows which servers are down, or full",
-            wanted.copies
+            "no progress for {timeout:?}: {left} groups do not have {} replicas yet, and the \
+             change continues in the background; `plumeria server ls` shows which servers are \
+             down or full",
+            request.copies
         )
     };
-    let patience = (!wanted.no_wait).then_some(timeout);
-    let left = moved(world, patience, output, left, stuck).await?;
-    output.json(&serde_json::json!({"copies": wanted.copies, "groups_that_lack_copies": left}));
+    let stall_timeout = (!request.no_wait).then_some(timeout);
+    let left = wait_for_backfill(world, stall_timeout, output, poll, stall_message).await?;
+    output.json(&serde_json::json!({"copies": request.copies, "groups_that_lack_copies": left}));
     output.line(&match left {
-        0 => format!("everything has {} copies", wanted.copies),
-        left => format!("{left} groups are on their way to {} copies", wanted.copies),
+        0 => format!("all groups have {} replicas", request.copies),
+        left => format!(
+            "{left} groups do not have {} replicas yet; the change continues in the background",
+            request.copies
+        ),
     });
     Ok(())
 }

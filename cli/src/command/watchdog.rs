@@ -1,5 +1,5 @@
-//! `plumeria watchdog`: the process beside a mount that ends the kernel's connection when the mount's daemon
-//! has fallen silent. Its standard error is the daemon's log.
+//! `plumeria watchdog`: a mount's companion process, which aborts the kernel connection when the
+//! daemon stops sending heartbeats. Its standard error goes to the daemon's log.
 
 use fuse::watchdog::{Watched, watch};
 
@@ -11,12 +11,13 @@ use crate::{
 pub(crate) fn run(watchdog: &Watchdog) -> Outcome {
     let connection = watchdog.connection;
     match watch(std::io::stdin(), connection)
-        .or_fail(Kind::Failed, || "cannot watch over the mount".into())?
+        .or_fail(Kind::Failed, || "cannot monitor the mount".into())?
     {
         Watched::Ended => {}
         Watched::Aborted => tracing::error!(
             connection,
-            "the mount's daemon was silent for too long: its kernel connection is aborted; unmount and mount again"
+            "the mount's daemon stopped sending heartbeats, so its kernel connection is \
+             aborted; unmount and mount again"
         ),
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A block server: the storage engine on one directory, served on one listener.
+//! The block server role: a storage engine on one directory, served on one listener.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +18,8 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 
-/// How long a stop waits for writes under way.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for writes in flight.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running block server.
 pub(crate) struct BlockServer {
@@ -30,7 +30,8 @@ pub(crate) struct BlockServer {
 }
 
 impl BlockServer {
-    /// Starts it. It calls its peers by way of `lines`, and is called that way by whoever shares them.
+    /// Starts the server. It reaches its peers through `lines`, and attaches itself there so that
+    /// other users of `lines` in this process call it directly.
     pub(crate) async fn start(
         world: &World,
         config: &config::Block,
@@ -39,21 +40,21 @@ impl BlockServer {
         exposed: bool,
     ) -> Outcome<Self> {
         wire::check_exposure(&config.listen, exposed)
-            .or_fail(Kind::Usage, || "the block server's address".into())?;
+            .or_fail(Kind::Usage, || "invalid block server address".into())?;
         let cannot = || format!("block server {} cannot start", config.node);
         let id = ServerId(config.node);
         let mut settings = EngineConfig::new(config.dir.clone(), config.client.cluster, id);
         settings.versions = super::VERSIONS;
         world::raise_descriptor_limit();
-        let own = world.clone();
-        let opened = world.blocking(move || Engine::open(&own, settings)).await;
+        let engine_world = world.clone();
+        let opened = world.blocking(move || Engine::open(&engine_world, settings)).await;
         let store: Arc<dyn Store> = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
         if store.usage().space.total == 0 {
             let dir = config.dir.display();
             let reason = format!("the file system of {dir} reports a size of zero to statvfs");
             return Err(Failure::new(Kind::Failed, format!("{}: {reason}; use another", cannot())));
         }
-        // Bound before it registers: the map tells this address to everyone.
+        // Bind before registering, because the map advertises the bound address.
         let listener = wire::listen(world, &config.listen).await.or_fail(Kind::Failed, cannot)?;
         let settings = ServerConfig::new(id, listener.address());
         let server = Server::start(world, settings, store, link, Arc::new(lines.clone()))
@@ -66,21 +67,21 @@ impl BlockServer {
         Ok(Self { node: config.node, server, serving, world: world.clone() })
     }
 
-    /// Ready when the server has stopped by itself.
+    /// Waits until the server has stopped because of an error.
     pub(crate) async fn failed(&self) -> Failure {
-        let why = self.server.failure().await;
-        Failure::new(Kind::Failed, format!("block server {} has stopped: {why}", self.node))
+        let reason = self.server.failure().await;
+        Failure::new(Kind::Failed, format!("block server {} has stopped: {reason}", self.node))
     }
 
-    /// Ends it cleanly.
+    /// Shuts the server down cleanly.
     pub(crate) async fn stop(self) -> Outcome {
-        let stopped = self.server.stop(PATIENCE).await;
+        let stopped = self.server.stop(SHUTDOWN_TIMEOUT).await;
         self.serving.stop(self.world.clock.now() + Duration::from_millis(200)).await;
         let clean = stopped
             .or_fail(Kind::Failed, || format!("block server {} did not stop cleanly", self.node))?;
         if !clean {
             tracing::warn!(
-                "block server {} was stopped with writes under way; the next start repairs",
+                "block server {} stopped with writes in flight; it will resync at its next start",
                 self.node
             );
         }

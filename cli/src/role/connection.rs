@@ -123,7 +123,13 @@ impl Hooks for StatusPublisher {
         if let Some(mountpoint) = &self.identity.mountpoint {
             let session = clerk.session().0.to_string();
             let info = json!({ "what": mountpoint, "owner": self.identity.owner });
-            membership::register(&self.world, &clerk.registry(), (membership::MOUNTS, &session), info).await;
+            membership::register(
+                &self.world,
+                &clerk.registry(),
+                (membership::MOUNTS, &session),
+                info,
+            )
+            .await;
         }
         let report = self.clone().report_stats(clerk.clone(), disk.clone(), fs.clone());
         Some(self.world.spawn("report", report))

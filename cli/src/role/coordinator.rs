@@ -1,5 +1,5 @@
-//! A coordinator: one replica of each of the lock service's groups and one of the volume map's, served
-//! on one listener.
+//! The coordinator role: one replica of each lock shard and of the volume map, served on one
+//! listener.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -21,21 +21,21 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 
-/// The lock service's group; that of the home shard, if there are several.
+/// The Raft group of the lock service's home shard.
 pub(crate) const LOCKS: GroupId = GroupId(1);
-/// The volume map's group.
+/// The Raft group of the volume map.
 pub(crate) const MAP: GroupId = GroupId(2);
-/// How long a coordinator that is told to end waits for others to take over what it leads.
-const HAND_OVER: Duration = Duration::from_millis(300);
+/// How long a shutdown waits for leadership transfers.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// All groups of a cluster with so many shards of the lock service, with the names that operators call
-/// them by.
+/// All Raft groups of a cluster with `lock_shards` shards, with the names that `--group` accepts.
 pub(crate) fn groups(lock_shards: u32) -> Vec<(GroupId, String)> {
-    let more = (1..lock_shards).map(|shard| (group_of(Shard(shard)), format!("locks-{shard}")));
-    [(LOCKS, "locks".to_owned()), (MAP, "map".to_owned())].into_iter().chain(more).collect()
+    let other_shards =
+        (1..lock_shards).map(|shard| (group_of(Shard(shard)), format!("locks-{shard}")));
+    [(LOCKS, "locks".to_owned()), (MAP, "map".to_owned())].into_iter().chain(other_shards).collect()
 }
 
-/// The group that replicates a shard of the lock service.
+/// The Raft group of a lock shard.
 fn group_of(shard: Shard) -> GroupId {
     if shard == Shard::HOME { LOCKS } else { GroupId(MAP.0 + u64::from(shard.0)) }
 }
@@ -45,9 +45,10 @@ pub(crate) struct Coordinator {
     world: World,
     pub(crate) node: u64,
     runtime: Runtime,
-    /// By shard, home first.
+    /// The Raft hosts of the lock shards, indexed by shard.
     lock_hosts: Vec<Host<Table>>,
     map_host: Host<Map>,
+    /// The lock servers, indexed by shard.
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
     serving: Serving,
@@ -56,7 +57,7 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts it and serves it on its address.
+    /// Starts the coordinator and serves it on its configured address.
     pub(crate) async fn start_serving(
         world: &World,
         config: &config::Coordinator,
@@ -65,13 +66,13 @@ impl Coordinator {
         let peers = &config.client.coordinators;
         let Some(listen) = peers.iter().find(|peer| peer.node == config.node) else {
             return Err(Failure::usage(format!(
-                "coordinator {} is not among the coordinators of its configuration",
+                "coordinator {} is not listed in client.coordinators of its configuration",
                 config.node
             )));
         };
         check_replicas(config)?;
         wire::check_exposure(&listen.address, exposed)
-            .or_fail(Kind::Usage, || "the coordinator's address".into())?;
+            .or_fail(Kind::Usage, || "invalid coordinator address".into())?;
         world::raise_descriptor_limit();
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
@@ -141,26 +142,28 @@ impl Coordinator {
         self.map.clone()
     }
 
-    /// Ready when a group has stopped by itself, as when its log cannot be written: what is on the disk is only known to
-    /// who starts anew.
+    /// Waits until a Raft group has stopped because of an error, such as a failed log write. The
+    /// state on disk is then unknown until a restart reads it.
     pub(crate) async fn failed(&self) -> Failure {
         let hosts = self.lock_hosts.iter().map(Host::role);
         let mut roles: Vec<_> = hosts.chain([self.map_host.role()]).collect();
         let stopped = |role: &replica::Role| *role == replica::Role::Stopped;
-        // An error is the end of the group, too.
+        // A closed channel also means that the group has stopped.
         let _ = select_all(roles.iter_mut().map(|role| role.wait_for(stopped).boxed())).await;
-        let message = format!("coordinator {} has stopped: the log says why", self.node);
+        let message = format!("coordinator {} has stopped: see its log for the cause", self.node);
         Failure::new(Kind::Failed, message)
     }
 
-    /// Ends it cleanly. What it leads another leads before it lets go of anybody: whoever asks next need not wait for an
-    /// election, which with a short lease is most of what a mount has.
+    /// Shuts the coordinator down cleanly. Leadership is transferred before clients are
+    /// disconnected, because with a short lease an election would use up most of a mount's
+    /// remaining lease time.
     pub(crate) async fn stop(self) {
-        let soon = self.world.clock.now() + HAND_OVER;
-        let locks = self.lock_hosts.iter().map(|host| host.step_down(soon).boxed());
-        for handed_over in join_all(locks.chain([self.map_host.step_down(soon).boxed()])).await {
-            if let Err(error) = handed_over {
-                tracing::debug!(node = self.node, %error, "nobody took over before the end");
+        let deadline = self.world.clock.now() + LEADER_TRANSFER_TIMEOUT;
+        let locks = self.lock_hosts.iter().map(|host| host.step_down(deadline).boxed());
+        for transferred in join_all(locks.chain([self.map_host.step_down(deadline).boxed()])).await
+        {
+            if let Err(error) = transferred {
+                tracing::debug!(node = self.node, %error, "leadership transfer before shutdown failed");
             }
         }
         self.locks.iter().for_each(|server| server.stop());
@@ -173,28 +176,28 @@ impl Coordinator {
     }
 }
 
-/// Refuses a number of copies that no volume can have.
+/// Rejects an unsupported number of replicas.
 fn check_replicas(config: &config::Coordinator) -> Outcome {
     let replicas = config.replicas;
     if !(1..=5).contains(&replicas) {
         return Err(Failure::usage(format!(
-            "replicas = {replicas} is not possible: a volume has one to five copies"
+            "replicas = {replicas} is invalid: a volume has one to five replicas"
         )));
     }
     Ok(())
 }
 
-/// The shards of the lock service, home first.
+/// The lock shards, starting with the home shard.
 fn shards_of(client: &config::Client) -> Outcome<impl Iterator<Item = Shard> + Clone + use<>> {
     if !(1..=Shard::MOST).contains(&client.lock_shards) {
-        let message = format!("lock_shards is between 1 and {}", Shard::MOST);
+        let message = format!("lock_shards must be between 1 and {}", Shard::MOST);
         return Err(Failure::usage(message));
     }
     Ok((0..client.lock_shards).map(Shard))
 }
 
-/// A server of each shard. With several they are one service, and each reaches the others wherever
-/// those are led.
+/// Starts a server for each shard. Several shards are joined into one service, in which each server
+/// reaches the leaders of the other shards.
 fn serve_locks(
     world: &World,
     me: Identity,
@@ -238,12 +241,12 @@ fn map_config(config: &config::Coordinator) -> MapConfig {
     }
 }
 
-/// Locks a role's directory: whoever holds it knows that the process before is dead.
+/// Locks a role's directory. Holding the lock proves that the previous process is dead.
 pub(crate) fn lock_dir(world: &World, dir: &Path) -> Outcome<Arc<dyn File>> {
     let shown = dir.display();
-    // `raft` is a coordinator's, `maps` a worker's.
-    let made = world.disk.create_private_dir(dir, &["lock", "maps", "raft"]);
-    made.or_fail(Kind::Failed, || format!("cannot make {shown}"))?;
+    // Coordinators use `raft`, and workers use `maps`.
+    let created = world.disk.create_private_dir(dir, &["lock", "maps", "raft"]);
+    created.or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
     let file = world
         .with_private_files()
         .disk

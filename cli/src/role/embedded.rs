@@ -1,5 +1,5 @@
-//! All servers of a `dev` cluster in this process. They listen on Unix sockets for other processes;
-//! among themselves they call each other's functions.
+//! Runs all servers of a `dev` cluster in this process. They call each other directly, and listen
+//! on Unix sockets for other processes.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     role::{Access, BlockServer, Coordinator, Mounted, Worker},
 };
 
-/// Coordinators and block servers.
+/// The coordinators and block servers of this process.
 pub(crate) struct Embedded {
     coordinators: Vec<Coordinator>,
     blocks: Vec<BlockServer>,
@@ -22,7 +22,7 @@ pub(crate) struct Embedded {
 }
 
 impl Embedded {
-    /// Starts them; returns when they have started, which is before they have agreed on a leader.
+    /// Starts the servers. May return before a leader is elected.
     pub(crate) async fn start(world: &World, dir: &DataDir) -> Outcome<Self> {
         let client = dir.client();
         let me = super::identity(&client, NodeId(1), Role::Mount);
@@ -30,9 +30,14 @@ impl Embedded {
         for config in dir.coordinators() {
             coordinators.push(Coordinator::start_serving(world, &config, false).await?);
         }
-        let map =
-            MapClient::new(world, coordinators.iter().map(|one| (one.node, one.map())).collect());
-        let locks = coordinators.iter().map(|one| (one.node, one.locks())).collect();
+        let map = MapClient::new(
+            world,
+            coordinators.iter().map(|coordinator| (coordinator.node, coordinator.map())).collect(),
+        );
+        let locks = coordinators
+            .iter()
+            .map(|coordinator| (coordinator.node, coordinator.locks()))
+            .collect();
         let locks = lockservice::Router::new(world.clone(), locks);
         let lines = Lines::new(world, me);
         let access = Access {
@@ -59,7 +64,7 @@ impl Embedded {
         Ok(Self { coordinators, blocks, access })
     }
 
-    /// How the clients of this process reach them.
+    /// The handles for clients in this process.
     pub(crate) fn access(&self) -> &Access {
         &self.access
     }
@@ -80,7 +85,8 @@ impl Embedded {
         Ok(workers)
     }
 
-    /// Ends them cleanly, block servers first: they tell the map.
+    /// Shuts the servers down cleanly. Block servers stop first, because they notify the volume
+    /// map.
     pub(crate) async fn stop(self) -> Outcome {
         let mut outcome = Ok(());
         for block in self.blocks {

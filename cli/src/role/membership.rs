@@ -1,5 +1,5 @@
-//! Who is known to the registry: mounts and workers register there for as long as their session lives,
-//! and `plumeria status` lists them.
+//! Client membership in the registry. Mounts and workers register for the lifetime of their
+//! session, and `plumeria status` lists them.
 
 use std::time::Duration;
 
@@ -17,100 +17,103 @@ use crate::{
     role::Remote,
 };
 
-/// The node below which mounts register, by session.
+/// The parent node of mounts, which register under their session ID.
 pub(crate) const MOUNTS: &str = "/mounts";
-/// The node below which workers register, by node id.
+/// The parent node of workers, which register under their node ID.
 pub(crate) const WORKERS: &str = "/workers";
 
-/// Questions of one call.
-const BATCH: usize = 64;
+/// The maximum number of nodes to read in one request.
+const MAX_READ_BATCH: usize = 64;
 
-/// Makes a client of this process known below `group` until the session of `registry` ends. It goes
-/// on without: nothing but the lists for people depends on it.
+/// Registers a client below `group` until the session of `registry` ends. A failure is only logged,
+/// because registration serves only `plumeria status`.
 pub(crate) async fn register(
     world: &World,
     registry: &Registry,
     (group, name): (&str, &str),
-    mut about: Value,
+    mut info: Value,
 ) {
-    about["host"] = Value::from(rustix::system::uname().nodename().to_string_lossy());
-    about["pid"] = Value::from(std::process::id());
-    about["since"] = Value::from(world.clock.wall().seconds);
+    info["host"] = Value::from(rustix::system::uname().nodename().to_string_lossy());
+    info["pid"] = Value::from(std::process::id());
+    info["since"] = Value::from(world.clock.wall().seconds);
     let join = async {
         let members = Members::new(registry, NodePath::new(group)?);
-        members.join(name, about.to_string()).await
+        members.join(name, info.to_string()).await
     };
     if let Err(error) = join.await {
-        tracing::warn!(%error, group, name, "this client is not in the registry");
+        tracing::warn!(%error, group, name, "cannot register this client; `plumeria status` will not list it as registered");
     }
 }
 
-/// A client as the registry knows it.
-pub(crate) struct Known {
+/// A client's entry in the registry.
+pub(crate) struct Registration {
+    /// The path of the registry node.
     pub(crate) node: String,
-    about: Value,
+    /// The node's data.
+    info: Value,
 }
 
-impl Known {
-    /// Node, host, process, and what distinguishes it.
+impl Registration {
+    /// The node, host, process ID, and mount point or address.
     pub(crate) fn cells(&self) -> Vec<String> {
-        let word = |key: &str| match &self.about[key] {
+        let field = |key: &str| match &self.info[key] {
             Value::String(text) => text.clone(),
             Value::Null => "-".to_owned(),
             other => other.to_string(),
         };
-        vec![self.node.clone(), word("host"), word("pid"), word("what")]
+        vec![self.node.clone(), field("host"), field("pid"), field("what")]
     }
 
     pub(crate) fn json(&self) -> Value {
-        json!({ "node": self.node, "about": self.about })
+        json!({ "node": self.node, "about": self.info })
     }
 }
 
-/// Everybody who is registered.
+/// Lists all registered clients.
 pub(crate) async fn registered(
     world: &World,
     client: &Client,
     timeout: Duration,
-) -> Outcome<Vec<Known>> {
+) -> Outcome<Vec<Registration>> {
     let locks = Remote::new(world, client, Role::Tool, 0)?.access(world).services.locks;
     let deadline = world.clock.now() + timeout;
     let read = read(&*locks, deadline);
-    read.await.or_fail(Kind::Unreachable, || "the registry does not answer".to_owned())
+    read.await.or_fail(Kind::Unreachable, || "the registry is unreachable".to_owned())
 }
 
 async fn read(
     store: &dyn lockservice::Service,
     deadline: Time,
-) -> Result<Vec<Known>, lockservice::Error> {
-    // What was registered before this began is seen.
-    let mut seen = store.sync(deadline).await?;
+) -> Result<Vec<Registration>, lockservice::Error> {
+    // Make all registrations that completed before this call visible.
+    let mut revision = store.sync(deadline).await?;
     let mut paths = Vec::new();
     for group in [MOUNTS, WORKERS] {
         let group = NodePath::new(group)?;
-        let answers = ask(store, &[(group.clone(), What::Children)], &mut seen, deadline).await?;
-        for name in answers.results.into_iter().flatten().flat_map(|node| node.children) {
+        let replies =
+            read_nodes(store, &[(group.clone(), What::Children)], &mut revision, deadline).await?;
+        for name in replies.results.into_iter().flatten().flat_map(|node| node.children) {
             paths.push(group.child(&name)?);
         }
     }
-    let mut known = Vec::new();
-    for batch in paths.chunks(BATCH) {
+    let mut clients = Vec::new();
+    for batch in paths.chunks(MAX_READ_BATCH) {
         let data: Vec<_> = batch.iter().map(|path| (path.clone(), What::Data)).collect();
-        let answers = ask(store, &data, &mut seen, deadline).await?;
-        for (path, node) in batch.iter().zip(answers.results) {
-            // It may have gone meanwhile.
+        let replies = read_nodes(store, &data, &mut revision, deadline).await?;
+        for (path, node) in batch.iter().zip(replies.results) {
+            // The client may have left since its parent node was listed.
             let Ok(node) = node else { continue };
-            let about = serde_json::from_slice(&node.data).unwrap_or_default();
-            known.push(Known { node: path.to_string(), about });
+            let info = serde_json::from_slice(&node.data).unwrap_or_default();
+            clients.push(Registration { node: path.to_string(), info });
         }
     }
-    Ok(known)
+    Ok(clients)
 }
 
-async fn ask(
+async fn read_nodes(
     store: &dyn lockservice::Service,
     what: &[(NodePath, What)],
-    seen: &mut Revision,
+    revision: &mut Revision,
     deadline: Time,
 ) -> Result<Answers, lockservice::Error> {
     let question = |(path, what): &(NodePath, What)| Question {
@@ -119,7 +122,7 @@ async fn ask(
         version: None,
     };
     let questions: Vec<Question> = what.iter().map(question).collect();
-    let answers = store.read(&questions, *seen, deadline).await?;
-    *seen = answers.revision;
-    Ok(answers)
+    let replies = store.read(&questions, *revision, deadline).await?;
+    *revision = replies.revision;
+    Ok(replies)
 }

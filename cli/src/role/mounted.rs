@@ -14,8 +14,8 @@ use world::{Task, World};
 use crate::{
     control::Daemon,
     failure::{Kind, OrFail as _, Outcome},
-    mountpoint::remove_dead_mounts,
     mount_options::MountOptions,
+    mountpoint::remove_dead_mounts,
     role::{Access, ClientIdentity, watchdog},
     signals::Shutdown,
 };
@@ -62,7 +62,7 @@ impl Frontend for FuseFrontend {
     }
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {
-        let start = |id| watchdog::keep(&self.world, next.clerk().clone(), id);
+        let start = |id| watchdog::spawn(&self.world, next.clerk().clone(), id);
         let session = Session { watchdog: self.mount.connection().map(start), connection: next };
         let previous = self.session.lock().replace(session);
         previous.map(Session::end)

@@ -1,4 +1,5 @@
-//! What `plumeria status` shows of each role, as table cells and as JSON.
+//! The rows that `plumeria status` shows for each role, as table cells and as JSON. State names are
+//! JSON values too, so they must not change.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ pub(crate) struct CoordinatorRow {
     pub(crate) node: u64,
     pub(crate) address: String,
     pub(crate) group: String,
-    /// `None` if the coordinator does not answer.
+    /// `None` if the coordinator is unreachable.
     pub(crate) status: Option<replica::Status>,
 }
 
@@ -28,8 +29,8 @@ impl CoordinatorRow {
     }
 
     pub(crate) fn cells(&self) -> Vec<String> {
-        let number = |of: &dyn Fn(&replica::Status) -> u64| {
-            self.status.as_ref().map_or_else(|| "-".to_owned(), |status| of(status).to_string())
+        let number = |field: &dyn Fn(&replica::Status) -> u64| {
+            self.status.as_ref().map_or_else(|| "-".to_owned(), |status| field(status).to_string())
         };
         vec![
             self.node.to_string(),
@@ -112,20 +113,22 @@ impl ServerRow {
         })
     }
 
-    /// What it keeps and what is on its way to it.
+    /// The cells of `plumeria server ls`: replicas, pending backfill and space.
     pub(crate) fn placement(&self) -> Vec<String> {
-        let (owed, pace) = (self.0.owed, self.0.pace);
-        let eta = match (owed, pace) {
+        let (backlog, rate) = (self.0.owed, self.0.pace);
+        let eta = match (backlog, rate) {
             (0, _) => "-".to_owned(),
             (_, 0) => "?".to_owned(),
-            (owed, pace) => output::seconds(Duration::from_secs_f64(owed as f64 / pace as f64)),
+            (backlog, rate) => {
+                output::seconds(Duration::from_secs_f64(backlog as f64 / rate as f64))
+            }
         };
         vec![
             self.0.server.0.to_string(),
             self.state().to_owned(),
             self.0.groups.to_string(),
             self.0.missing.to_string(),
-            output::bytes(owed),
+            output::bytes(backlog),
             eta,
             self.0.weight.to_string(),
             if self.0.domain.is_empty() { "-".to_owned() } else { self.0.domain.clone() },
@@ -140,27 +143,28 @@ impl ServerRow {
 pub(crate) struct SessionRow {
     pub(crate) session: u64,
     pub(crate) kind: String,
-    /// Host and mount point.
-    pub(crate) place: String,
+    /// The host and the mount point or owner name.
+    pub(crate) location: String,
     pub(crate) live: bool,
     pub(crate) lease_left: Duration,
+    /// The number of lock spans held.
     pub(crate) locks: u64,
-    /// What the session reported of itself.
-    pub(crate) numbers: Value,
+    /// The stats from the session's latest lease renewal.
+    pub(crate) stats: Value,
 }
 
 impl From<lockservice::message::SessionRow> for SessionRow {
     fn from(row: lockservice::message::SessionRow) -> Self {
-        let numbers: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
-        let at = numbers["mountpoint"].as_str().unwrap_or(&row.client.owner);
+        let stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
+        let name = stats["mountpoint"].as_str().unwrap_or(&row.client.owner);
         Self {
             session: row.session.0,
             kind: row.client.kind.to_string(),
-            place: format!("{}:{at}", row.client.host),
+            location: format!("{}:{name}", row.client.host),
             live: row.live,
             lease_left: row.lease_left,
             locks: row.spans,
-            numbers,
+            stats,
         }
     }
 }
@@ -174,25 +178,25 @@ impl SessionRow {
         }
     }
 
-    /// Whether it is a mount that may still have something to write back.
+    /// Whether this is a mount that may still have changes to write back.
     pub(crate) fn is_live_mount(&self) -> bool {
         self.live && self.kind == "mount"
     }
 
-    /// Whether `plumeria dev` started it and so stops it.
-    pub(crate) fn belongs_to_dev(&self) -> bool {
-        self.numbers["dev"].as_bool().unwrap_or(false)
+    /// Whether `plumeria dev` manages this client.
+    pub(crate) fn is_managed_by_dev(&self) -> bool {
+        self.stats["dev"].as_bool().unwrap_or(false)
     }
 
     pub(crate) fn cells(&self) -> Vec<String> {
-        let dirty = self.numbers["dirty_bytes"].as_u64();
+        let dirty = self.stats["dirty_bytes"].as_u64();
         vec![
             self.session.to_string(),
             self.state().to_owned(),
             output::seconds(self.lease_left),
             dirty.map_or_else(|| "-".to_owned(), output::bytes),
             self.locks.to_string(),
-            self.place.clone(),
+            self.location.clone(),
         ]
     }
 
@@ -200,11 +204,11 @@ impl SessionRow {
         json!({
             "session": self.session,
             "kind": self.kind,
-            "place": self.place,
+            "place": self.location,
             "state": self.state(),
             "lease_left_ms": millis(self.lease_left),
             "locks": self.locks,
-            "numbers": self.numbers,
+            "numbers": self.stats,
         })
     }
 }

@@ -1,5 +1,5 @@
-//! The watchdog of a mount, from the mount's side: its process is started, beaten to, and started again if it
-//! ends. How it hears and what it does then, `fuse::watchdog` knows.
+//! The daemon's side of the watchdog: starts the process, sends it heartbeats, and restarts it if
+//! it is killed. `fuse::watchdog` implements the other side.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,36 +9,38 @@ use world::{Task, World};
 
 use crate::launch;
 
-/// Keeps a watchdog over the mount with the kernel's connection `connection` until the task is aborted.
-pub(crate) fn keep(world: &World, session: Arc<Clerk>, connection: u32) -> Task {
-    world.spawn("watchdog", watched(world.clone(), session, connection))
+/// Keeps a watchdog running for the kernel connection `connection` until the task is aborted.
+pub(crate) fn spawn(world: &World, clerk: Arc<Clerk>, connection: u32) -> Task {
+    world.spawn("watchdog", supervise(world.clone(), clerk, connection))
 }
 
-async fn watched(world: World, session: Arc<Clerk>, connection: u32) {
+async fn supervise(world: World, clerk: Arc<Clerk>, connection: u32) {
     loop {
         let process = match launch::watchdog(connection) {
             Ok(process) => process,
-            Err(error) => return tracing::warn!(%error, "this mount has no watchdog"),
+            Err(error) => {
+                return tracing::warn!(%error, "cannot start the watchdog; the mount runs without one");
+            }
         };
-        beat(&world, &session, &process.pulse).await;
+        send_heartbeats(&world, &clerk, &process.pulse).await;
         if !process.was_killed() {
-            // It has said why, and would say it again.
-            return tracing::warn!(connection, "this mount has no watchdog any more");
+            // The watchdog has logged why it exited, and a new one would exit for the same reason.
+            return tracing::warn!(connection, "the watchdog exited; the mount runs without one");
         }
-        tracing::warn!(connection, "the mount's watchdog was killed; starting another");
+        tracing::warn!(connection, "the watchdog was killed; restarting it");
     }
 }
 
-/// Beats until nobody listens.
-async fn beat(world: &World, session: &Clerk, pulse: &Pulse) {
-    while pulse.beat(patience(world, session)).is_ok() {
-        world.clock.sleep(session.lease() / 10).await;
+/// Sends heartbeats until the watchdog closes its pipe.
+async fn send_heartbeats(world: &World, clerk: &Clerk, pulse: &Pulse) {
+    while pulse.beat(heartbeat_deadline(world, clerk)).is_ok() {
+        world.clock.sleep(clerk.lease() / 10).await;
     }
 }
 
-/// Until when the daemon may be silent: half a lease longer than what the kernel keeps is good for. A daemon that
-/// lives uses that time to tell the kernel that the lease has ended; then it still answers, with errors.
-fn patience(world: &World, session: &Clerk) -> Duration {
+/// The time by which the next heartbeat must arrive: half a lease after the kernel's caches expire.
+/// A live daemon uses that time to invalidate those caches, and then keeps replying, with errors.
+fn heartbeat_deadline(world: &World, clerk: &Clerk) -> Duration {
     let now = clock();
-    now + session.valid_until().since(world.clock.now()) + session.lease() / 2
+    now + clerk.valid_until().since(world.clock.now()) + clerk.lease() / 2
 }

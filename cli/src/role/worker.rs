@@ -1,4 +1,5 @@
-//! A MapReduce worker: reads and writes through the file-system library, without the kernel.
+//! The MapReduce worker role. It reads and writes through the file system library, without the
+//! kernel.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,20 +17,22 @@ use crate::{
     role::{Access, ClientIdentity, coordinator::lock_dir, membership},
 };
 
-/// How long a damaged worker lives on to tell the coordinators on which record it was struck, and that it leaves.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// After user code has crashed with a signal, how long the process stays up to report the record
+/// that caused it, and its own departure, to the job coordinators.
+const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// A running worker.
 pub(crate) struct Worker {
     world: World,
     serving: Serving,
     worker: Arc<mapreduce::Worker>,
+    /// `None` if the worker shares the file system of this process's mount.
     connection: Option<Connection>,
     _lock: Arc<dyn File>,
 }
 
 impl Worker {
-    /// Starts it with a session of its own.
+    /// Starts a worker with its own session.
     pub(crate) async fn start(
         world: &World,
         config: &config::Worker,
@@ -53,7 +56,7 @@ impl Worker {
         })
     }
 
-    /// Starts it on the file system of this process's mount: what one has cached, both have.
+    /// Starts a worker on the file system of this process's mount, so that both share one cache.
     pub(crate) async fn start_on(
         world: &World,
         config: &config::Worker,
@@ -62,13 +65,13 @@ impl Worker {
         exposed: bool,
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
-        let with = (Programs::shipped(), exposed);
-        let (worker, serving) = serve(world, config, access, client, with).await?;
+        let settings = (Programs::shipped(), exposed);
+        let (worker, serving) = serve(world, config, access, client, settings).await?;
         Ok(Self { world: world.clone(), serving, worker, connection: None, _lock: lock })
     }
 
-    /// Ready when it can do nothing any more, because it lost its lease: then it is to be started anew, which costs no more than
-    /// its tasks.
+    /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
+    /// only its running tasks.
     pub(crate) async fn failed(&self) -> Failure {
         match &self.connection {
             Some(connection) => drop(connection.fs().over().await),
@@ -76,20 +79,21 @@ impl Worker {
         }
         Failure::new(
             Kind::Unreachable,
-            "the lease is lost: this worker ends, and must be started again",
+            "the lease is lost: the worker is exiting and must be restarted",
         )
     }
 
-    /// Ready when functions of jobs that never returned hold so much of the process that it should be started anew.
-    pub(crate) async fn clogged(&self) -> Failure {
+    /// Waits until hung user code holds so many threads that the process should be restarted.
+    pub(crate) async fn too_many_hung_tasks(&self) -> Failure {
         self.worker.clogged().await;
         Failure::new(
             Kind::Failed,
-            "functions of jobs never return, and keep memory until their process ends: this worker ends, and must be started again",
+            "too many job functions never return, and only exiting frees their memory: the \
+             worker is exiting and must be restarted",
         )
     }
 
-    /// Ends it; tasks under way are given up and run elsewhere.
+    /// Stops the worker. Its running tasks are abandoned and run again elsewhere.
     pub(crate) async fn stop(self, timeout: Duration) -> Outcome {
         self.worker.leave();
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
@@ -109,12 +113,12 @@ async fn serve(
 ) -> Outcome<(Arc<mapreduce::Worker>, Serving)> {
     let Some(listen) = config.client.workers.iter().find(|peer| peer.node == config.node) else {
         return Err(Failure::usage(format!(
-            "worker {} is not among the workers of its configuration",
+            "worker {} is not listed in client.workers of its configuration",
             config.node
         )));
     };
     wire::check_exposure(&listen.address, exposed)
-        .or_fail(Kind::Usage, || "the worker's address".into())?;
+        .or_fail(Kind::Usage, || "invalid worker address".into())?;
     world::raise_descriptor_limit();
     let world = &world.with_private_files();
     let cannot = || format!("worker {} cannot start", config.node);
@@ -130,23 +134,23 @@ async fn serve(
     let worker = mapreduce::Worker::open(world, &access.cluster(fs, registry.clone()), settings)
         .await
         .or_fail(Kind::Failed, cannot)?;
-    world.spawn("damage", end_when_damaged(world.clone(), worker.clone()));
+    world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
     let server = wire::Server::new(world, me).service(mapreduce::server(&worker));
     let serving = server.serve(&listen.address).await.or_fail(Kind::Failed, cannot)?;
-    let about = json!({ "what": listen.address.to_string() });
+    let info = json!({ "what": listen.address.to_string() });
     let node = config.node.to_string();
-    membership::register(world, registry, (membership::WORKERS, &node), about).await;
+    membership::register(world, registry, (membership::WORKERS, &node), info).await;
     Ok((worker, serving))
 }
 
-/// A function of a job wrote where it should not, or aborted: nothing in this process can be relied on any more, so that
-/// nothing that is cached may be written back.
-async fn end_when_damaged(world: World, worker: Arc<mapreduce::Worker>) {
+/// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so
+/// nothing in the cache may be written back.
+async fn abort_after_crash(world: World, worker: Arc<mapreduce::Worker>) {
     worker.damaged().await;
     worker.leave();
     tracing::error!(
-        "a function of a job was struck by a signal: this worker ends, and must be started again if nobody does so anyway"
+        "user code crashed with a signal: the worker is aborting and must be restarted"
     );
-    world.clock.sleep_until(world.clock.now() + LAST_WORDS).await;
+    world.clock.sleep_until(world.clock.now() + CRASH_REPORT_GRACE).await;
     std::process::abort();
 }

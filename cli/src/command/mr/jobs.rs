@@ -1,4 +1,4 @@
-//! `plumeria mr ls`, `status`, `kill`, `logs` and `history`: the jobs that the workers of a cluster know.
+//! `plumeria mr ls`, `status`, `kill`, `logs` and `history`: query the workers about jobs.
 
 use mapreduce::{Known, Peers, Place};
 use serde_json::json;
@@ -16,19 +16,19 @@ use crate::{
 /// The workers of a cluster.
 struct Workers {
     peers: Peers,
-    places: Vec<Place>,
+    addresses: Vec<Place>,
 }
 
 impl Workers {
-    fn of(world: &World, cluster: impl AsRef<std::path::Path>) -> Outcome<Self> {
+    fn connect(world: &World, cluster: impl AsRef<std::path::Path>) -> Outcome<Self> {
         let client = Client::find(cluster)?;
-        let places = client.workers.iter().map(|peer| Place::from(&peer.address)).collect();
+        let addresses = client.workers.iter().map(|peer| Place::from(&peer.address)).collect();
         let peers = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).peers;
-        Ok(Self { peers, places })
+        Ok(Self { peers, addresses })
     }
 
     async fn find(&self, name: &JobName) -> Outcome<Known> {
-        mapreduce::find(&self.peers, &self.places, &name.job).await.map_err(failure)
+        mapreduce::find(&self.peers, &self.addresses, &name.job).await.map_err(failure)
     }
 }
 
@@ -38,87 +38,89 @@ fn failure(error: mapreduce::Error) -> Failure {
 
 pub(super) async fn run(world: &World, command: &Mr, output: Output) -> Outcome {
     match command {
-        Mr::Ls(cluster) => list(&Workers::of(world, &cluster.cluster)?, false, output).await,
-        Mr::History(cluster) => list(&Workers::of(world, &cluster.cluster)?, true, output).await,
+        Mr::Ls(cluster) => list(&Workers::connect(world, &cluster.cluster)?, false, output).await,
+        Mr::History(cluster) => {
+            list(&Workers::connect(world, &cluster.cluster)?, true, output).await
+        }
         Mr::Status(name) => {
-            let known = Workers::of(world, &name.cluster)?.find(name).await?;
-            status(&known, output);
+            let job = Workers::connect(world, &name.cluster)?.find(name).await?;
+            status(&job, output);
             Ok(())
         }
         Mr::Kill(name) => {
-            let workers = Workers::of(world, &name.cluster)?;
-            let known = workers.find(name).await?;
-            mapreduce::kill(&workers.peers, &workers.places, known.id).await.map_err(failure)?;
-            output.line(&format!("{:016x} ends", known.id));
-            output.json(&json!({ "job": format!("{:016x}", known.id), "killed": true }));
+            let workers = Workers::connect(world, &name.cluster)?;
+            let job = workers.find(name).await?;
+            mapreduce::kill(&workers.peers, &workers.addresses, job.id).await.map_err(failure)?;
+            output.line(&format!("killing job {:016x}", job.id));
+            output.json(&json!({ "job": format!("{:016x}", job.id), "killed": true }));
             Ok(())
         }
-        Mr::Logs(name) => logs(&Workers::of(world, &name.cluster)?, name, output).await,
+        Mr::Logs(name) => logs(&Workers::connect(world, &name.cluster)?, name, output).await,
         Mr::Run(_) | Mr::Streaming(_) => Ok(()),
     }
 }
 
-async fn list(workers: &Workers, over: bool, output: Output) -> Outcome {
-    let Workers { peers, places } = workers;
-    let all = match over {
-        true => mapreduce::history(peers, places).await,
-        false => mapreduce::jobs(peers, places).await,
+async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
+    let Workers { peers, addresses } = workers;
+    let jobs = match finished {
+        true => mapreduce::history(peers, addresses).await,
+        false => mapreduce::jobs(peers, addresses).await,
     };
-    let mut all = all.map_err(failure)?;
-    // The latest first.
-    all.sort_by_key(|known| known.age);
-    let row = |known: &Known| {
-        let now = &known.view.progress;
+    let mut jobs = jobs.map_err(failure)?;
+    // Newest first.
+    jobs.sort_by_key(|job| job.age);
+    let row = |job: &Known| {
+        let progress = &job.view.progress;
         let mut row = vec![
-            format!("{:016x}", known.id),
-            known.view.name.clone(),
-            phase(now.phase).to_owned(),
-            format!("{}/{}", now.maps.0, now.maps.1),
-            format!("{}/{}", now.reduces.0, now.reduces.1),
-            output::bytes(now.bytes.0),
-            output::seconds(now.elapsed),
-            known.view.output.clone(),
+            format!("{:016x}", job.id),
+            job.view.name.clone(),
+            phase(progress.phase).to_owned(),
+            format!("{}/{}", progress.maps.0, progress.maps.1),
+            format!("{}/{}", progress.reduces.0, progress.reduces.1),
+            output::bytes(progress.bytes.0),
+            output::seconds(progress.elapsed),
+            job.view.output.clone(),
         ];
-        // The first line: `status` has all of it.
-        let reason = known.view.reason.lines().next().unwrap_or_default();
-        row.extend(over.then(|| reason.to_owned()));
+        // Show only the first line; `mr status` prints the whole reason.
+        let reason = job.view.reason.lines().next().unwrap_or_default();
+        row.extend(finished.then(|| reason.to_owned()));
         row
     };
     let mut header = vec!["job", "name", "phase", "maps", "reduces", "read", "time", "output"];
-    header.extend(over.then_some("why it failed"));
-    output.table(&header, all.iter().map(row).collect());
-    let value = |known: &Known| {
+    header.extend(finished.then_some("failure reason"));
+    output.table(&header, jobs.iter().map(row).collect());
+    let value = |job: &Known| {
         json!({
-            "job": format!("{:016x}", known.id),
-            "over": known.over,
-            "age_seconds": known.age.as_secs_f64(),
-            "view": known.view,
+            "job": format!("{:016x}", job.id),
+            "over": job.over,
+            "age_seconds": job.age.as_secs_f64(),
+            "view": job.view,
         })
     };
-    output.json(&all.iter().map(value).collect());
+    output.json(&jobs.iter().map(value).collect());
     Ok(())
 }
 
-fn status(known: &Known, output: Output) {
-    let view = &known.view;
-    let now = &view.progress;
-    output.heading(&format!("{:016x} {} ({})", known.id, view.name, phase(now.phase)));
+fn status(job: &Known, output: Output) {
+    let view = &job.view;
+    let progress = &view.progress;
+    output.heading(&format!("{:016x} {} ({})", job.id, view.name, phase(progress.phase)));
     if !view.reason.is_empty() {
-        output.line(&format!("it failed: {}", view.reason));
+        output.line(&format!("failure reason: {}", view.reason));
     }
     output.line(&format!(
         "maps {}/{}, reduces {}/{}, {} of {} read, {}/s, {} workers, {} attempts failed, {} stragglers, {} backups, {} records and {} key groups skipped",
-        now.maps.0,
-        now.maps.1,
-        now.reduces.0,
-        now.reduces.1,
-        output::bytes(now.bytes.0),
-        output::bytes(now.bytes.1),
-        output::bytes(now.bytes_per_second),
-        now.workers,
-        now.failures,
-        now.stragglers,
-        now.backups,
+        progress.maps.0,
+        progress.maps.1,
+        progress.reduces.0,
+        progress.reduces.1,
+        output::bytes(progress.bytes.0),
+        output::bytes(progress.bytes.1),
+        output::bytes(progress.bytes_per_second),
+        progress.workers,
+        progress.failures,
+        progress.stragglers,
+        progress.backups,
         view.skipped,
         view.skipped_groups,
     ));
@@ -145,19 +147,20 @@ fn status(known: &Known, output: Output) {
         output.line(&format!("worker {worker}: {}", mapreduce::SET_ASIDE));
     }
     for skip in &view.skips {
-        output.line(&format!("{} without {}: {}", skip.task, skip.what(), skip.reason));
+        output.line(&format!("{} skipped {}: {}", skip.task, skip.what(), skip.reason));
     }
     for (group, name, value) in view.counters.iter() {
         output.line(&format!("  {group}: {name}={value}"));
     }
     output.json(&json!({
-        "job": format!("{:016x}", known.id), "over": known.over, "view": view,
+        "job": format!("{:016x}", job.id), "over": job.over, "view": view,
     }));
 }
 
 async fn logs(workers: &Workers, name: &JobName, output: Output) -> Outcome {
-    let known = workers.find(name).await?;
-    let logs = mapreduce::logs(&workers.peers, &workers.places, known.id).await.map_err(failure)?;
+    let job = workers.find(name).await?;
+    let logs =
+        mapreduce::logs(&workers.peers, &workers.addresses, job.id).await.map_err(failure)?;
     for log in &logs {
         output.heading(&format!("{} on {}", log.label, log.place));
         output.line(String::from_utf8_lossy(&log.text).trim_end());

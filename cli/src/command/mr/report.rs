@@ -1,4 +1,4 @@
-//! How far a job is, and what became of it, for people and as JSON.
+//! Prints the progress and the result of a job, as text or JSON.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::output::{self, Output};
 
-/// What a part of a job is called.
+/// The display name of a phase.
 pub(super) fn phase(phase: Phase) -> &'static str {
     match phase {
         Phase::Planning => "planning",
@@ -21,8 +21,8 @@ pub(super) fn phase(phase: Phase) -> &'static str {
     }
 }
 
-/// Keeps a progress line up to date.
-pub(super) async fn show(mut progress: watch::Receiver<Progress>, output: Output) {
+/// Updates a progress bar until the job ends.
+pub(super) async fn show_progress(mut progress: watch::Receiver<Progress>, output: Output) {
     if output.json {
         return;
     }
@@ -33,21 +33,21 @@ pub(super) async fn show(mut progress: watch::Receiver<Progress>, output: Output
     );
     while progress.changed().await.is_ok() {
         let now = *progress.borrow_and_update();
-        let (done, all) = match now.phase {
+        let (done, total) = match now.phase {
             Phase::Planning | Phase::Map => now.bytes,
             _ => (now.reduces.0.into(), now.reduces.1.into()),
         };
-        bar.set_length(all);
+        bar.set_length(total);
         bar.set_position(done);
         bar.set_prefix(phase(now.phase));
-        bar.set_message(numbers(&now));
+        bar.set_message(progress_text(&now));
     }
     bar.finish_and_clear();
 }
 
-/// What stands beside the bar.
-fn numbers(now: &Progress) -> String {
-    // The maps' until they are done, then the reduces': only the job knows how far these are.
+/// The text next to the progress bar.
+fn progress_text(now: &Progress) -> String {
+    // The job computes the ETA, because only it knows the progress of the reduce tasks.
     let eta = now.eta.map_or_else(|| "?".to_owned(), |eta| format!("{:#}", HumanDuration(eta)));
     format!(
         "{}/{} {}/s ETA {eta} maps {}/{} reduces {}/{} failed {} slow {} backups {}",
@@ -64,13 +64,13 @@ fn numbers(now: &Progress) -> String {
     )
 }
 
-/// What a job did, in a sentence or as JSON.
-pub(super) fn tell(summary: &Summary, name: &str, path: &Path, output: Output) {
+/// Prints the result of a job as one line or as JSON.
+pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: Output) {
     let counters = &summary.counters;
     let read = counters.input_bytes();
     let rate = read as f64 / summary.elapsed.as_secs_f64().max(0.001);
     let counted = |group: &str, what: &str| counters.get(group, what);
-    let sentence = match name {
+    let headline = match name {
         "wordcount" => format!(
             "{} words counted, {} of them distinct",
             counted("wordcount", "words"),
@@ -87,7 +87,7 @@ pub(super) fn tell(summary: &Summary, name: &str, path: &Path, output: Output) {
         ),
     };
     output.line(&format!(
-        "{sentence} in {} files ({}) in {} ({}/s); the result is in {}/part-*",
+        "{headline} in {} files ({}) in {} ({}/s); the result is in {}/part-*",
         counted("File System Counters", "Files read"),
         output::bytes(read),
         output::seconds(summary.elapsed),
@@ -95,7 +95,7 @@ pub(super) fn tell(summary: &Summary, name: &str, path: &Path, output: Output) {
         path.display(),
     ));
     for skip in &summary.skips {
-        output.line(&format!("{} without {}: {}", skip.task, skip.what(), skip.reason));
+        output.line(&format!("{} skipped {}: {}", skip.task, skip.what(), skip.reason));
     }
     let mut groups = Map::new();
     for (group, name, value) in counters.iter() {
@@ -118,13 +118,13 @@ pub(super) fn tell(summary: &Summary, name: &str, path: &Path, output: Output) {
     }));
 }
 
-/// All counters, as Hadoop prints them.
+/// Prints all counters in Hadoop's format.
 pub(super) fn counters(summary: &Summary, output: Output) {
-    let mut before = "";
+    let mut previous_group = "";
     for (group, name, value) in summary.counters.iter() {
-        if group != before {
+        if group != previous_group {
             output.line(&format!("\t{group}"));
-            before = group;
+            previous_group = group;
         }
         output.line(&format!("\t\t{name}={value}"));
     }
@@ -137,9 +137,9 @@ mod tests {
     use mapreduce::{Phase, Progress};
 
     #[test]
-    fn reduces_have_time_to_go_although_all_input_is_read() {
+    fn reduce_phase_shows_an_eta() {
         let eta = Some(Duration::from_secs(42));
         let now = Progress { phase: Phase::Reduce, bytes: (9, 9), eta, ..Progress::default() };
-        assert!(super::numbers(&now).contains("ETA 42s"), "{}", super::numbers(&now));
+        assert!(super::progress_text(&now).contains("ETA 42s"), "{}", super::progress_text(&now));
     }
 }

@@ -1,5 +1,5 @@
-//! Running a job: the native ones of `plumeria mr run`, and the way that all jobs take to the workers, of a
-//! cluster or of this process.
+//! Runs jobs: builds the specification of a native job, and submits any job to the cluster's
+//! workers or to workers in this process.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,23 +13,25 @@ use mapreduce::{
 };
 use world::World;
 
-use super::{kind, paths::Places, report};
+use super::{kind, paths::JobPaths, report};
 use crate::{
-    args::{Job, Native},
+    args::{Job, JobOptions},
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
     role::{ClientIdentity, Remote},
+    signals,
 };
 
-/// Workers of a job on the files of this machine, if nothing else is said.
-pub(super) const WORKERS: u32 = 2;
-/// How long a damaged process lives on to hear on which record a function was struck.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// How long a job that was interrupted may take to remove what it has made.
-const FAREWELL: Duration = Duration::from_secs(20);
-/// Between two words to its workers that it is to end; they may not know it yet.
-const AGAIN: Duration = Duration::from_millis(100);
+/// The default number of workers of a local job.
+pub(super) const DEFAULT_LOCAL_WORKERS: u32 = 2;
+/// After user code has crashed with a signal, how long to wait for the report that names the
+/// record.
+const CRASH_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an interrupted job may take to delete its output.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between kill requests. They are repeated because the workers may not know the job yet.
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Output) -> Outcome {
     let (native, name, arguments) = match job {
@@ -54,49 +56,58 @@ pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Out
         _ => Rule::Lines,
     };
     let programs = Programs::shipped();
-    let own = Own { name: name.to_owned(), arguments, programs, crew: None };
-    run_native(world, own, (native, records), (timeout, output)).await
+    let native_job = NativeJob { name: name.to_owned(), arguments, programs, local_workers: None };
+    run_native(world, native_job, (native, records), (timeout, output)).await
 }
 
-/// A native job of this program.
-pub(crate) struct Own {
+/// A native job that is compiled into this binary.
+pub(crate) struct NativeJob {
     pub(crate) name: String,
     pub(crate) arguments: Vec<String>,
     pub(crate) programs: Programs,
-    /// Workers in this process; none: those of the cluster.
-    pub(crate) crew: Option<u32>,
+    /// The number of workers to start in this process; `None` uses the cluster's workers.
+    pub(crate) local_workers: Option<u32>,
 }
 
-/// Runs a job of a binary of jobs.
-pub(crate) async fn run_own(
+/// Runs a job of a user's job binary.
+pub(crate) async fn run_custom(
     world: &World,
-    own: Own,
-    native: &Native,
-    with: (Duration, Output),
+    native_job: NativeJob,
+    native: &JobOptions,
+    options: (Duration, Output),
 ) -> Outcome {
-    let made = own.programs.make(&own.name, &own.arguments);
-    let job = made.map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
+    let job_result = native_job.programs.make(&native_job.name, &native_job.arguments);
+    let job = job_result.map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
     let records = job.rule().unwrap_or(Rule::Lines);
-    run_native(world, own, (native, records), with).await
+    run_native(world, native_job, (native, records), options).await
 }
 
 async fn run_native(
     world: &World,
-    Own { name, arguments, programs, crew }: Own,
-    (native, records): (&Native, Rule),
+    NativeJob { name, arguments, programs, local_workers }: NativeJob,
+    (native, records): (&JobOptions, Rule),
     (timeout, output): (Duration, Output),
 ) -> Outcome {
-    // Matching lines stay in the order of the input, unless they are asked for sorted.
+    // Without reduce tasks, the matches of grep keep their input order.
     let reduces = native.reduces.unwrap_or(if name == "grep" { 0 } else { 4 });
-    let Native { inputs, output: to, cluster, all_files, local, gzip, skip, skip_groups, .. } =
-        native;
-    let places = Places::of(inputs, to, *local)?;
+    let JobOptions {
+        inputs,
+        output: output_dir,
+        cluster,
+        all_files,
+        local,
+        gzip,
+        skip,
+        skip_groups,
+        ..
+    } = native;
+    let paths = JobPaths::resolve(inputs, output_dir, *local)?;
     let spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
-        inputs: places.inputs,
-        mountpoint: places.mountpoint,
-        output: places.output,
+        inputs: paths.inputs,
+        mountpoint: paths.mountpoint,
+        output: paths.output,
         reduces,
         records,
         hidden: *all_files,
@@ -107,41 +118,42 @@ async fn run_native(
         weight: mapreduce::weight(&native.priority).unwrap_or(4),
         ..JobSpec::default()
     };
-    let cluster = cluster.as_ref().map(PathBuf::from).or(places.source);
+    let cluster = cluster.as_ref().map(PathBuf::from).or(paths.source);
     let submission = Submission { spec, uploads: Vec::new(), programs };
     let target = if *local {
-        Target::Here(crew.unwrap_or(WORKERS))
+        Target::Local(local_workers.unwrap_or(DEFAULT_LOCAL_WORKERS))
     } else {
-        Target::Cluster { cluster, crew }
+        Target::Cluster { cluster, local_workers }
     };
-    let with = With { page: native.page, timeout, output };
-    let summary = submit(world, target, submission, with).await?;
-    report::tell(&summary, &name, to, output);
+    let options = Monitoring { page: native.page, timeout, output };
+    let summary = submit(world, target, submission, options).await?;
+    report::print_summary(&summary, &name, output_dir, output);
     Ok(())
 }
 
 /// Where a job runs.
 pub(super) enum Target {
-    /// In this process, on its machine's files, with so many workers.
-    Here(u32),
-    /// On the files of a cluster, with its workers or so many of this process.
-    Cluster { cluster: Option<PathBuf>, crew: Option<u32> },
+    /// On local files, with this many workers in this process.
+    Local(u32),
+    /// On a cluster's files, with `local_workers` workers in this process, or else with the
+    /// cluster's workers.
+    Cluster { cluster: Option<PathBuf>, local_workers: Option<u32> },
 }
 
-/// How a job is watched.
-pub(super) struct With {
-    /// The port of a status page.
+/// How a job is monitored.
+pub(super) struct Monitoring {
+    /// The port of the status page, if one is served.
     pub(super) page: Option<u16>,
     pub(super) timeout: Duration,
     pub(super) output: Output,
 }
 
-/// Runs a job and shows how far it is.
+/// Runs a job and shows its progress.
 pub(super) async fn submit(
     world: &World,
     target: Target,
     submission: Submission,
-    With { page, timeout, output }: With,
+    Monitoring { page, timeout, output }: Monitoring,
 ) -> Outcome<Summary> {
     let watch = Watch::default();
     let page = match page {
@@ -149,35 +161,36 @@ pub(super) async fn submit(
         Some(port) => {
             let address = world::Address::Tcp((std::net::Ipv4Addr::LOCALHOST, port).into());
             let page = Page::serve(world, &address, &watch).await;
-            let page = page.or_fail(Kind::Failed, || "cannot show the job".into())?;
-            output.line(&format!("the job is shown at {}", page.url()));
+            let page = page.or_fail(Kind::Failed, || "cannot serve the status page".into())?;
+            output.line(&format!("status page: {}", page.url()));
             Some(page)
         }
     };
-    let bar = world.spawn("progress", report::show(watch.progress.subscribe(), output));
-    let done = match target {
-        Target::Here(workers) => {
-            let job = here(world, workers, submission, &watch);
-            unless_interrupted(world, &watch, job).await
+    let bar = world.spawn("progress", report::show_progress(watch.progress.subscribe(), output));
+    let result = match target {
+        Target::Local(workers) => {
+            let job = run_local(world, workers, submission, &watch);
+            kill_on_interrupt(world, &watch, job).await
         }
-        Target::Cluster { cluster, crew } => {
+        Target::Cluster { cluster, local_workers } => {
             let cluster =
-                cluster.ok_or_else(|| Failure::usage("no cluster is named".to_owned()))?;
-            let job = on_cluster(world, (&cluster, crew), submission, timeout, &watch);
-            match crew {
-                Some(_) => unless_interrupted(world, &watch, job).await,
+                cluster.ok_or_else(|| Failure::usage("no cluster was specified".to_owned()))?;
+            let job = on_cluster(world, (&cluster, local_workers), submission, timeout, &watch);
+            match local_workers {
+                Some(_) => kill_on_interrupt(world, &watch, job).await,
                 None => job.await,
             }
         }
     };
     bar.abort();
     drop(page);
-    done
+    result
 }
 
-/// Has a job whose workers are in this process end when that is to end, and take its output with it. One of the
-/// cluster's workers goes on without its submitter.
-async fn unless_interrupted(
+/// Runs a job whose workers are in this process. On SIGINT or SIGTERM, kills the job so that it
+/// deletes its output. A job on the cluster's workers needs none of this: it survives its
+/// submitter.
+async fn kill_on_interrupt(
     world: &World,
     watch: &Watch,
     job: impl Future<Output = Outcome<Summary>>,
@@ -185,45 +198,48 @@ async fn unless_interrupted(
     let mut job = std::pin::pin!(job);
     tokio::select! {
         biased;
-        done = &mut job => return done,
-        interrupted = crate::interrupted() => interrupted?,
+        result = &mut job => return result,
+        interrupted = signals::interrupted() => interrupted?,
     }
     let interrupted = |what: &str| Err(Failure::new(Kind::Interrupted, what));
-    // Before it has workers, it has made nothing.
-    let Some(crew) = watch.crew.borrow().clone() else {
-        return interrupted("the job was interrupted before it began");
+    // A job without workers has not created anything.
+    let Some(running) = watch.crew.borrow().clone() else {
+        return interrupted("the job was interrupted before it started");
     };
     let killing = async {
         loop {
-            if let Err(error) = mapreduce::kill(&crew.peers, &crew.workers, crew.job).await {
-                tracing::debug!(%error, "a job that is to end");
+            if let Err(error) = mapreduce::kill(&running.peers, &running.workers, running.job).await
+            {
+                tracing::debug!(%error, "cannot kill the interrupted job; retrying");
             }
-            world.clock.sleep(AGAIN).await;
+            world.clock.sleep(KILL_RETRY_INTERVAL).await;
         }
     };
     let ending = async {
         tokio::select! {
             biased;
-            done = &mut job => Some(done),
+            result = &mut job => Some(result),
             () = killing => None,
-            // Whoever says it twice does not want to wait.
-            _ = crate::interrupted() => None,
+            // A second signal cancels the wait.
+            _ = signals::interrupted() => None,
         }
     };
-    match world.until(world.clock.now() + FAREWELL, ending).await {
-        // It was done just before.
+    match world.until(world.clock.now() + CLEANUP_TIMEOUT, ending).await {
+        // The job finished just before the kill request.
         Ok(Some(Ok(summary))) => Ok(summary),
-        Ok(Some(Err(_))) => interrupted("the job was interrupted, and has removed its output"),
+        Ok(Some(Err(_))) => interrupted("the job was interrupted; its output was deleted"),
         Ok(None) | Err(_) => interrupted(
-            "the job was interrupted and did not end in time: remove its output directory by hand",
+            "the job was interrupted and did not stop in time: delete its output directory \
+             manually",
         ),
     }
 }
 
-/// Whoever runs this command.
-fn me() -> User {
+/// The credentials and umask of this process.
+fn current_user() -> User {
     use rustix::{fs::Mode, process};
-    // It can only be seen by setting it; what is made at this moment gets less rather than more.
+    // The umask can only be read by setting it. The temporary value is restrictive, in case another
+    // thread creates a file meanwhile.
     let umask = process::umask(Mode::RWXG | Mode::RWXO);
     process::umask(umask);
     User {
@@ -236,16 +252,16 @@ fn me() -> User {
 
 async fn on_cluster(
     world: &World,
-    (cluster, crew): (&Path, Option<u32>),
+    (cluster, local_workers): (&Path, Option<u32>),
     mut submission: Submission,
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    submission.spec.user = me();
+    submission.spec.user = current_user();
     let client = Client::find(cluster)?;
-    let mut places: Vec<Place> =
+    let mut addresses: Vec<Place> =
         client.workers.iter().map(|peer| Place::from(&peer.address)).collect();
-    if places.is_empty() && crew.is_none() {
+    if addresses.is_empty() && local_workers.is_none() {
         return Err(Failure::new(
             Kind::Failed,
             "the cluster has no workers: start some with `plumeria worker`",
@@ -254,62 +270,67 @@ async fn on_cluster(
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
     let connection = connector.connect().await?;
-    let reach = access.cluster(connection.fs().clone(), connection.clerk().registry());
+    let job_cluster = access.cluster(connection.fs().clone(), connection.clerk().registry());
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();
-    if let Some(count) = crew {
+    if let Some(count) = local_workers {
         let programs = submission.programs.clone();
-        workers = mapreduce::crew(world, &reach, (&scratch.0, count), programs)
+        workers = mapreduce::crew(world, &job_cluster, (&scratch.0, count), programs)
             .await
             .or_fail(Kind::Failed, || "cannot start workers".into())?;
-        places = workers.iter().map(|worker| worker.place().clone()).collect();
+        addresses = workers.iter().map(|worker| worker.place().clone()).collect();
     }
-    let mut job = std::pin::pin!(mapreduce::run(world, &reach, &places, submission, watch));
-    let done = tokio::select! {
+    let mut job =
+        std::pin::pin!(mapreduce::run(world, &job_cluster, &addresses, submission, watch));
+    let result = tokio::select! {
         biased;
-        // The file system is not closed: what it has cached may be damaged, too.
-        () = damaged(&workers) => return Err(struck(world, watch, job).await),
-        done = &mut job => mapreduce::end_of_crew(done, &workers, watch),
+        // Do not close the file system: the crash may have corrupted its cache.
+        () = any_crashed(&workers) => return Err(crash_failure(world, watch, job).await),
+        result = &mut job => mapreduce::end_of_crew(result, &workers, watch),
     };
     drop(workers);
     connection.close(world, timeout).await?;
-    finished(done)
+    job_outcome(result)
 }
 
-/// Ready when a function of the job was struck by a signal on one of the workers of this process.
-async fn damaged(workers: &[Arc<Worker>]) {
+/// Waits until user code has crashed with a signal on one of this process's workers.
+async fn any_crashed(workers: &[Arc<Worker>]) {
     let mut all: FuturesUnordered<_> = workers.iter().map(|worker| worker.damaged()).collect();
     if all.next().await.is_none() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Why a job cannot go on in this process. Its coordinator hears at once on which record the function was struck.
-async fn struck(world: &World, watch: &Watch, job: impl Future) -> Failure {
+/// Builds the error for a crash in user code. Waits briefly for the job's coordinator to report
+/// which record caused it.
+async fn crash_failure(world: &World, watch: &Watch, job: impl Future) -> Failure {
     let mut page = watch.page.subscribe();
-    let told = async {
+    let reported = async {
         tokio::select! {
             _ = page.wait_for(|view| !view.failures.is_empty()) => {}
             _ = job => {}
         }
     };
-    let _ = world.until(world.clock.now() + LAST_WORDS, told).await;
+    let _ = world.until(world.clock.now() + CRASH_REPORT_TIMEOUT, reported).await;
     let reason = watch.page.borrow().failures.last().map(|failed| failed.reason.clone());
-    let reason = reason.unwrap_or_else(|| "a function was struck by a signal".to_owned());
+    let reason = reason.unwrap_or_else(|| "user code crashed with a signal".to_owned());
     Failure::new(
         Kind::Failed,
         format!(
-            "the job ends with its process, which may be damaged: {reason}; remove its output directory, and use --remote with --skip or --skip-groups to have such records or keys left out"
+            "the job was aborted because this process's memory may be corrupted: {reason}; \
+             delete its output directory, and use --remote with --skip or --skip-groups to \
+             skip such records or keys"
         ),
     )
 }
 
-fn finished(done: Result<Summary, mapreduce::Error>) -> Outcome<Summary> {
-    done.map_err(|error| Failure { kind: kind(&error), error: error.into() })
+fn job_outcome(result: Result<Summary, mapreduce::Error>) -> Outcome<Summary> {
+    result
+        .map_err(|error| Failure { kind: kind(&error), error: error.into() })
         .map_err(|failure| failure.context("the job failed"))
 }
 
-/// A directory for the map output of a local job, removed when it is over.
+/// A directory for the map output of this process's workers. It is deleted on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -325,19 +346,20 @@ impl Drop for Scratch {
     }
 }
 
-async fn here(
+async fn run_local(
     world: &World,
     workers: u32,
     submission: Submission,
     watch: &Watch,
 ) -> Outcome<Summary> {
     let scratch = Scratch::new(world);
-    finished(mapreduce::run_local(world, (&scratch.0, workers), submission, watch).await)
+    job_outcome(mapreduce::run_local(world, (&scratch.0, workers), submission, watch).await)
 }
 
-/// A file of this machine, to be put into the file system for the time of a job.
+/// Reads a local file that is shipped with a job and stored in the file system while it runs.
 pub(super) fn upload(path: &str, name: &str) -> Outcome<Upload> {
-    let bytes = std::fs::read(path)
-        .or_fail(Kind::Usage, || format!("cannot read {path}, which is given along"))?;
+    let bytes = std::fs::read(path).or_fail(Kind::Usage, || {
+        format!("cannot read {path}, which is to be shipped with the job")
+    })?;
     Ok(Upload { name: name.to_owned(), bytes: bytes.into() })
 }

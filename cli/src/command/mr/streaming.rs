@@ -7,9 +7,9 @@ use world::World;
 
 use super::{
     kind,
-    paths::Places,
-    run::{self, Target, With},
+    paths::JobPaths,
     report,
+    run::{self, Monitoring, Target},
 };
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -22,15 +22,16 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let done = submit(world, arguments, timeout, output).await;
-    // Here it is one of Hadoop's options: whoever tells of failures does not know of it.
-    if let Err(failure) = &done
+    let result = submit(world, arguments, timeout, output).await;
+    // `--json` among the streaming options is invisible to the caller, so print the JSON error
+    // here.
+    if let Err(failure) = &result
         && !output.json
         && arguments.iter().any(|argument| argument == "--json")
     {
         output.or_json(true).json(&failure.json());
     }
-    done
+    result
 }
 
 async fn submit(world: &World, arguments: &[String], timeout: Duration, output: Output) -> Outcome {
@@ -38,44 +39,44 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         .map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
     if !options.ignored.is_empty() {
         let names = options.ignored.join(", ");
-        tracing::warn!("these properties change nothing here, but programs see them: {names}");
+        tracing::warn!("these properties have no effect, but are passed to the programs: {names}");
     }
     let output = output.or_json(options.json);
     let inputs: Vec<_> = options.spec.inputs.iter().map(PathBuf::from).collect();
-    let to = PathBuf::from(&options.spec.output);
-    let places = Places::of(&inputs, &to, options.local)?;
+    let output_dir = PathBuf::from(&options.spec.output);
+    let paths = JobPaths::resolve(&inputs, &output_dir, options.local)?;
     let mut shipped = Vec::new();
     let mut uploads = Vec::new();
-    for give in &options.give {
+    for file in &options.give {
         let path = if options.local {
-            let path = std::fs::canonicalize(&give.path);
+            let path = std::fs::canonicalize(&file.path);
             let path = path.or_fail(Kind::Usage, || {
-                format!("cannot read {}, which is given along", give.path)
+                format!("cannot read {}, which is to be shipped with the job", file.path)
             })?;
             path.display().to_string()
         } else {
-            uploads.push(run::upload(&give.path, &give.name)?);
-            upload_path(&places.output, &give.name)
+            uploads.push(run::upload(&file.path, &file.name)?);
+            upload_path(&paths.output, &file.name)
         };
-        shipped.push(Shipped { path, name: give.name.clone(), archive: give.archive });
+        shipped.push(Shipped { path, name: file.name.clone(), archive: file.archive });
     }
-    let named = options.cluster.clone();
+    let cluster = options.cluster.clone();
     let target = if options.local {
-        Target::Here(run::WORKERS)
+        Target::Local(run::DEFAULT_LOCAL_WORKERS)
     } else {
-        Target::Cluster { cluster: named.map(Into::into).or(places.source), crew: None }
+        Target::Cluster { cluster: cluster.map(Into::into).or(paths.source), local_workers: None }
     };
     let (verbose, page) = (options.verbose, options.page);
-    let mut spec = options.with(places.inputs, places.output, shipped);
-    spec.mountpoint = places.mountpoint;
+    let mut spec = options.with(paths.inputs, paths.output, shipped);
+    spec.mountpoint = paths.mountpoint;
     let name = spec.name.clone();
     let submission = Submission { spec, uploads, programs: Programs::shipped() };
-    let with = With { page, timeout, output };
-    let summary = run::submit(world, target, submission, with).await?;
+    let monitoring = Monitoring { page, timeout, output };
+    let summary = run::submit(world, target, submission, monitoring).await?;
     report::counters(&summary, output);
-    report::tell(&summary, &name, &to, output);
+    report::print_summary(&summary, &name, &output_dir, output);
     if verbose {
-        output.line(&format!("{} attempts failed and were made again", summary.failures));
+        output.line(&format!("{} attempts failed and were retried", summary.failures));
     }
     Ok(())
 }

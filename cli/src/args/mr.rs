@@ -1,0 +1,126 @@
+//! The arguments of `plumeria mr` and of job binaries.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+
+use super::Cluster;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Mr {
+    /// Run a built-in job.
+    #[command(subcommand)]
+    Run(Job),
+    /// Run a Hadoop Streaming job, whose mapper and reducer are programs that read and write lines.
+    ///
+    /// Takes Hadoop's options (-input, -output, -mapper, -reducer and others). Run it without
+    /// options to list them.
+    Streaming(Streaming),
+    /// List running jobs.
+    Ls(Cluster),
+    /// List recently finished jobs.
+    History(Cluster),
+    /// Show a job's progress, running tasks, failures and counters.
+    Status(JobName),
+    /// Kill a job and delete its output.
+    Kill(JobName),
+    /// Show the standard error output of a job's programs.
+    Logs(JobName),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct JobName {
+    /// Job ID from `plumeria mr ls`, or a prefix of it.
+    pub(crate) job: String,
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(long, env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Streaming {
+    /// Hadoop Streaming options, each with a single dash.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
+    pub(crate) arguments: Vec<String>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Job {
+    /// Count the words (sequences of non-whitespace bytes) in files and directories.
+    Wordcount(JobOptions),
+    /// Find the lines that contain a string.
+    Grep {
+        /// String to search for. Matched literally, not as a regular expression.
+        pattern: String,
+        #[command(flatten)]
+        native: JobOptions,
+    },
+    /// Build an inverted index: for each word, the files that contain it.
+    Index(JobOptions),
+    /// Sort records. The output parts, concatenated by name, are totally ordered.
+    Sort {
+        /// Read fixed-size records of this many bytes instead of lines.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+        record_bytes: Option<u64>,
+        /// Sort by the first N bytes of each record instead of the whole record.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+        key_bytes: Option<u64>,
+        #[command(flatten)]
+        native: JobOptions,
+    },
+    /// Count the requests for each URL in logs in the Common Log Format.
+    Urls(JobOptions),
+    /// Build a reverse link graph: for each link target in HTML files, the files that link to it.
+    Links(JobOptions),
+    /// List the most frequent words of each host. Each input line is a URL, a tab, and text.
+    Vectors {
+        /// Number of words to list for each host.
+        #[arg(long, value_name = "N", default_value = "10", value_parser = clap::value_parser!(u32).range(1..))]
+        terms: u32,
+        #[command(flatten)]
+        native: JobOptions,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct JobOptions {
+    /// Input files, directories and glob patterns inside a mount.
+    #[arg(required = true)]
+    pub(crate) inputs: Vec<PathBuf>,
+    /// Output directory in the same cluster. It must not exist.
+    pub(crate) output: PathBuf,
+    /// Cluster to run on [default: the cluster of the output's mount].
+    #[arg(long, env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: Option<String>,
+    /// Number of reduce tasks, each with one output file [default: 4; for grep 0, which keeps the
+    /// input order].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=10_000))]
+    pub(crate) reduces: Option<u32>,
+    /// Also read files whose names start with `.` or `_`.
+    #[arg(long)]
+    pub(crate) all_files: bool,
+    /// Compress the output with gzip (part-00000.gz).
+    #[arg(long)]
+    pub(crate) gzip: bool,
+    /// Skip up to N bad records per split. A record is bad after two attempts have failed on it.
+    /// Skipped records are reported.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) skip: u32,
+    /// Skip up to N bad keys per partition, with all their values. A key is bad after two attempts
+    /// have failed on it. Skipped keys are reported.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) skip_groups: u32,
+    /// Fail a task attempt that reads, writes and counts nothing for this long. 0s disables the
+    /// timeout.
+    #[arg(long, value_name = "D", value_parser = humantime::parse_duration, default_value = "10m")]
+    pub(crate) task_timeout: Duration,
+    /// Serve a status page on this localhost port while the job runs. 0 picks a free port.
+    #[arg(long, value_name = "PORT")]
+    pub(crate) page: Option<u16>,
+    /// The job's share of the workers when several jobs run.
+    #[arg(long, value_name = "P", default_value = "normal", value_parser = ["very_high", "high", "normal", "low", "very_low"])]
+    pub(crate) priority: String,
+    /// Run on local files, without a cluster.
+    #[arg(long)]
+    pub(crate) local: bool,
+}
