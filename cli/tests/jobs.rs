@@ -1,6 +1,19 @@
-//! Jobs as a user starts them on files of this machine: of a binary of jobs, the example, and of `plumeria mr`.
-#![expect(clippy::disallowed_methods, reason = "tests look at the files themselves")]
+//! Runs jobs on local files as a user would: through the example job binaries and `plumeria mr`.
+#![expect(clippy::disallowed_methods, reason = "the tests inspect real files")]
 #![expect(clippy::unwrap_used, reason = "tests")]
+
+/// Unchanged copies of the example jobs of the first release. Compiling them checks that existing
+/// job binaries still build. Never edit or reformat these files.
+#[allow(deprecated, dead_code, reason = "released code, which is only compiled")]
+#[path = "released/examples"]
+mod released_examples {
+    #[rustfmt::skip]
+    mod endless;
+    #[rustfmt::skip]
+    mod scan;
+    #[rustfmt::skip]
+    mod visits;
+}
 
 use std::{
     path::Path,
@@ -8,14 +21,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An example, which cargo builds beside the tests.
+/// A command that runs an example, which cargo builds next to the tests.
 fn example(name: &str) -> Command {
     let plumeria = Path::new(env!("CARGO_BIN_EXE_plumeria"));
     Command::new(plumeria.with_file_name("examples").join(name))
 }
 
 #[test]
-fn a_job_binary_is_its_own_client_and_its_own_workers() {
+fn job_binary_runs_with_its_own_workers() {
     let dir = tempfile::tempdir().unwrap();
     let line = |site: &str, hour: u32| {
         format!(
@@ -24,16 +37,17 @@ fn a_job_binary_is_its_own_client_and_its_own_workers() {
     };
     let logs = line("b.org", 9).repeat(3) + &line("a.org", 23) + &line("b.org", 0) + "nothing\n";
     std::fs::write(dir.path().join("log"), logs).unwrap();
-    let run = |more: &[&str]| {
+    let run = |extra_args: &[&str]| {
         let mut command = example("visits");
-        command.args(["run", "--local", "--json", "--reduces", "3"]).args(more);
+        command.args(["run", "--local", "--json", "--reduces", "3"]).args(extra_args);
         command.arg(dir.path().join("log")).arg(dir.path().join("out")).output().unwrap()
     };
-    let ran = run(&[]);
-    let (told, said) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "{told}{said}");
-    let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert_eq!(told["counters"]["visits"]["lines without a time"], 1, "{told}");
+    let output = run(&[]);
+    let (stdout, stderr) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    let stdout: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(stdout["counters"]["visits"]["lines without a time"], 1, "{stdout}");
     let part =
         |number| std::fs::read_to_string(dir.path().join(format!("out/part-{number:05}"))).unwrap();
     let parts: Vec<String> = (0..3).map(part).filter(|part| !part.is_empty()).collect();
@@ -41,39 +55,42 @@ fn a_job_binary_is_its_own_client_and_its_own_workers() {
     sites.sort();
     let expected = ["a.org\t23\t1\n", "b.org\t0\t1\nb.org\t9\t3\n"];
     assert!(sites == expected || sites == [expected.concat()], "{parts:?}");
-    // Refused, as any job whose output is there already.
-    let again = run(&[]);
-    assert_eq!(again.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&again.stdout).contains("exists already"), "{again:?}");
+    // A job whose output exists is rejected.
+    let second_run = run(&[]);
+    assert_eq!(second_run.status.code(), Some(1));
+    assert!(
+        String::from_utf8_lossy(&second_run.stdout).contains("exists already"),
+        "{second_run:?}"
+    );
     let unknown = run(&["--job", "visitors"]);
     assert!(String::from_utf8_lossy(&unknown.stdout).contains("visits"), "{unknown:?}");
 }
 
 #[test]
-fn a_local_job_whose_functions_never_return_ends_with_its_process_and_says_why() {
+fn hung_mapper_fails_a_local_job() {
     let dir = tempfile::tempdir().unwrap();
-    // Each costs two attempts, and each attempt a thread that stays.
+    // Each line takes two attempts, and each attempt leaks a thread.
     std::fs::write(dir.path().join("in"), "endless\n".repeat(4)).unwrap();
     let mut command = example("endless");
     command.args(["run", "--local", "--json", "--workers", "1", "--task-timeout", "1s"]);
     command.args(["--skip", "4"]);
     command.arg(dir.path().join("in")).arg(dir.path().join("out"));
     let mut job = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut told = job.stdout.take().unwrap();
-    assert_eq!(end(job), Some(1));
-    let told = std::io::read_to_string(&mut told).unwrap();
-    assert!(told.contains("never return") && told.contains("byte "), "{told}");
-    assert!(!dir.path().join("out").exists(), "nothing half-done is left");
+    let mut stdout = job.stdout.take().unwrap();
+    assert_eq!(wait_for_exit(job), Some(1));
+    let stdout = std::io::read_to_string(&mut stdout).unwrap();
+    assert!(stdout.contains("never return") && stdout.contains("byte "), "{stdout}");
+    assert!(!dir.path().join("out").exists(), "partial output was left behind");
 }
 
 fn plumeria() -> Command {
     Command::new(env!("CARGO_BIN_EXE_plumeria"))
 }
 
-/// How a process ends; it is killed if it does not.
-fn end(mut process: Child) -> Option<i32> {
-    let late = Instant::now() + Duration::from_secs(60);
-    while Instant::now() < late {
+/// Waits for `process` and returns its exit code. Kills it and panics after a minute.
+fn wait_for_exit(mut process: Child) -> Option<i32> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while Instant::now() < deadline {
         if let Some(status) = process.try_wait().unwrap() {
             return status.code();
         }
@@ -81,7 +98,7 @@ fn end(mut process: Child) -> Option<i32> {
     }
     process.kill().unwrap();
     process.wait().unwrap();
-    panic!("it does not end")
+    panic!("the process did not exit")
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -90,41 +107,41 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_local_job_that_is_interrupted_leaves_neither_output_nor_scratch_files() {
+fn interrupted_local_job_cleans_up() {
     use rustix::process::{Pid, Signal, kill_process};
     for signal in [Signal::INT, Signal::TERM] {
         let dir = tempfile::tempdir().unwrap();
-        let (scratch, begun) = (dir.path().join("scratch"), dir.path().join("begun"));
+        let (scratch, started) = (dir.path().join("scratch"), dir.path().join("begun"));
         std::fs::create_dir(&scratch).unwrap();
         std::fs::write(dir.path().join("in"), "a\n").unwrap();
-        let mapper = format!("touch {}; exec sleep 1000", begun.display());
+        let mapper = format!("touch {}; exec sleep 1000", started.display());
         let mut command = plumeria();
         command.env("TMPDIR", &scratch).args(["mr", "streaming", "--local", "--json"]);
         command.args(["-D", "plumeria.shell=true", "-mapper", &mapper, "-reducer", "cat"]);
         command.arg("-input").arg(dir.path().join("in"));
         command.arg("-output").arg(dir.path().join("out"));
         let mut job = command.stdout(Stdio::piped()).spawn().unwrap();
-        let late = Instant::now() + Duration::from_secs(60);
-        while !begun.exists() {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !started.exists() {
             assert!(
-                Instant::now() < late && job.try_wait().unwrap().is_none(),
-                "it does not begin"
+                Instant::now() < deadline && job.try_wait().unwrap().is_none(),
+                "the mapper did not start"
             );
             std::thread::sleep(Duration::from_millis(20));
         }
         assert!(dir.path().join("out").exists() && !names(&scratch).is_empty());
         kill_process(Pid::from_child(&job), signal).unwrap();
-        let mut told = job.stdout.take().unwrap();
-        assert_eq!(end(job), Some(130));
-        let told = std::io::read_to_string(&mut told).unwrap();
-        assert!(told.contains("interrupted"), "{told}");
+        let mut stdout = job.stdout.take().unwrap();
+        assert_eq!(wait_for_exit(job), Some(130));
+        let stdout = std::io::read_to_string(&mut stdout).unwrap();
+        assert!(stdout.contains("interrupted"), "{stdout}");
         assert!(!dir.path().join("out").exists());
         assert_eq!(names(&scratch), [""; 0]);
     }
 }
 
 #[test]
-fn a_streaming_job_that_fails_tells_it_as_json_if_asked_for() {
+fn streaming_failure_is_reported_as_json() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("in"), "a\n").unwrap();
     let run = |options: &[&str]| {
@@ -133,14 +150,14 @@ fn a_streaming_job_that_fails_tells_it_as_json_if_asked_for() {
         command.arg("-input").arg(dir.path().join("in"));
         command.arg("-output").arg(dir.path().join("out")).output().unwrap()
     };
-    for (options, code, why) in [
+    for (options, code, message) in [
         (&["-mapper", "false", "-D", "mapreduce.map.maxattempts=1"][..], 1, "exit code 1"),
         (&["-no-such-option"], 2, "-no-such-option"),
     ] {
-        let ran = run(options);
-        assert_eq!(ran.status.code(), Some(code), "{ran:?}");
-        let told: serde_json::Value = serde_json::from_slice(&ran.stdout).unwrap();
-        assert_eq!(told["exit_code"], code, "{told}");
-        assert!(told["error"].as_str().unwrap().contains(why), "{told}");
+        let output = run(options);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        let stdout: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(stdout["exit_code"], code, "{stdout}");
+        assert!(stdout["error"].as_str().unwrap().contains(message), "{stdout}");
     }
 }
