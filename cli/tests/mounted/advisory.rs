@@ -1,4 +1,4 @@
-//! flock and fcntl between two mounts: who waits, who is told what, and what ends a lock.
+//! `flock` and `fcntl` locks across two mounts: blocking, deadlock detection and release.
 
 use std::{
     fs::File,
@@ -18,8 +18,8 @@ use crate::{
     linux_calls::{mounted_twice, run_case},
 };
 
-const SOON: Duration = Duration::from_secs(20);
-/// Of each of four threads.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The increments that each of four threads makes.
 const STEPS: u64 = 40;
 
 fn open(path: &Path) -> File {
@@ -28,21 +28,21 @@ fn open(path: &Path) -> File {
 
 fn two_mounts() -> (Cluster, u32) {
     let cluster = Cluster::new();
-    // Short, so that what a killed mount held is free soon.
+    // A short lease frees the locks of a killed mount quickly.
     cluster.start(&["--lease", "3s"]);
-    let second = cluster.mount_again();
+    let second = cluster.mount_second();
     (cluster, second)
 }
 
-/// Takes a lock as soon as it is free; what was there before must have ended by then.
-fn soon(file: &File, operation: FlockOperation) {
-    eventually(SOON, || fcntl_lock(file, operation).map_err(|error| error.to_string()));
+/// Retries a non-blocking lock until it succeeds, for up to [`LOCK_TIMEOUT`].
+fn lock_eventually(file: &File, operation: FlockOperation) {
+    eventually(LOCK_TIMEOUT, || fcntl_lock(file, operation).map_err(|error| error.to_string()));
 }
 
-/// Waits for the end of a child that must not need anybody's help.
-fn ended(child: &mut Child) -> bool {
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(10) {
+/// Whether `child` exits within ten seconds.
+fn exits_in_time(child: &mut Child) -> bool {
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(10) {
         if child.try_wait().unwrap().is_some() {
             return true;
         }
@@ -52,7 +52,7 @@ fn ended(child: &mut Child) -> bool {
 }
 
 #[test]
-fn a_counter_under_flock_on_two_mounts_loses_no_step() {
+fn flock_protects_a_shared_counter() {
     let (cluster, _) = two_mounts();
     let paths = [cluster.path("mnt/counter"), cluster.path("mnt2/counter")];
     open(&paths[0]).write_all_at(&0_u64.to_le_bytes(), 0).unwrap();
@@ -77,34 +77,34 @@ fn a_counter_under_flock_on_two_mounts_loses_no_step() {
 }
 
 #[test]
-fn locks_of_another_mount_stand_in_the_way_until_a_close_a_signal_or_the_end_of_the_mount() {
+fn close_signal_or_crash_releases_locks() {
     let (cluster, second) = two_mounts();
     let (here, there) = (cluster.path("mnt/file"), cluster.path("mnt2/file"));
     let mine = open(&here);
 
-    // flock ends with the last close of the open file.
+    // The last close of an open file releases its flock.
     let other = open(&there);
     flock(&other, FlockOperation::LockExclusive).unwrap();
     let busy = flock(&mine, FlockOperation::NonBlockingLockExclusive);
     assert_eq!(busy, Err(Errno::WOULDBLOCK));
-    let shown = cluster.json(&["locks", &cluster.text("data")]).remove(0);
-    assert_eq!(shown["advisory"][0]["process"], std::process::id(), "{shown}");
+    let report = cluster.json(&["locks", &cluster.text("data")]).remove(0);
+    assert_eq!(report["advisory"][0]["process"], std::process::id(), "{report}");
     drop(other);
-    let try_ = || flock(&mine, FlockOperation::NonBlockingLockExclusive);
-    eventually(SOON, || try_().map_err(|error| error.to_string()));
+    let try_lock = || flock(&mine, FlockOperation::NonBlockingLockExclusive);
+    eventually(LOCK_TIMEOUT, || try_lock().map_err(|error| error.to_string()));
 
-    // Whoever waits is let go by a signal, and then has nothing.
+    // A signal ends the wait, and the waiter does not get the lock.
     let mut waiting = Command::new("flock").arg(&there).arg("true").spawn().unwrap();
-    eventually(SOON, || {
-        let shown = cluster.json(&["locks", &cluster.text("data")]).remove(0);
-        let waits = shown["advisory"].as_array().unwrap().iter().any(|row| row["waits"] == true);
-        if waits { Ok(()) } else { Err(shown.to_string()) }
+    eventually(LOCK_TIMEOUT, || {
+        let report = cluster.json(&["locks", &cluster.text("data")]).remove(0);
+        let waits = report["advisory"].as_array().unwrap().iter().any(|row| row["waits"] == true);
+        if waits { Ok(()) } else { Err(report.to_string()) }
     });
     kill(waiting.id());
-    assert!(ended(&mut waiting), "a process that waits for a lock cannot be killed");
+    assert!(exits_in_time(&mut waiting), "a process that waits for a lock cannot be killed");
     flock(&mine, FlockOperation::Unlock).unwrap();
 
-    // A reader's fcntl lock ends with its close too.
+    // Closing also releases a shared fcntl lock.
     let reader = File::open(&there).unwrap();
     fcntl_lock(&reader, FlockOperation::LockShared).unwrap();
     let busy = fcntl_lock(&mine, FlockOperation::NonBlockingLockExclusive);
@@ -113,40 +113,40 @@ fn locks_of_another_mount_stand_in_the_way_until_a_close_a_signal_or_the_end_of_
     fcntl_lock(&mine, FlockOperation::NonBlockingLockExclusive).unwrap();
     fcntl_lock(&mine, FlockOperation::Unlock).unwrap();
 
-    // What a mount held ends with its session.
+    // The locks of a killed mount are released when its session expires.
     let other = open(&there);
     fcntl_lock(&other, FlockOperation::LockExclusive).unwrap();
     assert!(fcntl_lock(&mine, FlockOperation::NonBlockingLockExclusive).is_err());
     kill(second);
-    soon(&mine, FlockOperation::NonBlockingLockExclusive);
+    lock_eventually(&mine, FlockOperation::NonBlockingLockExclusive);
 }
 
 #[test]
-fn two_who_wait_for_each_other_are_told_and_neither_hangs() {
+fn deadlock_fails_exactly_one_waiter() {
     let (cluster, _) = two_mounts();
     let paths =
         |name: &str| (cluster.path(&format!("mnt/{name}")), cluster.path(&format!("mnt2/{name}")));
     let (a, b) = (paths("a"), paths("b"));
     let (a, b) = ((open(&a.0), open(&a.1)), (open(&b.0), open(&b.1)));
-    // A process has one set of locks on each mount: that is two claimants.
+    // A process is a separate lock owner on each mount.
     fcntl_lock(&a.0, FlockOperation::LockExclusive).unwrap();
     fcntl_lock(&b.1, FlockOperation::LockExclusive).unwrap();
     let results: Vec<Result<(), Errno>> = std::thread::scope(|scope| {
-        // Each gives up what it has once it knows, so whoever was not told gets what it waits for.
+        // Each thread unlocks after its call returns, so the one without EDEADLK gets its lock.
         let first = scope.spawn(|| {
-            let told = fcntl_lock(&b.0, FlockOperation::LockExclusive);
+            let outcome = fcntl_lock(&b.0, FlockOperation::LockExclusive);
             fcntl_lock(&a.0, FlockOperation::Unlock).unwrap();
-            told
+            outcome
         });
         let second = scope.spawn(|| {
-            let told = fcntl_lock(&a.1, FlockOperation::LockExclusive);
+            let outcome = fcntl_lock(&a.1, FlockOperation::LockExclusive);
             fcntl_lock(&b.1, FlockOperation::Unlock).unwrap();
-            told
+            outcome
         });
         vec![first.join().unwrap(), second.join().unwrap()]
     });
-    let told = results.iter().filter(|result| **result == Err(Errno::DEADLK)).count();
-    assert_eq!(told, 1, "one is told, the other gets its lock: {results:?}");
+    let deadlocks = results.iter().filter(|result| **result == Err(Errno::DEADLK)).count();
+    assert_eq!(deadlocks, 1, "exactly one waiter must get EDEADLK: {results:?}");
 }
 
 /// Runs a case of `calls/locks.py` in a local directory, which checks the case itself, then within
@@ -166,12 +166,12 @@ fn random_lock_steps_match_a_local_file() {
 }
 
 #[test]
-fn posix_locks_end_at_any_close_and_at_no_other_time() {
+fn any_close_releases_posix_locks() {
     as_on_a_local_file_system("posix_locks_end_at_any_close", &[]);
 }
 
 #[test]
-fn an_flock_conversion_releases_the_old_lock() {
+fn flock_conversion_releases_old_lock() {
     as_on_a_local_file_system("flock_conversion_releases_the_old_lock", &[]);
 }
 

@@ -1,8 +1,10 @@
-//! Real clusters, mounted: what a user does first, and what an operator does to it.
+//! End-to-end tests of mounted clusters: basic use, crashes and administration.
 
 use std::{fs, io::Write as _, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
-use crate::harness::{Cluster, eventually, is_mounted, is_running, kill, plumeria, program, said};
+use crate::harness::{
+    Cluster, describe, eventually, is_mounted, is_running, kill, plumeria, program,
+};
 
 /// Creates a file and makes it and its name durable.
 fn write_durably(path: &Path, content: &[u8]) {
@@ -22,10 +24,10 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn two_mounts_see_each_others_changes_at_once() {
+fn two_mounts_are_coherent() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let (one, two) = (cluster.path("mnt"), cluster.path("mnt2"));
     assert_eq!(fs::metadata(two.join("a")).unwrap_err().kind(), std::io::ErrorKind::NotFound);
     for round in 0..20 {
@@ -51,7 +53,7 @@ fn two_mounts_see_each_others_changes_at_once() {
 }
 
 #[test]
-fn a_stopped_cluster_has_everything_when_it_starts_again() {
+fn data_survives_a_clean_restart() {
     let cluster = Cluster::new();
     cluster.start(&["--coordinators", "3"]);
     let mnt = cluster.path("mnt");
@@ -67,7 +69,7 @@ fn a_stopped_cluster_has_everything_when_it_starts_again() {
         cluster.run(&["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach", "--json"]);
     assert!(output.status.success());
     assert_eq!(names(&mnt.join("deep/er")).len(), 300);
-    assert!(fs::read(mnt.join("deep/large")).unwrap() == large, "the large file is not the same");
+    assert!(fs::read(mnt.join("deep/large")).unwrap() == large, "the large file differs");
     for number in 0..300 {
         let content = fs::read_to_string(mnt.join(format!("deep/er/{number}"))).unwrap();
         assert_eq!(content, format!("content of {number}"));
@@ -76,7 +78,7 @@ fn a_stopped_cluster_has_everything_when_it_starts_again() {
 }
 
 #[test]
-fn what_was_fsynced_survives_a_kill_of_the_whole_cluster() {
+fn fsynced_data_survives_a_cluster_kill() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "4s"]);
     let mnt = cluster.path("mnt");
@@ -92,29 +94,26 @@ fn what_was_fsynced_survives_a_kill_of_the_whole_cluster() {
     eventually(Duration::from_secs(5), || {
         match plumeria(&["umount", "--force", &cluster.text("mnt")]) {
             output if output.status.success() || !is_mounted(&mnt) => Ok(()),
-            output => Err(said(&output)),
+            output => Err(describe(&output)),
         }
     });
     cluster.start(&[]);
     for number in 0..30_u32 {
         let content = fs::read(mnt.join(format!("d/{number}"))).unwrap();
-        assert!(
-            content == vec![number as u8; 3_000 * number as usize],
-            "file {number} is not whole"
-        );
+        assert!(content == vec![number as u8; 3_000 * number as usize], "file {number} is corrupt");
     }
-    fs::write(mnt.join("d/after"), "goes on").unwrap();
+    fs::write(mnt.join("d/after"), "still writable").unwrap();
     cluster.stop();
     cluster.start(&[]);
     cluster.run(&["fsck", &cluster.text("data")]);
-    assert_eq!(fs::read_to_string(mnt.join("d/after")).unwrap(), "goes on");
+    assert_eq!(fs::read_to_string(mnt.join("d/after")).unwrap(), "still writable");
 }
 
 #[test]
-fn a_killed_mount_is_recovered_by_another_which_goes_on() {
+fn killed_mount_is_recovered_by_another() {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--lease", "2s"]);
-    let victim = cluster.mount_again();
+    let victim = cluster.mount_second();
     let (one, two) = (cluster.path("mnt"), cluster.path("mnt2"));
     fs::create_dir(two.join("d")).unwrap();
     for number in 0..20_u32 {
@@ -123,9 +122,9 @@ fn a_killed_mount_is_recovered_by_another_which_goes_on() {
     kill(victim);
     for number in 0..20_u32 {
         let content = fs::read(one.join(format!("d/{number}"))).unwrap();
-        assert!(content == vec![7; 5_000], "file {number} is not whole");
+        assert!(content == vec![7; 5_000], "file {number} is corrupt");
     }
-    fs::write(one.join("d/after"), "goes on").unwrap();
+    fs::write(one.join("d/after"), "still writable").unwrap();
     let mounts = cluster.status()["mounts"].as_array().unwrap().len();
     assert_eq!(mounts, 1, "the dead mount is still listed");
     assert!(plumeria(&["umount", "--force", &cluster.text("mnt2")]).status.success());
@@ -133,7 +132,7 @@ fn a_killed_mount_is_recovered_by_another_which_goes_on() {
 }
 
 #[test]
-fn a_mount_helper_mounts_as_fstab_says_and_a_synchronous_mount_loses_nothing_that_was_answered() {
+fn helper_sync_mount_survives_a_kill() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "6s"]);
     let helper = cluster.path("mount.fuse.plumeria");
@@ -145,16 +144,20 @@ fn a_mount_helper_mounts_as_fstab_says_and_a_synchronous_mount_loses_nothing_tha
         command.output().unwrap()
     };
     let refused = mount("rw,what-is-this");
-    assert!(!refused.status.success() && !is_mounted(&cluster.path("mnt2")), "{}", said(&refused));
+    assert!(
+        !refused.status.success() && !is_mounted(&cluster.path("mnt2")),
+        "{}",
+        describe(&refused)
+    );
     let output = mount("defaults,_netdev,sync,nosuid,x-systemd.automount");
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", describe(&output));
     let table = fs::read_to_string("/proc/self/mounts").unwrap();
     let line = table.lines().find(|line| line.contains(&cluster.text("mnt2"))).unwrap();
     assert!(line.contains("fuse.plumeria") && line.contains("nosuid"), "{line}");
 
     let two = cluster.path("mnt2");
     fs::create_dir(two.join("dir")).unwrap();
-    fs::write(two.join("dir/file"), "answered, so it is there").unwrap();
+    fs::write(two.join("dir/file"), "acknowledged").unwrap();
     fs::write(two.join("old"), "cut off here").unwrap();
     fs::rename(two.join("old"), two.join("new")).unwrap();
     fs::File::options().write(true).open(two.join("new")).unwrap().set_len(7).unwrap();
@@ -163,38 +166,39 @@ fn a_mount_helper_mounts_as_fstab_says_and_a_synchronous_mount_loses_nothing_tha
     eventually(Duration::from_secs(60), || {
         fs::read_to_string(one.join("dir/file")).map_err(|error| error.to_string())
     });
-    assert_eq!(fs::read_to_string(one.join("dir/file")).unwrap(), "answered, so it is there");
+    assert_eq!(fs::read_to_string(one.join("dir/file")).unwrap(), "acknowledged");
     assert_eq!(fs::read_to_string(one.join("new")).unwrap(), "cut off");
     assert_eq!(names(&one), ["dir", "new"]);
     let _ = std::process::Command::new("umount").arg("-l").arg(&two).status();
 
     let output = mount("ro");
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", describe(&output));
     assert_eq!(fs::read_to_string(two.join("new")).unwrap(), "cut off");
     let refused = fs::write(two.join("new"), "x").unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     cluster.run(&["umount", &cluster.text("mnt2")]);
 }
 
-/// Whoever unmounts may switch the machine off: what was written is safe by then.
+/// A user may power off after `umount` returns, so it must wait for the right daemon, even if
+/// another mount point has the same base name.
 #[test]
-fn umount_waits_for_the_process_of_its_mount_and_of_no_other_of_that_name() {
+fn umount_waits_for_the_right_daemon() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    let places = ["a/same", "b/same"].map(|place| {
-        fs::create_dir_all(cluster.path(place)).unwrap();
-        cluster.text(place)
+    let mountpoints = ["a/same", "b/same"].map(|path| {
+        fs::create_dir_all(cluster.path(path)).unwrap();
+        cluster.text(path)
     });
-    for place in &places {
-        cluster.run(&["mount", &cluster.text("data"), place, "--detach"]);
+    for path in &mountpoints {
+        cluster.run(&["mount", &cluster.text("data"), path, "--detach"]);
     }
     let [one, two] = ["mount-same", "mount-same-2"].map(|name| cluster.pid(name));
-    cluster.run(&["umount", &places[1]]);
+    cluster.run(&["umount", &mountpoints[1]]);
     assert!(is_running(one) && !is_running(two));
-    cluster.run(&["umount", &places[0]]);
+    cluster.run(&["umount", &mountpoints[0]]);
     assert!(!is_running(one));
 
-    let mut front = std::process::Command::new(program())
+    let mut foreground = std::process::Command::new(program())
         .args(["mount", &cluster.text("data"), "same"])
         .current_dir(cluster.path("a"))
         .stdout(std::process::Stdio::null())
@@ -204,18 +208,18 @@ fn umount_waits_for_the_process_of_its_mount_and_of_no_other_of_that_name() {
         if is_mounted(&cluster.path("a/same")) { Ok(()) } else { Err("not mounted".to_owned()) }
     });
     fs::write(cluster.path("a/same/file"), "written").unwrap();
-    cluster.run(&["umount", &places[0]]);
-    assert!(front.try_wait().unwrap().is_some(), "it was not waited for");
+    cluster.run(&["umount", &mountpoints[0]]);
+    assert!(foreground.try_wait().unwrap().is_some(), "umount did not wait for the daemon");
 }
 
 #[test]
-fn a_killed_block_server_is_a_pause_and_everything_goes_on_when_it_is_back() {
+fn io_resumes_after_block_server_kill() {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--lease", "3s"]);
     let mnt = cluster.path("mnt");
     write_durably(&mnt.join("before"), &vec![1; 100_000]);
     kill(cluster.pid("block-12"));
-    // The supervisor starts it again; the write waits meanwhile.
+    // The write blocks until the supervisor has restarted the server.
     write_durably(&mnt.join("meanwhile"), &vec![2; 100_000]);
     assert!(fs::read(mnt.join("before")).unwrap() == vec![1; 100_000]);
     assert!(fs::read(mnt.join("meanwhile")).unwrap() == vec![2; 100_000]);
@@ -225,7 +229,7 @@ fn a_killed_block_server_is_a_pause_and_everything_goes_on_when_it_is_back() {
 }
 
 #[test]
-fn a_block_server_is_added_and_another_drained_and_removed_under_a_mount() {
+fn add_drain_and_remove_block_servers() {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--lease", "3s"]);
     let (mnt, data) = (cluster.path("mnt"), cluster.text("data"));
@@ -243,7 +247,7 @@ fn a_block_server_is_added_and_another_drained_and_removed_under_a_mount() {
     eventually(Duration::from_secs(60), || match state(14)? {
         // 64 groups, three copies, four servers: an equal share is 48.
         row if row["groups"].as_u64() >= Some(48) && row["missing_groups"] == 0 => Ok(()),
-        row => Err(format!("server 14 has no equal share yet: {row}")),
+        row => Err(format!("server 14 does not have its share yet: {row}")),
     });
     cluster.run(&["server", "drain", &data, "12", "--timeout", "60s"]);
     assert_eq!(state(12).unwrap()["groups"], 0);
@@ -258,7 +262,7 @@ fn a_block_server_is_added_and_another_drained_and_removed_under_a_mount() {
 }
 
 #[test]
-fn the_number_of_copies_is_changed_under_a_mount() {
+fn replica_count_changes_while_mounted() {
     let cluster = Cluster::new();
     cluster.start(&["--replicas", "2"]);
     let (mnt, data) = (cluster.path("mnt"), cluster.text("data"));
@@ -287,13 +291,13 @@ fn the_number_of_copies_is_changed_under_a_mount() {
 }
 
 #[test]
-fn stop_refuses_while_another_mount_lives_and_names_it() {
+fn stop_refuses_with_other_mounts() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let output = plumeria(&["stop", &cluster.text("data")]);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
-    assert!(said(&output).contains("mnt2"), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", describe(&output));
+    assert!(describe(&output).contains("mnt2"), "{}", describe(&output));
     assert!(is_mounted(&cluster.path("mnt")));
     cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();
@@ -301,7 +305,7 @@ fn stop_refuses_while_another_mount_lives_and_names_it() {
 }
 
 #[test]
-fn unpacking_costs_the_lock_plane_almost_nothing() {
+fn unpacking_needs_few_lock_messages() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let messages = || {
@@ -316,14 +320,11 @@ fn unpacking_costs_the_lock_plane_almost_nothing() {
         fs::rename(dir.join(format!("f{number}")), dir.join(format!("g{number}"))).unwrap();
     }
     let spent = messages() - before;
-    assert!(
-        spent < 50,
-        "{spent} lock-plane messages for 3,000 operations in directories of its own"
-    );
+    assert!(spent < 50, "{spent} lock messages for 3,000 operations in uncontended directories");
 }
 
 #[test]
-fn word_count_equals_a_count_on_local_files() {
+fn wordcount_matches_a_local_count() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let dir = cluster.path("mnt/texts");
@@ -335,9 +336,9 @@ fn word_count_equals_a_count_on_local_files() {
         for word in &words {
             *expected.entry(word.clone()).or_default() += 1;
         }
-        let place = if number % 3 == 0 { "sub/" } else { "" };
+        let subdir = if number % 3 == 0 { "sub/" } else { "" };
         fs::write(
-            dir.join(format!("{place}t{number}")),
+            dir.join(format!("{subdir}t{number}")),
             words.join(if number % 2 == 0 { " \n" } else { "\t" }),
         )
         .unwrap();
@@ -354,6 +355,6 @@ fn word_count_equals_a_count_on_local_files() {
     assert_eq!(counted, expected);
     assert_eq!(fs::metadata(Path::new(&output).join("_SUCCESS")).unwrap().len(), 0);
     let again = plumeria(&["mr", "run", "wordcount", &cluster.text("mnt/texts"), &output]);
-    assert_eq!(again.status.code(), Some(1), "{}", said(&again));
-    assert!(said(&again).contains("exists"), "{}", said(&again));
+    assert_eq!(again.status.code(), Some(1), "{}", describe(&again));
+    assert!(describe(&again).contains("exists"), "{}", describe(&again));
 }

@@ -35,7 +35,7 @@ fn name() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn no_argument_stops_a_mount_or_damages_the_volume() {
+fn extreme_arguments_do_no_damage() {
     let cluster = mounted_twice();
     let mut executor = script("extremes")
         .args([cluster.path("mnt"), cluster.path("mnt2")])

@@ -1,4 +1,4 @@
-//! What the flags of `open(2)` and the limits of files promise, between two mounts.
+//! The guarantees of `open(2)` flags, and the file size limit, across two mounts.
 
 use std::{
     fs,
@@ -29,7 +29,7 @@ fn open(path: &Path, flags: OFlags) -> fs::File {
         .unwrap()
 }
 
-/// A buffer of `pages` pages that begins at a page, as O_DIRECT wants it on other file systems.
+/// A page-aligned buffer, as O_DIRECT requires on other file systems.
 struct Aligned {
     bytes: Vec<u8>,
     from: usize,
@@ -49,32 +49,32 @@ impl Aligned {
 }
 
 #[test]
-fn direct_reads_and_writes_see_and_are_seen_by_buffered_ones_of_the_other_mount() {
+fn direct_and_buffered_io_are_coherent() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let (one, two) = (cluster.path("mnt/f"), cluster.path("mnt2/f"));
     fs::write(&two, vec![1; 8 * PAGE]).unwrap();
     let direct = open(&one, OFlags::DIRECT);
     for round in 2..30_u8 {
         let at = usize::from(round % 7) * PAGE;
         direct.write_all_at(Aligned::new(1, round).bytes(), at as u64).unwrap();
-        // In the kernel's pages on the other mount from the round before.
+        // The other mount's kernel has cached this page in the previous round.
         let seen = fs::read(&two).unwrap();
-        assert_eq!(seen[at..at + PAGE], vec![round; PAGE], "round {round}: a direct write is seen");
+        assert_eq!(seen[at..at + PAGE], vec![round; PAGE], "round {round}: stale buffered read");
         let buffered = open(&two, OFlags::empty());
         buffered.write_all_at(&vec![round + 100; PAGE], 7 * PAGE as u64).unwrap();
         let mut page = Aligned::new(1, 0);
         direct.read_exact_at(page.bytes(), 7 * PAGE as u64).unwrap();
-        assert_eq!(page.bytes(), vec![round + 100; PAGE], "round {round}: a direct read sees");
+        assert_eq!(page.bytes(), vec![round + 100; PAGE], "round {round}: stale direct read");
     }
 }
 
 #[test]
-fn what_was_written_with_o_sync_or_o_dsync_survives_the_mount_that_wrote_it() {
+fn o_sync_writes_survive_a_mount_kill() {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--lease", "2s"]);
-    let victim = cluster.mount_again();
+    let victim = cluster.mount_second();
     let flags = [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)];
     for (name, flag) in flags {
         let file = open(&cluster.path("mnt2").join(name), flag);
@@ -88,15 +88,15 @@ fn what_was_written_with_o_sync_or_o_dsync_survives_the_mount_that_wrote_it() {
             fs::read(cluster.path("mnt").join(name)).map_err(|error| error.to_string())
         });
         let expected: Vec<u8> = (0..10_u8).flat_map(|part| [part; 3000]).collect();
-        assert!(content == expected, "{name}: {} bytes, or other ones", content.len());
+        assert!(content == expected, "{name}: wrong content ({} bytes)", content.len());
     }
 }
 
 #[test]
-fn a_file_has_sixteen_tebibytes_of_room_and_says_when_there_is_no_more() {
+fn maximum_file_size_is_16_tib() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let file = open(&cluster.path("mnt/f"), OFlags::empty());
     let last = (16_u64 << 40) - 3;
     file.write_all_at(b"end", last).unwrap();
@@ -106,14 +106,14 @@ fn a_file_has_sixteen_tebibytes_of_room_and_says_when_there_is_no_more() {
     let mut bytes = [9; 6];
     other.read_exact_at(&mut bytes, last - 3).unwrap();
     assert_eq!(&bytes, b"\0\0\0end");
-    let refused = file.set_len(1 << 62).unwrap_err();
-    assert_eq!(refused.raw_os_error(), Some(EFBIG), "{refused}");
+    let error = file.set_len(1 << 62).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(EFBIG), "{error}");
     other.set_len(5).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 5);
 }
 
 #[test]
-fn the_kernel_does_not_remember_the_set_user_id_bit_of_a_program_that_was_appended_to() {
+fn append_clears_cached_setuid_bit() {
     const NOBODY: u32 = 65534;
     let cluster = Cluster::new();
     cluster.start(&[]);
@@ -124,7 +124,8 @@ fn the_kernel_does_not_remember_the_set_user_id_bit_of_a_program_that_was_append
         echo.uid(NOBODY);
     }
     assert!(echo.stdout(file.try_clone().unwrap()).status().unwrap().success());
-    // For the mode alone, as when a program is started: who wants the size, too, makes the kernel ask anew.
+    // Request only the mode, as exec does. Requesting the size too would make the kernel refresh
+    // its attributes.
     let mode = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::MODE).unwrap().stx_mode;
     assert_eq!(mode & 0o7777, 0o777);
 }

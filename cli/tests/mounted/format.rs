@@ -26,10 +26,10 @@ except PermissionError:
 "#;
 
 #[test]
-fn features_that_a_killed_mount_enabled_work_on_a_mount_that_ran_before() {
+fn features_enabled_by_a_killed_mount_work() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "3s"]);
-    let second = cluster.mount_again();
+    let second = cluster.mount_second();
     python(SET, &[cluster.path("mnt2/f")]);
     kill(second);
     python(CHECK, &[cluster.path("mnt/f")]);

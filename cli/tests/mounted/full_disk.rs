@@ -1,4 +1,4 @@
-//! A cluster on a disk that is too small for what is written to it.
+//! A cluster on a disk that fills up. Each test mounts its own memory-backed file system.
 
 use std::{
     fs,
@@ -8,15 +8,15 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{Cluster, eventually, is_mounted, plumeria, said};
+use crate::harness::{Cluster, describe, eventually, is_mounted, plumeria};
 
 const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;
 
-/// A small disk in memory, unmounted when it is dropped.
-struct Small(PathBuf);
+/// A small memory-backed file system, unmounted on drop.
+struct SmallDisk(PathBuf);
 
-impl Small {
+impl SmallDisk {
     fn mount(path: PathBuf, size: &str) -> Self {
         Self::mount_type(path, "tmpfs", size)
     }
@@ -28,18 +28,18 @@ impl Small {
             .arg(&path)
             .status()
             .unwrap();
-        assert!(mounted.success(), "a {kind} can be mounted (by root only)");
+        assert!(mounted.success(), "cannot mount a {kind}; this test needs root");
         Self(path)
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
-/// Writes a file of 4 MiB and brings it to stable storage.
+/// Writes and fsyncs a file of 4 MiB.
 fn fill(path: &Path) -> std::io::Result<()> {
     let mut file = fs::File::create(path)?;
     for _ in 0..4 {
@@ -49,9 +49,9 @@ fn fill(path: &Path) -> std::io::Result<()> {
 }
 
 #[test]
-fn a_full_disk_is_told_and_the_mount_goes_on_reading_deleting_and_then_writing() {
+fn mount_recovers_from_enospc() {
     let cluster = Cluster::new();
-    let _small = Small::mount(cluster.path("data"), "1200m");
+    let _disk = SmallDisk::mount(cluster.path("data"), "1200m");
     cluster.start(&[]);
     fs::write(cluster.path("mnt/first"), vec![3; MIB]).unwrap();
     let (mut written, mut error) = (Vec::new(), None);
@@ -67,7 +67,7 @@ fn a_full_disk_is_told_and_the_mount_goes_on_reading_deleting_and_then_writing()
     }
     let error = error.expect("800 MiB in three copies do not fit");
     assert_eq!(error.raw_os_error(), Some(ENOSPC), "{error} after {} files", written.len());
-    assert!(written.len() > 10, "only {} files were taken", written.len());
+    assert!(written.len() > 10, "only {} files were written", written.len());
     assert!(fs::read(cluster.path("mnt/first")).unwrap() == vec![3; MIB]);
     for path in &written {
         assert!(fs::read(path).unwrap() == vec![7; 4 * MIB], "{}", path.display());
@@ -94,17 +94,17 @@ fn write_until_full(path: &Path) -> usize {
     let (mut file, piece) = (fs::File::create(path).unwrap(), vec![9; MIB]);
     let error = (0..1000).find_map(|_| file.write_all(&piece).err()).expect("the disk fills");
     assert_eq!(error.raw_os_error(), Some(ENOSPC), "{error}");
-    file.sync_all().expect("what write() accepted has space");
+    file.sync_all().expect("fsync must not run out of space for accepted writes");
     file.metadata().unwrap().len() as usize / MIB
 }
 
-fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, Small, usize) {
+fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, SmallDisk, usize) {
     let cluster = Cluster::new();
-    let small = Small::mount(cluster.path("data"), "540m");
+    let disk = SmallDisk::mount(cluster.path("data"), "540m");
     cluster.start(flags);
     // The servers preallocate the logs of their indexes and 16 MiB of slots with the first data.
     fill(&cluster.path("mnt/first")).unwrap();
-    let host_free = available_mib(&small.0);
+    let host_free = available_mib(&disk.0);
     // Three copies share what the reserve of 256 MiB leaves.
     let expected = (host_free - 256) / 3 + 16 - 4;
     let offered = eventually(Duration::from_secs(30), || {
@@ -117,20 +117,20 @@ fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, Small, usiz
         assert!(written.abs_diff(offered) <= 8, "round {round}: {written} of {offered} MiB fit");
         fs::remove_file(cluster.path("mnt/file")).unwrap();
     }
-    (cluster, small, host_free)
+    (cluster, disk, host_free)
 }
 
 #[test]
-fn what_df_offers_on_a_shared_disk_fits_and_fits_again_right_after_a_delete() {
-    let (cluster, _small, _) = fill_delete_and_refill_a_shared_disk(&["--processes"]);
+fn df_space_fits_before_and_after_delete() {
+    let (cluster, _disk, _) = fill_delete_and_refill_a_shared_disk(&["--processes"]);
     cluster.stop();
 }
 
 #[test]
-fn deleted_space_returns_to_the_disk_of_the_host() {
-    let (cluster, small, before) = fill_delete_and_refill_a_shared_disk(&[]);
+fn deleted_space_returns_to_the_host() {
+    let (cluster, disk, before) = fill_delete_and_refill_a_shared_disk(&[]);
     eventually(Duration::from_secs(60), || {
-        let now = available_mib(&small.0);
+        let now = available_mib(&disk.0);
         // Each of three servers keeps up to 16 MiB of spare slots, and has its journal.
         if now + 3 * 16 >= before { Ok(()) } else { Err(format!("{now} of {before} MiB are free")) }
     });
@@ -138,28 +138,28 @@ fn deleted_space_returns_to_the_disk_of_the_host() {
 }
 
 #[test]
-fn a_disk_without_fallocate_is_refused_by_name() {
+fn disk_without_fallocate_is_rejected() {
     for flags in [&[][..], &["--processes"]] {
         let cluster = Cluster::new();
-        let _ramfs = Small::mount_type(cluster.path("data"), "ramfs", "1g");
+        let _ramfs = SmallDisk::mount_type(cluster.path("data"), "ramfs", "1g");
         let (data, mnt) = (cluster.text("data"), cluster.text("mnt"));
         let output = plumeria(&[&["dev", &data, &mnt, "--detach"], flags].concat());
-        assert_eq!(output.status.code(), Some(1), "{flags:?}: {}", said(&output));
-        assert!(said(&output).contains("fallocate failed"), "{flags:?}: {}", said(&output));
+        assert_eq!(output.status.code(), Some(1), "{flags:?}: {}", describe(&output));
+        assert!(describe(&output).contains("fallocate failed"), "{flags:?}: {}", describe(&output));
         assert!(!is_mounted(&cluster.path("mnt")));
     }
 }
 
 #[test]
-fn the_free_space_of_a_mount_falls_when_something_is_written_and_rises_when_it_is_deleted() {
+fn free_space_follows_writes_and_deletes() {
     let cluster = Cluster::new();
-    let _small = Small::mount(cluster.path("data"), "2g");
+    let _disk = SmallDisk::mount(cluster.path("data"), "2g");
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let free = |mount: &str| {
-        let told = rustix::fs::statvfs(cluster.path(mount)).unwrap();
-        assert!(told.f_bfree <= told.f_blocks && told.f_bavail <= told.f_bfree);
-        told.f_bavail * told.f_frsize
+        let stat = rustix::fs::statvfs(cluster.path(mount)).unwrap();
+        assert!(stat.f_bfree <= stat.f_blocks && stat.f_bavail <= stat.f_bfree);
+        stat.f_bavail * stat.f_frsize
     };
     let path = cluster.path("mnt/f");
     fs::write(&path, vec![5; MIB]).unwrap();
@@ -171,12 +171,16 @@ fn the_free_space_of_a_mount_falls_when_something_is_written_and_rises_when_it_i
     // Both mounts report the change after the next heartbeats of the servers. Each server has up to
     // 16 MiB of preallocated slots, which the first report may have missed.
     let fallen = before - 84 * MIB as u64;
-    let is = |mount: &str, right: &dyn Fn(u64) -> bool| {
-        let told = free(mount);
-        if right(told) { Ok(()) } else { Err(format!("{mount}: {told} free, {before} before")) }
+    let check_free = |mount: &str, is_expected: &dyn Fn(u64) -> bool| {
+        let bytes = free(mount);
+        if is_expected(bytes) {
+            Ok(())
+        } else {
+            Err(format!("{mount}: {bytes} free, {before} before"))
+        }
     };
     for mount in ["mnt", "mnt2"] {
-        eventually(Duration::from_secs(30), || is(mount, &|told| told <= fallen));
+        eventually(Duration::from_secs(30), || check_free(mount, &|bytes| bytes <= fallen));
     }
     let lowest = free("mnt");
     assert!(lowest >= before - 120 * MIB as u64, "100 MiB took {} bytes", before - lowest);
@@ -184,8 +188,8 @@ fn the_free_space_of_a_mount_falls_when_something_is_written_and_rises_when_it_i
         fs::remove_file(cluster.path(&format!("mnt/f{number}"))).unwrap();
     }
     for mount in ["mnt", "mnt2"] {
-        let risen = |told| told >= lowest + 80 * MIB as u64;
-        eventually(Duration::from_secs(60), || is(mount, &risen));
+        let risen = |bytes| bytes >= lowest + 80 * MIB as u64;
+        eventually(Duration::from_secs(60), || check_free(mount, &risen));
     }
     cluster.run(&["umount", &cluster.text("mnt2")]);
     cluster.stop();

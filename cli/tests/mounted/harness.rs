@@ -1,5 +1,5 @@
-//! A real cluster of real processes for tests: started on a scratch directory, and whatever it
-//! mounted or started is gone when the value is dropped, also after a failure.
+//! Runs a cluster of real processes in a scratch directory. Dropping the cluster removes its mounts
+//! and stops its processes, also after a test failure.
 
 use std::{
     fs,
@@ -20,14 +20,22 @@ pub(crate) fn plumeria(arguments: &[&str]) -> Output {
     Command::new(program()).args(arguments).output().expect("the program starts")
 }
 
-/// Runs a Python `script` on these paths; it must end well.
-pub(crate) fn python(script: &str, paths: &[PathBuf]) {
-    let output = Command::new("python3").args(["-c", script]).args(paths).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+/// Runs `plumeria`, and asserts that it exits with `code` and prints `message`.
+pub(crate) fn assert_rejected(arguments: &[&str], code: i32, message: &str) {
+    let output = plumeria(arguments);
+    let text = describe(&output);
+    assert_eq!(output.status.code(), Some(code), "plumeria {arguments:?}: {text}");
+    assert!(text.contains(message), "plumeria {arguments:?} did not print {message:?}: {text}");
 }
 
-/// What a process said, for a failing assertion.
-pub(crate) fn said(output: &Output) -> String {
+/// Runs a Python `script` with `paths` as arguments, and asserts that it succeeds.
+pub(crate) fn python(script: &str, paths: &[PathBuf]) {
+    let output = Command::new("python3").args(["-c", script]).args(paths).output().unwrap();
+    assert!(output.status.success(), "{}", describe(&output));
+}
+
+/// A process's exit status and output, for assertion messages.
+pub(crate) fn describe(output: &Output) -> String {
     format!(
         "{}\n{}{}",
         output.status,
@@ -66,11 +74,11 @@ impl Cluster {
         let mut arguments = vec!["dev", &data, &mnt, "--detach"];
         arguments.extend_from_slice(flags);
         let output = plumeria(&arguments);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", describe(&output));
     }
 
-    /// Mounts it on `mnt2` in a process of its own, whose id it returns.
-    pub(crate) fn mount_again(&self) -> u32 {
+    /// Mounts the cluster on `mnt2` in a separate process, and returns its ID.
+    pub(crate) fn mount_second(&self) -> u32 {
         self.run(&["mount", &self.text("data"), &self.text("mnt2"), "--detach"]);
         self.pid("mount-mnt2")
     }
@@ -87,15 +95,15 @@ impl Cluster {
     /// Runs a command that must succeed.
     pub(crate) fn run(&self, arguments: &[&str]) -> Output {
         let output = plumeria(arguments);
-        assert!(output.status.success(), "plumeria {arguments:?}: {}", said(&output));
+        assert!(output.status.success(), "plumeria {arguments:?}: {}", describe(&output));
         output
     }
 
-    /// Runs a command that must succeed, with `--json`; the lines that it prints.
+    /// Runs a command with `--json`, asserts that it succeeds, and parses each output line.
     pub(crate) fn json(&self, arguments: &[&str]) -> Vec<serde_json::Value> {
         let output = self.run(&[arguments, &["--json"]].concat());
-        let text = String::from_utf8(output.stdout).expect("it prints text");
-        text.lines().map(|line| serde_json::from_str(line).expect("it prints JSON")).collect()
+        let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
+        text.lines().map(|line| serde_json::from_str(line).expect("the output is JSON")).collect()
     }
 
     pub(crate) fn stop(&self) {
@@ -108,12 +116,12 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// What is mounted below its directory, the latest first.
+    /// The mount points below the scratch directory, newest first.
     fn mounted(&self) -> Vec<String> {
         let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let places = table.lines().filter_map(|line| line.split(' ').nth(1));
-        let ours = places.filter(|place| Path::new(place).starts_with(self.scratch.path()));
-        ours.rev().map(str::to_owned).collect()
+        let mountpoints = table.lines().filter_map(|line| line.split(' ').nth(1));
+        let own = mountpoints.filter(|path| Path::new(path).starts_with(self.scratch.path()));
+        own.rev().map(str::to_owned).collect()
     }
 }
 
@@ -137,29 +145,29 @@ impl Drop for Cluster {
     }
 }
 
-/// Whether something is mounted on `path`.
+/// Whether `path` is a mount point.
 pub(crate) fn is_mounted(path: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mounts").unwrap();
     table.lines().any(|line| line.split(' ').nth(1) == path.to_str())
 }
 
-/// Whether a process runs; one that ended and was not waited for does not.
+/// Whether a process is running. A zombie is not.
 pub(crate) fn is_running(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
 
-/// Ends a process the hard way.
+/// Sends SIGKILL.
 pub(crate) fn kill(pid: u32) {
     signal(pid, "-KILL");
 }
 
-fn signal(pid: u32, which: &str) {
-    let status = Command::new("kill").args([which, &pid.to_string()]).status().unwrap();
-    assert!(status.success(), "process {pid} was not there to get {which}");
+fn signal(pid: u32, signal_flag: &str) {
+    let status = Command::new("kill").args([signal_flag, &pid.to_string()]).status().unwrap();
+    assert!(status.success(), "cannot send {signal_flag} to process {pid}");
 }
 
-/// A process that is stopped in its tracks until this is dropped.
+/// Keeps a process stopped with SIGSTOP until this is dropped.
 pub(crate) struct Frozen(u32);
 
 impl Frozen {
@@ -175,22 +183,22 @@ impl Drop for Frozen {
     }
 }
 
-/// Tries until it succeeds; panics with the last failure after `patience`.
+/// Retries `attempt` until it succeeds. Panics with its last error after `timeout`.
 pub(crate) fn eventually<T>(
-    patience: Duration,
+    timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, String>,
 ) -> T {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(why) => assert!(Instant::now() < deadline, "after {patience:?}: {why}"),
+            Err(error) => assert!(Instant::now() < deadline, "after {timeout:?}: {error}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// How many operations a test makes: few in CI, many in a soak.
-pub(crate) fn operations(few: u64) -> u64 {
-    std::env::var("PLUMERIA_OPERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(few)
+/// The number of operations for a test: `default`, unless a soak test sets `PLUMERIA_OPERATIONS`.
+pub(crate) fn operations(default: u64) -> u64 {
+    std::env::var("PLUMERIA_OPERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }

@@ -44,10 +44,10 @@ with open(here + '.copy', 'rb') as copy:
 ";
 
 #[test]
-fn holes_and_block_counts_are_exact_on_both_mounts_and_in_a_copy() {
+fn holes_and_block_counts_are_exact() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     python(&[CHECK, SCATTERED].concat(), &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
 }
 
@@ -62,7 +62,7 @@ assert os.lseek(file, 10 * 4096, os.SEEK_HOLE) == 14 * 4096
 ";
 
 #[test]
-fn a_store_through_a_mapping_is_data_before_the_kernel_writes_it_back() {
+fn mapped_store_is_data_before_write_back() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     python(&[CHECK, STORED].concat(), &[cluster.path("mnt/f")]);

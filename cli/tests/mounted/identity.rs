@@ -24,13 +24,13 @@ use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
 
 use self::roles::{CLUSTER_ID, COORDINATOR, Roles, TIMEOUT};
-use crate::harness::{Cluster, eventually, plumeria, program, said};
+use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const REFUSES: &str = "refuses the volume map";
 const REMEDY: &str = "Start the coordinators on their current data directories";
 
 fn content(seed: u8) -> Vec<u8> {
-    (0..300_000_u32).map(|place| (place % 251) as u8 ^ seed).collect()
+    (0..300_000_u32).map(|index| (index % 251) as u8 ^ seed).collect()
 }
 
 fn write(root: &Path, seed: u8) {
@@ -42,7 +42,7 @@ fn verify(root: &Path, seed: u8) {
 }
 
 fn assert_fails(output: &Output, words: &[&str]) {
-    let text = said(output);
+    let text = describe(output);
     assert!(!output.status.success() && words.iter().all(|word| text.contains(word)), "{text}");
 }
 
@@ -56,7 +56,7 @@ fn stored(dir: &Path) -> BTreeMap<PathBuf, u32> {
 }
 
 #[test]
-fn an_empty_coordinator_is_refused_and_the_right_directory_restores_everything() {
+fn empty_coordinator_is_refused() {
     let cluster = Cluster::new();
     let dev = || plumeria(&["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach"]);
     let blocks = [11, 12, 13].map(|node| cluster.path(&format!("data/block-{node}")));
@@ -88,7 +88,7 @@ fn an_empty_coordinator_is_refused_and_the_right_directory_restores_everything()
 }
 
 #[test]
-fn an_old_copy_of_the_coordinator_is_refused_also_when_its_version_has_grown() {
+fn old_coordinator_copy_is_refused() {
     let mut roles = Roles::new();
     let client = roles.client();
     let start = |roles: &mut Roles| {
@@ -118,7 +118,7 @@ fn an_old_copy_of_the_coordinator_is_refused_also_when_its_version_has_grown() {
     let words = [REFUSES, "an older copy", REMEDY];
     assert_fails(&roles.try_mount(), &words);
     assert_fails(&plumeria(&["fsck", &client]), &words);
-    assert!(said(&roles.cluster.run(&["status", &client])).contains(REMEDY));
+    assert!(describe(&roles.cluster.run(&["status", &client])).contains(REMEDY));
     assert_eq!(roles.status()["volume_map"]["suspended"], true);
     for name in ["block-11", "block-12", "coordinator"] {
         roles.await_log(name, REMEDY);
@@ -140,14 +140,14 @@ fn an_old_copy_of_the_coordinator_is_refused_also_when_its_version_has_grown() {
 }
 
 #[test]
-fn empty_servers_do_not_let_a_wrong_map_format_while_the_full_ones_are_down() {
+fn wrong_map_cannot_format_empty_servers() {
     let mut roles = Roles::new();
     roles.coordinator(&[11, 12]);
     roles.blocks(&[11, 12]);
     roles.mounted(|root| write(root, 1));
     roles.stop_all();
 
-    // With two copies on three servers, chains can go on without server 11.
+    // With two copies on three servers, chains can operate without server 11.
     roles.rename("coordinator", "kept");
     roles.coordinator(&[11, 13, 14]);
     roles.blocks(&[13, 14]);
@@ -167,7 +167,7 @@ fn empty_servers_do_not_let_a_wrong_map_format_while_the_full_ones_are_down() {
 }
 
 #[test]
-fn a_formatted_volume_whose_blocks_are_gone_is_not_formatted_again() {
+fn volume_with_lost_blocks_is_not_formatted() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     write(&cluster.path("mnt"), 1);
@@ -208,7 +208,7 @@ fn format_without_superblock(roles: &Roles, grant: u64) {
 }
 
 #[test]
-fn an_interrupted_format_is_repeated_but_a_used_root_is_never_overwritten() {
+fn only_interrupted_format_is_repeated() {
     let mut roles = Roles::new();
     roles.coordinator(&[11, 12]);
     roles.blocks(&[11, 12]);
@@ -222,18 +222,18 @@ fn an_interrupted_format_is_repeated_but_a_used_root_is_never_overwritten() {
 }
 
 #[test]
-fn a_coordinator_refuses_an_impossible_number_of_copies() {
+fn invalid_replica_count_is_rejected() {
     let mut roles = Roles::new();
     for replicas in [0, 9] {
         let settings = format!("node = {COORDINATOR}\nreplicas = {replicas}\nservers = [11]");
         roles.spawn("coordinator", "coordinator", &settings);
-        roles.await_log("coordinator", "a volume has one to five copies");
+        roles.await_log("coordinator", "a volume has one to five replicas");
         roles.stop_all();
     }
 }
 
 #[test]
-fn a_second_block_server_with_the_same_number_says_why_it_waits() {
+fn duplicate_server_id_is_logged() {
     let mut roles = Roles::new();
     // The first server must keep its lease on a busy machine too.
     roles.lease = "60s";

@@ -1,4 +1,4 @@
-//! Jobs on a mounted cluster whose functions do what no function should.
+//! Jobs with misbehaving user code on a mounted cluster.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use std::{
 
 use crate::harness::{Cluster, eventually, kill, program};
 
-/// The example `endless`, which cargo builds beside the tests.
+/// The example `endless`, which cargo builds next to the tests.
 fn endless() -> Command {
     Command::new(program().with_file_name("examples").join("endless"))
 }
@@ -24,8 +24,9 @@ impl Process {
         Self(command.stdin(Stdio::null()).spawn().unwrap())
     }
 
-    fn end(&mut self, patience: Duration) -> Option<i32> {
-        eventually(patience, || self.0.try_wait().unwrap().ok_or_else(|| "it runs".into())).code()
+    fn wait_for_exit(&mut self, timeout: Duration) -> Option<i32> {
+        eventually(timeout, || self.0.try_wait().unwrap().ok_or_else(|| "still running".into()))
+            .code()
     }
 }
 
@@ -38,46 +39,51 @@ impl Drop for Process {
     }
 }
 
-/// Writes the configuration of a worker of this program and of those who use it alone; their paths.
+/// Writes the configuration of one custom worker, and of a client that uses only that worker.
+/// Returns the paths of the client's and the worker's file.
 fn configure(cluster: &Cluster) -> (String, String) {
     let before = |name: &str, end: &str| {
         let text = fs::read_to_string(cluster.path("data/run").join(name)).unwrap();
         text.split(end).next().unwrap().to_owned()
     };
-    let itself = format!("node = 31\naddress = \"unix:{}\"\n", cluster.text("w31"));
-    let client = format!("{}[[workers]]\n{itself}", before("client.toml", "[[workers]]"));
+    let worker_entry = format!("node = 31\naddress = \"unix:{}\"\n", cluster.text("w31"));
+    let client = format!("{}[[workers]]\n{worker_entry}", before("client.toml", "[[workers]]"));
     let worker = before("worker-21.toml", "[[client.workers]]")
         .replace("node = 21", "node = 31")
         .replace("worker-21", "worker-31");
     fs::write(cluster.path("client.toml"), client).unwrap();
-    fs::write(cluster.path("worker.toml"), format!("{worker}[[client.workers]]\n{itself}"))
+    fs::write(cluster.path("worker.toml"), format!("{worker}[[client.workers]]\n{worker_entry}"))
         .unwrap();
     (cluster.text("client.toml"), cluster.text("worker.toml"))
 }
 
 #[test]
-fn a_worker_ends_for_functions_that_never_return_and_the_job_goes_on_with_the_next() {
+fn job_survives_restart_of_hung_worker() {
     let cluster = Cluster::new();
     cluster.start(&["--processes"]);
     let (client, worker) = configure(&cluster);
-    // Each costs two attempts, and each attempt a thread that stays.
+    // Each `endless` line takes two attempts, and each attempt leaks a thread.
     fs::write(cluster.path("mnt/in"), "a\nendless 1\nb\nendless 2\nc\nendless 3\nd\n").unwrap();
     let log = cluster.path("worker.log");
     let start = || Process::start(endless().args(["worker", "--config", &worker]), &log);
     let mut first = start();
     eventually(Duration::from_secs(30), || {
-        if cluster.path("w31").exists() { Ok(()) } else { Err("it does not listen".into()) }
+        if cluster.path("w31").exists() {
+            Ok(())
+        } else {
+            Err("the worker is not listening".into())
+        }
     });
     let mut run = endless();
     run.args(["run", "--remote", "--json", "--cluster", &client, "--task-timeout", "1s"]);
     run.args(["--skip", "3", "--reduces", "0", &cluster.text("mnt/in"), &cluster.text("mnt/out")]);
-    let told = cluster.path("job.log");
-    let mut job = Process::start(&mut run, &told);
-    let code = first.end(Duration::from_secs(60));
-    let said = fs::read_to_string(&log).unwrap();
-    assert!(code == Some(1) && said.contains("never return"), "{code:?}: {said}");
+    let job_log = cluster.path("job.log");
+    let mut job = Process::start(&mut run, &job_log);
+    let code = first.wait_for_exit(Duration::from_secs(60));
+    let worker_log = fs::read_to_string(&log).unwrap();
+    assert!(code == Some(1) && worker_log.contains("never return"), "{code:?}: {worker_log}");
     let _second = start();
-    let code = job.end(Duration::from_secs(60));
-    assert_eq!(code, Some(0), "{}", fs::read_to_string(&told).unwrap());
+    let code = job.wait_for_exit(Duration::from_secs(60));
+    assert_eq!(code, Some(0), "{}", fs::read_to_string(&job_log).unwrap());
     assert_eq!(fs::read_to_string(cluster.path("mnt/out/part-00000")).unwrap(), "a\nb\nc\nd\n");
 }

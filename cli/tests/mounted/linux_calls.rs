@@ -2,7 +2,7 @@
 
 use std::{ffi::OsStr, path::Path, process::Command};
 
-use crate::harness::{Cluster, said};
+use crate::harness::{Cluster, describe};
 
 /// A command that runs the Python script `calls/NAME.py`.
 pub(crate) fn script(name: &str) -> Command {
@@ -15,14 +15,14 @@ pub(crate) fn script(name: &str) -> Command {
 /// Runs one case of a script, which must pass.
 pub(crate) fn run_case(name: &str, case: &str, arguments: &[impl AsRef<OsStr>]) {
     let output = script(name).arg(case).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{case}: {}", said(&output));
+    assert!(output.status.success(), "{case}: {}", describe(&output));
 }
 
 /// A cluster that is mounted on `mnt` and `mnt2`.
 pub(crate) fn mounted_twice() -> Cluster {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     cluster
 }
 

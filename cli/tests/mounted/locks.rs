@@ -1,5 +1,5 @@
-//! `plumeria locks` and `plumeria sessions` on a mounted cluster: who holds, who waits for whom, since
-//! when, and what becomes of a session that dies.
+//! `plumeria locks` and `plumeria sessions` on a mounted cluster: holders, waiters, and expired
+//! sessions.
 
 use std::{fs, thread, time::Duration};
 
@@ -20,10 +20,10 @@ fn second(cluster: &Cluster) -> Value {
 }
 
 #[test]
-fn who_holds_a_lock_and_who_waits_for_it_is_shown_with_times() {
+fn shows_holders_and_waiters() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    let pid = cluster.mount_again();
+    let pid = cluster.mount_second();
     fs::write(cluster.path("mnt2/file"), "of the second").unwrap();
     let row = second(&cluster);
     let holder = row["session"].as_u64().unwrap();
@@ -37,7 +37,8 @@ fn who_holds_a_lock_and_who_waits_for_it_is_shown_with_times() {
     let held = locks["locks"].as_array().unwrap().iter().find(|lock| {
         lock["owners"][0]["session"] == holder && lock["owners"][0]["mode"] == "exclusive"
     });
-    let held = held.unwrap_or_else(|| panic!("{holder} holds nothing of {locks}"));
+    let held =
+        held.unwrap_or_else(|| panic!("session {holder} holds no exclusive lock in {locks}"));
     assert!(held["held_ms"].is_u64() && held["owners"][0]["grant"].as_u64() > Some(0), "{held}");
 
     let frozen = Frozen::new(pid);
@@ -57,7 +58,7 @@ fn who_holds_a_lock_and_who_waits_for_it_is_shown_with_times() {
     });
     let table = cluster.run(&["locks", &data]).stdout;
     let table = String::from_utf8(table).unwrap();
-    for word in ["held\n", "waiting\n", "exclusive", "waits for"] {
+    for word in ["held\n", "waiting\n", "exclusive", "blocked by"] {
         assert!(table.contains(word), "no {word:?} in {table}");
     }
     drop(frozen);
@@ -67,17 +68,17 @@ fn who_holds_a_lock_and_who_waits_for_it_is_shown_with_times() {
 }
 
 #[test]
-fn a_dead_mount_is_seen_to_expire_and_is_gone_once_it_is_recovered() {
+fn dead_session_disappears_after_recovery() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "2s"]);
-    let pid = cluster.mount_again();
+    let pid = cluster.mount_second();
     fs::write(cluster.path("mnt2/file"), "not flushed").unwrap();
     let session = second(&cluster)["session"].clone();
     kill(pid);
     eventually(Duration::from_secs(10), || {
         let rows = sessions(&cluster);
-        let there = rows.iter().any(|row| row["session"] == session);
-        if there { Err(format!("{rows:?}")) } else { Ok(()) }
+        let listed = rows.iter().any(|row| row["session"] == session);
+        if listed { Err(format!("{rows:?}")) } else { Ok(()) }
     });
     let table =
         String::from_utf8(cluster.run(&["sessions", &cluster.text("data")]).stdout).unwrap();
@@ -85,10 +86,10 @@ fn a_dead_mount_is_seen_to_expire_and_is_gone_once_it_is_recovered() {
 }
 
 #[test]
-fn a_cluster_with_several_lock_shards_is_checked_while_two_mounts_use_it() {
+fn fsck_with_lock_shards_and_two_mounts() {
     let cluster = Cluster::new();
     cluster.start(&["--lock-shards", "3"]);
-    cluster.mount_again();
+    cluster.mount_second();
     for (mount, count) in [("mnt", 40), ("mnt2", 60)] {
         fs::create_dir(cluster.path(mount).join(format!("of-{mount}"))).unwrap();
         for number in 0..count {
@@ -99,7 +100,7 @@ fn a_cluster_with_several_lock_shards_is_checked_while_two_mounts_use_it() {
     let data = cluster.text("data");
     let report = cluster.json(&["fsck", &data]).remove(0);
     assert_eq!((&report["clean"], &report["files"]), (&true.into(), &100.into()), "{report}");
-    // Both go on, each in the other's directory.
+    // Both mounts keep working, each in the other's directory.
     fs::write(cluster.path("mnt/of-mnt2/more"), "more").unwrap();
     fs::rename(cluster.path("mnt2/of-mnt/7"), cluster.path("mnt2/of-mnt2/seven")).unwrap();
     let report = cluster.json(&["fsck", &data]).remove(0);

@@ -1,4 +1,4 @@
-//! The program as its users drive it: real processes, real mounts, and bad input.
+//! End-to-end tests of the `plumeria` binary, with real processes and real mounts.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -30,6 +30,7 @@ mod raft;
 mod registry;
 mod released;
 mod resources;
+mod shell;
 mod signals;
 mod stalls;
 mod unmount;

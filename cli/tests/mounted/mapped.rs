@@ -1,13 +1,15 @@
-//! Shared writable mappings of one file on two mounts. Python does the mapping, for which Rust has no safe words.
+//! Shared writable mappings of one file on two mounts. Python does the mapping, because Rust would
+//! need `unsafe`.
 
 use std::{
     fs,
     process::{Command, Stdio},
 };
 
-use crate::harness::{Cluster, python, said};
+use crate::harness::{Cluster, describe, python};
 
-/// Counts the numbers at some places of a mapping up for two seconds, with a statement before and one after each count, and says how often.
+/// Increments counters in a mapping for two seconds, with one statement before and one after each
+/// round, and prints the number of rounds.
 const COUNTER: &str = "
 import fcntl, mmap, os, sys, time
 file, places = os.open(sys.argv[1], os.O_RDWR), list(map(int, sys.argv[4:]))
@@ -21,68 +23,76 @@ while time.monotonic() < end:
     counted += 1
 print(counted)
 ";
-/// Numbers in a page.
-const PAGE: usize = 512;
+/// The number of counters in a page.
+const COUNTERS_PER_PAGE: usize = 512;
 
-/// Has a counter run on each mount, each at its places, and compares the file with what they say.
-fn count(around: [&str; 2], places: [&[usize]; 2]) {
+/// Runs [`COUNTER`] on each mount with that mount's counter indexes, and checks that the file has
+/// lost no increment.
+fn run_counters(statements: [&str; 2], indexes: [&[usize]; 2]) {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
-    let mut expected = vec![0_u64; 64 * PAGE];
+    let mut expected = vec![0_u64; 64 * COUNTERS_PER_PAGE];
     fs::write(&paths[0], vec![0; size_of_val(&expected[..])]).unwrap();
     let counters = [0, 1].map(|which| {
         let mut python = Command::new("python3");
-        python.args(["-c", COUNTER]).arg(&paths[which]).args(around);
-        python.args(places[which].iter().map(usize::to_string));
+        python.args(["-c", COUNTER]).arg(&paths[which]).args(statements);
+        python.args(indexes[which].iter().map(usize::to_string));
         python.stdout(Stdio::piped()).spawn().unwrap()
     });
-    for (counter, places) in counters.into_iter().zip(places) {
+    for (counter, indexes) in counters.into_iter().zip(indexes) {
         let output = counter.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", describe(&output));
         let counted: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
-        places.iter().for_each(|place| expected[*place] += counted);
+        indexes.iter().for_each(|index| expected[*index] += counted);
     }
     for path in paths {
         let bytes = fs::read(&path).unwrap();
         let found: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes).collect();
-        for place in places.concat() {
-            assert_eq!(found[place], expected[place], "number {place} of {}", path.display());
+        for index in indexes.concat() {
+            assert_eq!(found[index], expected[index], "counter {index} of {}", path.display());
         }
     }
 }
 
 #[test]
-fn a_counter_in_a_mapping_under_a_lock_on_its_bytes_loses_no_count() {
-    count(
+fn locked_counter_loses_no_increment() {
+    run_counters(
         ["fcntl.lockf(file, fcntl.LOCK_EX, 8)", "fcntl.lockf(file, fcntl.LOCK_UN, 8)"],
         [&[0], &[0]],
     );
 }
 
 #[test]
-fn tight_loops_on_two_mounts_over_one_page_do_not_undo_each_other() {
-    count(["", ""], [&[0], &[1]]);
+fn stores_to_one_page_are_not_lost() {
+    run_counters(["", ""], [&[0], &[1]]);
 }
 
 #[test]
-fn nor_do_they_over_several_pages_in_opposite_orders() {
-    count(["", ""], [&[0, 20 * PAGE, 63 * PAGE], &[63 * PAGE + 1, 20 * PAGE + 1, 1]]);
+fn stores_in_opposite_page_order_not_lost() {
+    run_counters(
+        ["", ""],
+        [
+            &[0, 20 * COUNTERS_PER_PAGE, 63 * COUNTERS_PER_PAGE],
+            &[63 * COUNTERS_PER_PAGE + 1, 20 * COUNTERS_PER_PAGE + 1, 1],
+        ],
+    );
 }
 
 #[test]
-fn a_mapped_page_does_not_outlive_its_lock_because_a_write_to_it_is_under_way() {
-    count(["", "os.pwrite(file, b'x', 100)"], [&[0], &[1]]);
+fn pwrite_does_not_keep_a_revoked_page() {
+    run_counters(["", "os.pwrite(file, b'x', 100)"], [&[0], &[1]]);
 }
 
 #[test]
-fn a_truncation_and_the_revocation_of_a_changed_mapping_do_not_wait_for_each_other() {
-    count(["", "os.ftruncate(file, (64 + counted % 2) * 4096)"], [&[0], &[1]]);
+fn truncate_and_revocation_do_not_deadlock() {
+    run_counters(["", "os.ftruncate(file, (64 + counted % 2) * 4096)"], [&[0], &[1]]);
 }
 
-/// Writes past the kernel's pages, and looks through a mapping which another process keeps filling.
-const BESIDE: &str = "
+/// Writes through a descriptor that bypasses the page cache, and reads through a mapping that
+/// another process keeps faulting in.
+const UNCACHED_WRITES: &str = "
 import mmap, os, sys
 maker = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
 os.write(maker, bytes(16))
@@ -98,14 +108,14 @@ for number in range(3000):
 ";
 
 #[test]
-fn a_mapping_and_writes_past_the_kernels_pages_see_each_other() {
+fn mapping_and_uncached_writes_agree() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    python(BESIDE, &[cluster.path("mnt/f")]);
+    python(UNCACHED_WRITES, &[cluster.path("mnt/f")]);
 }
 
-/// Cuts a file off and stores to its last page, again and again, while another mount keeps looking at it.
-const CUT: &str = "
+/// Repeatedly truncates a file and stores to its last page, while another mount keeps calling stat.
+const TRUNCATE: &str = "
 import mmap, os, sys, time
 file = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
 os.ftruncate(file, 4096)
@@ -123,11 +133,11 @@ while time.monotonic() < end:
 ";
 
 #[test]
-fn a_size_from_before_a_truncation_does_not_come_back_with_a_revocation() {
+fn revocation_does_not_restore_old_size() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
-    python(CUT, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
+    cluster.mount_second();
+    python(TRUNCATE, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
 }
 
 /// Sets the mtime of a mapped file after a store, and then once more before a store.
@@ -151,9 +161,9 @@ with mmap.mmap(file, 0) as view:
 ";
 
 #[test]
-fn the_later_of_a_mapped_store_and_utimens_decides_the_mtime() {
+fn later_of_store_and_utimens_sets_mtime() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     python(MTIME, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
 }

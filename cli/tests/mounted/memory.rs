@@ -1,4 +1,5 @@
-//! The memory of a mount's process against the cap of its cache. `cargo xtask soak` runs these with a million files and 100 GB.
+//! Checks a mount's peak memory use against its cache limit. `cargo xtask soak` runs these tests
+//! with a million files and 100 GB.
 
 use std::{fs, io::Write as _, os::unix::fs::FileExt as _};
 
@@ -7,44 +8,45 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::harness::{Cluster, operations};
 
 const MIB: u64 = 1 << 20;
-/// The cap of the cache.
-const CAP: u64 = 32 * MIB;
-/// What the process may take: the cache, what is on its way to the disk, and what its allocator has not given back.
-const MOST: u64 = 6 * CAP;
-/// What it may take besides for each inode that the kernel has not forgotten.
-const KNOWN: u64 = 128;
+/// The configured cache size.
+const CACHE_BYTES: u64 = 32 * MIB;
+/// The allowed peak RSS: the cache, writes in flight, and memory that the allocator has not
+/// released.
+const MAX_RSS: u64 = 6 * CACHE_BYTES;
+/// The additional bytes allowed for each inode that the kernel references.
+const BYTES_PER_INODE: u64 = 128;
 
-/// A cluster with one copy, and the process of its second mount, which has the small cache.
-fn capped() -> (Cluster, u32) {
+/// Starts a cluster with one replica. Also returns the pid of a second mount with the small cache.
+fn small_cache_mount() -> (Cluster, u32) {
     let cluster = Cluster::new();
     cluster.start(&["--replicas", "1"]);
     let mut client =
         fs::File::options().append(true).open(cluster.path("data/run/client.toml")).unwrap();
-    writeln!(client, "[cache]\nmib = {}", CAP / MIB).unwrap();
-    let mount = cluster.mount_again();
+    writeln!(client, "[cache]\nmib = {}", CACHE_BYTES / MIB).unwrap();
+    let mount = cluster.mount_second();
     (cluster, mount)
 }
 
-fn assert_never_took_more(pid: u32, most: u64) {
+fn assert_peak_rss(pid: u32, limit: u64) {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
     let peak = peak.unwrap().trim().parse::<u64>().unwrap() << 10;
-    eprintln!("the mount took {} MiB at most, and may take {}", peak / MIB, most / MIB);
-    assert!(peak <= most);
+    eprintln!("peak RSS of the mount: {} MiB; limit: {} MiB", peak / MIB, limit / MIB);
+    assert!(peak <= limit);
 }
 
 #[test]
-fn a_page_that_is_left_of_a_long_write_does_not_keep_the_memory_of_all_of_it() {
-    let (cluster, mount) = capped();
+fn page_does_not_pin_its_write_buffer() {
+    let (cluster, mount) = small_cache_mount();
     let file = fs::File::create_new(cluster.path("mnt2/f")).unwrap();
     let piece = vec![7; MIB as usize];
     (0..500).for_each(|page| file.write_all_at(&piece, page * 4096).unwrap());
-    assert_never_took_more(mount, MOST);
+    assert_peak_rss(mount, MAX_RSS);
 }
 
 #[test]
-fn a_directory_of_many_more_files_than_the_cache_holds_is_made_and_listed() {
-    let (cluster, mount) = capped();
+fn huge_directory_stays_within_limit() {
+    let (cluster, mount) = small_cache_mount();
     let count = operations(100_000);
     for number in 0..count {
         fs::File::create_new(cluster.path(&format!("mnt2/{number}"))).unwrap();
@@ -53,28 +55,28 @@ fn a_directory_of_many_more_files_than_the_cache_holds_is_made_and_listed() {
     let mut listed: Vec<u64> =
         fs::read_dir(cluster.path("mnt")).unwrap().map(Result::unwrap).filter_map(number).collect();
     listed.sort_unstable();
-    assert!(listed.into_iter().eq(0..count), "the other mount lists each name once");
-    assert_never_took_more(mount, MOST + count * KNOWN);
+    assert!(listed.into_iter().eq(0..count), "the other mount must list each name once");
+    assert_peak_rss(mount, MAX_RSS + count * BYTES_PER_INODE);
 }
 
 #[test]
-fn a_stream_much_longer_than_the_cache_is_written_and_read() {
-    /// So many MiB are on the disk at a time.
-    const STRETCH: u64 = 256;
-    let (cluster, mount) = capped();
+fn long_stream_stays_within_limit() {
+    /// The MiB that are on disk at any one time.
+    const WINDOW_MIB: u64 = 256;
+    let (cluster, mount) = small_cache_mount();
     let file = fs::File::create_new(cluster.path("mnt2/f")).unwrap();
     let mut read = vec![0; MIB as usize];
     let piece = |mib: u64| mib.to_le_bytes().repeat(MIB as usize / 8);
-    for first in (0..operations(2 * STRETCH)).step_by(STRETCH as usize) {
-        for mib in first..first + STRETCH {
+    for first in (0..operations(2 * WINDOW_MIB)).step_by(WINDOW_MIB as usize) {
+        for mib in first..first + WINDOW_MIB {
             file.write_all_at(&piece(mib), mib * MIB).unwrap();
         }
-        for mib in first..first + STRETCH {
+        for mib in first..first + WINDOW_MIB {
             file.read_exact_at(&mut read, mib * MIB).unwrap();
             assert!(read == piece(mib), "MiB {mib}");
         }
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&file, punch, first * MIB, STRETCH * MIB).unwrap();
+        fallocate(&file, punch, first * MIB, WINDOW_MIB * MIB).unwrap();
     }
-    assert_never_took_more(mount, MOST);
+    assert_peak_rss(mount, MAX_RSS);
 }

@@ -4,9 +4,8 @@
 use std::fs;
 
 use crate::{
-    bad_input::refused,
-    harness::{Cluster, is_mounted, said},
-    unmount::{in_namespace, sh, shell, wait_until},
+    harness::{Cluster, assert_rejected, describe, is_mounted},
+    shell::{in_namespace, sh, shell, wait_until},
 };
 
 /// Starts a cluster and copies the program to `mount.plumeria` in its scratch directory.
@@ -33,14 +32,14 @@ fn read_updates_atime(cluster: &Cluster, name: &str) -> bool {
 fn fails_with(cluster: &Cluster, script: &str, message: &str) {
     let output = shell(cluster, script);
     assert!(
-        !output.status.success() && said(&output).contains(message),
+        !output.status.success() && describe(&output).contains(message),
         "{script}: {}",
-        said(&output)
+        describe(&output)
     );
 }
 
 #[test]
-fn a_copied_helper_mounts_with_options_that_take_effect() {
+fn copied_helper_applies_options() {
     let cluster = cluster_with_helper();
     let options = "noatime,nodiratime,lazytime,user,default_permissions,allow_other";
     assert_eq!(sh(&cluster, &format!("{HELPER} -n -o {options}")), "", "silent without -v");
@@ -60,7 +59,7 @@ fn a_copied_helper_mounts_with_options_that_take_effect() {
 }
 
 #[test]
-fn the_helper_obeys_sloppy_fake_and_verbose() {
+fn helper_obeys_sloppy_fake_and_verbose() {
     let cluster = cluster_with_helper();
     sh(&cluster, &format!("{HELPER} -f -o rw"));
     fails_with(&cluster, &format!("{HELPER} -f -o quota"), "quota");
@@ -71,11 +70,11 @@ fn the_helper_obeys_sloppy_fake_and_verbose() {
 }
 
 #[test]
-fn remount_switches_between_read_only_and_read_write() {
+fn remount_switches_ro_and_rw() {
     let cluster = cluster_with_helper();
     // `mount -i` makes the system call itself, as `mount` does without a line in fstab.
-    let ways = [("fuseblk", "mount -i mnt2"), ("nofuseblk", HELPER)];
-    for (kind, remount) in ways {
+    let variants = [("fuseblk", "mount -i mnt2"), ("nofuseblk", HELPER)];
+    for (kind, remount) in variants {
         sh(&cluster, &format!("{HELPER} -o ro,{kind}"));
         fails_with(&cluster, "touch mnt2/refused", "Read-only");
         sh(&cluster, &format!("{remount} -o remount,rw; echo {kind} > mnt2/file"));
@@ -90,12 +89,12 @@ fn remount_switches_between_read_only_and_read_write() {
         sh(&cluster, &format!("{remount} -o remount,rw; rm mnt2/file; $P umount mnt2"));
     }
     fails_with(&cluster, "./mount.plumeria data mnt -o remount,sync", "unmount and mount again");
-    fails_with(&cluster, &format!("{HELPER} -o remount,ro"), "no mount point");
+    fails_with(&cluster, &format!("{HELPER} -o remount,ro"), "not a Plumeria mount point");
     cluster.run(&["fsck", &cluster.text("data")]);
 }
 
 #[test]
-fn mount_8_works_through_mount_fuse_and_recognizes_the_mount() {
+fn mount_8_works_through_mount_fuse() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let (source, mnt2) = (cluster.text("data/run/client.toml"), cluster.text("mnt2"));
@@ -110,7 +109,7 @@ fn mount_8_works_through_mount_fuse_and_recognizes_the_mount() {
 }
 
 #[test]
-fn a_mount_may_cover_files_or_another_mount_but_not_its_own_cluster() {
+fn mount_may_cover_all_but_its_cluster() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     for prepare in ["true", "mount -t tmpfs none mnt2"] {
@@ -118,13 +117,21 @@ fn a_mount_may_cover_files_or_another_mount_but_not_its_own_cluster() {
         sh(&cluster, "test ! -e mnt2/.keep; touch mnt2/new; rm mnt/new");
         sh(&cluster, "$P umount mnt2; test -e mnt2/.keep");
     }
-    refused(&["mount", &cluster.text("data"), &cluster.text(""), "--detach"], 2, "would hide");
-    refused(&["dev", &cluster.text("other"), &cluster.text("data"), "--detach"], 2, "swapped");
+    assert_rejected(
+        &["mount", &cluster.text("data"), &cluster.text(""), "--detach"],
+        2,
+        "would hide",
+    );
+    assert_rejected(
+        &["dev", &cluster.text("other"), &cluster.text("data"), "--detach"],
+        2,
+        "swapped",
+    );
 }
 
 /// An automounter lets only its own process group touch a mount point that it is waiting on.
 #[test]
-fn the_daemon_stays_in_the_callers_process_group_until_it_has_mounted() {
+fn daemon_keeps_process_group_until_ready() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let script = format!(
@@ -138,7 +145,7 @@ fn the_daemon_stays_in_the_callers_process_group_until_it_has_mounted() {
 }
 
 #[test]
-fn the_configuration_may_be_read_only_and_have_any_name() {
+fn config_may_be_read_only_with_any_name() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     sh(&cluster, "mkdir etc; mount -t tmpfs none etc; cp data/run/client.toml etc/client.conf");
@@ -149,7 +156,7 @@ fn the_configuration_may_be_read_only_and_have_any_name() {
 }
 
 #[test]
-fn paths_may_have_blanks_commas_and_bytes_that_are_not_utf8() {
+fn paths_may_contain_unusual_bytes() {
     let cluster = Cluster::new();
     for name in ["'my data,1'", "$'bytes\\xff'"] {
         let script = format!(
@@ -167,7 +174,7 @@ fn paths_may_have_blanks_commas_and_bytes_that_are_not_utf8() {
 /// Runs in a mount namespace with its own `/dev/fuse` and `/etc/fuse.conf`, so that the result
 /// does not depend on the machine's.
 #[test]
-fn an_ordinary_user_can_mount_share_sync_and_unmount() {
+fn namespace_ordinary_user_can_mount() {
     let cluster = Cluster::new();
     let script = r#"
         mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c 10 229

@@ -8,7 +8,7 @@ use crate::harness::{Cluster, python};
 fn on_two_mounts(script: &str) {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let script = format!("import os, sys, time\na, b = sys.argv[1:]\n{script}");
     python(&script, &[cluster.path("mnt"), cluster.path("mnt2")]);
 }
@@ -51,7 +51,7 @@ process.communicate()
 ";
 
 #[test]
-fn working_directory_and_program_keep_their_paths() {
+fn cwd_and_exe_keep_their_paths() {
     on_two_mounts(PROCESS_PATHS);
 }
 
@@ -92,7 +92,7 @@ for number, change in enumerate(changes):
 ";
 
 #[test]
-fn remote_changes_of_cached_names_are_seen_at_once() {
+fn remote_name_changes_are_seen_at_once() {
     on_two_mounts(REMOTE_CHANGES);
 }
 
@@ -134,7 +134,7 @@ fn unchanged_names_stay_cached() {
     const WALKS: u64 = 2000;
     let cluster = Cluster::new();
     cluster.start(&[]);
-    let daemon = cluster.mount_again();
+    let daemon = cluster.mount_second();
     fs::create_dir_all(cluster.path("mnt/a/b/c")).unwrap();
     assert!(cluster.path("mnt2/a/b/c").exists());
     fs::write(cluster.path("mnt/a/unrelated"), "").unwrap();

@@ -1,4 +1,4 @@
-//! Names that another mount removes or makes while the kernel is on its way through them.
+//! Races between path lookups and another mount that creates or removes the same names.
 
 use std::{fs, io::ErrorKind, os::unix::fs::MetadataExt as _};
 
@@ -7,10 +7,10 @@ use rustix::fs::{AtFlags, Mode, OFlags, open, unlinkat};
 use crate::harness::{Cluster, python};
 
 #[test]
-fn a_file_that_two_mounts_keep_making_and_removing_can_always_be_opened() {
+fn create_races_with_remote_unlink() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     std::thread::scope(|scope| {
         for path in [cluster.path("mnt/f"), cluster.path("mnt2/f")] {
             scope.spawn(move || {
@@ -25,30 +25,31 @@ fn a_file_that_two_mounts_keep_making_and_removing_can_always_be_opened() {
 }
 
 #[test]
-fn a_removed_working_directory_does_not_become_the_next_one_of_its_number() {
+fn removed_cwd_is_stale_after_inode_reuse() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     fs::create_dir(cluster.path("mnt2/old")).unwrap();
     let number = fs::metadata(cluster.path("mnt2/old")).unwrap().ino();
-    // As of a working directory, the mount hears nothing of this.
+    // Like a working directory, an O_PATH descriptor causes no OPEN request.
     let old = open(cluster.path("mnt/old"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
     fs::remove_dir(cluster.path("mnt2/old")).unwrap();
-    // Numbers come round within a segment.
+    // Inode numbers are reused within a segment.
     let new = cluster.path("mnt2/new");
-    let has_it = |_| {
+    let reuses_inode = |_| {
         let _ = fs::remove_dir(&new);
         fs::create_dir(&new).unwrap();
         fs::metadata(&new).unwrap().ino() == number
     };
-    assert!((0..100_000).any(has_it), "the number is not used again");
+    assert!((0..100_000).any(reuses_inode), "the inode number was never reused");
     fs::write(new.join("precious"), "").unwrap();
     assert_eq!(unlinkat(&old, "precious", AtFlags::empty()), Err(rustix::io::Errno::STALE));
     assert!(cluster.path("mnt/new/precious").exists());
 }
 
-/// Writes to new files while a process that seldom gets its processor has a first look at each on another mount.
-const FIRST_LOOK: &str = "
+/// Writes to new files while a CPU-starved process looks each one up for the first time on another
+/// mount.
+const FIRST_LOOKUP: &str = "
 import os, sys, time
 os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
 parent, end = os.getpid(), time.monotonic() + 3
@@ -68,9 +69,9 @@ while (now := time.monotonic()) < end:
 ";
 
 #[test]
-fn an_invalidation_that_overtakes_the_first_look_up_of_a_file_is_not_lost() {
+fn invalidation_overtaking_lookup_is_kept() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
-    python(FIRST_LOOK, &[cluster.path("mnt"), cluster.path("mnt2")]);
+    cluster.mount_second();
+    python(FIRST_LOOKUP, &[cluster.path("mnt"), cluster.path("mnt2")]);
 }

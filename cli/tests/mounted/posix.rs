@@ -1,5 +1,5 @@
-//! POSIX on real mounts: what only the kernel and two daemons together can show. The long forms of
-//! these run by `cargo xtask soak`.
+//! POSIX behavior that only a real kernel with two daemons can show. `cargo xtask soak` runs these
+//! tests with more operations.
 
 use std::{
     fs,
@@ -8,6 +8,10 @@ use std::{
     path::Path,
 };
 
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 use rustix::fs::{
     CWD, FallocateFlags, FileType, Mode, OFlags, RenameFlags, XattrFlags, copy_file_range,
     fallocate, getxattr, listxattr, mknodat, open, removexattr, renameat_with, seek, setxattr,
@@ -15,24 +19,11 @@ use rustix::fs::{
 
 use crate::harness::{Cluster, operations};
 
-/// Small, and the same every time.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % limit
-    }
-}
-
 #[test]
-fn appends_of_two_mounts_are_whole_and_none_is_lost() {
+fn concurrent_appends_are_atomic() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let (one, two) = (cluster.path("mnt/log"), cluster.path("mnt2/log"));
     fs::write(&one, "").unwrap();
     let lines = operations(300);
@@ -57,11 +48,11 @@ fn appends_of_two_mounts_are_whole_and_none_is_lost() {
 }
 
 #[test]
-fn an_append_is_not_cut_in_two_where_a_page_ends() {
+fn append_is_not_torn_at_page_boundary() {
     const RECORD: usize = 3000;
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     std::thread::scope(|scope| {
         for (mount, reads) in [("mnt", false), ("mnt2", true)] {
             let path = cluster.path(mount).join("log");
@@ -77,51 +68,51 @@ fn an_append_is_not_cut_in_two_where_a_page_ends() {
 }
 
 #[test]
-fn a_file_that_two_mounts_make_at_once_is_made_once_and_opened_by_both() {
+fn concurrent_create_makes_one_file() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
-    let (begin, count) = (std::sync::Barrier::new(2), operations(200));
-    let made = |mount: &str, exclusive: bool| {
-        let mut made = 0;
+    cluster.mount_second();
+    let (barrier, count) = (std::sync::Barrier::new(2), operations(200));
+    let created = |mount: &str, exclusive: bool| {
+        let mut created = 0;
         for number in 0..count {
             let path = cluster.path(mount).join(format!("{exclusive}-{number}"));
-            begin.wait();
-            let mut how = fs::File::options();
-            how.write(true).create(true).create_new(exclusive);
-            match how.open(&path) {
-                Ok(_) => made += 1,
+            barrier.wait();
+            let mut options = fs::File::options();
+            options.write(true).create(true).create_new(exclusive);
+            match options.open(&path) {
+                Ok(_) => created += 1,
                 Err(error) if exclusive && error.kind() == std::io::ErrorKind::AlreadyExists => {}
                 Err(error) => panic!("{}: {error}", path.display()),
             }
         }
-        made
+        created
     };
     for (exclusive, expected) in [(false, 2 * count), (true, count)] {
         let both = std::thread::scope(|scope| {
-            let one = scope.spawn(|| made("mnt", exclusive));
-            made("mnt2", exclusive) + one.join().unwrap()
+            let one = scope.spawn(|| created("mnt", exclusive));
+            created("mnt2", exclusive) + one.join().unwrap()
         });
         assert_eq!(both, expected, "exclusive: {exclusive}");
     }
 }
 
 #[test]
-fn an_open_file_that_another_mount_unlinked_can_be_used_until_it_is_closed() {
+fn open_file_survives_remote_unlink() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let content = vec![7; 300_000];
     fs::write(cluster.path("mnt/f"), &content).unwrap();
     let mut open = fs::File::options().read(true).write(true).open(cluster.path("mnt/f")).unwrap();
     open.sync_all().unwrap();
     fs::remove_file(cluster.path("mnt2/f")).unwrap();
     assert!(fs::metadata(cluster.path("mnt/f")).is_err());
-    // Longer than files without a name gather to be freed.
+    // Wait longer than the delay with which unlinked files are batched for deletion.
     std::thread::sleep(std::time::Duration::from_secs(2));
     let mut read = Vec::new();
     open.read_to_end(&mut read).unwrap();
-    assert!(read == content, "it is not what was written");
+    assert!(read == content, "the content changed");
     open.write_all_at(b"still here", 5).unwrap();
     open.sync_all().unwrap();
     assert_eq!(open.metadata().unwrap().nlink(), 0);
@@ -132,8 +123,8 @@ fn an_open_file_that_another_mount_unlinked_can_be_used_until_it_is_closed() {
     cluster.run(&["fsck", &cluster.text("data")]);
 }
 
-/// Says where two ranges of bytes begin to differ and for how long, not only that they do.
-fn assert_same(got: &[u8], expected: &[u8], what: &str) {
+/// Compares two byte ranges, and reports where and how they differ.
+fn assert_same(got: &[u8], expected: &[u8], context: &str) {
     if got == expected {
         return;
     }
@@ -141,7 +132,7 @@ fn assert_same(got: &[u8], expected: &[u8], what: &str) {
         got.iter().zip(expected).enumerate().filter(|(_, (a, b))| a != b).map(|(i, _)| i).collect();
     let zeros = wrong.iter().filter(|i| got[**i] == 0).count();
     panic!(
-        "{what}: {} bytes instead of {}, {} of them wrong ({zeros} are zeros), from {:?} to {:?}",
+        "{context}: {} bytes instead of {}, {} of them wrong ({zeros} are zeros), from {:?} to {:?}",
         got.len(),
         expected.len(),
         wrong.len(),
@@ -151,23 +142,24 @@ fn assert_same(got: &[u8], expected: &[u8], what: &str) {
 }
 
 #[test]
-fn two_mounts_and_a_model_agree_on_one_file() {
+fn two_mounts_match_a_model_file() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
     fs::write(&paths[0], "").unwrap();
     let seed = std::env::var("PLUMERIA_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-    let mut dice = Dice(seed);
+    let mut rng = SplitMix64::seed_from_u64(seed);
+    let mut below = |limit: u64| rng.next_u64() % limit;
     let options = || fs::File::options().read(true).write(true).to_owned();
     let mut files = [options().open(&paths[0]).unwrap(), options().open(&paths[1]).unwrap()];
     let mut model: Vec<u8> = Vec::new();
     for step in 0..operations(800) {
-        let which = dice.below(2) as usize;
-        let (at, length) = (dice.below(200_000), 1 + dice.below(20_000));
-        let what = format!("seed {seed}, step {step}, mount {which}");
+        let which = below(2) as usize;
+        let (at, length) = (below(200_000), 1 + below(20_000));
+        let context = format!("seed {seed}, step {step}, mount {which}");
         let file = &files[which];
-        match dice.below(12) {
+        match below(12) {
             0..=3 => {
                 let bytes: Vec<u8> = (0..length).map(|i| (i + step) as u8 | 1).collect();
                 file.write_all_at(&bytes, at).unwrap();
@@ -184,7 +176,7 @@ fn two_mounts_and_a_model_agree_on_one_file() {
                 assert_same(
                     &bytes[..read],
                     &model[from..to],
-                    &format!("{what}: read {at}+{length}"),
+                    &format!("{context}: read {at}+{length}"),
                 );
             }
             8 => {
@@ -206,14 +198,14 @@ fn two_mounts_and_a_model_agree_on_one_file() {
                 assert_eq!(
                     fs::metadata(&paths[which]).unwrap().len(),
                     model.len() as u64,
-                    "{what}"
+                    "{context}"
                 );
             }
         }
     }
     for path in &paths {
-        let what = format!("seed {seed}: {} at the end", path.display());
-        assert_same(&fs::read(path).unwrap(), &model, &what);
+        let context = format!("seed {seed}: {} at the end", path.display());
+        assert_same(&fs::read(path).unwrap(), &model, &context);
     }
 }
 
@@ -223,7 +215,7 @@ fn write_at(path: &Path, offset: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn what_linux_adds_to_files_works_on_a_mount() {
+fn linux_file_extensions_work() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let path = cluster.path("mnt/f");
@@ -242,11 +234,11 @@ fn what_linux_adds_to_files_works_on_a_mount() {
     fallocate(&file, punch, 10_000, 50_000).unwrap();
     let mut expected = vec![7; 100_000];
     expected[10_000..60_000].fill(0);
-    assert!(fs::read(&path).unwrap() == expected, "a hole was punched");
+    assert!(fs::read(&path).unwrap() == expected, "the punched range must read as zeros");
     fallocate(&file, FallocateFlags::empty(), 0, 150_000).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 150_000);
     write_at(&path, 1 << 30, b"far");
-    assert!(file.metadata().unwrap().blocks() < 2_000, "a sparse file takes what was written");
+    assert!(file.metadata().unwrap().blocks() < 2_000, "holes must not count as blocks");
     assert_eq!(seek(&file, rustix::fs::SeekFrom::Data(1 << 30)).unwrap(), 1 << 30);
     assert_eq!(seek(&file, rustix::fs::SeekFrom::Hole(1 << 30)).unwrap(), (1 << 30) + 3);
 

@@ -1,5 +1,5 @@
-//! `plumeria raft` on real coordinators: who leads, handing on, adding and removing a coordinator while
-//! the cluster is mounted and written to.
+//! `plumeria raft` on real coordinators: status, leadership transfer, and membership changes while
+//! the cluster is mounted.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, eventually, plumeria, program, said};
+use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 const TIMEOUT: &str = "20s";
 
@@ -33,20 +33,20 @@ fn node(group: &Value, id: u64) -> Value {
     nodes.iter().find(|node| node["node"] == id).cloned().unwrap_or_default()
 }
 
-fn both_led(cluster: &Cluster) -> Value {
+fn wait_for_leaders(cluster: &Cluster) -> Value {
     eventually(Duration::from_secs(20), || {
         let groups = groups(cluster);
-        let led = groups.as_array().unwrap().iter().all(|group| group["leader"].is_u64());
-        if led { Ok(groups) } else { Err(groups.to_string()) }
+        let has_leaders = groups.as_array().unwrap().iter().all(|group| group["leader"].is_u64());
+        if has_leaders { Ok(groups) } else { Err(groups.to_string()) }
     })
 }
 
 #[test]
-fn every_node_of_every_group_is_shown_and_leadership_is_handed_on() {
+fn status_and_leadership_transfer() {
     let cluster = Cluster::new();
     cluster.start(&["--coordinators", "3"]);
     let data = cluster.text("data");
-    let status = both_led(&cluster);
+    let status = wait_for_leaders(&cluster);
     for group in status.as_array().unwrap() {
         assert_eq!(group["voters"], serde_json::json!([1, 2, 3]));
         assert_eq!(group["nodes"].as_array().unwrap().len(), 3);
@@ -69,22 +69,23 @@ fn every_node_of_every_group_is_shown_and_leadership_is_handed_on() {
         let now = groups(&cluster)[0]["leader"].clone();
         if now == next { Ok(()) } else { Err(format!("{now} leads, not {next}")) }
     });
-    fs::write(cluster.path("mnt/after"), "goes on").unwrap();
+    fs::write(cluster.path("mnt/after"), "still writable").unwrap();
     let unknown = plumeria(&["raft", "status", &data, "--group", "nobody"]);
-    assert_eq!(unknown.status.code(), Some(2), "{}", said(&unknown));
+    assert_eq!(unknown.status.code(), Some(2), "{}", describe(&unknown));
     let table = cluster.run(&["raft", "status", &data]);
     let table = String::from_utf8_lossy(&table.stdout).into_owned();
     assert!(table.contains("voters 1 2 3") && table.contains("leader"), "{table}");
 }
 
 #[test]
-fn a_coordinator_is_added_and_another_removed_while_the_cluster_is_written_to() {
+fn add_and_remove_a_coordinator() {
     let cluster = Cluster::new();
     cluster.start(&["--processes", "--coordinators", "3", "--lease", "4s"]);
     let data = cluster.text("data");
-    both_led(&cluster);
+    wait_for_leaders(&cluster);
     fs::write(cluster.path("mnt/before"), "content").unwrap();
-    // As an operator would: the configuration of another one, with its own number and directory.
+    // As an operator would, copy another coordinator's configuration and change the ID and
+    // directory.
     let example = fs::read_to_string(cluster.path("data/run/coordinator-1.toml")).unwrap();
     let mut config: toml::Table = example.parse().unwrap();
     let address = format!("unix:{}", cluster.text("data/run/c4.sock"));
@@ -105,17 +106,17 @@ fn a_coordinator_is_added_and_another_removed_while_the_cluster_is_written_to() 
     };
     let started = start();
     cluster.run(&["raft", "add", &data, "4", "--address", &address, "--timeout", TIMEOUT]);
-    for group in both_led(&cluster).as_array().unwrap() {
+    for group in wait_for_leaders(&cluster).as_array().unwrap() {
         assert_eq!(group["voters"], serde_json::json!([1, 2, 3, 4]), "{group}");
     }
-    // Again, which changes nothing.
+    // Adding is idempotent.
     cluster.run(&["raft", "add", &data, "4", "--address", &address, "--timeout", TIMEOUT]);
     cluster.run(&["raft", "remove", &data, "1", "--timeout", TIMEOUT]);
-    for group in both_led(&cluster).as_array().unwrap() {
+    for group in wait_for_leaders(&cluster).as_array().unwrap() {
         assert_eq!(group["voters"], serde_json::json!([2, 3, 4]), "{group}");
         assert_ne!(group["leader"], 1, "{group}");
     }
-    // The mount knows coordinators 1 to 3: one of those is to lead while the fourth is away.
+    // The mount knows only coordinators 1 to 3, so one of those must lead while the fourth is down.
     cluster.run(&["raft", "transfer", &data, "2", "--timeout", TIMEOUT]);
     // A restart reads the group from its own directory, not from the configuration.
     drop(started);
@@ -130,5 +131,5 @@ fn a_coordinator_is_added_and_another_removed_while_the_cluster_is_written_to() 
         if good { Ok(()) } else { Err(groups.to_string()) }
     });
     assert_eq!(fs::read_to_string(cluster.path("mnt/before")).unwrap(), "content");
-    fs::write(cluster.path("mnt/after"), "goes on").unwrap();
+    fs::write(cluster.path("mnt/after"), "still writable").unwrap();
 }

@@ -1,4 +1,4 @@
-//! `plumeria registry` on a mounted cluster, and who registers there by itself.
+//! `plumeria registry` on a mounted cluster, and the registration of mounts and workers.
 
 use std::{
     fs,
@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    bad_input::refused,
-    harness::{Cluster, eventually, kill, plumeria, program, said},
-};
+use crate::harness::{Cluster, assert_rejected, describe, eventually, kill, plumeria, program};
 
 /// The nodes that `plumeria status` lists as registered.
 fn registered(cluster: &Cluster) -> Vec<String> {
@@ -20,7 +17,7 @@ fn registered(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn nodes_are_created_read_changed_listed_and_deleted() {
+fn create_get_set_list_and_delete() {
     let cluster = Cluster::new();
     cluster.start(&["--coordinators", "3"]);
     let data = cluster.text("data");
@@ -39,23 +36,27 @@ fn nodes_are_created_read_changed_listed_and_deleted() {
     assert_eq!(names.collect::<Vec<_>>(), ["/app/config", "/app/n-0000000000"]);
     let table = run(&["ls", "/app"]);
     assert!(table.contains("version") && table.contains("/app/config"), "{table}");
-    // It is in the log of the group, not in one coordinator.
+    // The nodes are in the Raft log, so they survive a restart.
     cluster.stop();
     cluster.start(&[]);
     assert_eq!(run(&["get", "/app/config"]), "two\n");
-    refused(&["registry", "set", &data, "/app/config", "x", "--if-version", "0"], 1, "version 1");
-    refused(&["registry", "delete", &data, "/app"], 1, "has children");
-    refused(&["registry", "create", &data, "/app/config"], 1, "/app/config");
-    refused(&["registry", "create", &data, "/none/below"], 1, "/none");
-    refused(&["registry", "get", &data, "/nothing"], 1, "no registry node /nothing");
-    refused(&["registry", "ls", &data, "/nothing"], 1, "no registry node /nothing");
-    refused(&["registry", "get", &data, "nothing"], 2, "nothing");
+    assert_rejected(
+        &["registry", "set", &data, "/app/config", "x", "--if-version", "0"],
+        1,
+        "version 1",
+    );
+    assert_rejected(&["registry", "delete", &data, "/app"], 1, "has children");
+    assert_rejected(&["registry", "create", &data, "/app/config"], 1, "/app/config");
+    assert_rejected(&["registry", "create", &data, "/none/below"], 1, "/none");
+    assert_rejected(&["registry", "get", &data, "/nothing"], 1, "no registry node /nothing");
+    assert_rejected(&["registry", "ls", &data, "/nothing"], 1, "no registry node /nothing");
+    assert_rejected(&["registry", "get", &data, "nothing"], 2, "nothing");
     assert_eq!(run(&["delete", "/app/config"]), "");
-    refused(&["registry", "get", &data, "/app/config"], 1, "no registry node /app/config");
+    assert_rejected(&["registry", "get", &data, "/app/config"], 1, "no registry node /app/config");
 }
 
 #[test]
-fn a_watch_prints_what_happens_to_a_node_in_order() {
+fn watch_prints_changes_in_order() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let data = cluster.text("data");
@@ -67,49 +68,49 @@ fn a_watch_prints_what_happens_to_a_node_in_order() {
     let lines = BufReader::new(watching.stdout.take().unwrap()).lines();
     let mut lines = lines.map(|line| serde_json::from_str::<serde_json::Value>(&line.unwrap()));
     let first = lines.next().unwrap().unwrap();
-    assert_eq!(first["happened"], "watching", "from here on nothing is missed");
+    assert_eq!(first["happened"], "watching", "the watch must announce that it is set");
     cluster.run(&["registry", "create", &data, "/w"]);
     cluster.run(&["registry", "set", &data, "/w", "x"]);
     cluster.run(&["registry", "delete", &data, "/w"]);
-    let mut told: Vec<String> = Vec::new();
+    let mut events: Vec<String> = Vec::new();
     for change in lines {
         let change = change.unwrap();
         assert_eq!(change["path"], "/w");
-        told.push(change["happened"].as_str().unwrap().to_owned());
+        events.push(change["happened"].as_str().unwrap().to_owned());
     }
     assert!(watching.wait().unwrap().success());
-    assert_eq!(told, ["created", "set", "deleted"]);
-    refused(&["registry", "watch", &data, "/w", "--timeout", "1s"], 1, "deadline");
+    assert_eq!(events, ["created", "set", "deleted"]);
+    assert_rejected(&["registry", "watch", &data, "/w", "--timeout", "1s"], 1, "deadline");
 }
 
 #[test]
-fn mounts_and_workers_are_registered_as_long_as_they_live() {
+fn clients_are_registered_while_alive() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "2s"]);
     let first = registered(&cluster);
-    let of =
+    let count_in =
         |group: &str, nodes: &[String]| nodes.iter().filter(|node| node.starts_with(group)).count();
-    assert_eq!((of("/mounts/", &first), of("/workers/", &first)), (1, 2), "{first:?}");
-    let pid = cluster.mount_again();
+    assert_eq!((count_in("/mounts/", &first), count_in("/workers/", &first)), (1, 2), "{first:?}");
+    let pid = cluster.mount_second();
     let both = registered(&cluster);
-    assert_eq!(of("/mounts/", &both), 2, "{both:?}");
+    assert_eq!(count_in("/mounts/", &both), 2, "{both:?}");
     let table = plumeria(&["status", &cluster.text("data")]);
-    assert!(said(&table).contains(&cluster.text("mnt2")), "{}", said(&table));
+    assert!(describe(&table).contains(&cluster.text("mnt2")), "{}", describe(&table));
     kill(pid);
     eventually(Duration::from_secs(10), || {
         let left = registered(&cluster);
         if left == first { Ok(()) } else { Err(format!("{left:?}")) }
     });
-    fs::write(cluster.path("mnt/after"), "goes on").unwrap();
+    fs::write(cluster.path("mnt/after"), "still writable").unwrap();
 }
 
 #[test]
-fn workers_in_processes_of_their_own_are_registered_too() {
+fn worker_processes_are_registered() {
     let cluster = Cluster::new();
     cluster.start(&["--processes"]);
-    let there = eventually(Duration::from_secs(20), || {
-        let there = registered(&cluster);
-        if there.len() == 3 { Ok(there) } else { Err(format!("{there:?}")) }
+    let nodes = eventually(Duration::from_secs(20), || {
+        let nodes = registered(&cluster);
+        if nodes.len() == 3 { Ok(nodes) } else { Err(format!("{nodes:?}")) }
     });
-    assert!(there.iter().any(|node| node.starts_with("/mounts/")), "{there:?}");
+    assert!(nodes.iter().any(|node| node.starts_with("/mounts/")), "{nodes:?}");
 }

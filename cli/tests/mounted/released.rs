@@ -1,4 +1,4 @@
-//! Data written by a released version opens whole.
+//! Data written by a released version remains fully readable.
 //!
 //! `cli/tests/released` holds a data directory and its manifest for each released format. Both are
 //! made by `scripts/released-data/create.py` and are never regenerated.
@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, program, said};
+use crate::harness::{Cluster, describe, program};
 
 fn project_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -19,7 +19,7 @@ fn project_file(path: &str) -> PathBuf {
 
 fn stdout_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", said(&output));
+    assert!(output.status.success(), "{command:?}: {}", describe(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -59,7 +59,7 @@ fn assert_fsck_is_clean(cluster: &Cluster) {
 }
 
 #[test]
-fn a_killed_cluster_of_version_4_opens_whole_and_stays_writable() {
+fn version_4_data_opens_and_is_writable() {
     let cluster = Cluster::new();
     let manifest = fs::read_to_string(project_file("cli/tests/released/version-4.jsonl")).unwrap();
     let archive = project_file("cli/tests/released/version-4.tar.xz");
@@ -84,7 +84,7 @@ fn a_killed_cluster_of_version_4_opens_whole_and_stays_writable() {
     fs::remove_file(cluster.path("mnt/large/sparse")).unwrap();
     let contents: Vec<u8> = original.iter().rev().copied().collect();
     fs::write(cluster.path("mnt/new"), &contents).unwrap();
-    cluster.mount_again();
+    cluster.mount_second();
     assert!(fs::read(cluster.path("mnt2/new")).unwrap() == contents);
     assert!(fs::read(cluster.path("mnt2/large/dense")).unwrap() == original);
     assert_fsck_is_clean(&cluster);

@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use crate::harness::{Cluster, program, said};
+use crate::harness::{Cluster, describe, program};
 
 /// Starts the cluster from a shell that has run `setup`.
 fn start_after(cluster: &Cluster, setup: &str, flags: &[&str]) {
@@ -16,7 +16,7 @@ fn start_after(cluster: &Cluster, setup: &str, flags: &[&str]) {
     shell.args(["-c", &format!("{setup} && exec \"$@\""), "sh"]).arg(program());
     shell.args(["dev", &cluster.text("data"), &cluster.text("mnt"), "--detach"]).args(flags);
     let output = shell.output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", describe(&output));
 }
 
 /// Writes enough to reach the extent files.
@@ -31,7 +31,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn servers_raise_their_descriptor_limit_and_job_programs_get_the_original_one() {
+fn fd_limit_is_raised_except_for_jobs() {
     let cluster = Cluster::new();
     start_after(&cluster, "ulimit -Sn 500 && ulimit -Hn 900", &["--processes"]);
     for name in ["coordinator-1", "block-11", "worker-21"] {
@@ -50,7 +50,7 @@ fn servers_raise_their_descriptor_limit_and_job_programs_get_the_original_one() 
 }
 
 #[test]
-fn more_idle_connections_than_descriptors_lock_nobody_out() {
+fn idle_connections_do_not_block_clients() {
     let cluster = Cluster::new();
     start_after(&cluster, "ulimit -n 400", &[]);
     let mut idle = Vec::new();
@@ -60,7 +60,7 @@ fn more_idle_connections_than_descriptors_lock_nobody_out() {
         }
     }
     assert!(idle.len() > 400);
-    cluster.mount_again();
+    cluster.mount_second();
     write_and_sync(&cluster.path("mnt2/file"));
     assert!(fs::read(cluster.path("mnt/file")).unwrap() == vec![7; 1 << 20]);
     cluster.run(&["umount", &cluster.text("mnt2")]);
@@ -79,7 +79,7 @@ fn find_accessible(path: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn new_and_existing_directories_of_servers_are_private() {
+fn server_directories_are_private() {
     let cluster = Cluster::new();
     let dirs =
         ["block-11", "coordinator-1", "worker-21"].map(|name| cluster.path("data").join(name));

@@ -15,24 +15,24 @@ use crate::{
 fn with_a_frozen_mount(case: &str) {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "60s"]);
-    let daemon = cluster.mount_again().to_string();
+    let daemon = cluster.mount_second().to_string();
     run_case("signals", case, &[cluster.text("mnt"), cluster.text("mnt2"), daemon]);
 }
 
 #[test]
-fn a_killed_call_ends_and_has_no_later_effect() {
+fn killed_call_has_no_later_effect() {
     with_a_frozen_mount("a_killed_call_ends_and_has_no_later_effect");
 }
 
 #[test]
-fn a_handled_signal_does_not_fail_a_file_call() {
+fn handled_signal_does_not_fail_a_call() {
     with_a_frozen_mount("a_handled_signal_does_not_fail_a_file_call");
 }
 
 cases!("signals": a_lock_wait_restarts_in_every_thread);
 
 #[test]
-fn a_signal_ends_a_lock_wait_on_a_mount_in_another_pid_namespace() {
+fn signal_crosses_pid_namespaces() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let mounts = [cluster.text("mnt"), cluster.text("mnt2")];

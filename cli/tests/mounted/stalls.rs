@@ -10,7 +10,7 @@ const FILE_MIB: usize = 512;
 
 /// The second file meets a cache whose eviction queue is full of entries of the first.
 #[test]
-fn a_file_as_large_as_the_cache_is_written_deleted_and_written_again() {
+fn cache_sized_file_can_be_rewritten() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let write = |byte| {
@@ -27,7 +27,7 @@ fn a_file_as_large_as_the_cache_is_written_deleted_and_written_again() {
     fs::remove_file(cluster.path("mnt/large")).unwrap();
     drop(first);
     drop(write(2));
-    cluster.mount_again();
+    cluster.mount_second();
     let mut last = vec![0; MIB];
     let other = fs::File::open(cluster.path("mnt2/large"));
     other.unwrap().read_exact_at(&mut last, ((FILE_MIB - 1) * MIB) as u64).unwrap();

@@ -1,84 +1,15 @@
 //! What unmounting and syncing guarantee, and what happens when a daemon is signalled, frozen or
 //! dead.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt as _,
-    path::Path,
-    process::{Child, Command, Output, Stdio},
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use crate::{
-    bad_input::refused,
-    harness::{Cluster, Frozen, eventually, is_mounted, is_running, kill, plumeria, program, said},
+    harness::{Cluster, Frozen, assert_rejected, describe, is_mounted, is_running, kill, plumeria},
+    shell::{Background, in_namespace, sh, shell, wait_until},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Short, because the surviving mount waits for the lease of a killed one.
 const SHORT_LEASE: [&str; 2] = ["--lease", "3s"];
-
-/// Runs a shell script in the cluster's scratch directory, with the program in `$P`.
-pub(crate) fn shell(cluster: &Cluster, script: &str) -> Output {
-    let mut command = Command::new("bash");
-    command.args(["-ec", script]).env("P", program()).env("LC_ALL", "C");
-    command.current_dir(cluster.scratch.path()).output().unwrap()
-}
-
-/// As [`shell`], for a script that must succeed. Returns its standard output.
-pub(crate) fn sh(cluster: &Cluster, script: &str) -> String {
-    let output = shell(cluster, script);
-    assert!(output.status.success(), "{script}: {}", said(&output));
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-/// Returns a command that runs `script` in a private mount namespace. The namespace first drops its
-/// copies of other tests' mounts, which would keep those mounted.
-pub(crate) fn in_namespace(cluster: &Cluster, script: &str) -> &'static str {
-    let drop_copies = r#"for m in $(findmnt -rno TARGET,FSTYPE | awk '/ fuse/ {print $1}'); do
-        case $m in $PWD/*) ;; *) umount -lc $m 2> /dev/null || true ;; esac; done"#;
-    fs::write(cluster.path("script"), format!("{drop_copies}\n{script}")).unwrap();
-    "exec unshare -m bash -e script"
-}
-
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    eventually(TIMEOUT, || if condition() { Ok(()) } else { Err(format!("waiting for {what}")) });
-}
-
-/// A child process that is killed when the test ends.
-pub(crate) struct Background(Child);
-
-impl Background {
-    /// Runs `script`, which must `exec` its last command.
-    pub(crate) fn start(cluster: &Cluster, script: &str) -> Self {
-        let mut command = Command::new("bash");
-        command.args(["-ec", script]).env("P", program()).current_dir(cluster.scratch.path());
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
-    }
-
-    /// Keeps `path` open.
-    fn holding(cluster: &Cluster, path: &str) -> Self {
-        let holder = Self::start(cluster, &format!("exec 3<{path}; touch held; exec sleep 600"));
-        wait_until("the file to be open", || fs::remove_file(cluster.path("held")).is_ok());
-        holder
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.0.id()
-    }
-
-    fn succeeds(&mut self) -> bool {
-        wait_until("the process to end", || self.0.try_wait().unwrap().is_some());
-        self.0.wait().unwrap().success()
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.try_wait();
-    }
-}
 
 /// Writes a file that is too large for the journal and stays in the daemon's cache.
 fn write_unsynced(path: &Path) {
@@ -89,13 +20,13 @@ fn content() -> Vec<u8> {
     (0..500_000_u32).flat_map(u32::to_le_bytes).collect()
 }
 
-fn assert_whole(path: &Path) {
+fn assert_intact(path: &Path) {
     let read = fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     assert!(read == content(), "{} has {} bytes or wrong ones", path.display(), read.len());
 }
 
 #[test]
-fn umount_8_returns_after_write_back_and_the_loop_device_clears() {
+fn namespace_umount_8_waits_for_write_back() {
     let cluster = Cluster::new();
     cluster.start(&SHORT_LEASE);
     write_unsynced(&cluster.path("source"));
@@ -104,7 +35,7 @@ fn umount_8_returns_after_write_back_and_the_loop_device_clears() {
         sequence=/sys/dev/block/$(mountpoint -d mnt2)/diskseq; echo $sequence $(cat $sequence)
         daemon=$(cat data/run/mount-mnt2.pid); umount mnt2; kill -KILL $daemon || true";
     let printed = sh(&cluster, in_namespace(&cluster, script));
-    assert_whole(&cluster.path("mnt/file"));
+    assert_intact(&cluster.path("mnt/file"));
     // The disk sequence number changes when a loop device is detached, and is never reused.
     let (file, attached) = printed.split_once(' ').expect("the mount has a block device");
     let sequence = || fs::read_to_string(file).unwrap_or_default();
@@ -119,27 +50,27 @@ fn kernel_forwards_sync() -> bool {
 }
 
 #[test]
-fn sync_and_plumeria_sync_make_data_survive_a_kill() {
+fn synced_data_survives_a_kill() {
     let cluster = Cluster::new();
     cluster.start(&SHORT_LEASE);
     sh(&cluster, "mkdir mnt3 mnt/a mnt/b; $P mount data mnt3 --detach -o nofuseblk");
-    let daemons = [cluster.mount_again(), cluster.pid("mount-mnt3")];
+    let daemons = [cluster.mount_second(), cluster.pid("mount-mnt3")];
     write_unsynced(&cluster.path("mnt2/a/file"));
     write_unsynced(&cluster.path("mnt3/b/file"));
     sh(&cluster, if kernel_forwards_sync() { "sync -f mnt2/a/file" } else { "$P sync mnt2" });
     let report = cluster.json(&["sync", &cluster.text("mnt3/b/file")]);
     daemons.into_iter().for_each(kill);
     assert_eq!(report, [serde_json::json!({"synced": [cluster.path("mnt3")]})]);
-    assert_whole(&cluster.path("mnt/a/file"));
-    assert_whole(&cluster.path("mnt/b/file"));
+    assert_intact(&cluster.path("mnt/a/file"));
+    assert_intact(&cluster.path("mnt/b/file"));
 
-    refused(&["sync", &cluster.text("mnt3")], 1, "died");
-    refused(&["sync", &cluster.text("data")], 2, "not inside a mount");
-    refused(&["sync", &cluster.text("mnt/missing")], 2, "missing");
+    assert_rejected(&["sync", &cluster.text("mnt3")], 1, "died");
+    assert_rejected(&["sync", &cluster.text("data")], 2, "not inside a mount");
+    assert_rejected(&["sync", &cluster.text("mnt/missing")], 2, "missing");
 }
 
 #[test]
-fn without_a_loop_device_the_mount_is_plain_fuse_and_logs_it() {
+fn namespace_without_loop_device_uses_fuse() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let script = "mount --bind /dev/null /dev/loop-control; $P mount data mnt2 --detach -q; \
@@ -151,7 +82,7 @@ fn without_a_loop_device_the_mount_is_plain_fuse_and_logs_it() {
 }
 
 #[test]
-fn concurrent_mounts_each_get_a_loop_device() {
+fn concurrent_mounts_get_loop_devices() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let script = "for i in $(seq 10); do mkdir m$i; $P mount data m$i --detach -q & done; wait; \
@@ -162,7 +93,7 @@ fn concurrent_mounts_each_get_a_loop_device() {
 }
 
 #[test]
-fn sighup_shuts_down_cleanly_unless_it_is_ignored() {
+fn sighup_shuts_down_unless_ignored() {
     let cluster = Cluster::new();
     let mut dev = Background::start(&cluster, "exec env --default-signal=HUP $P dev data mnt");
     wait_until("the mount", || is_mounted(&cluster.path("mnt")));
@@ -178,17 +109,17 @@ fn sighup_shuts_down_cleanly_unless_it_is_ignored() {
     sh(&cluster, &format!("kill -HUP {}", dev.pid()));
     assert!(dev.succeeds() && !is_mounted(&cluster.path("mnt")));
     cluster.start(&[]);
-    assert_whole(&cluster.path("mnt/file"));
+    assert_intact(&cluster.path("mnt/file"));
 }
 
 #[test]
-fn a_daemon_never_unmounts_a_mount_that_is_not_its_own() {
+fn daemon_unmounts_only_its_own_mount() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     sh(&cluster, "touch mnt/held");
     for ending in ["last file closed", "terminated"] {
         sh(&cluster, "rm -f data/run/mount-mnt2*.pid");
-        let old = cluster.mount_again();
+        let old = cluster.mount_second();
         write_unsynced(&cluster.path("mnt2").join(ending));
         let holder = Background::holding(&cluster, "mnt2/held");
         sh(&cluster, "umount -l mnt2; $P mount data mnt2 --detach");
@@ -196,23 +127,23 @@ fn a_daemon_never_unmounts_a_mount_that_is_not_its_own() {
         sh(&cluster, &format!("kill -TERM {target}"));
         wait_until("the old daemon to end", || !is_running(old));
         assert!(is_mounted(&cluster.path("mnt2")), "{ending}: the new mount is gone");
-        assert_whole(&cluster.path("mnt2").join(ending));
+        assert_intact(&cluster.path("mnt2").join(ending));
         cluster.run(&["umount", &cluster.text("mnt2")]);
     }
 
     sh(&cluster, "rm -f data/run/mount-mnt2*.pid");
-    let covered = cluster.mount_again();
+    let covered = cluster.mount_second();
     sh(&cluster, &format!("mount -t tmpfs none mnt2; touch mnt2/on-top; kill -TERM {covered}"));
     wait_until("the covered daemon to end", || !is_running(covered));
     sh(&cluster, "test -f mnt2/on-top; umount mnt2");
 }
 
 #[test]
-fn a_new_mount_replaces_a_dead_one_and_leaves_what_is_underneath() {
+fn new_mount_replaces_a_dead_one() {
     let cluster = Cluster::new();
     cluster.start(&SHORT_LEASE);
     sh(&cluster, "mount -t tmpfs none mnt2; touch mnt2/underneath");
-    kill(cluster.mount_again());
+    kill(cluster.mount_second());
     sh(&cluster, "$P mount data mnt2 --detach; test $(findmnt -n mnt2 | wc -l) = 2");
     sh(&cluster, "echo new > mnt2/file; $P umount --force mnt2; test -f mnt2/underneath");
 
@@ -223,10 +154,10 @@ fn a_new_mount_replaces_a_dead_one_and_leaves_what_is_underneath() {
 }
 
 #[test]
-fn plumeria_umount_writes_back_and_says_so_when_another_namespace_keeps_the_mount() {
+fn namespace_copy_is_reported_by_umount() {
     let cluster = Cluster::new();
     cluster.start(&SHORT_LEASE);
-    let daemon = cluster.mount_again();
+    let daemon = cluster.mount_second();
     let script = in_namespace(&cluster, "touch ready; exec sleep 600");
     let _namespace = Background::start(&cluster, script);
     wait_until("the namespace", || cluster.path("ready").exists());
@@ -235,17 +166,17 @@ fn plumeria_umount_writes_back_and_says_so_when_another_namespace_keeps_the_moun
     assert_eq!((&report["still_in_use"], &report["written_back"]), (&true.into(), &true.into()));
     assert!(!is_mounted(&cluster.path("mnt2")));
     kill(daemon);
-    assert_whole(&cluster.path("mnt/file"));
+    assert_intact(&cluster.path("mnt/file"));
 }
 
 #[test]
-fn nothing_waits_forever_for_a_frozen_daemon() {
+fn frozen_daemon_blocks_nothing_forever() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let mnt2 = cluster.text("mnt2");
-    let frozen = Frozen::new(cluster.mount_again());
-    refused(&["sync", &mnt2, "--timeout", "200ms"], 3, "no answer");
-    refused(&["umount", &mnt2, "--timeout", "200ms"], 1, "still mounted");
+    let frozen = Frozen::new(cluster.mount_second());
+    assert_rejected(&["sync", &mnt2, "--timeout", "200ms"], 3, "no answer");
+    assert_rejected(&["umount", &mnt2, "--timeout", "200ms"], 1, "still mounted");
     cluster.run(&["umount", "--force", &mnt2]);
     assert!(!is_mounted(&cluster.path("mnt2")));
     drop(frozen);
@@ -253,7 +184,7 @@ fn nothing_waits_forever_for_a_frozen_daemon() {
     // `umount(8)` has no timeout of its own: the watchdog ends its wait.
     let cluster = Cluster::new();
     cluster.start(&["--lease", "2s"]);
-    let daemon = cluster.mount_again();
+    let daemon = cluster.mount_second();
     wait_until("the watchdog", || {
         shell(&cluster, &format!("pgrep -P {daemon} -f watchdog")).status.success()
     });
@@ -263,22 +194,22 @@ fn nothing_waits_forever_for_a_frozen_daemon() {
 }
 
 #[test]
-fn plumeria_umount_keeps_the_mount_while_its_changes_cannot_be_written() {
+fn umount_fails_if_write_back_fails() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    cluster.mount_again();
+    cluster.mount_second();
     write_unsynced(&cluster.path("mnt2/file"));
     let servers = Frozen::new(cluster.pid("dev"));
     let output = plumeria(&["umount", &cluster.text("mnt2"), "--timeout", "500ms"]);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(1), "{}", describe(&output));
     assert!(is_mounted(&cluster.path("mnt2")));
     drop(servers);
     cluster.run(&["umount", &cluster.text("mnt2")]);
-    assert_whole(&cluster.path("mnt/file"));
+    assert_intact(&cluster.path("mnt/file"));
 }
 
 #[test]
-fn a_killed_daemon_that_was_last_in_its_mount_namespace_exits() {
+fn namespace_last_daemon_exits_on_kill() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let daemon = Background::start(&cluster, in_namespace(&cluster, "exec $P mount data mnt2"));
@@ -296,7 +227,7 @@ fn a_killed_daemon_that_was_last_in_its_mount_namespace_exits() {
 }
 
 #[test]
-fn the_data_directory_is_private_and_the_mount_is_not() {
+fn data_directory_is_private() {
     let cluster = Cluster::new();
     fs::set_permissions(cluster.scratch.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let other = "setpriv --reuid=65534 --regid=65534 --clear-groups";

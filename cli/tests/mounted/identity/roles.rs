@@ -1,4 +1,4 @@
-//! A cluster from hand-written configuration files, whose processes a test starts one by one.
+//! A cluster with explicit configuration files, whose processes a test starts one by one.
 
 use std::{
     collections::BTreeMap,
@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::{Cluster, eventually, plumeria, program, said};
+use crate::harness::{Cluster, describe, eventually, plumeria, program};
 
 pub(super) const CLUSTER_ID: u128 = 0x1d;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of the only coordinator.
+/// The node ID of the only coordinator.
 pub(super) const COORDINATOR: u64 = 1;
 
 pub(super) struct Roles {
@@ -107,7 +107,7 @@ impl Roles {
     /// Runs `work` while the volume is mounted on `mnt`.
     pub(super) fn mounted(&self, work: impl FnOnce(&std::path::Path)) {
         let output = self.try_mount();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", describe(&output));
         work(&self.cluster.path("mnt"));
         self.cluster.run(&["umount", &self.cluster.text("mnt")]);
     }
