@@ -24,6 +24,7 @@ use self::quiesce::QuiesceLocks;
 use crate::{
     error::Error,
     features,
+    journal::recover::scan,
     layout::{
         geometry::{
             Extent, InodeNo, JOURNAL_SLOTS, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT,
@@ -34,7 +35,6 @@ use crate::{
         journal_header::JournalHeader,
     },
     mkfs::superblock,
-    recover::scan,
 };
 
 /// Maximum number of disk reads in flight.

@@ -22,7 +22,7 @@ use crate::{
         geometry::SUPERBLOCK,
         superblock::{self, FORMAT, FORMAT_WITH_FEATURES},
     },
-    tx::{Stop, Tx},
+    txn::{Stop, Tx},
 };
 
 /// How long a session without [`LOCK_KNOWS_FEATURES`] gets to take the lock or to end. A current

@@ -11,16 +11,16 @@ use parking_lot::{Mutex, RwLock};
 use world::World;
 
 use crate::{
+    background::{Cut, Signals},
     config::{Config, Numbers},
     error::Error,
+    journal::Log,
     kernel::KernelCache,
     layout::{features::Features, geometry::log_lock},
-    log::Log,
     mkfs,
-    op::statfs::Census,
+    ops::statfs::Census,
     remount::Switches,
     state::State,
-    writeout::{Cut, Signals},
 };
 
 /// How long a mount that closes tries to give back the space that it was granted.

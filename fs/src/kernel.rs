@@ -4,12 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::{
-    attributes::{InodeNo, Kind},
-    error::Error,
-    fs::Fs,
-    op::kind_of,
-};
+use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, ops::kind_of, types::Kind};
 
 /// How long reads and writes may be held back while the kernel forgets. One that waits for much longer waits for a lock.
 pub const HELD_BACK: Duration = Duration::from_millis(10);

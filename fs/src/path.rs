@@ -4,9 +4,10 @@
 use bytes::Bytes;
 
 use crate::{
-    attributes::{Attributes, Caller, DirEntry, Entry, InodeNo, Kind, Lookup, RenameMode},
     error::Error,
     fs::Fs,
+    layout::geometry::InodeNo,
+    types::{Attributes, Caller, DirEntry, Entry, Kind, Lookup, Node, RenameMode},
 };
 
 /// Bytes of one write or read call.
@@ -77,7 +78,7 @@ pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<Ino
         let found = match child(fs, at, part).await? {
             Some(entry) => entry,
             None => {
-                let node = crate::attributes::Node::directory(0o755);
+                let node = Node::directory(0o755);
                 match fs.make(at, part.as_bytes(), node, caller).await {
                     Ok(entry) => {
                         fs.forget(entry.attributes.ino, 1);

@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     fs::Fs,
     mkfs,
-    tx::{Need, Stop},
+    txn::{Need, Stop},
 };
 
 /// The runtime settings of one file system.

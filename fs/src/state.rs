@@ -4,6 +4,12 @@
 //! Nothing here waits or does I/O. Who may use what is asked in `tx`; how things get in and out
 //! of memory is told in `load` and `writeout`.
 
+pub(crate) mod advisory;
+pub(crate) mod cache;
+pub(crate) mod gates;
+pub(crate) mod journal;
+pub(crate) mod throttle;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
@@ -14,15 +20,19 @@ use bytes::Bytes;
 use lockservice::Name;
 use world::Time;
 
+use self::{
+    advisory::Claims,
+    cache::{
+        evict::Key,
+        file_pages::{Delta, FilePages, on_disk, runs_from},
+    },
+    gates::Gates,
+    journal::{blocks::Homes, inline::InlinePages},
+    throttle::Throttle,
+};
 use crate::{
-    ahead::Ahead,
-    cache::{Key, throttle::Throttle},
-    claims::Claims,
-    data::{Delta, FilePages, on_disk, runs_from},
+    cache::prefetch::Ahead,
     error::Error,
-    gate::Gates,
-    home::Homes,
-    inline::InlinePages,
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,

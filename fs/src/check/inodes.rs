@@ -4,7 +4,6 @@ use blockstore::Offset;
 
 use super::{Check, Finding, InodeSummary};
 use crate::{
-    census::{Maps, Walk},
     error::Error,
     layout::{
         Damaged,
@@ -12,6 +11,7 @@ use crate::{
         geometry::{BITMAP_BITS, INODE_BYTES, InodeNo, SegmentNo, extent_start},
         inode::{FileType, Inode, InodeBlock},
     },
+    space::census::{Maps, Walk},
 };
 
 /// How many inodes to read past the last set bit, to find used inodes that are marked free.

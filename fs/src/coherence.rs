@@ -1,0 +1,8 @@
+//! Keeps mounts coherent: lock revocation, invalidation of the kernel's caches, files that are open
+//! on several mounts, advisory locks, and the handover to a new session after a lost lease.
+
+mod advisory;
+mod invalidate;
+pub(crate) mod open_files;
+mod reconnect;
+pub(crate) mod revoke;

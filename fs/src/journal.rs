@@ -1,0 +1,8 @@
+//! The journal of a mount.
+
+mod commit;
+mod inline;
+pub(crate) mod recover;
+pub(crate) mod ring;
+
+pub use self::ring::{Log, Purpose, RING, Refused};

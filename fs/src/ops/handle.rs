@@ -1,0 +1,74 @@
+//! Lookups for file handles, which name an inode by number and generation instead of by path.
+
+use lockservice::{Mode, Span};
+
+use crate::{
+    error::Error,
+    fs::Fs,
+    layout::{geometry::InodeNo, inode::FileType, version::Version},
+    txn::{After, Stop, Tx},
+    types::Entry,
+};
+
+impl Fs {
+    /// Looks up an inode by number and, if given, generation. Counts as a reference of the kernel,
+    /// see [`Fs::forget`].
+    ///
+    /// # Errors
+    /// [`Error::Stale`] if no such inode exists, or it was deleted and is not open on this mount.
+    pub async fn lookup_inode(
+        &self,
+        ino: InodeNo,
+        generation: Option<u64>,
+    ) -> Result<Entry, Error> {
+        let mut never_used = false;
+        let found = self
+            .run(|tx| {
+                if ino.is_valid() {
+                    let inode = tx.inode(ino)?;
+                    never_used = inode.is_free() && inode.version == Version::ZERO;
+                }
+                let inode = tx.live(ino)?;
+                let reused = generation.is_some_and(|wanted| wanted != u64::from(inode.generation));
+                let deleted = inode.links == 0;
+                if reused || (deleted && !tx.state.opens.contains_key(&ino)) {
+                    return Err(Error::Stale.into());
+                }
+                tx.reference(ino)
+            })
+            .await;
+        if never_used && self.locks.held(ino.lock(), Mode::Exclusive).is_none() {
+            // A lock in an unused segment would make other mounts skip that segment, and scans of
+            // the volume rely on segments being taken in order.
+            self.locks.give_up(Span::one(ino.lock())).await?;
+        }
+        found
+    }
+
+    /// Looks up the parent of directory `ino`; the root is its own parent. Counts as a reference
+    /// of the kernel, see [`Fs::forget`].
+    ///
+    /// # Errors
+    /// [`Error::NotDirectory`]; [`Error::Stale`] if the directory was removed.
+    pub async fn lookup_parent(&self, ino: InodeNo) -> Result<Entry, Error> {
+        self.run(|tx| {
+            let inode = tx.live(ino)?;
+            if inode.file_type() != Some(FileType::Directory) {
+                return Err(Error::NotDirectory.into());
+            }
+            if inode.links == 0 {
+                return Err(Error::Stale.into());
+            }
+            let parent = inode.parent;
+            tx.reference(parent)
+        })
+        .await
+    }
+}
+
+impl Tx<'_> {
+    fn reference(&mut self, ino: InodeNo) -> Result<Entry, Stop> {
+        self.after.push(After::Referenced(ino));
+        self.entry(ino, self.fs.valid_until())
+    }
+}

@@ -1,0 +1,299 @@
+//! Which pages of a regular file hold data, for `st_blocks`, `SEEK_DATA`, `SEEK_HOLE` and reads.
+//!
+//! The inode's allocation word selects the representation:
+//!
+//! ```text
+//! bits 0..31   0     every page is data if `blocks` covers the size; otherwise holes are unknown
+//!              1     the first `blocks / 8` pages are data, and the rest is one hole
+//!              n + 1 the file's allocation map has n entries
+//! bit 31       map pages were written, and must be discarded when the file's runs are freed
+//! ```
+//!
+//! Map pages are journaled in the same record as the inode, so the two agree after any crash. A
+//! page outside the map reads as zeros whatever the disk holds there. A version 4 mount zeroes the
+//! word when it changes the inode, which invalidates the map. All of this describes data that was
+//! written back; [`super::file_pages::FilePages`] counts the dirty pages in holes.
+
+pub(crate) mod map;
+
+use std::ops::Range;
+
+use blockstore::{Offset, PAGE, SECTOR};
+
+use self::map::{AllocationMap, ENTRY_BYTES};
+use crate::{
+    bug::{self, Bug},
+    fs::Fs,
+    layout::{
+        geometry::{ALLOCATION_MAP_BYTES, InodeNo, run_start},
+        inode::InodeBlock,
+    },
+    state::Slot,
+    txn::{MAX_CHANGED, Need, Stop, Tx},
+};
+
+/// Units of `st_blocks` in a page.
+pub(crate) const BLOCKS_PER_PAGE: u64 = PAGE / SECTOR;
+
+/// Values of the allocation word.
+const UNRECORDED: u32 = 0;
+const PREFIX: u32 = 1;
+const MAP_WRITTEN: u32 = 1 << 31;
+
+/// Map pages may fill the next journal record up to this size. The margin above [`MAX_CHANGED`]
+/// lets small maps in without a wait, and leaves room for the changes that cannot wait.
+const MAX_RECORD_WITH_MAPS: u64 = MAX_CHANGED + (256 << 10);
+
+/// The state of a file's allocation map in the cache.
+#[derive(Default)]
+pub(crate) enum CachedMap {
+    /// The map was not read, or the file has none.
+    #[default]
+    Absent,
+    Loaded(Box<AllocationMap>),
+    /// The map on disk does not match the inode.
+    Invalid,
+}
+
+impl CachedMap {
+    /// Approximate bytes of memory.
+    pub(crate) fn cost(&self) -> u64 {
+        if let Self::Loaded(map) = self { map.cost() } else { 0 }
+    }
+}
+
+/// What is known about the data pages of a file.
+enum Allocation<'a> {
+    /// This many pages at the start are data, and no others.
+    Prefix(u64),
+    Map(&'a AllocationMap),
+    /// Any page of a run may be data, and `blocks` is an estimate.
+    Unknown,
+}
+
+/// A change of the set of data pages.
+pub(crate) enum Edit<'a> {
+    /// These ascending ranges were written back, and `new_pages` of their pages were holes.
+    Write { ranges: &'a [Range<u64>], new_pages: u64 },
+    /// These pages were punched or truncated.
+    Remove(Range<u64>),
+}
+
+impl Edit<'_> {
+    /// The length of a prefix of `pages` after the edit; `None` if the result is not a prefix.
+    fn apply_to_prefix(&self, pages: u64) -> Option<u64> {
+        match self {
+            Self::Write { ranges, .. } => ranges.iter().try_fold(pages, |pages, range| {
+                (range.start <= pages).then(|| pages.max(range.end))
+            }),
+            Self::Remove(range) if range.is_empty() => Some(pages),
+            Self::Remove(range) => (pages <= range.end).then(|| pages.min(range.start)),
+        }
+    }
+
+    fn apply_to_map(&self, map: &mut AllocationMap) {
+        match self {
+            Self::Write { ranges, .. } => ranges.iter().for_each(|range| map.insert(range.clone())),
+            Self::Remove(range) => map.remove(range),
+        }
+    }
+
+    /// The estimate of `blocks` after the edit, for a file whose holes are unknown. A file with
+    /// data never has zero blocks: `tar -S` would archive it as one hole.
+    fn apply_to_estimate(&self, blocks: u64) -> u64 {
+        let Self::Write { ranges, new_pages } = self else { return blocks };
+        let written: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+        blocks.saturating_add(new_pages * BLOCKS_PER_PAGE).max(written * BLOCKS_PER_PAGE)
+    }
+
+    /// The most entries that the edit adds to a map.
+    const fn max_new_entries(&self) -> usize {
+        match self {
+            Self::Write { ranges, .. } => ranges.len(),
+            Self::Remove(_) => 1,
+        }
+    }
+}
+
+/// The number of entries in the allocation map of `inode`, if it has a map.
+pub(crate) fn map_entries(inode: &InodeBlock) -> Option<u64> {
+    let word = inode.allocation() & !MAP_WRITTEN;
+    (word > PREFIX).then(|| u64::from(word - PREFIX))
+}
+
+impl Slot {
+    fn allocation(&self) -> Allocation<'_> {
+        let inode = &self.inode;
+        let (counted, all) = (inode.blocks / BLOCKS_PER_PAGE, inode.size.div_ceil(PAGE));
+        match (inode.allocation() & !MAP_WRITTEN, self.data.allocation_map()) {
+            (UNRECORDED, _) if counted >= all => Allocation::Prefix(all),
+            (UNRECORDED, _) if inode.runs().next().is_none() => Allocation::Prefix(0),
+            (PREFIX, _) => Allocation::Prefix(counted.min(all)),
+            (UNRECORDED, _) | (_, CachedMap::Absent | CachedMap::Invalid) => Allocation::Unknown,
+            (_, CachedMap::Loaded(map)) => Allocation::Map(map),
+        }
+    }
+
+    /// Whether the file has an allocation map that was not read yet.
+    pub(crate) fn lacks_allocation_map(&self) -> bool {
+        map_entries(&self.inode).is_some()
+            && matches!(self.data.allocation_map(), CachedMap::Absent)
+    }
+
+    /// Whether `page` is not known to be a hole on disk.
+    pub(crate) fn may_have_data(&self, page: u64) -> bool {
+        // These bugs leave other files' bytes in holes, and are detected only by reading there.
+        if bug::is_enabled(Bug::ReuseUndiscarded) || bug::is_enabled(Bug::SkipMark) {
+            return true;
+        }
+        self.next_allocated(page).is_some_and(|range| range.contains(&page))
+    }
+
+    /// The range of written-back pages that contains `page`, or else the first one after it.
+    pub(crate) fn next_allocated(&self, page: u64) -> Option<Range<u64>> {
+        match self.allocation() {
+            Allocation::Prefix(pages) => (page < pages).then_some(0..pages),
+            Allocation::Map(map) => map.next_range(page),
+            Allocation::Unknown => {
+                let (inode, end) = (&self.inode, self.inode.size.div_ceil(PAGE));
+                let mut runs = inode.runs().map(|(index, run)| {
+                    let first = run_start(inode.first_class, index) / PAGE;
+                    first..end.min(first + run.bytes() / PAGE)
+                });
+                runs.find(|range| page < range.end && !range.is_empty())
+            }
+        }
+    }
+
+    /// Counts those of the dirty `pages` that fill holes or lie past the end on disk.
+    pub(crate) fn count_unallocated(&mut self, mut pages: Range<u64>) {
+        while !pages.is_empty() {
+            let next = self.next_allocated(pages.start).unwrap_or(pages.end..pages.end);
+            self.data.mark_unallocated(pages.start..next.start.clamp(pages.start, pages.end));
+            pages.start = next.end;
+        }
+    }
+
+    /// An upper bound on the bytes of map pages that `edit` adds to the journal.
+    pub(crate) fn map_journal_bytes(&self, edit: &Edit<'_>) -> u64 {
+        let entries = match self.allocation() {
+            Allocation::Prefix(pages) if edit.apply_to_prefix(pages).is_none() => 1,
+            Allocation::Map(map) => map.entries(),
+            Allocation::Prefix(_) | Allocation::Unknown => return 0,
+        };
+        // One more byte per entry covers the header that each page has in the record.
+        (entries + edit.max_new_entries()).min(map::MAX_ENTRIES) as u64 * (ENTRY_BYTES + 1)
+    }
+
+    /// Applies `edit` to a file of `all` pages. Returns the new `blocks`, the new allocation word
+    /// without `MAP_WRITTEN`, and the map if the file needs one.
+    fn edited(&mut self, edit: &Edit<'_>, all: u64, may_use_map: bool) -> (u64, u32, CachedMap) {
+        let prefix = |pages: u64| {
+            let word = if pages == all { UNRECORDED } else { PREFIX };
+            (pages * BLOCKS_PER_PAGE, word, CachedMap::Absent)
+        };
+        let before = match self.allocation() {
+            _ if all == 0 => return prefix(0),
+            Allocation::Prefix(pages) => Some(pages),
+            Allocation::Map(_) | Allocation::Unknown => None,
+        };
+        if let Some(pages) = before.and_then(|pages| edit.apply_to_prefix(pages)) {
+            return prefix(pages);
+        }
+        let mut map = match (before, self.data.replace_allocation_map(CachedMap::Absent)) {
+            (Some(pages), _) if may_use_map => {
+                let mut map = Box::<AllocationMap>::default();
+                map.insert(0..pages);
+                map
+            }
+            (None, CachedMap::Loaded(map)) if may_use_map => map,
+            _ => {
+                let blocks = edit.apply_to_estimate(self.inode.blocks);
+                return (blocks.min(all * BLOCKS_PER_PAGE), UNRECORDED, CachedMap::Absent);
+            }
+        };
+        edit.apply_to_map(&mut map);
+        if map.is_prefix() {
+            return prefix(map.pages());
+        }
+        (map.pages() * BLOCKS_PER_PAGE, PREFIX + map.entries() as u32, CachedMap::Loaded(map))
+    }
+}
+
+impl Tx<'_> {
+    /// Stops the attempt until the allocation map of `ino`, if there is one, is in memory.
+    pub(crate) fn need_allocation_map(&self, ino: InodeNo) -> Result<(), Stop> {
+        let is_missing = self.state.inodes.get(&ino).is_some_and(Slot::lacks_allocation_map);
+        if is_missing { Err(Need::Data(ino, 0, 0).into()) } else { Ok(()) }
+    }
+
+    /// Stops the attempt until the next journal record has room for the map pages of `edit`.
+    pub(crate) fn need_journal_room(&self, ino: InodeNo, edit: &Edit<'_>) -> Result<(), Stop> {
+        if self.has_journal_room(ino, edit) { Ok(()) } else { Err(Need::Push.into()) }
+    }
+
+    fn has_journal_room(&self, ino: InodeNo, edit: &Edit<'_>) -> bool {
+        let bytes = self.state.inodes.get(&ino).map_or(0, |slot| slot.map_journal_bytes(edit));
+        bytes == 0 || self.state.changed_bytes + bytes <= MAX_RECORD_WITH_MAPS
+    }
+
+    /// Records `edit` in the inode and the map of a file whose size on disk becomes `size`.
+    ///
+    /// The change takes effect at once, so call this when the attempt can no longer stop, and
+    /// before the cached inode gets the new size. Without [`Self::need_allocation_map`] and
+    /// [`Self::need_journal_room`] the file's holes may become unknown, which loses no data.
+    pub(crate) fn edit_allocation(
+        &mut self,
+        ino: InodeNo,
+        edit: &Edit<'_>,
+        size: u64,
+    ) -> Result<(), Stop> {
+        self.inode_mut(ino)?;
+        let has_room = self.has_journal_room(ino, edit);
+        let state = &mut *self.state;
+        let slot = state.inodes.get_mut(&ino).ok_or(Need::Inode(ino))?;
+        let only_grows = matches!(edit, Edit::Write { ranges: [], .. });
+        if only_grows && map_entries(&slot.inode).is_some() {
+            return Ok(());
+        }
+        let old_cost = slot.data.bytes();
+        let (blocks, mut word, mut cached) = slot.edited(edit, size.div_ceil(PAGE), has_room);
+        word |= slot.inode.allocation() & MAP_WRITTEN;
+        if let CachedMap::Loaded(map) = &mut cached {
+            word |= MAP_WRITTEN;
+            for (offset, bytes) in map.take_changes() {
+                let at = Offset(ino.allocation_map().0 + offset);
+                state.changed_bytes += state.inline.put(at, ino.lock(), bytes);
+            }
+        }
+        slot.data.replace_allocation_map(cached);
+        state.cached = state.cached + slot.data.bytes() - old_cost;
+        let update = |inode: &mut InodeBlock| {
+            inode.blocks = blocks;
+            inode.set_allocation(word);
+        };
+        update(&mut slot.inode);
+        // A changed inode needs no more room in the record, so `inode_mut` cannot stop now.
+        state.inode_changed(ino);
+        update(self.inode_mut(ino)?);
+        Ok(())
+    }
+}
+
+impl Fs {
+    /// The map areas to discard for files that lose runs. Each file comes with a flag that says
+    /// whether its inode is freed too.
+    pub(crate) fn unused_allocation_maps(
+        &self,
+        files: impl Iterator<Item = (InodeNo, bool)>,
+    ) -> Vec<(Offset, u64)> {
+        let state = self.state.lock();
+        let unused = files.filter(|(ino, is_freed)| {
+            state.inodes.get(ino).is_some_and(|slot| {
+                let was_written = slot.inode.allocation() & MAP_WRITTEN != 0;
+                was_written && (*is_freed || map_entries(&slot.inode).is_none())
+            })
+        });
+        unused.map(|(ino, _)| (ino.allocation_map(), ALLOCATION_MAP_BYTES)).collect()
+    }
+}

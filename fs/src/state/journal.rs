@@ -1,0 +1,4 @@
+//! Journal state.
+
+pub(crate) mod blocks;
+pub(crate) mod inline;

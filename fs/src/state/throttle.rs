@@ -1,0 +1,148 @@
+//! Write throttling: how much dirty data a mount may hold, given the speed of its disk.
+//!
+//! Every call that waits for write-back (fsync, truncate, a revocation) waits for the dirty data,
+//! so the limit is what the disk writes in [`TARGET_BACKLOG`]. Write-back reports each flushed
+//! window, and writers may dirty as much again. Writers therefore advance at the speed of the disk
+//! in steps of one window. The state is pure: time is an argument.
+
+use std::time::Duration;
+
+use world::Time;
+
+/// The time that the disk should need for all dirty data.
+const TARGET_BACKLOG: Duration = Duration::from_secs(1);
+/// A shorter sample may be dominated by latency, so it never lowers the estimate.
+pub(crate) const RELIABLE_SAMPLE: Duration = Duration::from_millis(500);
+/// The lowest limit. Smaller batches would spend their time in the latency of flushes.
+const MIN_LIMIT: u64 = 8 << 20;
+/// The limit before the first measurement, which lets a first burst of writes run at full speed.
+const INITIAL_LIMIT: u64 = 96 << 20;
+/// The largest window. A block server commits this much at a time.
+const MAX_WINDOW: u64 = 32 << 20;
+
+/// The dirty limit of a mount, and the writers that wait for it. Sizes are bytes of cache memory.
+pub(crate) struct Throttle {
+    /// The estimate of what the disk writes in [`TARGET_BACKLOG`].
+    target: u64,
+    /// Whether there was a reliable sample. Until then `target` is only a lower bound.
+    measured: bool,
+    /// Follows `target`, but falls slowly enough that writers keep half of the disk's speed.
+    limit: u64,
+    /// Flushed by running jobs. The pages stay dirty until their job ends.
+    flushed_in_jobs: u64,
+    flushed_total: u64,
+    last_progress: Option<Time>,
+    has_waiters: bool,
+    /// Counts the times that all waiting writers were admitted.
+    round: u64,
+    /// Set during an attempt of a writer that has waited and was admitted.
+    pub(crate) admitted: bool,
+}
+
+impl Default for Throttle {
+    fn default() -> Self {
+        Self {
+            target: MIN_LIMIT,
+            measured: false,
+            limit: INITIAL_LIMIT,
+            flushed_in_jobs: 0,
+            flushed_total: 0,
+            last_progress: None,
+            has_waiters: false,
+            round: 0,
+            admitted: false,
+        }
+    }
+}
+
+/// The most dirty data that a cache of `cap` bytes holds, flushed or not.
+pub(crate) const fn hard_limit(cap: u64) -> u64 {
+    cap / 4 * 3
+}
+
+/// Half of the hard limit: a job keeps its data dirty while writers add as much again.
+const fn max_limit(cap: u64) -> u64 {
+    hard_limit(cap) / 2
+}
+
+impl Throttle {
+    fn limit(&self, cap: u64) -> u64 {
+        self.limit.min(max_limit(cap))
+    }
+
+    /// The part of `dirty` that the disk has yet to write.
+    fn backlog(&self, dirty: u64) -> u64 {
+        dirty.saturating_sub(self.flushed_in_jobs)
+    }
+
+    /// The dirty data at which background write-back starts: at most a quarter of the cache.
+    pub(crate) fn background_threshold(&self, cap: u64) -> u64 {
+        self.limit(cap) / 3 * 2
+    }
+
+    /// Whether writers may add to `dirty` bytes of dirty data.
+    pub(crate) fn has_room(&self, dirty: u64, cap: u64) -> bool {
+        dirty < hard_limit(cap) && self.backlog(dirty) < self.limit(cap)
+    }
+
+    /// Registers a waiting writer, which is admitted when [`Throttle::round`] exceeds the result.
+    pub(crate) fn enqueue(&mut self) -> u64 {
+        self.has_waiters = true;
+        self.round
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.has_waiters
+    }
+
+    pub(crate) fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Admits one write of every waiting writer, so that a faster writer cannot starve the others.
+    pub(crate) fn admit_waiters(&mut self) {
+        self.has_waiters = false;
+        self.round += 1;
+    }
+
+    /// The bytes that write-back sends between two flushes.
+    pub(crate) fn window(&self) -> u64 {
+        (self.target / 2).min(MAX_WINDOW)
+    }
+
+    pub(crate) fn flushed_total(&self) -> u64 {
+        self.flushed_total
+    }
+
+    pub(crate) fn last_progress(&self) -> Option<Time> {
+        self.last_progress
+    }
+
+    /// Takes a measurement: the mount flushed `bytes` in `elapsed`.
+    pub(crate) fn record_sample(&mut self, bytes: u64, elapsed: Duration, cap: u64) {
+        let scaled = u128::from(bytes) * TARGET_BACKLOG.as_micros() / elapsed.as_micros().max(1);
+        // The estimate at most doubles, so one burst into a device cache does not inflate it.
+        let measured = u64::try_from(scaled).unwrap_or(u64::MAX).min(2 * self.target);
+        if measured > self.target || elapsed >= RELIABLE_SAMPLE {
+            self.target = measured.min(max_limit(cap)).max(MIN_LIMIT);
+        }
+        self.measured |= elapsed >= RELIABLE_SAMPLE;
+        self.limit = self.limit.max(self.target);
+    }
+
+    /// A job has flushed `bytes` more of the `dirty` bytes.
+    pub(crate) fn record_flush(&mut self, bytes: u64, dirty: u64, now: Time) {
+        if self.measured {
+            let lowered = self.limit.min(self.backlog(dirty)).saturating_sub(bytes / 2);
+            self.limit = lowered.max(self.target);
+        }
+        self.flushed_in_jobs += bytes;
+        self.flushed_total += bytes;
+        self.last_progress = Some(now);
+    }
+
+    /// A job that had flushed `bytes` ends.
+    pub(crate) fn end_job(&mut self, bytes: u64) {
+        self.flushed_in_jobs = self.flushed_in_jobs.saturating_sub(bytes);
+    }
+}

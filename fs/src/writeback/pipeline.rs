@@ -1,0 +1,128 @@
+//! Sends the writes of a job to the disk in windows, and flushes each window while the next one is
+//! written. Servers acknowledge writes from memory, so only a flush shows real progress; each one
+//! is reported to the throttle, which admits writers.
+
+use blockstore::{Durability, Offset};
+use bytes::Bytes;
+use futures_util::{TryStreamExt, future::try_join, stream};
+use world::Time;
+
+use crate::{
+    background::PARALLEL,
+    bug::{self, Bug},
+    error::Error,
+    fs::Fs,
+    state::throttle::RELIABLE_SAMPLE,
+};
+
+/// One write: its address and its data.
+type Piece = (Offset, Vec<Bytes>);
+
+fn length((_, data): &Piece) -> u64 {
+    data.iter().map(|bytes| bytes.len() as u64).sum()
+}
+
+/// Reports the progress of one job to the throttle.
+struct Progress<'a> {
+    fs: &'a Fs,
+    /// The cache memory that the job frees, and the bytes that it writes for that.
+    cost: u64,
+    length: u64,
+    /// The part of `cost` that is flushed.
+    flushed: u64,
+    /// When the current sample began, and what the mount had flushed by then.
+    sample_start: (Time, u64),
+}
+
+impl<'a> Progress<'a> {
+    fn new(fs: &'a Fs, cost: u64, length: u64) -> Self {
+        let sample_start = (fs.world.clock.now(), fs.state.lock().throttle.flushed_total());
+        Self { fs, cost, length, flushed: 0, sample_start }
+    }
+
+    /// `length` more bytes are on stable storage.
+    fn report(&mut self, length: u64) {
+        if length == 0 {
+            return;
+        }
+        let share = (u128::from(self.cost) * u128::from(length) / u128::from(self.length)) as u64;
+        self.flushed += share;
+        let now = self.fs.world.clock.now();
+        let mut state = self.fs.state.lock();
+        let dirty = state.unwritten_cost();
+        // Concurrent jobs share the disk, so the sample covers all of them.
+        let total = state.throttle.flushed_total() + share;
+        let (began, before) = self.sample_start;
+        let (elapsed, cap) = (now.since(began), self.fs.config.cache_bytes);
+        state.throttle.record_sample(total.saturating_sub(before), elapsed, cap);
+        state.throttle.record_flush(share, dirty, now);
+        if elapsed >= RELIABLE_SAMPLE {
+            self.sample_start = (now, total);
+        }
+        self.fs.admit_writers(&mut state);
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.fs.state.lock().throttle.end_job(self.flushed);
+    }
+}
+
+impl Fs {
+    /// Brings `pieces` to stable storage, and the discards before them if there are any. `cost` is
+    /// the dirty cache memory that they stand for.
+    pub(crate) async fn write_durably(
+        &self,
+        pieces: &[Piece],
+        cost: u64,
+        has_discards: bool,
+    ) -> Result<(), Error> {
+        let mut progress = Progress::new(self, cost, pieces.iter().map(length).sum());
+        if let ([piece @ (at, data)], false) = (pieces, has_discards) {
+            // One write needs no flush of its own: a small file's fsync is one request shorter.
+            let when = if bug::is_enabled(Bug::ExposeUnflushed) {
+                Durability::Later
+            } else {
+                Durability::Now
+            };
+            self.insist(|| self.disk.write(*at, data.clone(), when)).await?;
+            progress.report(length(piece));
+            return Ok(());
+        }
+        let mut rest = pieces;
+        let mut unflushed = self.write_window(&mut rest).await?;
+        while !rest.is_empty() {
+            let flush = self.flush_window(&mut progress, unflushed);
+            unflushed = try_join(flush, self.write_window(&mut rest)).await?.1;
+        }
+        self.flush_window(&mut progress, unflushed).await
+    }
+
+    /// Takes one window from the front of `pieces` and writes it. Returns its length.
+    async fn write_window(&self, pieces: &mut &[Piece]) -> Result<u64, Error> {
+        let size = self.state.lock().throttle.window();
+        let (mut count, mut taken) = (0, 0);
+        while count < pieces.len() && taken < size {
+            taken += length(&pieces[count]);
+            count += 1;
+        }
+        let (window, rest) = pieces.split_at(count);
+        *pieces = rest;
+        stream::iter((0..count).map(Ok))
+            .try_for_each_concurrent(PARALLEL, |index| async move {
+                let (at, data) = &window[index];
+                self.insist(|| self.disk.write(*at, data.clone(), Durability::Later)).await
+            })
+            .await?;
+        Ok(taken)
+    }
+
+    async fn flush_window(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
+        if !bug::is_enabled(Bug::ExposeUnflushed) {
+            self.insist(|| self.disk.flush()).await?;
+        }
+        progress.report(length);
+        Ok(())
+    }
+}
