@@ -20,7 +20,7 @@ use futures_util::{
 use tokio::sync::Notify;
 use world::Time;
 
-use crate::{error::Error, fs::Fs, journal::RING, layout::geometry::InodeNo, state::State};
+use crate::{error::Error, fs::Fs, journal::RING_BYTES, layout::geometry::InodeNo, state::State};
 
 /// How often the background work looks whether something became due.
 const BEAT: Duration = Duration::from_secs(1);
@@ -354,7 +354,7 @@ async fn again_due(fs: Arc<Fs>, _called: bool) {
 }
 
 async fn search_due(fs: Arc<Fs>, _called: bool) {
-    if let Err(error) = fs.adopt_left().await {
+    if let Err(error) = fs.adopt_orphans().await {
         tracing::warn!(%error, "orphans of others were not looked for; trying again");
     }
 }
@@ -366,7 +366,7 @@ async fn home_due(fs: Arc<Fs>, called: bool) {
         state.home_beats += 1;
         let old = state.home_beats >= fs.config.data_push_after.as_secs().max(1);
         let some = !state.home.is_empty() || state.inline.is_waiting() || used > 0;
-        let due = some && (called || old) || used > RING / 4;
+        let due = some && (called || old) || used > RING_BYTES / 4;
         if due || !some {
             state.home_beats = 0;
         }

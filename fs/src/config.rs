@@ -37,7 +37,7 @@ impl Default for Config {
 
 /// Numbers of a mount, for `plumeria status` and tests.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Numbers {
+pub struct Stats {
     /// Written bytes that are not on the disk yet.
     pub dirty_bytes: u64,
     /// Changed metadata bytes that are not in place yet (most are in the log already).

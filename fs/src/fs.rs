@@ -12,9 +12,9 @@ use world::World;
 
 use crate::{
     background::{Cut, Signals},
-    config::{Config, Numbers},
+    config::{Config, Stats},
     error::Error,
-    journal::Log,
+    journal::Journal,
     kernel::KernelCache,
     layout::{features::Features, geometry::log_lock},
     mkfs,
@@ -60,7 +60,7 @@ pub struct Fs {
     pub(crate) features: Mutex<Features>,
     /// Serializes this mount's superblock updates.
     pub(crate) enabling: tokio::sync::Mutex<()>,
-    pub(crate) log: OnceLock<Arc<Log>>,
+    pub(crate) log: OnceLock<Arc<Journal>>,
     pub(crate) switches: Switches,
 }
 
@@ -117,19 +117,19 @@ impl Fs {
     }
 
     /// Checks that the features allow writing, and takes the first free log slot.
-    pub(crate) async fn take_log(&self, slots: u32) -> Result<Log, Error> {
+    pub(crate) async fn take_log(&self, slots: u32) -> Result<Journal, Error> {
         self.check_features(true).await?;
         for slot in 0..slots {
             let span = Span::one(log_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
                 let disk = Arc::clone(&self.disk);
-                return Log::start(disk, self.locks.session(), slot).await;
+                return Journal::start(disk, self.locks.session(), slot).await;
             }
         }
         Err(Error::Format(format!("all {slots} logs are in use: unmount somewhere else first")))
     }
 
-    pub(crate) fn log(&self) -> Option<Arc<Log>> {
+    pub(crate) fn log(&self) -> Option<Arc<Journal>> {
         self.log.get().cloned()
     }
 
@@ -215,9 +215,9 @@ impl Fs {
 
     /// Numbers for status and tests.
     #[must_use]
-    pub fn numbers(&self) -> Numbers {
+    pub fn stats(&self) -> Stats {
         let state = self.state.lock();
-        Numbers {
+        Stats {
             dirty_bytes: state.dirty_bytes,
             dirty_metadata: state.changed_bytes
                 + state.home.bytes()

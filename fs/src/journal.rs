@@ -5,4 +5,4 @@ mod inline;
 pub(crate) mod recover;
 pub(crate) mod ring;
 
-pub use self::ring::{Log, Purpose, RING, Refused};
+pub use self::ring::{AppendError, Journal, Purpose, RING_BYTES};

@@ -7,19 +7,19 @@ use async_trait::async_trait;
 use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, ops::kind_of, types::Kind};
 
 /// How long reads and writes may be held back while the kernel forgets. One that waits for much longer waits for a lock.
-pub const HELD_BACK: Duration = Duration::from_millis(10);
+pub const MAX_IO_PAUSE: Duration = Duration::from_millis(10);
 
 /// Says how long a file is at the moment, if that is known. It may be cut off while the kernel forgets.
-pub type SizeNow<'a> = &'a (dyn Fn() -> Option<u64> + Sync);
+pub type CurrentSize<'a> = &'a (dyn Fn() -> Option<u64> + Sync);
 
 /// The kernel's caches of one mount. Each call returns when the kernel has done it; none is made
-/// while a mutex of this room is held, and READs and WRITEs are still answered meanwhile, if late by [`HELD_BACK`].
+/// while a mutex of this room is held, and READs and WRITEs are still answered meanwhile, if late by [`MAX_IO_PAUSE`].
 #[async_trait]
 pub trait KernelCache: Send + Sync {
     /// Forget the pages of `ino` (and, for a shared writable mapping, first write them back) and its
     /// attributes. `size` is that of a file, if it is known: an answer to `getattr` may come too late to be
     /// believed, and then the kernel must not go on with a size that is older than the lock.
-    async fn drop_pages(&self, ino: InodeNo, size: SizeNow<'_>);
+    async fn drop_pages(&self, ino: InodeNo, size: CurrentSize<'_>);
 
     /// Stop trusting the cached names in `directory`, present and absent. A call of `drop_pages`
     /// for the directory follows, which drops its listing and attributes.

@@ -26,11 +26,11 @@ mod txn;
 mod types;
 mod writeback;
 
-pub use config::{Config, Numbers};
+pub use config::{Config, Stats};
 pub use error::Error;
 pub use fs::Fs;
 pub use journal::recover::Recovery;
-pub use kernel::{HELD_BACK, KernelCache, SizeNow};
+pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use lockservice::{
     Mode,
     advisory::{Claim, Claimant, Claimed, Patience, Stretch},

@@ -55,7 +55,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the session is over, or the lock service cannot be reached.
-    pub async fn claim_lock(
+    pub async fn advisory_lock(
         &self,
         claim: Claim,
         patience: Patience,
@@ -166,10 +166,10 @@ impl Fs {
     /// Gives up all that `by` has of a file.
     ///
     /// # Errors
-    /// As [`Fs::claim_lock`].
-    pub async fn give_up_locks(&self, ino: InodeNo, by: Claimant) -> Result<(), Error> {
+    /// As [`Fs::advisory_lock`].
+    pub async fn release_advisory_locks(&self, ino: InodeNo, by: Claimant) -> Result<(), Error> {
         let claim = Claim { file: ino.0, by, process: 0, stretch: Stretch::WHOLE, mode: None };
-        self.claim_lock(claim, Patience::Try, pending()).await.map(|_| ())
+        self.advisory_lock(claim, Patience::Try, pending()).await.map(|_| ())
     }
 
     /// The inodes' locks under `span` are about to go: what is kept here of advisory locks is told to the service.

@@ -14,7 +14,7 @@ use crate::{
     bug::{self, Bug},
     coherence::revoke::inodes,
     fs::Fs,
-    kernel::{HELD_BACK, KernelCache},
+    kernel::{KernelCache, MAX_IO_PAUSE},
     layout::{geometry::InodeNo, inode::FileType},
     state::State,
 };
@@ -56,7 +56,7 @@ impl Fs {
     /// Waits for `told`, which may itself wait for those who are held back at `gate`.
     async fn without_blocking(&self, gate: u64, told: impl Future<Output = ()> + Send) {
         let mut told = pin!(told);
-        let soon = self.world.clock.now() + HELD_BACK;
+        let soon = self.world.clock.now() + MAX_IO_PAUSE;
         let is_told = self.world.until(soon, &mut told).await.is_ok();
         // What ended late may have ended by taking them for requests that wait for a lock.
         if !is_told || self.world.clock.now() >= soon {
@@ -77,14 +77,14 @@ impl Fs {
             if kind.is_none_or(|kind| kind == FileType::Directory) {
                 kernel.drop_names(ino).await;
             }
-            kernel.drop_pages(ino, &|| self.size_of(ino)).await;
+            kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
         };
         stream::iter(inos).for_each_concurrent(ABREAST, forget).await;
     }
 
     /// The size of a file, if it is in memory and this mount still has its lock.
     #[must_use]
-    pub fn size_of(&self, ino: InodeNo) -> Option<u64> {
+    pub fn cached_size(&self, ino: InodeNo) -> Option<u64> {
         let state = self.state.lock();
         let slot = state.inodes.get(&ino).filter(|slot| slot.has_data())?;
         let ours = !state.gates.shut(ino.lock(), Mode::Shared, true)

@@ -65,7 +65,7 @@ impl Fs {
 
     /// Whether the kernel may have pages of `ino` that were changed through a mapping.
     #[must_use]
-    pub fn may_be_stored_to(&self, ino: InodeNo) -> bool {
+    pub fn may_have_dirty_mappings(&self, ino: InodeNo) -> bool {
         let state = self.state.lock();
         state.mapped.contains_key(&ino)
             && !state.gates.shut(ino.lock(), Mode::Exclusive, true)

@@ -44,7 +44,7 @@ impl State {
 impl Fs {
     /// Waits until this file system has failed, or was closed. Whether another one can go on in its place: only its lease was
     /// lost.
-    pub async fn over(&self) -> bool {
+    pub async fn wait_until_failed(&self) -> bool {
         loop {
             let settled = self.signals.settled.notified();
             {
@@ -59,7 +59,7 @@ impl Fs {
 
     /// A write that nobody waits for, since it comes from a mapping, has failed: if this file system is over, more than its lease
     /// was lost.
-    pub fn mourn(&self) {
+    pub fn note_lost_mmap_write(&self) {
         let mut state = self.state.lock();
         if state.dead.is_some() && std::mem::take(&mut state.spare) {
             tracing::error!("what was written to a mapping is lost: unmount and mount again");

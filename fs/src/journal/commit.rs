@@ -14,7 +14,7 @@ use crate::{
     bug::{self, Bug},
     error::Error,
     fs::Fs,
-    journal::ring::{Log, Purpose, RING, Refused, passes},
+    journal::ring::{AppendError, Journal, Purpose, RING_BYTES, passes},
     layout::{
         geometry::InodeNo,
         record::{Change, Lsn, MAX_RECORD, Record},
@@ -76,7 +76,7 @@ impl Fs {
         }
         drop(turn);
         self.signals.settled.notify_waiters();
-        if log.used() > RING / 4 {
+        if log.used() > RING_BYTES / 4 {
             self.signals.home.notify_one();
         }
         Ok(())
@@ -155,11 +155,11 @@ impl Fs {
     /// Whether the record of the block at `at` is not on stable storage yet.
     pub(crate) fn is_being_logged(&self, state: &State, at: Offset) -> bool {
         let Some(log) = self.log() else { return false };
-        state.home.get(at).is_some_and(|home| home.lsn >= log.pushed())
+        state.home.get(at).is_some_and(|home| home.lsn >= log.committed())
     }
 
     /// Appends those of `maps` that the log has not seen.
-    fn append_maps(&self, log: &Log, maps: &[Offset]) -> Result<Turn, Error> {
+    fn append_maps(&self, log: &Journal, maps: &[Offset]) -> Result<Turn, Error> {
         let mut state = self.state.lock();
         let fresh = |state: &State, at: &Offset| {
             let page = state.pages.get(at).filter(|page| page.changed);
@@ -169,7 +169,7 @@ impl Fs {
         if maps.is_empty() {
             return Ok(Turn::Nothing);
         }
-        if log.room(Purpose::Operation) < MAX_RECORD as u64 {
+        if log.available(Purpose::Operation) < MAX_RECORD as u64 {
             return Ok(Turn::NoRoom);
         }
         let Some(grants) = self.grants(&state) else { return Ok(Turn::NotNow) };
@@ -182,7 +182,7 @@ impl Fs {
     }
 
     /// Appends all changes up to now to the log.
-    fn append_changes(&self, log: &Log) -> Result<Turn, Error> {
+    fn append_changes(&self, log: &Journal) -> Result<Turn, Error> {
         let mut state = self.state.lock();
         if !state.renamed.is_empty() {
             return Ok(Turn::Behind);
@@ -192,7 +192,7 @@ impl Fs {
             state.pushed = state.serial;
             return Ok(Turn::Nothing);
         }
-        if log.room(Purpose::Operation) < MAX_RECORD as u64 {
+        if log.available(Purpose::Operation) < MAX_RECORD as u64 {
             return Ok(Turn::NoRoom);
         }
         let Some(grants) = self.grants(&state) else { return Ok(Turn::NotNow) };
@@ -218,9 +218,9 @@ impl Fs {
         Some(Grants { held, newest: self.locks.newest() })
     }
 
-    async fn push_log(&self, log: &Log, lsn: Lsn) -> Result<(), Error> {
+    async fn push_log(&self, log: &Journal, lsn: Lsn) -> Result<(), Error> {
         loop {
-            let error = match log.push(lsn).await {
+            let error = match log.commit(lsn).await {
                 Ok(()) => {
                     self.state.lock().full = false;
                     return Ok(());
@@ -287,18 +287,18 @@ impl Fs {
         }
         self.signals.settled.notify_waiters();
         match cut {
-            Cut::Later if log.used() < RING / 16 => Ok(()),
+            Cut::Later if log.used() < RING_BYTES / 16 => Ok(()),
             Cut::Now | Cut::Later => self.cut(&log).await,
         }
     }
 
     /// Cuts from the log what is in place.
-    async fn cut(&self, log: &Log) -> Result<(), Error> {
+    async fn cut(&self, log: &Journal) -> Result<(), Error> {
         let keep = {
             let state = self.state.lock();
             // What the log has again since it was written in place begins later in it.
             let home = state.home.first();
-            home.into_iter().chain(state.inline.first()).fold(log.pushed(), Lsn::min)
+            home.into_iter().chain(state.inline.first()).fold(log.committed(), Lsn::min)
         };
         match log.trim(keep).await {
             Ok(()) => {
@@ -312,10 +312,10 @@ impl Fs {
     }
 }
 
-fn append(log: &Log, record: &Record) -> Result<Lsn, Error> {
+fn append(log: &Journal, record: &Record) -> Result<Lsn, Error> {
     log.append(record, Purpose::WriteOut).map_err(|refused| match refused {
-        Refused::Full => Error::Damaged("the log has no room".into()),
-        Refused::Failed(error) => error,
+        AppendError::Full => Error::Damaged("the log has no room".into()),
+        AppendError::Failed(error) => error,
     })
 }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Bytes of the ring of a slot.
-pub const RING: u64 = LOG_SLOT - PAGE;
+pub const RING_BYTES: u64 = LOG_SLOT - PAGE;
 /// What ordinary records leave free for those of write-out, which make the log shorter.
 const RESERVE: u64 = 8 << 20;
 
@@ -39,15 +39,15 @@ pub enum Purpose {
 
 /// Why a record was not appended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Refused {
-    /// The log is full: write metadata out, then [`Log::trim`].
+pub enum AppendError {
+    /// The log is full: write metadata out, then [`Journal::trim`].
     Full,
     /// The log failed before; the error stays.
     Failed(Error),
 }
 
 /// The log of a session in one slot. Whoever holds it holds the slot's lock.
-pub struct Log {
+pub struct Journal {
     disk: Arc<dyn VirtualDisk>,
     session: SessionId,
     slot: u32,
@@ -91,7 +91,7 @@ impl State {
     }
 }
 
-impl Log {
+impl Journal {
     /// Begins an empty log for `session` in `slot`, whose lock the session holds.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Log {
         session: SessionId,
         slot: u32,
     ) -> Result<Self, Error> {
-        Self::with_ring(disk, session, slot, RING).await
+        Self::with_ring(disk, session, slot, RING_BYTES).await
     }
 
     async fn with_ring(
@@ -133,11 +133,11 @@ impl Log {
     ///
     /// # Errors
     /// If the log is full, or failed before.
-    pub fn append(&self, record: &Record, purpose: Purpose) -> Result<Lsn, Refused> {
+    pub fn append(&self, record: &Record, purpose: Purpose) -> Result<Lsn, AppendError> {
         let mut state = self.state.lock();
-        state.check().map_err(Refused::Failed)?;
+        state.check().map_err(AppendError::Failed)?;
         if record.length() as u64 > self.free(&state, purpose) {
-            return Err(Refused::Full);
+            return Err(AppendError::Full);
         }
         let at = Lsn(state.end());
         record.encode(self.session, at, &mut state.pending);
@@ -146,7 +146,7 @@ impl Log {
 
     /// Bytes of records for which there is room now.
     #[must_use]
-    pub fn room(&self, purpose: Purpose) -> u64 {
+    pub fn available(&self, purpose: Purpose) -> u64 {
         self.free(&self.state.lock(), purpose)
     }
 
@@ -171,7 +171,7 @@ impl Log {
 
     /// The place up to which everything is on stable storage.
     #[must_use]
-    pub fn pushed(&self) -> Lsn {
+    pub fn committed(&self) -> Lsn {
         Lsn(self.state.lock().pushed)
     }
 
@@ -180,7 +180,7 @@ impl Log {
     /// # Errors
     /// If the disk fails. [`blockstore::Error::Stalled`] and `Unreachable` may go away: the next
     /// push writes the same again. Every other error stays.
-    pub async fn push(&self, lsn: Lsn) -> Result<(), Error> {
+    pub async fn commit(&self, lsn: Lsn) -> Result<(), Error> {
         if self.is_pushed(lsn)? {
             return Ok(());
         }
@@ -327,18 +327,18 @@ mod tests {
         records.iter().map(|r| r.changes[0].version.counter).collect()
     }
 
-    async fn start(disk: &MemoryDisk, ring: u64) -> Log {
-        Log::with_ring(disk.open(Fence(SESSION.0)), SESSION, 3, ring).await.unwrap()
+    async fn start(disk: &MemoryDisk, ring: u64) -> Journal {
+        Journal::with_ring(disk.open(Fence(SESSION.0)), SESSION, 3, ring).await.unwrap()
     }
 
     #[tokio::test]
     async fn what_was_pushed_survives_power_loss_and_the_rest_does_not() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING).await;
+        let log = start(&disk, RING_BYTES).await;
         let first = log.append(&record(1, 9), Purpose::Operation).unwrap();
         let second = log.append(&record(2, 9), Purpose::Operation).unwrap();
-        log.push(first).await.unwrap();
-        assert!(log.pushed() >= second, "one push covers all that was pending");
+        log.commit(first).await.unwrap();
+        assert!(log.committed() >= second, "one push covers all that was pending");
         log.append(&record(3, 9), Purpose::Operation).unwrap();
         disk.crash_to_flushed();
         assert_eq!(found(&disk).await, [1, 2]);
@@ -353,14 +353,14 @@ mod tests {
             loop {
                 match log.append(&record(number, 400), Purpose::Operation) {
                     Ok(lsn) => places.push((number, lsn)),
-                    Err(refused) => break assert_eq!(refused, Refused::Full),
+                    Err(refused) => break assert_eq!(refused, AppendError::Full),
                 }
-                log.push(log.end()).await.unwrap();
+                log.commit(log.end()).await.unwrap();
                 number += 1;
             }
             assert!(log.append(&record(number, 400), Purpose::WriteOut).is_ok());
             number += 1;
-            log.push(log.end()).await.unwrap();
+            log.commit(log.end()).await.unwrap();
             let cut = places.len() / 2;
             log.trim(places[cut].1).await.unwrap();
             places.drain(..=cut);
@@ -376,13 +376,13 @@ mod tests {
     #[tokio::test]
     async fn a_push_that_stalled_is_written_again_by_the_next() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING).await;
+        let log = start(&disk, RING_BYTES).await;
         let first = log.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.break_after(0);
-        assert!(log.push(first).await.is_err());
+        assert!(log.commit(first).await.is_err());
         disk.mend();
         let second = log.append(&record(2, 9), Purpose::Operation).unwrap();
-        log.push(second).await.unwrap();
+        log.commit(second).await.unwrap();
         disk.crash_to_flushed();
         assert_eq!(found(&disk).await, [1, 2]);
     }
@@ -390,12 +390,12 @@ mod tests {
     #[tokio::test]
     async fn the_error_of_a_fenced_log_stays() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING).await;
+        let log = start(&disk, RING_BYTES).await;
         let lsn = log.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.fence(Fence(SESSION.0));
-        let error = log.push(lsn).await.unwrap_err();
+        let error = log.commit(lsn).await.unwrap_err();
         let refused = log.append(&record(2, 9), Purpose::Operation);
-        assert_eq!(refused, Err(Refused::Failed(error)));
+        assert_eq!(refused, Err(AppendError::Failed(error)));
         assert!(log.trim(lsn).await.is_err());
     }
 
@@ -415,7 +415,7 @@ mod tests {
                         next += 1;
                     }
                     if push {
-                        log.push(log.end()).await.unwrap();
+                        log.commit(log.end()).await.unwrap();
                         pushed = next;
                     }
                     if push && trim {

@@ -70,11 +70,11 @@ impl Fs {
     ///
     /// # Errors
     /// [`Error::Stale`].
-    pub async fn strip(&self, ino: InodeNo, bits: bool) -> Result<bool, Error> {
-        self.run_io(|tx| Ok(tx.strip(ino, bits)?.0)).await
+    pub async fn kill_privileges(&self, ino: InodeNo, bits: bool) -> Result<bool, Error> {
+        self.run_io(|tx| Ok(tx.kill_privileges(ino, bits)?.0)).await
     }
 
-    /// As [`Fs::strip`] with `bits`. A set-group-id bit without group execute permission is also
+    /// As [`Fs::kill_privileges`] with `bits`. A set-group-id bit without group execute permission is also
     /// cleared, unless `may_keep_setgid` returns `true` for the file's group: the caller is a
     /// member or has `CAP_FSETID`. Only such a file calls the function, and with no mutex held.
     ///
@@ -85,7 +85,7 @@ impl Fs {
         ino: InodeNo,
         may_keep_setgid: impl FnOnce(u32) -> bool + Send,
     ) -> Result<bool, Error> {
-        let (changed, setgid) = self.run_io(|tx| tx.strip(ino, true)).await?;
+        let (changed, setgid) = self.run_io(|tx| tx.kill_privileges(ino, true)).await?;
         if setgid.is_none_or(may_keep_setgid) {
             return Ok(changed);
         }
@@ -111,8 +111,8 @@ const fn truncation(size: u64) -> Edit<'static> {
 }
 
 impl Tx<'_> {
-    /// Does [`Fs::strip`]. Also returns the group of a file that keeps its set-group-id bit.
-    fn strip(&mut self, ino: InodeNo, bits: bool) -> Result<(bool, Option<u32>), Stop> {
+    /// Does [`Fs::kill_privileges`]. Also returns the group of a file that keeps its set-group-id bit.
+    fn kill_privileges(&mut self, ino: InodeNo, bits: bool) -> Result<(bool, Option<u32>), Stop> {
         self.hold(ino.lock(), Mode::Exclusive)?;
         let inode = self.live(ino)?;
         let (mode, gid) = (inode.mode, inode.gid);

@@ -85,7 +85,7 @@ impl Fs {
     /// [`Error::TooLarge`], [`Error::NoSpace`]; what went wrong with an earlier write-back of this
     /// file and was told to nobody yet.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
-        self.told(ino)?;
+        self.take_writeback_error(ino)?;
         self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
     }
 
@@ -95,7 +95,7 @@ impl Fs {
     /// # Errors
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
-        self.told(ino)?;
+        self.take_writeback_error(ino)?;
         self.run_io(|tx| {
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.regular(ino)?;
@@ -111,7 +111,7 @@ impl Fs {
     /// # Errors
     /// As [`Fs::write`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
-        self.told(ino)?;
+        self.take_writeback_error(ino)?;
         self.run_io(|tx| tx.write_through_gates(ino, None, &data)).await
     }
 }

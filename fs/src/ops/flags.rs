@@ -35,9 +35,11 @@ impl Fs {
     /// [`Error::NotSupported`] if [`Features::INODE_FLAGS`] cannot be enabled.
     pub async fn set_flags(&self, ino: InodeNo, flags: InodeFlags) -> Result<Entry, Error> {
         let kernel = self.kernel.read().clone();
-        if let Some(kernel) = kernel.filter(|_| protects(flags) && self.may_be_stored_to(ino)) {
+        if let Some(kernel) =
+            kernel.filter(|_| protects(flags) && self.may_have_dirty_mappings(ino))
+        {
             // Write back what was stored through mappings while that is still allowed.
-            kernel.drop_pages(ino, &|| self.size_of(ino)).await;
+            kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
         }
         self.run_with_feature(Features::INODE_FLAGS, |tx| {
             tx.changing()?;

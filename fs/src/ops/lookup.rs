@@ -82,7 +82,7 @@ impl Fs {
     ///
     /// # Errors
     /// As [`Fs::getattr`].
-    pub async fn getattr_to_read(&self, ino: InodeNo) -> Result<Entry, Error> {
+    pub async fn getattr_for_read(&self, ino: InodeNo) -> Result<Entry, Error> {
         self.run(|tx| {
             if tx.state.mapped.contains_key(&ino) && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;

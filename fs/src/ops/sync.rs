@@ -22,7 +22,7 @@ impl Fs {
             if self.inline(ino).await? { Ok(()) } else { self.write_back(vec![ino]).await }
         };
         self.while_progressing(&mut deadline, "the virtual disk", write_back).await?;
-        self.told(ino)?;
+        self.take_writeback_error(ino)?;
         if bug::is_enabled(Bug::SyncUnlogged) {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl Fs {
     /// What went wrong with the disk.
     pub async fn fsyncdir(&self, ino: InodeNo) -> Result<(), Error> {
         self.share(ino).await?;
-        self.sync_names().await
+        self.sync_metadata().await
     }
 
     /// Makes all names and attributes durable that were changed on this mount, whatever directory they are of; asks no
@@ -43,7 +43,7 @@ impl Fs {
     ///
     /// # Errors
     /// What went wrong with the disk.
-    pub async fn sync_names(&self) -> Result<(), Error> {
+    pub async fn sync_metadata(&self) -> Result<(), Error> {
         let mut deadline = self.world.clock.now() + self.config.patience;
         self.while_progressing(&mut deadline, "the log", self.push()).await
     }
@@ -57,7 +57,7 @@ impl Fs {
     ///
     /// # Errors
     /// That error.
-    pub fn told(&self, ino: InodeNo) -> Result<(), Error> {
+    pub fn take_writeback_error(&self, ino: InodeNo) -> Result<(), Error> {
         let mut state = self.state.lock();
         let failed = state.inodes.get_mut(&ino).and_then(|slot| slot.failed.take());
         let failed = failed.or_else(|| state.untold.remove(&ino));

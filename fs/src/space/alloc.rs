@@ -124,7 +124,7 @@ impl Fs {
             let span = segment.inode_locks();
             let Some(_pin) = self.try_acquire(span).await? else { continue };
             // Also those of a full one, which nobody else would ever take.
-            self.adopt_orphans(segment).await?;
+            self.adopt_orphans_in(segment).await?;
             if !self.has_free_inodes(segment).await? {
                 continue;
             }
@@ -181,7 +181,7 @@ impl Fs {
     }
 
     /// What the last owner of the segment left without a name, because it died, is freed here.
-    async fn adopt_orphans(&self, segment: SegmentNo) -> Result<(), Error> {
+    async fn adopt_orphans_in(&self, segment: SegmentNo) -> Result<(), Error> {
         let map = self.bitmap(segment.orphan_map(), segment.inode_map_lock()).await?;
         let mut state = self.state.lock();
         for bit in map.ones() {
@@ -204,10 +204,10 @@ impl Fs {
     ///
     /// # Errors
     /// What went wrong with the disk or the lock service; it is done again.
-    pub async fn adopt_left(&self) -> Result<(), Error> {
+    pub async fn adopt_orphans(&self) -> Result<(), Error> {
         let current = self.state.lock().segments.inodes;
         match current {
-            Some(segment) => self.adopt_orphans(segment).await,
+            Some(segment) => self.adopt_orphans_in(segment).await,
             None => Ok(()),
         }
     }
