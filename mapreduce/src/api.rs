@@ -2,12 +2,13 @@
 //! ([`Mapper`], [`Reducer`], [`Combiner`], [`Partitioner`]), input and output formats, and a [`Job`] made of them.
 //!
 //! A function gets its keys and values as it declared them, and what it emits is checked by the compiler. Below this
-//! interface everything is bytes ([`crate::native`]); which job runs where is not known here.
+//! interface everything is bytes ([`crate::builtin`]); which job runs where is not known here.
 
 mod datum;
 mod format;
 mod functions;
 mod job;
+pub(crate) mod raw;
 
 pub use datum::{Datum, Delimited, Key, Raw, Text};
 pub use format::{Fixed, InputFormat, KeyValueLines, Lines, OutputFormat, TextLines, WholeFile};

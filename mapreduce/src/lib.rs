@@ -10,29 +10,13 @@
 
 mod api;
 pub mod bug;
-mod client;
-mod counters;
+mod builtin;
+mod coordinator;
+mod data;
 mod error;
-mod failover;
-mod files;
-mod history;
-mod input;
-mod job;
-mod known;
-mod left;
 mod local;
-mod native;
-mod page;
-mod peers;
-mod progress;
-mod scheduler;
-mod service;
-mod shuffle;
-mod slots;
-mod spec;
-mod store;
-mod streaming;
-mod task;
+mod protocol;
+mod ui;
 mod worker;
 
 /// The generated language of the wire.
@@ -57,21 +41,21 @@ pub use api::{
     KeyValueLines, Lines, Make, Mapper, NextValue, OutputFormat, Partitioner, Programs, Raw,
     Record, Reducer, Scratch, Text, TextLines, Total, Values, WholeFile,
 };
-pub use counters::Counters;
+pub use coordinator::job::{Cluster, Crew, Submission, Summary, Upload, Watch, run, upload_path};
+pub use data::counters::Counters;
+pub use data::files::{Files, Line, Stat, User};
+pub use data::input::record::Rule;
 pub use error::Error;
-pub use failover::ballots::{Ballots, Candidacy, Orphan, Term};
-pub use files::{Files, Line, Stat, User};
-pub use input::record::Rule;
-pub use job::{Cluster, Crew, Submission, Summary, Upload, Watch, run, upload_path};
-pub use known::{Known, Log, find, history, jobs, kill, logs};
 pub use local::{LocalFiles, crew, end_of_crew, run_local};
-pub use page::Page;
-pub use peers::{Peers, Place};
-pub use progress::{Attempt, Failure, Lost, Phase, Progress, SET_ASIDE, Skip, View};
-pub use service::{Server, server};
-pub use spec::{JobSpec, Program, Shuffle, weight};
-pub use streaming::{
+pub use protocol::election::{Ballots, Candidacy, Orphan, Term};
+pub use protocol::peers::{Peers, Place};
+pub use protocol::progress::{Attempt, Failure, Lost, Phase, Progress, SET_ASIDE, Skip, View};
+pub use protocol::query::{Known, Log, find, history, jobs, kill, logs};
+pub use protocol::service::{Server, server};
+pub use protocol::spec::{JobSpec, Program, Shuffle, weight};
+pub use protocol::streaming::{
     Shipped, Streaming,
     options::{Give, Options, parse as streaming_options},
 };
+pub use ui::server::Page;
 pub use worker::{Config, Worker};

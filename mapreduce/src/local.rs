@@ -16,10 +16,10 @@ use world::{Disk, File, Look, OpenMode, What, World};
 
 use crate::{
     api::Programs,
+    coordinator::job::{self, Cluster, Submission, Summary, Watch},
+    data::files::{Files, Line, Stat},
     error::Error,
-    files::{Files, Line, Stat},
-    job::{self, Cluster, Submission, Summary, Watch},
-    peers::{Peers, Place},
+    protocol::peers::{Peers, Place},
     worker::{Config, Worker},
 };
 

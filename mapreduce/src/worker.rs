@@ -1,6 +1,14 @@
 //! A worker: runs the attempts that coordinators give it, keeps map output, hands it out, and tells anybody which jobs
 //! it works for. Which job needs what, and when, is the coordinators' business.
 
+mod abandoned;
+pub(crate) mod monitor;
+mod slots;
+mod store;
+mod streaming;
+pub(crate) mod task;
+pub(crate) mod watchdog;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -9,28 +17,33 @@ use world::World;
 
 use crate::{
     api::Programs,
-    error::Error,
-    failover::{
-        ballots::Term,
-        standby::{Followed, Standbys},
+    coordinator::{
+        failover::standby::{Followed, Standbys},
+        job::Cluster,
+        output,
+        scheduler::Task,
     },
-    files::user,
-    history::History,
-    job::{Cluster, output},
-    known::Known,
-    left::{self, Left},
-    peers::Place,
+    data::files::user,
+    error::Error,
     proto::{
         self, CancelRequest, EndRequest, FeedReply, FeedRequest, FetchReply, FetchRequest,
         HelloReply, JobsReply, LogsReply, MapReply, MapRequest, PingReply, PingRequest,
         ReduceReply, ReduceRequest,
     },
-    scheduler::Task,
-    service::Service,
-    slots::{Slot, Slots},
-    spec::{JobSpec, Program},
-    store::{JobStore, Store},
-    task::{self, Bench, MapWork, ReduceWork, reduce::Failed},
+    protocol::{
+        election::Term,
+        history::History,
+        peers::Place,
+        query::Known,
+        service::Service,
+        spec::{JobSpec, Program},
+    },
+    worker::{
+        abandoned::Left,
+        slots::{Slot, Slots},
+        store::{JobStore, Store},
+        task::{Bench, MapWork, ReduceWork, reduce::Failed},
+    },
 };
 
 /// The most bytes that one fetch answers.
@@ -127,7 +140,7 @@ impl Worker {
     ///
     /// [leave]: Self::leave
     pub fn clogged(&self) -> impl Future<Output = ()> + Send + use<> {
-        left::clogged(self.world.clone(), self.left.clone(), self.store.clone())
+        abandoned::clogged(self.world.clone(), self.left.clone(), self.store.clone())
     }
 
     /// Whether it has left, or is about to, for that reason.
@@ -403,12 +416,14 @@ mod tests {
     use super::{Config, Worker};
     use crate::{
         api::Programs,
-        job::Cluster,
+        coordinator::job::Cluster,
         local::LocalFiles,
-        peers::{Peers, Place},
         proto::{FeedRequest, ReduceReply, ReduceRequest, Source},
-        service::Service as _,
-        spec::JobSpec,
+        protocol::{
+            peers::{Peers, Place},
+            service::Service as _,
+            spec::JobSpec,
+        },
     };
 
     const JOB: u64 = 7;

@@ -1,7 +1,7 @@
 //! Input formats: what a record is and how a mapper sees it. Output formats: what stands between the keys, values and
 //! records of the output. What is done with the records is not known here.
 
-use crate::{error::Error, input::record::Rule};
+use crate::{data::input::record::Rule, error::Error};
 
 /// How the input is cut into records, and what a mapper gets of each.
 pub trait InputFormat: 'static {

@@ -2,8 +2,12 @@
 
 use std::marker::PhantomData;
 
-use super::{datum::Datum, datum::Key, format::InputFormat};
-use crate::{error::Error, native::raw::RawOutput};
+use super::{
+    datum::{Datum, Key},
+    format::InputFormat,
+    raw::RawOutput,
+};
+use crate::error::Error;
 
 /// One record of the input.
 pub struct Record<'a, I: InputFormat> {

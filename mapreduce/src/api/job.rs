@@ -9,12 +9,14 @@ use super::{
     functions::{
         Combiner, Emitter, Mapper, NextValue, Partitioner, Record, Reducer, Scratch, Values,
     },
+    raw::{RawMapper, RawOutput, RawRecord, RawReducer},
 };
 use crate::{
+    data::{
+        input::record::Rule,
+        shuffle::order::{self, Partition},
+    },
     error::Error,
-    input::record::Rule,
-    native::raw::{RawMapper, RawOutput, RawRecord, RawReducer},
-    shuffle::order::{self, Partition},
 };
 
 type MakeMapper = Arc<dyn Fn(bool) -> Box<dyn RawMapper> + Send + Sync>;

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{
+    election::Urn,
     harness::{self, Counts, Workers, check, submission, until},
     memory::{Memory, Through},
-    urn::Urn,
 };
 
 /// The files of a coordinator that dies in its n-th call, before or after that had its effect. What it wrote, or did to

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use mapreduce::{Cluster, Error, JobSpec, Known, Phase, Summary, Watch, run, streaming_options};
 
 use crate::{
+    election::Urn,
     harness::{Workers, submission},
     memory::Memory,
-    urn::Urn,
 };
 
 /// A cluster whose coordinators are elected, as that of a mount.

@@ -2,18 +2,18 @@
 //! is lost.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod early;
+mod concurrency;
+mod election;
 mod errors;
 mod failover;
 mod harness;
 mod history;
 mod links;
+mod locality;
 mod memory;
-mod near;
 mod outage;
+mod output_conflict;
 mod sharing;
-mod taken;
-mod together;
-mod urn;
+mod slow_start;
 mod user;
 mod wordcount;

@@ -9,10 +9,10 @@ use std::{
 use mapreduce::{Cluster, Files, Known, Phase, Programs, Progress, View, Watch, run};
 
 use crate::{
+    election::Urn,
     failover::{check_once, input, is_over, leftovers, spec},
     harness::{Counts, Workers, check, submission, until},
     memory::{Memory, Through},
-    urn::Urn,
 };
 
 /// What is left of a cluster without any process.

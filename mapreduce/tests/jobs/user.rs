@@ -8,9 +8,9 @@ use mapreduce::{
 };
 
 use crate::{
+    election::Urn,
     harness::{self, Workers, check},
     memory::Memory,
-    urn::Urn,
 };
 
 fn spec(output: &str) -> JobSpec {

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests look at the files themselves")]
 
 mod command;
-mod failing;
+mod failures;
 mod harness;
 mod input;
 mod lab;

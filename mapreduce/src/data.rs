@@ -1,0 +1,6 @@
+//! The data layer: file access, input splits and records, the shuffle formats and counters.
+
+pub(crate) mod counters;
+pub(crate) mod files;
+pub(crate) mod input;
+pub(crate) mod shuffle;

@@ -1,0 +1,4 @@
+//! The read-only status page of a job.
+
+mod html;
+pub(crate) mod server;

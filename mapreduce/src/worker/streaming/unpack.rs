@@ -1,0 +1,128 @@
+//! Archives that are given along with a job, unpacked on the local disk: tar by its program, which undoes every
+//! compression that it knows, zip and jar here. What is in them is not known here.
+
+use std::{
+    io::{self, BufReader, Read, Seek, SeekFrom},
+    path::Path,
+    sync::Arc,
+};
+
+use world::{Disk, Exit, File, OpenMode};
+use zip::ZipArchive;
+
+use crate::{error::Error, worker::task::Bench};
+
+/// What is written at once.
+const PIECE: usize = 256 << 10;
+/// How a zip archive begins: with a file, or with its end if it is empty.
+const ZIP: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
+
+/// Unpacks `packed` into the new directory `to`.
+pub(super) async fn unpack(bench: &Bench, packed: &Path, to: &Path) -> Result<(), Error> {
+    let failed = |error| Error::disk(format!("unpacking {}", packed.display()), error);
+    let (disk, from, dir) = (bench.world.disk.clone(), packed.to_owned(), to.to_owned());
+    let work = move || {
+        disk.create_dir_all(&dir)?;
+        let archive = Archive::open(disk.as_ref(), &from)?;
+        if archive.is_zip()? {
+            unzip(disk.as_ref(), archive, &dir).map(|()| true)
+        } else {
+            Ok(false)
+        }
+    };
+    if bench.world.blocking(work).await.map_err(failed)? {
+        return Ok(());
+    }
+    let command = world::Command {
+        program: "tar".to_owned(),
+        arguments: vec!["-xf".to_owned(), packed.display().to_string()],
+        directory: to.to_owned(),
+        ..world::Command::default()
+    };
+    let mut process = bench.world.tasks.process(&command).map_err(failed)?;
+    drop(process.input.take());
+    match process.wait().await.map_err(failed)? {
+        Exit::Code(0) => Ok(()),
+        end => Err(Error::Spec(format!(
+            "the archive {} cannot be unpacked: tar ended with {end}",
+            packed.display()
+        ))),
+    }
+}
+
+/// A file as its readers want it.
+struct Archive {
+    file: Arc<dyn File>,
+    size: u64,
+    at: u64,
+}
+
+impl Archive {
+    fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let file = disk.open(path, OpenMode::Read)?;
+        Ok(Self { size: file.size()?, file, at: 0 })
+    }
+
+    fn is_zip(&self) -> io::Result<bool> {
+        let mut begin = [0; 4];
+        if self.size < begin.len() as u64 {
+            return Ok(false);
+        }
+        self.file.read_exact_at(&mut begin, 0)?;
+        Ok(ZIP.contains(&&begin[..]))
+    }
+}
+
+impl Read for Archive {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.size.saturating_sub(self.at).min(buffer.len() as u64) as usize;
+        self.file.read_exact_at(&mut buffer[..length], self.at)?;
+        self.at += length as u64;
+        Ok(length)
+    }
+}
+
+impl Seek for Archive {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let at = match to {
+            SeekFrom::Start(at) => Some(at),
+            SeekFrom::End(by) => self.size.checked_add_signed(by),
+            SeekFrom::Current(by) => self.at.checked_add_signed(by),
+        };
+        self.at = at.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.at)
+    }
+}
+
+fn unzip(disk: &dyn Disk, archive: Archive, to: &Path) -> io::Result<()> {
+    let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(io::Error::other)?;
+    let mut piece = vec![0; PIECE];
+    for place in 0..archive.len() {
+        let mut entry = archive.by_index(place).map_err(io::Error::other)?;
+        let outside = || io::Error::other(format!("{:?} leads out of the archive", entry.name()));
+        let path = to.join(entry.enclosed_name().ok_or_else(outside)?);
+        if entry.is_dir() {
+            disk.create_dir_all(&path)?;
+            continue;
+        }
+        disk.create_dir_all(path.parent().unwrap_or(to))?;
+        if entry.is_symlink() {
+            disk.link(Path::new(&io::read_to_string(entry)?), &path)?;
+            continue;
+        }
+        let file = disk.open(&path, OpenMode::Create)?;
+        let mut at = 0;
+        loop {
+            let length = entry.read(&mut piece)?;
+            if length == 0 {
+                break;
+            }
+            file.write_all_at(&piece[..length], at)?;
+            at += length as u64;
+        }
+        if entry.unix_mode().is_some_and(|mode| mode & 0o100 != 0) {
+            disk.make_executable(&path)?;
+        }
+    }
+    Ok(())
+}
