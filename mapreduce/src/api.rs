@@ -16,4 +16,4 @@ pub use functions::{
     Combiner, Emitter, Mapper, NextValue, Partitioner, Record, Reducer, Scratch, Values,
 };
 pub(crate) use job::Combine;
-pub use job::{Definition, Each, Job, Make, Programs, Total};
+pub use job::{IdentityReducer, Job, JobBuilder, JobFactory, JobRegistry, SumReducer};

@@ -11,12 +11,12 @@ mod urls;
 mod vectors;
 mod wordcount;
 
-use crate::api::Programs;
+use crate::api::JobRegistry;
 
-impl Programs {
+impl JobRegistry {
     /// Those that come with Plumeria: `wordcount`, `grep`, `index`, `sort`, `urls`, `links`, `vectors`.
     #[must_use]
-    pub fn shipped() -> Self {
+    pub fn builtin() -> Self {
         Self::default()
             .with("wordcount", frequency::job::<wordcount::Words>)
             .with("grep", grep::job)

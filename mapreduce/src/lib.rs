@@ -11,6 +11,7 @@
 mod api;
 pub mod bug;
 mod builtin;
+mod compat;
 mod coordinator;
 mod data;
 mod error;
@@ -37,25 +38,33 @@ mod proto {
 }
 
 pub use api::{
-    Combiner, Datum, Definition, Delimited, Each, Emitter, Fixed, InputFormat, Job, Key,
-    KeyValueLines, Lines, Make, Mapper, NextValue, OutputFormat, Partitioner, Programs, Raw,
-    Record, Reducer, Scratch, Text, TextLines, Total, Values, WholeFile,
+    Combiner, Datum, Delimited, Emitter, Fixed, IdentityReducer, InputFormat, Job, JobBuilder,
+    JobFactory, JobRegistry, Key, KeyValueLines, Lines, Mapper, NextValue, OutputFormat,
+    Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
-pub use coordinator::job::{Cluster, Crew, Submission, Summary, Upload, Watch, run, upload_path};
+pub use coordinator::job::{
+    Cluster, Submission, Summary, Upload, Watch, WorkerSet, run, upload_path,
+};
 pub use data::counters::Counters;
-pub use data::files::{Files, Line, Stat, User};
-pub use data::input::record::Rule;
+pub use data::files::{DirEntry, Files, Stat, User};
+pub use data::input::record::RecordFormat;
 pub use error::Error;
-pub use local::{LocalFiles, crew, end_of_crew, run_local};
-pub use protocol::election::{Ballots, Candidacy, Orphan, Term};
-pub use protocol::peers::{Peers, Place};
-pub use protocol::progress::{Attempt, Failure, Lost, Phase, Progress, SET_ASIDE, Skip, View};
-pub use protocol::query::{Known, Log, find, history, jobs, kill, logs};
+pub use local::{LocalFiles, check_local_workers, run_local, start_local_workers};
+pub use protocol::election::{Candidacy, Election, Orphan, Term};
+pub use protocol::peers::{Peers, WorkerAddress};
+pub use protocol::progress::{
+    Attempt, EXCLUDED_WORKER_REASON, Failure, JobStatus, LostWorker, Phase, Progress, Skip,
+};
+pub use protocol::query::{JobInfo, Log, find, history, jobs, kill, logs};
 pub use protocol::service::{Server, server};
 pub use protocol::spec::{JobSpec, Program, Shuffle, weight};
 pub use protocol::streaming::{
-    Shipped, Streaming,
-    options::{Give, Options, parse as streaming_options},
+    ShippedFile, Streaming,
+    options::{FileToShip, Options, parse as streaming_options},
 };
-pub use ui::server::Page;
+pub use ui::server::StatusPage;
 pub use worker::{Config, Worker};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the deprecated aliases")]
+pub use compat::*;

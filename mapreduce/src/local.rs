@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use world::{Disk, File, Look, OpenMode, What, World};
 
 use crate::{
-    api::Programs,
+    api::JobRegistry,
     coordinator::job::{self, Cluster, Submission, Summary, Watch},
-    data::files::{Files, Line, Stat},
+    data::files::{DirEntry, Files, Stat},
     error::Error,
-    protocol::peers::{Peers, Place},
+    protocol::peers::{Peers, WorkerAddress},
     worker::{Config, Worker},
 };
 
@@ -43,17 +43,17 @@ pub async fn run_local(
         ballots: None,
     };
     let programs = submission.programs.clone();
-    let workers = crew(world, &cluster, (scratch, workers), programs).await?;
+    let workers = start_local_workers(world, &cluster, (scratch, workers), programs).await?;
     let places: Vec<_> = workers.iter().map(|worker| worker.place().clone()).collect();
     let done = job::run(world, &cluster, &places, submission, watch).await;
-    end_of_crew(done, &workers, watch)
+    check_local_workers(done, &workers, watch)
 }
 
 /// What became of a job with workers of this process: whether they have left because its functions never returned.
 ///
 /// # Errors
 /// Those of the job.
-pub fn end_of_crew(
+pub fn check_local_workers(
     done: Result<Summary, Error>,
     crew: &[Arc<Worker>],
     watch: &Watch,
@@ -71,18 +71,18 @@ pub fn end_of_crew(
 ///
 /// # Errors
 /// As for [`Worker::open`].
-pub async fn crew(
+pub async fn start_local_workers(
     world: &World,
     cluster: &Cluster,
     (scratch, count): (&Path, u32),
-    programs: Programs,
+    programs: JobRegistry,
 ) -> Result<Vec<Arc<Worker>>, Error> {
     let mut workers = Vec::new();
     for number in 0..count {
         let name = format!("worker-{number}");
         let config = Config {
             dir: scratch.join(&name),
-            place: Place(name),
+            place: WorkerAddress(name),
             slots: 1,
             memory: MEMORY,
             programs: programs.clone(),
@@ -175,7 +175,7 @@ impl Files for LocalFiles {
         .await
     }
 
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         self.on_disk(move |disk, names| {
             use std::os::unix::ffi::OsStrExt as _;
             let directory = names.lock().path(directory)?;
@@ -189,7 +189,7 @@ impl Files for LocalFiles {
                     }
                 };
                 let name = path.file_name().map(|name| Bytes::copy_from_slice(name.as_bytes()));
-                lines.push(Line { name: name.unwrap_or_default(), stat });
+                lines.push(DirEntry { name: name.unwrap_or_default(), stat });
             }
             Ok(lines)
         })

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use world::World;
 
 use crate::{
-    api::Programs,
+    api::JobRegistry,
     coordinator::{
         failover::standby::{Followed, Standbys},
         job::Cluster,
@@ -33,8 +33,8 @@ use crate::{
     protocol::{
         election::Term,
         history::History,
-        peers::Place,
-        query::Known,
+        peers::WorkerAddress,
+        query::JobInfo,
         service::Service,
         spec::{JobSpec, Program},
     },
@@ -58,7 +58,7 @@ const NOTE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where others reach it.
-    pub place: Place,
+    pub place: WorkerAddress,
     /// A directory of its own for map output; what is in it of an earlier worker is removed.
     pub dir: PathBuf,
     /// Attempts at once.
@@ -66,7 +66,7 @@ pub struct Config {
     /// Memory of one attempt for its table or its fetched parts; beyond it, the local disk is used.
     pub memory: u64,
     /// The native jobs that it can run.
-    pub programs: Programs,
+    pub programs: JobRegistry,
 }
 
 /// A worker. It serves its own process through [`crate::Peers`], others once [`crate::server`] is on a listener.
@@ -120,7 +120,7 @@ impl Worker {
 
     /// Where others reach it.
     #[must_use]
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &WorkerAddress {
         &self.config.place
     }
 
@@ -129,7 +129,7 @@ impl Worker {
     /// and its process end, because nobody knows what became of its memory.
     ///
     /// [leave]: Self::leave
-    pub fn damaged(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_crash(&self) -> impl Future<Output = ()> + Send + use<> {
         let damage = self.damage.clone();
         async move { damage.notified().await }
     }
@@ -139,7 +139,7 @@ impl Worker {
     /// job has needed this worker for half a minute. It should [leave] then.
     ///
     /// [leave]: Self::leave
-    pub fn clogged(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_hung_threads(&self) -> impl Future<Output = ()> + Send + use<> {
         abandoned::clogged(self.world.clone(), self.left.clone(), self.store.clone())
     }
 
@@ -183,7 +183,7 @@ impl Worker {
         let native = match &spec.program {
             Program::Streaming(_) => None,
             Program::Native { name, arguments } => {
-                Some(self.config.programs.make(name, arguments)?)
+                Some(self.config.programs.build(name, arguments)?)
             }
         };
         let store = self.admit(job, term)?;
@@ -382,7 +382,7 @@ impl Service for Worker {
     }
 
     async fn kill(&self, job: u64) -> Result<bool, Error> {
-        let known = self.store.rows().into_iter().find(|row| row.job == job).map(Known::from);
+        let known = self.store.rows().into_iter().find(|row| row.job == job).map(JobInfo::from);
         if let (Some(known), Some(_)) = (known, &self.cluster.ballots) {
             let output = &known.view.output;
             // Whoever goes on with the job when all are lost that hear of it here finds it there.
@@ -415,12 +415,12 @@ mod tests {
 
     use super::{Config, Worker};
     use crate::{
-        api::Programs,
+        api::JobRegistry,
         coordinator::job::Cluster,
         local::LocalFiles,
         proto::{FeedRequest, ReduceReply, ReduceRequest, Source},
         protocol::{
-            peers::{Peers, Place},
+            peers::{Peers, WorkerAddress},
             service::Service as _,
             spec::JobSpec,
         },
@@ -434,8 +434,8 @@ mod tests {
         let world = World::real();
         let files = Arc::new(LocalFiles::new(&world));
         let cluster = Cluster { files, peers: Peers::new(&world, None), ballots: None };
-        let place = Place("w".to_owned());
-        let (programs, dir) = (Programs::shipped(), dir.to_owned());
+        let place = WorkerAddress("w".to_owned());
+        let (programs, dir) = (JobRegistry::builtin(), dir.to_owned());
         let config = Config { place, dir, slots: 1, memory: 1 << 20, programs };
         let worker = Worker::open(&world, &cluster, config).await.unwrap();
         let mut sources = Vec::new();

@@ -3,9 +3,9 @@
 #![expect(clippy::disallowed_methods, reason = "tests look at the files themselves")]
 
 use mapreduce::{
-    Each, Emitter, Error, Fixed, InputFormat, Job, JobSpec, KeyValueLines, Mapper, OutputFormat,
-    Partitioner, Program, Programs, Record, Reducer, Rule, Submission, Summary, Text, TextLines,
-    Values, Watch, WholeFile, run_local,
+    Emitter, Error, Fixed, IdentityReducer, InputFormat, Job, JobRegistry, JobSpec, KeyValueLines,
+    Mapper, OutputFormat, Partitioner, Program, Record, RecordFormat, Reducer, Submission, Summary,
+    Text, TextLines, Values, Watch, WholeFile, run_local,
 };
 use std::{
     sync::{
@@ -37,7 +37,7 @@ fn run(
         ..JobSpec::default()
     };
     change(&mut spec);
-    let programs = Programs::default().with("mine", make);
+    let programs = JobRegistry::default().with("mine", make);
     let submission = Submission { spec, uploads: Vec::new(), programs };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let scratch = dir.path().join("scratch");
@@ -81,7 +81,7 @@ impl Partitioner<(Text, i64)> for ByLength {
 
 fn temperatures(arguments: &[String]) -> Result<Job, Error> {
     assert_eq!(arguments, ["7"]);
-    Ok(Job::of(Temperatures, Each::default()).partition(ByLength).into())
+    Ok(Job::builder(Temperatures, IdentityReducer::default()).partition(ByLength).into())
 }
 
 const MEASURED: &[u8] = b"ab\t5\nabc\t-3\nab\t-20\nabc\t0\nab\t10\n";
@@ -129,7 +129,7 @@ impl Mapper for Struck {
 
 #[test]
 fn a_record_that_strikes_the_function_by_a_signal_is_named_and_left_out() {
-    let make = |_: &[String]| Ok(Job::of(Struck, Each::default()).into());
+    let make = |_: &[String]| Ok(Job::builder(Struck, IdentityReducer::default()).into());
     // More than the queues to the function take: whoever fills them must not wait for it.
     let rest = "line\n".repeat(4 << 20);
     for (what, signal) in [("abort", "SIGABRT"), ("recursion", "SIGSEGV")] {
@@ -208,7 +208,7 @@ fn a_function_that_never_returns_fails_its_attempt_and_its_record_or_key_is_left
         let make = move |_: &[String]| {
             let (combine, reduce) =
                 (Passes(Endless(function), "combine"), Passes(Endless(function), "reduce"));
-            Ok(Job::of(Endless(function), reduce).combine(combine).into())
+            Ok(Job::builder(Endless(function), reduce).combine(combine).into())
         };
         let change = |(skip, attempts)| {
             move |spec: &mut JobSpec| {
@@ -258,7 +258,7 @@ impl Reducer for Worsens {
 #[test]
 fn a_backup_does_not_run_into_a_key_that_is_left_out_by_now() {
     let reducer = Worsens::default();
-    let make = move |_: &[String]| Ok(Job::of(Endless("reduce"), reducer.clone()).into());
+    let make = move |_: &[String]| Ok(Job::builder(Endless("reduce"), reducer.clone()).into());
     let change = |spec: &mut JobSpec| {
         (spec.timeout, spec.skip_groups) = (Duration::from_secs(3), 1);
     };
@@ -276,14 +276,18 @@ impl Partitioner<(Text, i64)> for Wrong {
 
 #[test]
 fn a_partition_that_there_is_not_is_an_error_and_no_damage() {
-    let make = |_: &[String]| Ok(Job::of(Temperatures, Each::default()).partition(Wrong).into());
+    let make = |_: &[String]| {
+        Ok(Job::builder(Temperatures, IdentityReducer::default()).partition(Wrong).into())
+    };
     let error = run(make, &[("a", MEASURED)], |_| {}).unwrap_err().to_string();
     assert!(error.contains("chose partition 2"), "{error}");
 }
 
 #[test]
 fn the_parts_of_a_job_in_total_order_are_one_sorted_whole() {
-    let make = |_: &[String]| Ok(Job::of(Temperatures, Each::default()).total_order().into());
+    let make = |_: &[String]| {
+        Ok(Job::builder(Temperatures, IdentityReducer::default()).total_order().into())
+    };
     let lines: String =
         (0..4000_i64).map(|n| format!("x\t{}\n", (n * 7919 % 4001) - 2000)).collect();
     let change = |spec: &mut JobSpec| {
@@ -331,12 +335,13 @@ fn shown<I: InputFormat + Clone>(
     content: &[u8],
     format: OutputFormat,
 ) -> Result<String, Error> {
-    let make =
-        move |_: &[String]| Ok(Job::of(Shown(show, 0), Each::default()).output(format).into());
-    let rule = make(&[]).map(|job: Job| job.rule())?;
+    let make = move |_: &[String]| {
+        Ok(Job::builder(Shown(show, 0), IdentityReducer::default()).output(format).into())
+    };
+    let rule = make(&[]).map(|job: Job| job.record_format())?;
     let change = |spec: &mut JobSpec| {
         spec.reduces = 0;
-        spec.records = rule.unwrap_or(Rule::Lines);
+        spec.records = rule.unwrap_or(RecordFormat::Lines);
     };
     let (summary, parts) = run(make, &[("a", content)], change)?;
     assert_eq!(
@@ -397,8 +402,8 @@ impl Reducer for Largest {
 #[test]
 fn a_combiner_makes_fewer_records_of_the_same_result() {
     let mapper = || Shown::<TextLines>(|text, record| text.push_str(record.data), 0);
-    let plain = move |_: &[String]| Ok(Job::of(mapper(), Largest).into());
-    let combined = move |_: &[String]| Ok(Job::of(mapper(), Largest).combine(Largest).into());
+    let plain = move |_: &[String]| Ok(Job::builder(mapper(), Largest).into());
+    let combined = move |_: &[String]| Ok(Job::builder(mapper(), Largest).combine(Largest).into());
     let input = [("a", "x\ny\n".repeat(500).into_bytes())];
     let input: Vec<_> = input.iter().map(|(name, text)| (*name, text.as_slice())).collect();
     let (all, expected) = run(plain, &input, |_| {}).unwrap();
@@ -440,7 +445,7 @@ const BAD_KEYS: [(&str, &str); 3] =
 
 fn picky(_: &[String]) -> Result<Job, Error> {
     let lines = Shown::<TextLines>(|text, record| text.push_str(record.data), 0);
-    Ok(Job::of(lines, Picky).into())
+    Ok(Job::builder(lines, Picky).into())
 }
 
 #[test]
@@ -462,7 +467,7 @@ fn keys_on_which_two_reduces_failed_are_left_out_and_named_if_the_job_allows() {
     let counted = ["Reduce skipped groups", "Reduce skipped records", "Reduce input groups"];
     assert_eq!(counted.map(|name| summary.counters.framework(name)), [3, 4, 3]);
     assert_eq!(summary.failures, 6);
-    let skips = summary.skips.iter().map(|skip| (skip.task.as_str(), skip.what()));
+    let skips = summary.skips.iter().map(|skip| (skip.task.as_str(), skip.describe()));
     let groups = ["group 0", "group 3", "group 4"].map(|group| ("reduce 0", group.to_owned()));
     assert!(skips.eq(groups), "{:?}", summary.skips);
     for (skip, (word, reason)) in summary.skips.iter().zip(BAD_KEYS) {

@@ -1,7 +1,7 @@
 //! Input formats: what a record is and how a mapper sees it. Output formats: what stands between the keys, values and
 //! records of the output. What is done with the records is not known here.
 
-use crate::{data::input::record::Rule, error::Error};
+use crate::{data::input::record::RecordFormat, error::Error};
 
 /// How the input is cut into records, and what a mapper gets of each.
 pub trait InputFormat: 'static {
@@ -9,7 +9,7 @@ pub trait InputFormat: 'static {
     type Ref<'a>: Copy;
 
     /// How the input is cut; none: as the job is submitted, else into lines.
-    fn rule() -> Option<Rule>;
+    fn rule() -> Option<RecordFormat>;
 
     /// A record.
     ///
@@ -25,7 +25,7 @@ pub struct Lines;
 impl InputFormat for Lines {
     type Ref<'a> = &'a [u8];
 
-    fn rule() -> Option<Rule> {
+    fn rule() -> Option<RecordFormat> {
         None
     }
 
@@ -41,8 +41,8 @@ pub struct TextLines;
 impl InputFormat for TextLines {
     type Ref<'a> = &'a str;
 
-    fn rule() -> Option<Rule> {
-        Some(Rule::Lines)
+    fn rule() -> Option<RecordFormat> {
+        Some(RecordFormat::Lines)
     }
 
     fn read(bytes: &[u8]) -> Result<&str, Error> {
@@ -57,8 +57,8 @@ pub struct KeyValueLines;
 impl InputFormat for KeyValueLines {
     type Ref<'a> = (&'a [u8], &'a [u8]);
 
-    fn rule() -> Option<Rule> {
-        Some(Rule::Lines)
+    fn rule() -> Option<RecordFormat> {
+        Some(RecordFormat::Lines)
     }
 
     fn read(bytes: &[u8]) -> Result<(&[u8], &[u8]), Error> {
@@ -74,8 +74,8 @@ pub struct Fixed<const N: usize>;
 impl<const N: usize> InputFormat for Fixed<N> {
     type Ref<'a> = &'a [u8; N];
 
-    fn rule() -> Option<Rule> {
-        Some(Rule::Fixed(N as u64))
+    fn rule() -> Option<RecordFormat> {
+        Some(RecordFormat::Fixed(N as u64))
     }
 
     fn read(bytes: &[u8]) -> Result<&[u8; N], Error> {
@@ -91,8 +91,8 @@ pub struct WholeFile;
 impl InputFormat for WholeFile {
     type Ref<'a> = &'a [u8];
 
-    fn rule() -> Option<Rule> {
-        Some(Rule::Whole)
+    fn rule() -> Option<RecordFormat> {
+        Some(RecordFormat::Whole)
     }
 
     fn read(bytes: &[u8]) -> Result<&[u8], Error> {

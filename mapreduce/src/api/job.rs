@@ -1,4 +1,4 @@
-//! A job made of typed functions, and how these are called with bytes. Which workers know it is in [`Programs`]; what
+//! A job made of typed functions, and how these are called with bytes. Which workers know it is in [`JobRegistry`]; what
 //! it is run on is not known here.
 
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     data::{
-        input::record::Rule,
+        input::record::RecordFormat,
         shuffle::order::{self, Partition},
     },
     error::Error,
@@ -43,18 +43,18 @@ pub struct Job {
     /// The partitions shall be ranges of keys, so that the parts of the output are in total order.
     pub(crate) total_order: bool,
     pub(crate) format: OutputFormat,
-    pub(crate) rule: Option<Rule>,
+    pub(crate) rule: Option<RecordFormat>,
 }
 
 /// A job whose keys are `K` and whose values are `V` between maps and reduces.
-pub struct Definition<K, V> {
+pub struct JobBuilder<K, V> {
     job: Job,
     kinds: PhantomData<fn() -> (K, V)>,
 }
 
 impl Job {
     /// Maps with clones of `mapper`, reduces with clones of `reducer`.
-    pub fn of<M, R>(mapper: M, reducer: R) -> Definition<M::Key, M::Value>
+    pub fn builder<M, R>(mapper: M, reducer: R) -> JobBuilder<M::Key, M::Value>
     where
         M: Mapper + Clone + Sync + 'static,
         R: Reducer<Key = M::Key, Value = M::Value> + Clone + Sync + 'static,
@@ -72,17 +72,17 @@ impl Job {
             format: OutputFormat::LINES,
             rule: M::Input::rule(),
         };
-        Definition { job, kinds: PhantomData }
+        JobBuilder { job, kinds: PhantomData }
     }
 
     /// How its input is cut, if that is not for the submitter to say.
     #[must_use]
-    pub fn rule(&self) -> Option<Rule> {
+    pub fn record_format(&self) -> Option<RecordFormat> {
         self.rule.clone()
     }
 }
 
-impl<K: Key, V: Datum> Definition<K, V> {
+impl<K: Key, V: Datum> JobBuilder<K, V> {
     /// Combines with clones of `combiner`.
     #[must_use]
     pub fn combine<C>(mut self, combiner: C) -> Self
@@ -116,17 +116,17 @@ impl<K: Key, V: Datum> Definition<K, V> {
     }
 }
 
-impl<K: Key> Definition<K, u64> {
+impl<K: Key> JobBuilder<K, u64> {
     /// Combines by adding up.
     #[must_use]
     pub fn sum(mut self) -> Self {
-        self.job.combine = Combine::Sum(called(Total::<K>::default(), false));
+        self.job.combine = Combine::Sum(called(SumReducer::<K>::default(), false));
         self
     }
 }
 
-impl<K, V> From<Definition<K, V>> for Job {
-    fn from(definition: Definition<K, V>) -> Self {
+impl<K, V> From<JobBuilder<K, V>> for Job {
+    fn from(definition: JobBuilder<K, V>) -> Self {
         definition.job
     }
 }
@@ -148,12 +148,12 @@ macro_rules! stateless {
 
 stateless! {
     /// Adds up the numbers of each key.
-    Total<K>;
+    SumReducer<K>;
     /// Every key and value as they came, in the order of the keys.
-    Each<K, V>;
+    IdentityReducer<K, V>;
 }
 
-impl<K: Key> Reducer for Total<K> {
+impl<K: Key> Reducer for SumReducer<K> {
     type Key = K;
     type Value = u64;
     type OutKey = K;
@@ -173,7 +173,7 @@ impl<K: Key> Reducer for Total<K> {
     }
 }
 
-impl<K: Key, V: Datum> Reducer for Each<K, V> {
+impl<K: Key, V: Datum> Reducer for IdentityReducer<K, V> {
     type Key = K;
     type Value = V;
     type OutKey = K;
@@ -257,21 +257,21 @@ impl<K: Key, P: Partitioner<K>> Partition for Spread<P, K> {
 }
 
 /// Makes a job of the arguments that it was submitted with.
-pub type Make = Arc<dyn Fn(&[String]) -> Result<Job, Error> + Send + Sync>;
+pub type JobFactory = Arc<dyn Fn(&[String]) -> Result<Job, Error> + Send + Sync>;
 
 /// The native jobs that a worker knows, by name. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Programs {
-    jobs: Arc<BTreeMap<String, Make>>,
+pub struct JobRegistry {
+    jobs: Arc<BTreeMap<String, JobFactory>>,
 }
 
-impl std::fmt::Debug for Programs {
+impl std::fmt::Debug for JobRegistry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.jobs.keys()).finish()
     }
 }
 
-impl Programs {
+impl JobRegistry {
     /// These and one more.
     #[must_use]
     pub fn with(
@@ -293,7 +293,7 @@ impl Programs {
     ///
     /// # Errors
     /// [`Error::NoProgram`], or that the arguments make no sense.
-    pub fn make(&self, name: &str, arguments: &[String]) -> Result<Job, Error> {
+    pub fn build(&self, name: &str, arguments: &[String]) -> Result<Job, Error> {
         let known = || self.names().collect::<Vec<_>>().join(", ");
         let make = self.jobs.get(name);
         let make =

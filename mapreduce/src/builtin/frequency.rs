@@ -4,7 +4,7 @@
 use std::marker::PhantomData;
 
 use crate::{
-    api::{Emitter, Job, Lines, Mapper, Raw, Record, Total},
+    api::{Emitter, Job, Lines, Mapper, Raw, Record, SumReducer},
     error::Error,
 };
 
@@ -63,5 +63,5 @@ impl<T: Things> Mapper for Map<T> {
 /// The job that counts them; it takes no arguments.
 pub(super) fn job<T: Things>(_: &[String]) -> Result<Job, Error> {
     let map = Map::<T> { found: 0, without: 0, things: PhantomData };
-    Ok(Job::of(map, Total::default()).sum().into())
+    Ok(Job::builder(map, SumReducer::default()).sum().into())
 }

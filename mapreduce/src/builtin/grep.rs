@@ -4,7 +4,7 @@
 use memchr::memmem::Finder;
 
 use crate::{
-    api::{Each, Emitter, Job, Lines, Mapper, Raw, Record},
+    api::{Emitter, IdentityReducer, Job, Lines, Mapper, Raw, Record},
     error::Error,
 };
 
@@ -42,5 +42,5 @@ pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
         return Err(Error::Spec("grep takes one pattern".to_owned()));
     };
     let finder = Finder::new(pattern.as_bytes()).into_owned();
-    Ok(Job::of(Map { finder, matches: 0 }, Each::default()).into())
+    Ok(Job::builder(Map { finder, matches: 0 }, IdentityReducer::default()).into())
 }

@@ -42,5 +42,5 @@ impl Mapper for Map {
 }
 
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::of(Map::default(), Distinct::Listed).combine(Distinct::Once).into())
+    Ok(Job::builder(Map::default(), Distinct::Listed).combine(Distinct::Once).into())
 }

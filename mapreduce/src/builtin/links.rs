@@ -51,7 +51,7 @@ impl Mapper for Map {
 
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
     let finder = Finder::new("href").into_owned();
-    Ok(Job::of(Map { finder, links: 0 }, Distinct::Listed).combine(Distinct::Once).into())
+    Ok(Job::builder(Map { finder, links: 0 }, Distinct::Listed).combine(Distinct::Once).into())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! fixed length.
 
 use crate::{
-    api::{Each, Emitter, Job, Lines, Mapper, OutputFormat, Raw, Record},
+    api::{Emitter, IdentityReducer, Job, Lines, Mapper, OutputFormat, Raw, Record},
     error::Error,
 };
 
@@ -39,5 +39,5 @@ pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     // Key and rest are put together again as they were.
     let end: &[u8] = if is_fixed { b"" } else { b"\n" };
     let format = OutputFormat { end, ..OutputFormat::RECORDS };
-    Ok(Job::of(Map { key }, Each::default()).total_order().output(format).into())
+    Ok(Job::builder(Map { key }, IdentityReducer::default()).total_order().output(format).into())
 }

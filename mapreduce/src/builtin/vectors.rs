@@ -123,7 +123,7 @@ pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     };
     let terms = terms.ok_or_else(|| Error::Spec("the number of terms is none".to_owned()))?;
     let vector = Vector { terms, host: None, best: BinaryHeap::new() };
-    Ok(Job::of(Map::default(), vector).sum().partition(ByHost).into())
+    Ok(Job::builder(Map::default(), vector).sum().partition(ByHost).into())
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use super::{
     scheduler::Event,
 };
 use crate::{
-    api::Programs,
+    api::JobRegistry,
     data::{
         counters::Counters,
         files::{
@@ -36,9 +36,9 @@ use crate::{
     },
     error::Error,
     protocol::{
-        election::{Ballots, Candidacy, Term},
-        peers::{Peers, Place},
-        progress::{Phase, Progress, Skip, View},
+        election::{Candidacy, Election, Term},
+        peers::{Peers, WorkerAddress},
+        progress::{JobStatus, Phase, Progress, Skip},
         spec::{JobSpec, Program},
     },
 };
@@ -62,7 +62,7 @@ pub struct Submission {
     /// What its tasks need besides.
     pub uploads: Vec<Upload>,
     /// The native jobs that are known.
-    pub programs: Programs,
+    pub programs: JobRegistry,
 }
 
 /// What coordinators and workers reach. Cheap to clone.
@@ -73,18 +73,18 @@ pub struct Cluster {
     /// The workers that can be reached from here.
     pub peers: Peers,
     /// Where the coordinators of jobs are elected; none: a job ends with the process that submitted it.
-    pub ballots: Option<Arc<dyn Ballots>>,
+    pub ballots: Option<Arc<dyn Election>>,
 }
 
 /// Who works for a job.
 #[derive(Clone)]
-pub struct Crew {
+pub struct WorkerSet {
     /// The job's number.
     pub job: u64,
     /// How its workers are reached.
     pub peers: Peers,
     /// Where they are.
-    pub workers: Vec<Place>,
+    pub workers: Vec<WorkerAddress>,
 }
 
 /// Who watches a job.
@@ -93,9 +93,9 @@ pub struct Watch {
     /// How far it is, for a line.
     pub progress: watch::Sender<Progress>,
     /// More of it, for a page.
-    pub page: watch::Sender<View>,
+    pub page: watch::Sender<JobStatus>,
     /// Who can be asked for more still, once it has begun.
-    pub crew: watch::Sender<Option<Crew>>,
+    pub crew: watch::Sender<Option<WorkerSet>>,
 }
 
 /// Where a job's description says that an [`Upload`] lies; the job gives it a place of its own below its output directory.
@@ -131,7 +131,7 @@ pub struct Summary {
 pub async fn run(
     world: &World,
     cluster: &Cluster,
-    workers: &[Place],
+    workers: &[WorkerAddress],
     submission: Submission,
     watch: &Watch,
 ) -> Result<Summary, Error> {
@@ -151,7 +151,7 @@ pub async fn run(
     Machines::of(workers).find(files.as_ref(), &mut splits).await?;
     let id = world.dice.roll();
     output::place_uploads(&mut spec, id);
-    let crew = Crew { job: id, peers: cluster.peers.clone(), workers: workers.to_vec() };
+    let crew = WorkerSet { job: id, peers: cluster.peers.clone(), workers: workers.to_vec() };
     watch.crew.send_replace(Some(crew));
     let candidacy = match &cluster.ballots {
         Some(ballots) => {
@@ -286,7 +286,7 @@ async fn lead(
 async fn plan(
     files: &dyn Files,
     spec: &mut JobSpec,
-    (programs, workers): (&Programs, usize),
+    (programs, workers): (&JobRegistry, usize),
 ) -> Result<Vec<Split>, Error> {
     let choice = Choice { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
     let input = plan::input_files(files, &spec.inputs, choice).await?;
@@ -305,7 +305,7 @@ async fn plan(
     let cutting = Cutting { target, rule: spec.records.clone(), together: spec.together };
     let splits = plan::splits(&input, &cutting);
     if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
-        let job = programs.make(name, arguments)?;
+        let job = programs.build(name, arguments)?;
         spec.shuffle = sample::ranges(files, &job, spec, &splits).await?;
     }
     Ok(splits)

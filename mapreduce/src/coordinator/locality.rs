@@ -8,15 +8,15 @@ use super::scheduler::NodeNo;
 use crate::{
     data::{files::Files, input::plan::Split},
     error::Error,
-    protocol::peers::Place,
+    protocol::peers::WorkerAddress,
 };
 
 /// The machines that workers are on, in the order of their names: each has its place there as number.
 pub(crate) struct Machines(Vec<String>);
 
 impl Machines {
-    pub(crate) fn of(workers: &[Place]) -> Self {
-        let mut hosts: Vec<_> = workers.iter().map(Place::host).collect();
+    pub(crate) fn of(workers: &[WorkerAddress]) -> Self {
+        let mut hosts: Vec<_> = workers.iter().map(WorkerAddress::host).collect();
         hosts.sort_unstable();
         hosts.dedup();
         Self(hosts)
@@ -32,7 +32,7 @@ impl Machines {
     }
 
     /// The machine that a worker is on.
-    pub(crate) fn at(&self, worker: &Place) -> Option<NodeNo> {
+    pub(crate) fn at(&self, worker: &WorkerAddress) -> Option<NodeNo> {
         self.number(&worker.host())
     }
 

@@ -16,7 +16,7 @@ use crate::{
         input::plan::Split,
     },
     protocol::{
-        progress::{Failure, Lost, Skip},
+        progress::{Failure, LostWorker, Skip},
         spec::JobSpec,
     },
 };
@@ -50,7 +50,7 @@ pub(crate) struct Machine {
     /// All of them together.
     counted: Counters,
     failures: VecDeque<Failure>,
-    lost: VecDeque<Lost>,
+    lost: VecDeque<LostWorker>,
     /// Records and key groups that are left out, by task and number, and why.
     skips: BTreeMap<(Task, u64), String>,
     /// Of all effects so far.
@@ -114,7 +114,7 @@ impl Machine {
             let attempt = |(task, attempt): (Task, u32)| format!("{task} attempt {attempt}");
             let attempts = attempts.into_iter().map(attempt).collect();
             let worker = self.place(worker);
-            remember(&mut self.lost, Lost { worker, how: how.to_owned(), attempts });
+            remember(&mut self.lost, LostWorker { worker, how: how.to_owned(), attempts });
         }
         if let Some((task, record, reason)) = bad
             && self.skips.len() < SKIPS
@@ -197,7 +197,7 @@ impl Machine {
     }
 
     /// The latest workers that were lost.
-    pub(crate) fn lost(&self) -> impl Iterator<Item = &Lost> {
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &LostWorker> {
         self.lost.iter()
     }
 

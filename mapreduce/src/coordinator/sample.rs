@@ -21,7 +21,7 @@ use crate::{
         input::{
             bzip2::Blocks,
             plan::{Compressed, Split},
-            record::{Cutter, Rule},
+            record::{Cutter, RecordFormat},
         },
     },
     error::Error,
@@ -93,7 +93,7 @@ pub(crate) async fn ranges(
         let parts = parts?;
         let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
         let mut cutter = match (&spec.records, Compressed::of(&piece.path)) {
-            (Rule::Whole, _) => Cutter::new(&Rule::Whole, 0, 0),
+            (RecordFormat::Whole, _) => Cutter::new(&RecordFormat::Whole, 0, 0),
             (rule, Compressed::No) => Cutter::new(rule, piece.offset, piece.offset + length),
             (rule, _) => Cutter::new(rule, piece.offset.min(1), u64::MAX),
         };

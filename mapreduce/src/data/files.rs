@@ -24,7 +24,7 @@ pub struct Stat {
 
 /// One line of a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct DirEntry {
     /// The name.
     pub name: Bytes,
     /// What it leads to.
@@ -37,7 +37,7 @@ pub trait Files: Send + Sync {
     /// What a path leads to, if anything.
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error>;
     /// The names in a directory, without `.` and `..`, with sizes.
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error>;
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error>;
     /// Where a symbolic link leads; only asked of what [`Files::stat`] or [`Files::list`] said to be one.
     async fn read_link(&self, _ino: InodeNo) -> Result<Bytes, fs::Error> {
         Err(fs::Error::Invalid)
@@ -101,7 +101,7 @@ impl Files for Fs {
         }
     }
 
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         let mut lines = Vec::new();
         let mut cookie = 0;
         loop {
@@ -121,7 +121,7 @@ impl Files for Fs {
                     _ => 0,
                 };
                 let stat = Stat { ino: entry.ino, kind: entry.kind, size };
-                lines.push(Line { name: entry.name, stat });
+                lines.push(DirEntry { name: entry.name, stat });
             }
         }
     }

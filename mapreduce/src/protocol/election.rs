@@ -10,7 +10,7 @@ use lockservice::{
     Registry,
     registry::{
         Make, NodePath, Refusal,
-        recipes::{Candidate, Election},
+        recipes::{self, Candidate},
     },
 };
 
@@ -46,7 +46,7 @@ pub struct Orphan {
 
 /// Where the coordinators of jobs are elected.
 #[async_trait]
-pub trait Ballots: Send + Sync {
+pub trait Election: Send + Sync {
     /// Stands for the lead of a job with this output directory; `name` is for people.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ fn path(text: &str) -> Result<NodePath, Error> {
 }
 
 #[async_trait]
-impl Ballots for Registry {
+impl Election for Registry {
     async fn stand(&self, job: u64, name: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
         let (root, node) = (path(ROOT)?, path(&format!("{ROOT}/{job:016x}"))?);
         self.ensure(&root).await.map_err(|error| failed(&error))?;
@@ -97,7 +97,7 @@ impl Ballots for Registry {
             Ok(_) | Err(lockservice::Error::Node { why: Refusal::Exists, .. }) => {}
             Err(error) => return Err(failed(&error)),
         }
-        let election = Election::new(self, node.clone());
+        let election = recipes::Election::new(self, node.clone());
         let candidate =
             election.stand(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
         Ok(Box::new(Standing { registry: self.clone(), node, candidate }))
@@ -170,7 +170,7 @@ mod tests {
     use lockservice::{Clerk, Locks as _, Registry, clerk::Nothing, local::LocalLocks};
     use world::World;
 
-    use super::{Ballots as _, Orphan, Term};
+    use super::{Election as _, Orphan, Term};
 
     async fn join(locks: &LocalLocks, owner: &str) -> (Arc<Clerk>, Registry) {
         let clerk = locks.open(owner).await.unwrap();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fs::{InodeNo, Kind};
 use world::{Wall, World};
 
-use super::progress::View;
+use super::progress::JobStatus;
 use crate::{
     data::{
         counters::Counters,
@@ -88,7 +88,7 @@ impl History {
     }
 
     /// The last account of a job that is over.
-    pub(crate) async fn find(&self, job: u64) -> Result<Option<View>, fs::Error> {
+    pub(crate) async fn find(&self, job: u64) -> Result<Option<JobStatus>, fs::Error> {
         let known = self.known().await?.into_iter().rev().find(|one| one.1 == job);
         let Some((.., stat)) = known else { return Ok(None) };
         Ok(serde_json::from_slice(&self.read(stat, VIEW).await?).ok())
@@ -156,8 +156,8 @@ impl History {
 }
 
 /// A job's account of itself, as workers take it and as it is kept. One that is too long loses what people miss least.
-pub(crate) fn account(view: &View) -> Vec<u8> {
-    let encode = |view: &View| serde_json::to_vec(view).unwrap_or_default();
+pub(crate) fn account(view: &JobStatus) -> Vec<u8> {
+    let encode = |view: &JobStatus| serde_json::to_vec(view).unwrap_or_default();
     let mut text = encode(view);
     if text.len() as u64 <= VIEW {
         return text;
@@ -192,13 +192,13 @@ fn millis(wall: Wall) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{VIEW, account};
-    use crate::protocol::progress::{Attempt, Failure, Skip, View};
+    use crate::protocol::progress::{Attempt, Failure, JobStatus, Skip};
 
     #[test]
     fn the_account_of_a_job_is_never_longer_than_what_is_taken() {
         let long = |length: usize| "\u{1}".repeat(length);
         let view = |skip: usize, other: usize| {
-            let mut view = View { id: "1".to_owned(), ..View::default() };
+            let mut view = JobStatus { id: "1".to_owned(), ..JobStatus::default() };
             let skip =
                 Skip { task: "map 1".to_owned(), group: false, record: 1, reason: long(skip) };
             view.skips = vec![skip; 1000];
@@ -210,10 +210,10 @@ mod tests {
         for (skip, other) in [(0, 0), (1000, 0), (1000, 2000), (0, 5000)] {
             let text = account(&view(skip, other));
             assert!(text.len() as u64 <= VIEW, "{skip} {other}: {}", text.len());
-            let told: View = serde_json::from_slice(&text).unwrap();
+            let told: JobStatus = serde_json::from_slice(&text).unwrap();
             assert_eq!((told.id.as_str(), told.skips.len()), ("1", 1000));
         }
         let small = view(10, 10);
-        assert_eq!(serde_json::from_slice::<View>(&account(&small)).unwrap(), small);
+        assert_eq!(serde_json::from_slice::<JobStatus>(&account(&small)).unwrap(), small);
     }
 }

@@ -15,22 +15,22 @@ use crate::{error::Error, worker::Worker};
 
 /// Where a worker is: an address (`unix:/...` or `host:port`), or a name within its process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(pub String);
+pub struct WorkerAddress(pub String);
 
-impl fmt::Display for Place {
+impl fmt::Display for WorkerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl Place {
+impl WorkerAddress {
     /// The machine that it is on; a name within a process stands for itself.
     pub(crate) fn host(&self) -> String {
         self.0.parse::<Address>().map_or_else(|_| self.0.clone(), |address| address.host())
     }
 }
 
-impl From<&Address> for Place {
+impl From<&Address> for WorkerAddress {
     fn from(address: &Address) -> Self {
         Self(address.to_string())
     }
@@ -45,8 +45,8 @@ pub struct Peers {
 struct Inner {
     world: World,
     me: Option<wire::Identity>,
-    here: Mutex<BTreeMap<Place, Weak<Worker>>>,
-    clients: Mutex<BTreeMap<Place, Arc<Client>>>,
+    here: Mutex<BTreeMap<WorkerAddress, Weak<Worker>>>,
+    clients: Mutex<BTreeMap<WorkerAddress, Arc<Client>>>,
 }
 
 impl Peers {
@@ -58,11 +58,11 @@ impl Peers {
         Self { inner: Arc::new(inner) }
     }
 
-    pub(crate) fn add(&self, place: &Place, worker: &Arc<Worker>) {
+    pub(crate) fn add(&self, place: &WorkerAddress, worker: &Arc<Worker>) {
         self.inner.here.lock().insert(place.clone(), Arc::downgrade(worker));
     }
 
-    pub(crate) fn get(&self, place: &Place) -> Result<Arc<dyn Service>, Error> {
+    pub(crate) fn get(&self, place: &WorkerAddress) -> Result<Arc<dyn Service>, Error> {
         if let Some(worker) = self.inner.here.lock().get(place).and_then(Weak::upgrade) {
             return Ok(worker);
         }

@@ -87,7 +87,7 @@ pub struct Failure {
 
 /// A worker that was lost, or left.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Lost {
+pub struct LostWorker {
     /// Where it was.
     pub worker: String,
     /// How it was lost.
@@ -96,7 +96,7 @@ pub struct Lost {
     pub attempts: Vec<String>,
 }
 
-impl Lost {
+impl LostWorker {
     /// How it was lost, and what it was at.
     #[must_use]
     pub fn reason(&self) -> String {
@@ -124,18 +124,19 @@ pub struct Skip {
 impl Skip {
     /// What it is: `record 7` or `group 7`.
     #[must_use]
-    pub fn what(&self) -> String {
+    pub fn describe(&self) -> String {
         format!("{} {}", if self.group { "group" } else { "record" }, self.record)
     }
 }
 
-/// Why a worker that is in [`View::aside`] is there.
-pub const SET_ASIDE: &str = "gets nothing more: one task after the other has failed there";
+/// Why a worker that is in [`JobStatus::aside`] is there.
+pub const EXCLUDED_WORKER_REASON: &str =
+    "gets nothing more: one task after the other has failed there";
 
 /// A job's account of itself, for whoever looks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct View {
+pub struct JobStatus {
     /// The job.
     pub id: String,
     /// Its name.
@@ -153,7 +154,7 @@ pub struct View {
     /// The latest failures.
     pub failures: Vec<Failure>,
     /// The latest workers that were lost.
-    pub lost: Vec<Lost>,
+    pub lost: Vec<LostWorker>,
     /// Workers that are given nothing because one task after the other failed there.
     pub aside: Vec<String>,
     /// Records that were skipped, in attempts that count.

@@ -7,18 +7,18 @@ use std::{
 };
 
 use super::{
-    peers::{Peers, Place},
-    progress::View,
+    peers::{Peers, WorkerAddress},
+    progress::JobStatus,
 };
 use crate::{error::Error, proto::JobRow};
 
 /// A job that workers know.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Known {
+pub struct JobInfo {
     /// Its number.
     pub id: u64,
     /// Its last account of itself.
-    pub view: View,
+    pub view: JobStatus,
     /// It has ended.
     pub over: bool,
     /// Since it was heard of, or ended.
@@ -29,14 +29,14 @@ pub struct Known {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
     /// The worker.
-    pub place: Place,
+    pub place: WorkerAddress,
     /// Kind, number and attempt of the task: `m-00003-0`.
     pub label: String,
     /// The end of what was said.
     pub text: Vec<u8>,
 }
 
-impl From<JobRow> for Known {
+impl From<JobRow> for JobInfo {
     fn from(row: JobRow) -> Self {
         Self {
             id: row.job,
@@ -47,7 +47,7 @@ impl From<JobRow> for Known {
     }
 }
 
-fn nobody(workers: &[Place]) -> Error {
+fn nobody(workers: &[WorkerAddress]) -> Error {
     let places: Vec<_> = workers.iter().map(ToString::to_string).collect();
     Error::NoWorkers(places.join(", "))
 }
@@ -56,14 +56,14 @@ fn nobody(workers: &[Place]) -> Error {
 ///
 /// # Errors
 /// [`Error::NoWorkers`] if none answers.
-pub async fn jobs(peers: &Peers, workers: &[Place]) -> Result<Vec<Known>, Error> {
-    let mut known: BTreeMap<u64, Known> = BTreeMap::new();
+pub async fn jobs(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
+    let mut known: BTreeMap<u64, JobInfo> = BTreeMap::new();
     let mut answered = false;
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
         let Ok(reply) = service.jobs(false).await else { continue };
         answered = true;
-        for one in reply.jobs.into_iter().map(Known::from) {
+        for one in reply.jobs.into_iter().map(JobInfo::from) {
             // The latest account is the right one.
             let entry = known.entry(one.id).or_insert_with(|| one.clone());
             if one.age < entry.age {
@@ -78,11 +78,11 @@ pub async fn jobs(peers: &Peers, workers: &[Place]) -> Result<Vec<Known>, Error>
 ///
 /// # Errors
 /// [`Error::NoWorkers`] if none answers.
-pub async fn history(peers: &Peers, workers: &[Place]) -> Result<Vec<Known>, Error> {
+pub async fn history(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
         if let Ok(reply) = service.jobs(true).await {
-            return Ok(reply.jobs.into_iter().map(Known::from).collect());
+            return Ok(reply.jobs.into_iter().map(JobInfo::from).collect());
         }
     }
     Err(nobody(workers))
@@ -92,7 +92,7 @@ pub async fn history(peers: &Peers, workers: &[Place]) -> Result<Vec<Known>, Err
 ///
 /// # Errors
 /// [`Error::NoJob`] if there is none or more than one, [`Error::NoWorkers`].
-pub async fn find(peers: &Peers, workers: &[Place], name: &str) -> Result<Known, Error> {
+pub async fn find(peers: &Peers, workers: &[WorkerAddress], name: &str) -> Result<JobInfo, Error> {
     let digits = name.trim_start_matches("job_").trim_end_matches("_0001");
     let mut all = history(peers, workers).await?;
     let over: BTreeSet<_> = all.iter().map(|job| job.id).collect();
@@ -109,7 +109,7 @@ pub async fn find(peers: &Peers, workers: &[Place], name: &str) -> Result<Known,
 ///
 /// # Errors
 /// [`Error::NoJob`] if no worker knows it.
-pub async fn kill(peers: &Peers, workers: &[Place], id: u64) -> Result<(), Error> {
+pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(), Error> {
     let mut known = false;
     for place in workers {
         if let Ok(service) = peers.get(place) {
@@ -124,8 +124,8 @@ pub async fn kill(peers: &Peers, workers: &[Place], id: u64) -> Result<(), Error
 ///
 /// # Errors
 /// [`Error::NoWorkers`] if none answers.
-pub async fn logs(peers: &Peers, workers: &[Place], id: u64) -> Result<Vec<Log>, Error> {
-    let mut logs: BTreeMap<(String, Place), Log> = BTreeMap::new();
+pub async fn logs(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<Vec<Log>, Error> {
+    let mut logs: BTreeMap<(String, WorkerAddress), Log> = BTreeMap::new();
     let mut kept = false;
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
@@ -138,7 +138,7 @@ pub async fn logs(peers: &Peers, workers: &[Place], id: u64) -> Result<Vec<Log>,
             said.extend(reply.logs);
         }
         for log in said {
-            let place = if log.place.is_empty() { place.clone() } else { Place(log.place) };
+            let place = if log.place.is_empty() { place.clone() } else { WorkerAddress(log.place) };
             let of = (log.label.clone(), place.clone());
             logs.entry(of).or_insert(Log { place, label: log.label, text: log.text });
         }

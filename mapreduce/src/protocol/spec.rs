@@ -9,7 +9,7 @@ use super::streaming::Streaming;
 use crate::{
     data::{
         files::User,
-        input::record::Rule,
+        input::record::RecordFormat,
         shuffle::{
             fields::Fields,
             order::{Order, Partitioner},
@@ -82,7 +82,7 @@ pub struct JobSpec {
     /// Parts of the output. 0: the maps write it, one part each, and nothing is sorted.
     pub reduces: u32,
     /// How the input is cut into records.
-    pub records: Rule,
+    pub records: RecordFormat,
     /// How records get to the reduces; none: as the program says.
     pub shuffle: Option<Shuffle>,
     /// Input of one map task, about; 16 to 64 MiB is usual.
@@ -140,7 +140,7 @@ impl Default for JobSpec {
             mountpoint: String::new(),
             output: String::new(),
             reduces: 2,
-            records: Rule::Lines,
+            records: RecordFormat::Lines,
             shuffle: None,
             split_bytes: 32 << 20,
             together: true,
@@ -203,8 +203,10 @@ impl JobSpec {
             )));
         }
         match &self.records {
-            Rule::Fixed(0) => bad("records of 0 bytes have no end"),
-            Rule::Delimited(mark) if mark.is_empty() => bad("the record delimiter is empty"),
+            RecordFormat::Fixed(0) => bad("records of 0 bytes have no end"),
+            RecordFormat::Delimited(mark) if mark.is_empty() => {
+                bad("the record delimiter is empty")
+            }
             _ => Ok(()),
         }
     }

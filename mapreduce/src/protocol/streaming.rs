@@ -16,7 +16,7 @@ pub(crate) type CommandLine = Vec<String>;
 
 /// A file that is put into the working directory of every task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shipped {
+pub struct ShippedFile {
     /// Where it lies in the file system while the job runs.
     pub path: String,
     /// What it is called in the working directory.
@@ -35,7 +35,7 @@ pub struct Streaming {
     pub(crate) reducer: Option<CommandLine>,
     /// What the user wants in the environment, besides the properties.
     pub(crate) environment: BTreeMap<String, String>,
-    pub(crate) files: Vec<Shipped>,
+    pub(crate) files: Vec<ShippedFile>,
     /// What the mapper writes.
     pub(crate) map_output: Format,
     /// What the reducer writes.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::{
     error::Error,
     protocol::{
-        progress::{Phase, SET_ASIDE, View},
+        progress::{EXCLUDED_WORKER_REASON, JobStatus, Phase},
         query::Log,
     },
 };
@@ -29,7 +29,7 @@ fn amount(bytes: u64) -> String {
 }
 
 /// The begin of every page; `again` has the browser load it anew.
-fn head(view: &View, again: &str) -> String {
+fn head(view: &JobStatus, again: &str) -> String {
     let title = format!("{} {}", text(&view.name), text(&view.id));
     format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">{again}<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
@@ -37,7 +37,7 @@ fn head(view: &View, again: &str) -> String {
 }
 
 /// What the programs of a job said on standard error; one attempt of it if `label` names it.
-pub(super) fn logs(view: &View, label: &str, logs: &[Log]) -> String {
+pub(super) fn logs(view: &JobStatus, label: &str, logs: &[Log]) -> String {
     let mut page = head(view, "");
     if logs.is_empty() {
         let who = if label.is_empty() { "The programs have".to_owned() } else { text(label) };
@@ -53,7 +53,7 @@ pub(super) fn logs(view: &View, label: &str, logs: &[Log]) -> String {
 }
 
 /// The logs cannot be had.
-pub(super) fn failed(view: &View, error: &Error) -> String {
+pub(super) fn failed(view: &JobStatus, error: &Error) -> String {
     let error = text(&error.to_string());
     format!("{}<p>{error}</p><p><a href=\"/\">the job</a></p></body></html>", head(view, ""))
 }
@@ -65,7 +65,7 @@ fn log(label: &str) -> String {
 }
 
 /// The page of a job.
-pub(super) fn page(view: &View) -> String {
+pub(super) fn page(view: &JobStatus) -> String {
     let now = &view.progress;
     let mut page = String::new();
     let over = matches!(now.phase, Phase::Done | Phase::Failed);
@@ -115,7 +115,7 @@ fn bar(name: &str, (done, all): (u32, u32)) -> String {
 }
 
 /// How fast the input was read, as a picture.
-fn rates(view: &View, page: &mut String) {
+fn rates(view: &JobStatus, page: &mut String) {
     let most = view.rates.iter().copied().max().unwrap_or(0);
     if view.rates.len() < 2 || most == 0 {
         return;
@@ -138,7 +138,7 @@ fn rates(view: &View, page: &mut String) {
     );
 }
 
-fn attempts(view: &View, page: &mut String) {
+fn attempts(view: &JobStatus, page: &mut String) {
     if view.attempts.is_empty() {
         return;
     }
@@ -161,7 +161,7 @@ fn attempts(view: &View, page: &mut String) {
     page.push_str("</table>");
 }
 
-fn failures(view: &View, page: &mut String) {
+fn failures(view: &JobStatus, page: &mut String) {
     if view.failures.is_empty() {
         return;
     }
@@ -182,7 +182,7 @@ fn failures(view: &View, page: &mut String) {
     page.push_str("</table>");
 }
 
-fn lost(view: &View, page: &mut String) {
+fn lost(view: &JobStatus, page: &mut String) {
     if view.lost.is_empty() && view.aside.is_empty() {
         return;
     }
@@ -191,12 +191,12 @@ fn lost(view: &View, page: &mut String) {
         let _ = write!(page, "<tr><td>{}<td>{}</tr>", text(&lost.worker), text(&lost.reason()));
     }
     for worker in &view.aside {
-        let _ = write!(page, "<tr><td>{}<td>{SET_ASIDE}</tr>", text(worker));
+        let _ = write!(page, "<tr><td>{}<td>{EXCLUDED_WORKER_REASON}</tr>", text(worker));
     }
     page.push_str("</table>");
 }
 
-fn skips(view: &View, page: &mut String) {
+fn skips(view: &JobStatus, page: &mut String) {
     if view.skips.is_empty() {
         return;
     }
@@ -205,12 +205,12 @@ fn skips(view: &View, page: &mut String) {
     );
     for skip in &view.skips {
         let (task, reason) = (text(&skip.task), text(&skip.reason));
-        let _ = write!(page, "<tr><td>{task}<td>{}<td><pre>{reason}</pre></tr>", skip.what());
+        let _ = write!(page, "<tr><td>{task}<td>{}<td><pre>{reason}</pre></tr>", skip.describe());
     }
     page.push_str("</table>");
 }
 
-fn counters(view: &View, page: &mut String) {
+fn counters(view: &JobStatus, page: &mut String) {
     page.push_str("<h2>Counters</h2><table>");
     for (group, name, value) in view.counters.iter() {
         let _ = write!(page, "<tr><td>{}<td>{}<td>{value}</tr>", text(group), text(name));

@@ -13,9 +13,9 @@ use world::{Address, Stream, Task, World};
 
 use super::html;
 use crate::{
-    coordinator::job::{Crew, Watch},
+    coordinator::job::{Watch, WorkerSet},
     error::Error,
-    protocol::{progress::View, query},
+    protocol::{progress::JobStatus, query},
 };
 
 /// Bytes of a request; more is no request of a browser.
@@ -29,12 +29,12 @@ const HTML: &str = "text/html; charset=utf-8";
 const LOGS: &str = "/logs";
 
 /// A page that is served until it is dropped.
-pub struct Page {
+pub struct StatusPage {
     address: Address,
     task: Task,
 }
 
-impl Page {
+impl StatusPage {
     /// Serves what comes through `watch` at `address`, which must be of this machine only.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl Page {
     }
 }
 
-impl Drop for Page {
+impl Drop for StatusPage {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -88,8 +88,8 @@ async fn answer(
     mut stream: Box<dyn Stream>,
     handshake: &Handshake,
     slots: &Semaphore,
-    view: &watch::Receiver<View>,
-    crew: &watch::Receiver<Option<Crew>>,
+    view: &watch::Receiver<JobStatus>,
+    crew: &watch::Receiver<Option<WorkerSet>>,
 ) -> io::Result<()> {
     let mut request = Vec::new();
     while !request.windows(4).any(|four| four == b"\r\n\r\n") {
@@ -128,9 +128,9 @@ async fn answer(
 }
 
 /// What the programs of the job said, or one attempt's.
-async fn logs(view: &View, crew: &watch::Receiver<Option<Crew>>, label: &str) -> String {
+async fn logs(view: &JobStatus, crew: &watch::Receiver<Option<WorkerSet>>, label: &str) -> String {
     let crew = crew.borrow().clone();
-    let Some(Crew { job, peers, workers }) = crew else { return html::logs(view, label, &[]) };
+    let Some(WorkerSet { job, peers, workers }) = crew else { return html::logs(view, label, &[]) };
     match query::logs(&peers, &workers, job).await {
         Ok(mut logs) => {
             logs.retain(|log| label.is_empty() || log.label == label);
@@ -145,16 +145,16 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use world::World;
 
-    use super::Page;
+    use super::StatusPage;
     use crate::{
-        coordinator::job::{Crew, Watch},
+        coordinator::job::{Watch, WorkerSet},
         protocol::{
             peers::Peers,
-            progress::{Attempt, Failure, Lost, Skip, View},
+            progress::{Attempt, Failure, JobStatus, LostWorker, Skip},
         },
     };
 
-    async fn get(world: &World, page: &Page, request: &str) -> String {
+    async fn get(world: &World, page: &StatusPage, request: &str) -> String {
         let mut stream = world.net.connect(&page.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut text = String::new();
@@ -166,7 +166,8 @@ mod tests {
     async fn idle_connections_do_not_delay_a_request() {
         let world = World::real();
         let watch = Watch::default();
-        let page = Page::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
+        let page =
+            StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         let mut idle = Vec::new();
         for _ in 0..2 * super::ABREAST {
             idle.push(world.net.connect(&page.address).await.unwrap());
@@ -182,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn a_browser_sees_the_job_and_nothing_can_be_smuggled_into_the_page() {
         let world = World::real();
-        let view = View {
+        let view = JobStatus {
             name: "<script>alert(1)</script>".to_owned(),
             attempts: vec![Attempt {
                 task: "map 7".to_owned(),
@@ -197,18 +198,19 @@ mod tests {
                     Skip { task: task.to_owned(), group, record: 12, reason }
                 })
                 .to_vec(),
-            lost: vec![Lost {
+            lost: vec![LostWorker {
                 worker: "w1".to_owned(),
                 how: "fell silent".to_owned(),
                 attempts: vec!["map 4 attempt 0".to_owned()],
             }],
             aside: vec!["w2".to_owned()],
             rates: vec![1 << 20, 3 << 20, 2 << 20],
-            ..View::default()
+            ..JobStatus::default()
         };
         let watch = Watch::default();
         watch.page.send_replace(view);
-        let page = Page::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
+        let page =
+            StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         let html = get(&world, &page, "GET / HTTP/1.1\r\nHost: x\r\n\r\n").await;
         assert!(html.starts_with("HTTP/1.1 200 OK"), "{html}");
         for expected in [
@@ -235,12 +237,13 @@ mod tests {
     #[tokio::test]
     async fn logs_that_nobody_gives_are_said_to_be_missing_not_to_be_empty() {
         let (world, watch) = (World::real(), Watch::default());
-        let page = Page::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
+        let page =
+            StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         let asked = "GET /logs/m-00001-0 HTTP/1.1\r\n\r\n";
         assert!(get(&world, &page, asked).await.contains("said nothing"));
         let peers = Peers::new(&world, None);
-        let workers = vec![crate::protocol::peers::Place("gone".to_owned())];
-        watch.crew.send_replace(Some(Crew { job: 1, peers, workers }));
+        let workers = vec![crate::protocol::peers::WorkerAddress("gone".to_owned())];
+        watch.crew.send_replace(Some(WorkerSet { job: 1, peers, workers }));
         let html = get(&world, &page, asked).await;
         assert!(html.contains("gone") && !html.contains("said nothing"), "{html}");
     }
@@ -248,7 +251,8 @@ mod tests {
     #[tokio::test]
     async fn the_page_is_not_shown_to_other_machines() {
         let watch = Watch::default();
-        let refused = Page::serve(&World::real(), &"0.0.0.0:0".parse().unwrap(), &watch).await;
+        let refused =
+            StatusPage::serve(&World::real(), &"0.0.0.0:0".parse().unwrap(), &watch).await;
         assert!(refused.err().unwrap().to_string().contains("other machines"));
     }
 }

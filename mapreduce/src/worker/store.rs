@@ -17,7 +17,7 @@ use world::{File, OpenMode, Time, World};
 use super::monitor::Gauge;
 use crate::{
     bug::{self, Bug},
-    data::shuffle::run::{Packer, Place},
+    data::shuffle::run::{Packer, Segment},
     error::Error,
     proto::{Attempt, JobRow, Log},
     protocol::history,
@@ -42,9 +42,9 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn place(&self, partition: usize) -> Place {
+    pub(crate) fn place(&self, partition: usize) -> Segment {
         let (offset, length) = self.index.get(partition).copied().unwrap_or_default();
-        Place::File { file: self.file.clone(), offset, length }
+        Segment::File { file: self.file.clone(), offset, length }
     }
 
     pub(crate) fn read(&self, partition: u32, offset: u64, length: u64) -> Result<Vec<u8>, Error> {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use mapreduce::{Ballots, Candidacy, Error, Orphan, Term};
+use mapreduce::{Candidacy, Election, Error, Orphan, Term};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::World;
@@ -32,7 +32,7 @@ pub(crate) struct Urn {
 
 impl Urn {
     /// Ballots in the name of a session.
-    pub(crate) fn voter(self: &Arc<Self>, world: &World, session: u64) -> Arc<dyn Ballots> {
+    pub(crate) fn voter(self: &Arc<Self>, world: &World, session: u64) -> Arc<dyn Election> {
         Arc::new(Voter { urn: self.clone(), world: world.clone(), session })
     }
 
@@ -60,7 +60,7 @@ struct Voter {
 }
 
 #[async_trait]
-impl Ballots for Voter {
+impl Election for Voter {
     async fn stand(&self, job: u64, _: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
         let mut state = self.urn.state.lock();
         state.last += 1;

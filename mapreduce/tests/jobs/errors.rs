@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use mapreduce::{JobSpec, Program, Rule};
+use mapreduce::{JobSpec, Program, RecordFormat};
 use world::{Disk, File, OpenMode, disk::Space};
 
 use crate::{
@@ -100,7 +100,7 @@ async fn a_reduce_does_not_hold_the_whole_part_of_a_large_map_in_memory() {
     let arguments = vec!["100".to_owned(), "fixed".to_owned()];
     let spec = JobSpec {
         program: Program::Native { name: "sort".to_owned(), arguments },
-        records: Rule::Fixed(100),
+        records: RecordFormat::Fixed(100),
         split_bytes: 16 << 20,
         reduces: 1,
         compress: false,

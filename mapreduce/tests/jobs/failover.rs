@@ -14,7 +14,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use fs::InodeNo;
-use mapreduce::{Cluster, Error, Files, JobSpec, Line, Place, Stat, Watch, run};
+use mapreduce::{Cluster, DirEntry, Error, Files, JobSpec, Stat, Watch, WorkerAddress, run};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -129,7 +129,7 @@ impl Files for Doomed {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         self.call(self.files.stat(path)).await
     }
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         self.call(self.files.list(directory)).await
     }
     async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, fs::Error> {
@@ -306,7 +306,7 @@ async fn a_coordinator_that_was_taken_for_dead_stops_and_leaves_the_job_to_its_s
         peers: workers.peers.clone(),
         ballots: Some(urn.voter(&workers.world, CLIENT)),
     };
-    let (places, watch): (Vec<Place>, _) = (workers.places(), Watch::default());
+    let (places, watch): (Vec<WorkerAddress>, _) = (workers.places(), Watch::default());
     let job = run(&workers.world, &coordinator, &places, submission(spec()), &watch);
     let taken_for_dead = async {
         until(&workers.world, || waiting.reads.load(Ordering::SeqCst) > 0).await;

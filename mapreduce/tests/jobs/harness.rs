@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use mapreduce::{
-    Ballots, Cluster, Config, Error, Files, JobSpec, Peers, Place, Programs, Progress, Submission,
-    Summary, Watch, Worker, run,
+    Cluster, Config, Election, Error, Files, JobRegistry, JobSpec, Peers, Progress, Submission,
+    Summary, Watch, Worker, WorkerAddress, run,
 };
 use world::World;
 
@@ -99,9 +99,9 @@ pub(crate) struct Workers {
     pub(crate) world: World,
     pub(crate) peers: Peers,
     /// Where those that are added from now on may be elected.
-    pub(crate) ballots: Option<Arc<dyn Ballots>>,
+    pub(crate) ballots: Option<Arc<dyn Election>>,
     /// The native jobs that those know.
-    pub(crate) programs: Programs,
+    pub(crate) programs: JobRegistry,
     workers: Vec<Arc<Worker>>,
     dir: tempfile::TempDir,
 }
@@ -110,7 +110,7 @@ impl Workers {
     pub(crate) fn new() -> Self {
         let world = World::real();
         let peers = Peers::new(&world, None);
-        let (ballots, workers, programs) = (None, Vec::new(), Programs::shipped());
+        let (ballots, workers, programs) = (None, Vec::new(), JobRegistry::builtin());
         Self { world, peers, ballots, programs, workers, dir: tempfile::tempdir().unwrap() }
     }
 
@@ -121,7 +121,7 @@ impl Workers {
     pub(crate) async fn add(&mut self, files: Arc<dyn Files>, memory: u64) {
         let name = format!("worker-{}", self.workers.len());
         let config = Config {
-            place: Place(name.clone()),
+            place: WorkerAddress(name.clone()),
             dir: self.dir.path().join(&name),
             slots: 1,
             memory,
@@ -156,7 +156,7 @@ impl Workers {
         &self.workers[number]
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
+    pub(crate) fn places(&self) -> Vec<WorkerAddress> {
         self.workers.iter().map(|worker| worker.place().clone()).collect()
     }
 
@@ -171,7 +171,7 @@ impl Workers {
 }
 
 pub(crate) fn submission(spec: JobSpec) -> Submission {
-    Submission { spec, uploads: Vec::new(), programs: Programs::shipped() }
+    Submission { spec, uploads: Vec::new(), programs: JobRegistry::builtin() }
 }
 
 pub(crate) fn spec(output: &str) -> JobSpec {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mapreduce::{Cluster, Error, JobSpec, Known, Phase, Summary, Watch, run, streaming_options};
+use mapreduce::{Cluster, Error, JobInfo, JobSpec, Phase, Summary, Watch, run, streaming_options};
 
 use crate::{
     election::Urn,
@@ -37,7 +37,7 @@ impl Elected {
         run(&self.workers.world, &cluster, &places, submission(spec), &Watch::default()).await
     }
 
-    async fn history(&self) -> Vec<Known> {
+    async fn history(&self) -> Vec<JobInfo> {
         mapreduce::history(&self.workers.peers, &self.workers.places()).await.unwrap()
     }
 
@@ -55,7 +55,7 @@ fn shell(output: &str, mapper: &str) -> JobSpec {
     let more = ["-D", "plumeria.shell=true", "-D", "mapreduce.map.maxattempts=2"];
     let words: Vec<_> = words.iter().chain(&more).map(|word| (*word).to_owned()).collect();
     let options = streaming_options(&words).unwrap();
-    options.with(vec!["/in".to_owned()], output.to_owned(), Vec::new())
+    options.into_spec(vec!["/in".to_owned()], output.to_owned(), Vec::new())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use fs::{InodeNo, Kind};
-use mapreduce::{Files, Line, Stat, User};
+use mapreduce::{DirEntry, Files, Stat, User};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -160,13 +160,13 @@ impl Files for Memory {
         Ok(state.paths.get(path.trim_end_matches('/')).map(|ino| state.stat(*ino)))
     }
 
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         let state = self.state.lock();
         let found = state.paths.iter().find(|(_, ino)| **ino == directory);
         let prefix = format!("{}/", found.ok_or(fs::Error::NotFound)?.0);
         let names = state.paths.iter().filter_map(|(path, ino)| {
             let name = path.strip_prefix(&prefix).filter(|name| !name.contains('/'))?;
-            Some(Line { name: Bytes::copy_from_slice(name.as_bytes()), stat: state.stat(*ino) })
+            Some(DirEntry { name: Bytes::copy_from_slice(name.as_bytes()), stat: state.stat(*ino) })
         });
         Ok(names.collect())
     }
@@ -327,7 +327,7 @@ impl Files for Through {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         self.files.stat(path).await
     }
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         self.files.list(directory).await
     }
     async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, fs::Error> {

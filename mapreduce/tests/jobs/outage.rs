@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use mapreduce::{Cluster, Files, Known, Phase, Programs, Progress, View, Watch, run};
+use mapreduce::{Cluster, Files, JobInfo, JobRegistry, JobStatus, Phase, Progress, Watch, run};
 
 use crate::{
     election::Urn,
@@ -36,7 +36,7 @@ impl Outage {
         let expected = input(&files);
         let urn = Arc::new(Urn::default());
         let held = Arc::new(Through { never: "/part-00002-", ..Through::new(&files) });
-        let workers = workers(held, &urn, 1, Programs::shipped()).await;
+        let workers = workers(held, &urn, 1, JobRegistry::builtin()).await;
         let cluster = Cluster {
             files: files.clone(),
             peers: workers.peers.clone(),
@@ -69,12 +69,12 @@ impl Outage {
     }
 
     /// Starts the workers again, in the same places.
-    async fn start(&self, files: Arc<dyn Files>, programs: Programs) -> Workers {
+    async fn start(&self, files: Arc<dyn Files>, programs: JobRegistry) -> Workers {
         workers(files, &self.urn, 3, programs).await
     }
 
     /// Starts them, and has the job end as failed; what the history says of it.
-    async fn fails(&self, files: Arc<dyn Files>, programs: Programs) -> Known {
+    async fn fails(&self, files: Arc<dyn Files>, programs: JobRegistry) -> JobInfo {
         let workers = self.start(files, programs).await;
         until(&workers.world, || self.urn.open() == 0).await;
         assert_eq!(leftovers(&self.files), [""; 0]);
@@ -91,7 +91,12 @@ impl Outage {
 }
 
 /// Two workers whose sessions begin with number `first`.
-async fn workers(files: Arc<dyn Files>, urn: &Arc<Urn>, first: u64, programs: Programs) -> Workers {
+async fn workers(
+    files: Arc<dyn Files>,
+    urn: &Arc<Urn>,
+    first: u64,
+    programs: JobRegistry,
+) -> Workers {
     let mut workers = Workers::new();
     workers.programs = programs;
     for session in first..first + 2 {
@@ -104,7 +109,7 @@ async fn workers(files: Arc<dyn Files>, urn: &Arc<Urn>, first: u64, programs: Pr
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_lost_everybody_is_ended_by_workers_that_start_later() {
     let outage = Outage::during_a_job(Last::Nothing).await;
-    let workers = outage.start(outage.files.clone(), Programs::shipped()).await;
+    let workers = outage.start(outage.files.clone(), JobRegistry::builtin()).await;
     until(&workers.world, || is_over(&outage.files) && outage.urn.open() == 0).await;
     check(&outage.files, "/out", &outage.expected, 3);
     check_once(&outage.files);
@@ -116,7 +121,7 @@ async fn a_job_that_lost_everybody_is_ended_by_workers_that_start_later() {
 async fn a_job_that_was_killed_before_everybody_was_lost_is_not_begun_again() {
     let outage = Outage::during_a_job(Last::Kill).await;
     let before = outage.attempts();
-    let known = outage.fails(outage.files.clone(), Programs::shipped()).await;
+    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
     assert_eq!(known.view.reason, "the job was killed");
     assert_eq!(outage.attempts(), before);
     assert!(outage.files.named("/out").is_none());
@@ -128,7 +133,7 @@ async fn a_job_whose_journal_is_damaged_ends_and_says_so() {
     for name in outage.files.below("/out/_journal") {
         outage.files.put(&format!("/out/_journal/{name}"), b"not what was written");
     }
-    let known = outage.fails(outage.files.clone(), Programs::shipped()).await;
+    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
     assert!(known.view.reason.contains("journal"), "{}", known.view.reason);
     assert_eq!(known.view.output, "/out");
     assert!(outage.files.named("/out").is_none());
@@ -139,7 +144,7 @@ async fn a_job_whose_output_somebody_else_has_taken_ends_and_leaves_that_alone()
     let outage = Outage::during_a_job(Last::Nothing).await;
     outage.files.remove("/out").await.unwrap();
     outage.files.put("/out/letter", b"dear reader");
-    let known = outage.fails(outage.files.clone(), Programs::shipped()).await;
+    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
     assert!(known.view.reason.contains("something else is there now"), "{}", known.view.reason);
     assert_eq!(outage.files.below("/out"), ["letter"]);
 }
@@ -149,11 +154,11 @@ async fn a_job_whose_input_or_program_is_gone_ends_with_what_its_tasks_said() {
     let outage = Outage::during_a_job(Last::Nothing).await;
     let broken = Arc::new(Through::new(&outage.files));
     broken.broken.store(true, Ordering::SeqCst);
-    let known = outage.fails(broken, Programs::shipped()).await;
+    let known = outage.fails(broken, JobRegistry::builtin()).await;
     assert!(known.view.reason.contains("/in/"), "{}", known.view.reason);
     assert!(outage.files.named("/out").is_none());
     let outage = Outage::during_a_job(Last::Nothing).await;
-    let known = outage.fails(outage.files.clone(), Programs::default()).await;
+    let known = outage.fails(outage.files.clone(), JobRegistry::default()).await;
     assert!(known.view.reason.contains("there is no job"), "{}", known.view.reason);
     assert!(outage.files.named("/out").is_none());
 }
@@ -165,10 +170,15 @@ async fn a_job_that_had_failed_before_everybody_was_lost_is_not_begun_again() {
     // As its coordinator leaves it, just before it removes the output.
     let id = outage.files.below("/out/_temporary").remove(0);
     let progress = Progress { phase: Phase::Failed, ..Progress::default() };
-    let view = View { id: id.clone(), reason: "no luck".to_owned(), progress, ..View::default() };
+    let view = JobStatus {
+        id: id.clone(),
+        reason: "no luck".to_owned(),
+        progress,
+        ..JobStatus::default()
+    };
     let told = serde_json::to_vec(&view).unwrap();
     outage.files.put(&format!("/.plumeria/jobs/over/000000000000007-{id}"), &told);
-    let known = outage.fails(outage.files.clone(), Programs::shipped()).await;
+    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
     assert_eq!(known.view, view);
     assert_eq!(outage.attempts(), before);
     assert!(outage.files.named("/out").is_none());

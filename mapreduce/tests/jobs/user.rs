@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mapreduce::{
-    Cluster, JobSpec, Programs, Shipped, Submission, Upload, User, Watch, run, streaming_options,
-    upload_path,
+    Cluster, JobRegistry, JobSpec, ShippedFile, Submission, Upload, User, Watch, run,
+    streaming_options, upload_path,
 };
 
 use crate::{
@@ -73,11 +73,11 @@ async fn what_is_given_along_is_found_by_its_job_and_gone_with_it() {
     let words = ["-input", "/in", "-output", "/out", "-mapper", "sort given -", "-reducer", "cat"];
     let options = streaming_options(&words.map(str::to_owned)).unwrap();
     let (path, name) = (upload_path("/out", "given"), "given".to_owned());
-    let shipped = vec![Shipped { path, name: name.clone(), archive: false }];
-    let spec = options.with(vec!["/in".to_owned()], "/out".to_owned(), shipped);
+    let shipped = vec![ShippedFile { path, name: name.clone(), archive: false }];
+    let spec = options.into_spec(vec!["/in".to_owned()], "/out".to_owned(), shipped);
     let spec = JobSpec { user: User { uid: 7, ..User::default() }, reduces: 1, ..spec };
     let uploads = vec![Upload { name, bytes: "c\n".into() }];
-    let submission = Submission { spec, uploads, programs: Programs::shipped() };
+    let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
     let ballots = Some(urn.voter(&workers.world, 0));
     let cluster = Cluster { files: files.clone(), peers: workers.peers.clone(), ballots };
     let places = workers.places();

@@ -3,8 +3,8 @@
 use std::{sync::Arc, sync::atomic::Ordering, time::Duration};
 
 use mapreduce::{
-    Cluster, Config, Error, Files, JobSpec, Peers, Phase, Place, Programs, Watch, Worker, run,
-    server,
+    Cluster, Config, Error, Files, JobRegistry, JobSpec, Peers, Phase, Watch, Worker,
+    WorkerAddress, run, server,
 };
 use world::{Address, World};
 
@@ -84,13 +84,13 @@ async fn a_worker_that_dies_over_the_wire_has_its_maps_run_again() {
     let mut serving = Vec::new();
     for (number, files) in clients.into_iter().enumerate() {
         let address = Address::Unix(dir.path().join(format!("{number}.sock")));
-        let place = Place::from(&address);
+        let place = WorkerAddress::from(&address);
         let config = Config {
             place: place.clone(),
             dir: dir.path().join(format!("work-{number}")),
             slots: 1,
             memory: 64 << 20,
-            programs: Programs::shipped(),
+            programs: JobRegistry::builtin(),
         };
         // Each has peers of its own, as in a process of its own.
         let peers = Peers::new(&world, Some(me));

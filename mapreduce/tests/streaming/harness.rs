@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use mapreduce::{
-    JobSpec, Programs, Shipped, Submission, Summary, Watch, run_local, streaming_options,
+    JobRegistry, JobSpec, ShippedFile, Submission, Summary, Watch, run_local, streaming_options,
 };
 use world::World;
 
 /// Input, output and scratch space of one test.
-pub(crate) struct Place {
+pub(crate) struct Sandbox {
     pub(crate) dir: tempfile::TempDir,
 }
 
@@ -30,7 +30,7 @@ impl Ran {
     }
 }
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new() -> Self {
         Self { dir: tempfile::tempdir().unwrap() }
     }
@@ -87,14 +87,14 @@ impl Place {
         let typed: Vec<_> = options.iter().map(|text| text.replace('@', &self.text(""))).collect();
         let typed: Vec<_> = typed.iter().map(|text| text.replace("//", "/")).collect();
         let options = streaming_options(&typed).map_err(|error| error.to_string())?;
-        let give = |give: &mapreduce::Give| Shipped {
+        let give = |give: &mapreduce::FileToShip| ShippedFile {
             path: give.path.clone(),
             name: give.name.clone(),
             archive: give.archive,
         };
         let files = options.give.iter().map(give).collect();
         let (inputs, output) = (options.spec.inputs.clone(), options.spec.output.clone());
-        Ok(options.with(inputs, output, files))
+        Ok(options.into_spec(inputs, output, files))
     }
 
     /// Runs any job.
@@ -106,7 +106,7 @@ impl Place {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let done = runtime.block_on(async {
             let submission =
-                Submission { spec, uploads: Vec::new(), programs: Programs::shipped() };
+                Submission { spec, uploads: Vec::new(), programs: JobRegistry::builtin() };
             run_local(&World::real(), (&self.path("scratch"), 2), submission, watch).await
         });
         let summary = done.map_err(|error| error.to_string())?;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mapreduce::{JobSpec, Program};
 
-use crate::harness::{Place, sorted};
+use crate::harness::{Sandbox, sorted};
 
-fn native(place: &Place, name: &str, arguments: &[&str], reduces: u32) -> JobSpec {
+fn native(place: &Sandbox, name: &str, arguments: &[&str], reduces: u32) -> JobSpec {
     JobSpec {
         program: Program::Native {
             name: name.to_owned(),
@@ -22,7 +22,7 @@ fn native(place: &Place, name: &str, arguments: &[&str], reduces: u32) -> JobSpe
 }
 
 /// Eight files of words that overlap.
-fn texts(place: &Place) -> Vec<(String, String)> {
+fn texts(place: &Sandbox) -> Vec<(String, String)> {
     let text = |file: u32| {
         (0..400)
             .map(|n| format!("w{}{}", (n * (file + 3)) % 53, if n % 9 == 0 { "\n" } else { " " }))
@@ -37,7 +37,7 @@ fn texts(place: &Place) -> Vec<(String, String)> {
 }
 
 /// A script that marks its arrival in a directory and waits until `count` have come.
-fn meeting(place: &Place, count: usize) -> String {
+fn meeting(place: &Sandbox, count: usize) -> String {
     let dir = place.text("met");
     std::fs::create_dir_all(&dir).unwrap();
     place.script(
@@ -50,7 +50,7 @@ fn meeting(place: &Place, count: usize) -> String {
 
 #[test]
 fn word_count() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let mut expected: BTreeMap<&str, u64> = BTreeMap::new();
     let files = texts(&place);
     for word in files.iter().flat_map(|(_, text)| text.split_whitespace()) {
@@ -63,7 +63,7 @@ fn word_count() {
 
 #[test]
 fn indexer() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let files = texts(&place);
     let mut expected: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, text) in &files {
@@ -81,7 +81,7 @@ fn indexer() {
 
 #[test]
 fn files_of_one_name_in_two_directories_are_two_documents() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.put("in/a/x", "both one");
     place.put("in/b/x", "both");
     let ran = place.run_spec(native(&place, "index", &[], 1)).unwrap();
@@ -90,7 +90,7 @@ fn files_of_one_name_in_two_directories_are_two_documents() {
 
 #[test]
 fn map_parallelism() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.put("in/a", "x\n");
     place.put("in/b", "x\n");
     let script = meeting(&place, 2);
@@ -99,14 +99,14 @@ fn map_parallelism() {
 
 #[test]
 fn reduce_parallelism() {
-    let place = Place::with("x\n");
+    let place = Sandbox::with("x\n");
     let script = meeting(&place, 2);
     assert_eq!(place.ok(&["-reducer", &script, "-numReduceTasks", "2"]).all(), "met\nmet\n");
 }
 
 #[test]
 fn job_count() {
-    let place = Place::new();
+    let place = Sandbox::new();
     texts(&place);
     let count = place.text("count");
     let script = format!("sh -c 'cat >/dev/null; echo x >>{count}; sleep 0.05'");
@@ -116,7 +116,7 @@ fn job_count() {
 
 #[test]
 fn early_exit() {
-    let place = Place::with("a\nb\nc\nd\n");
+    let place = Sandbox::with("a\nb\nc\nd\n");
     // One reduce is much slower than the others; the job must not be over before it.
     let script = "sh -c '[ $mapreduce_task_partition = 1 ] && sleep 1; cat; echo end'";
     let ran = place.ok(&["-reducer", script, "-numReduceTasks", "3"]);
@@ -129,7 +129,7 @@ fn early_exit() {
 
 #[test]
 fn crash() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let files = texts(&place);
     let dir = place.text("seen");
     std::fs::create_dir_all(&dir).unwrap();
@@ -158,7 +158,7 @@ fn crash() {
 
 #[test]
 fn grep_keeps_the_order_of_the_input_and_sort_puts_all_parts_in_order() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let lines: Vec<String> =
         (0..3000_u32).map(|n| format!("{:06} line", n.wrapping_mul(7919) % 10_007)).collect();
     place.put("in/a", lines.join("\n"));
@@ -174,12 +174,12 @@ fn grep_keeps_the_order_of_the_input_and_sort_puts_all_parts_in_order() {
 
 #[test]
 fn records_of_fixed_length_are_sorted_whole() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let record = |n: u32| format!("{:010}  {:086}\r\n", n.wrapping_mul(2_654_435_761), n);
     let records: Vec<String> = (0..2000).map(record).collect();
     place.put("in/a", records.concat());
     let spec = JobSpec {
-        records: mapreduce::Rule::Fixed(100),
+        records: mapreduce::RecordFormat::Fixed(100),
         ..native(&place, "sort", &["10", "fixed"], 3)
     };
     let ran = place.run_spec(spec).unwrap();
@@ -190,7 +190,7 @@ fn records_of_fixed_length_are_sorted_whole() {
 
 #[test]
 fn urls_are_counted() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let line = |url: &str| {
         format!("10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] \"GET {url} HTTP/1.0\" 200 1\n")
     };
@@ -203,7 +203,7 @@ fn urls_are_counted() {
 
 #[test]
 fn links_are_turned_around() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.put("in/a.html", "<a href=\"/x\">x</a> <a href='/y#end'>\n<a href=\"/x\">\n");
     place.put("in/b.html", "<p>\n<a href = \"/x\">");
     let ran = place.run_spec(native(&place, "links", &[], 2)).unwrap();
@@ -214,7 +214,7 @@ fn links_are_turned_around() {
 
 #[test]
 fn the_term_vector_of_a_host_holds_its_most_frequent_words_whichever_document_they_are_from() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.put("in/1", "http://a.org/1\tred red blue\nhttp://b.org/\tgreen\n");
     place.put("in/2", "https://a.org:80/2\tblue green blue\nhttp://c.org\tx y z\n");
     let spec = || JobSpec { together: false, ..native(&place, "vectors", &["2"], 3) };

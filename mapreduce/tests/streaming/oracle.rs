@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, process::Command};
 
-use crate::harness::{Place, sorted};
+use crate::harness::{Sandbox, sorted};
 
 /// A program of `scripts/job-oracles`; none: to be skipped.
 #[expect(clippy::print_stderr, reason = "what was not compared must be seen")]
@@ -22,7 +22,7 @@ fn oracle(name: &str) -> Option<Command> {
 }
 
 /// Three files of words.
-fn words(place: &Place) {
+fn words(place: &Sandbox) {
     for file in 0..3_u32 {
         let word = |n: u32| format!("word{} ", (n * (file + 7)) % 211);
         let text: Vec<String> = (0..3000).map(word).collect();
@@ -31,7 +31,7 @@ fn words(place: &Place) {
 }
 
 /// A mapper and a reducer that count words.
-fn count(place: &Place) -> (String, String) {
+fn count(place: &Sandbox) -> (String, String) {
     let mapper = place.script("map.sh", "#!/bin/sh\ntr -s ' ' '\\n' | grep . | sed 's/$/\\t1/'\n");
     let reducer = place.script(
         "reduce.sh",
@@ -62,7 +62,7 @@ const ONE_KEY: (&str, &str, &str) =
     ("a key with a value and one without are the same", "b\na\na\tx\na\n\n\tx\n", "cat");
 
 /// What madoop (University of Michigan), a clone of Hadoop Streaming, makes of `in`.
-fn madoop(mut madoop: Command, place: &Place, options: &[&str]) -> String {
+fn madoop(mut madoop: Command, place: &Sandbox, options: &[&str]) -> String {
     madoop.args(["-input", &place.text("in"), "-output", &place.text("theirs")]).args(options);
     let theirs = madoop.output().unwrap();
     assert!(theirs.status.success(), "{}", String::from_utf8_lossy(&theirs.stderr));
@@ -75,7 +75,7 @@ fn madoop(mut madoop: Command, place: &Place, options: &[&str]) -> String {
 #[test]
 fn madoop_makes_the_same_output() {
     let Some(program) = oracle("madoop") else { return };
-    let place = Place::new();
+    let place = Sandbox::new();
     words(&place);
     let (mapper, reducer) = count(&place);
     let options = ["-mapper", &mapper, "-reducer", &reducer, "-numReduceTasks", "2"];
@@ -90,7 +90,7 @@ fn madoop_makes_the_same_output() {
 fn madoop_follows_the_same_rules() {
     for (rule, input, mapper) in RULES.into_iter().chain([ONE_KEY]) {
         let Some(program) = oracle("madoop") else { return };
-        let place = Place::with(input);
+        let place = Sandbox::with(input);
         let mapper = place.script("map.sh", &format!("#!/bin/sh\n{mapper}\n"));
         let reducer = place.script("reduce.sh", REDUCER);
         let options = ["-mapper", &mapper, "-reducer", &reducer, "-numReduceTasks", "3"];
@@ -102,7 +102,7 @@ fn madoop_follows_the_same_rules() {
 /// What mrjob (Yelp), Hadoop Streaming in Python, makes of `in` with its local runner and these commands; and what it says.
 fn mrjob(
     mut python: Command,
-    place: &Place,
+    place: &Sandbox,
     commands: &[(&str, &str)],
     options: &[&str],
 ) -> (String, String) {
@@ -125,7 +125,7 @@ fn mrjob(
 #[test]
 fn mrjob_makes_the_same_output() {
     let Some(python) = oracle("python") else { return };
-    let place = Place::new();
+    let place = Sandbox::new();
     words(&place);
     let (mapper, reducer) = count(&place);
     let commands = [("mapper", &*mapper), ("combiner", &reducer), ("reducer", &reducer)];
@@ -139,7 +139,7 @@ fn mrjob_makes_the_same_output() {
 fn mrjob_follows_the_same_rules() {
     for (rule, input, mapper) in RULES {
         let Some(python) = oracle("python") else { return };
-        let place = Place::with(input);
+        let place = Sandbox::with(input);
         let reducer = place.script("reduce.sh", REDUCER);
         let reduces = ["-D", "mapreduce.job.reduces=3"];
         let commands = [("mapper", mapper), ("reducer", &reducer)];
@@ -152,7 +152,7 @@ fn mrjob_follows_the_same_rules() {
 #[test]
 fn mrjob_gives_programs_the_same_environment_and_counts_the_same() {
     let Some(python) = oracle("python") else { return };
-    let place = Place::with("a\nb\nc\n");
+    let place = Sandbox::with("a\nb\nc\n");
     let mapper = place.script(
         "map.sh",
         "#!/bin/sh\nwhile read x; do echo reporter:counter:Words,seen,2 >&2; echo \"$x-$MINE\"; done\n",

@@ -2,11 +2,11 @@
 
 use std::io::Read as _;
 
-use crate::harness::Place;
+use crate::harness::Sandbox;
 
 #[test]
 fn an_output_directory_that_is_there_is_refused_and_left_alone() {
-    let place = Place::with("a\n");
+    let place = Sandbox::with("a\n");
     place.put("out/precious", "keep");
     let error = place.refused(&[]);
     assert!(error.contains("exists already"), "{error}");
@@ -15,7 +15,7 @@ fn an_output_directory_that_is_there_is_refused_and_left_alone() {
 
 #[test]
 fn the_output_is_a_part_for_each_reduce_and_an_empty_success() {
-    let place = Place::with("a\n");
+    let place = Sandbox::with("a\n");
     place.ok(&["-numReduceTasks", "3"]);
     assert_eq!(place.names("out"), ["_SUCCESS", "part-00000", "part-00001", "part-00002"]);
     assert_eq!(std::fs::metadata(place.path("out/_SUCCESS")).unwrap().len(), 0);
@@ -23,7 +23,7 @@ fn the_output_is_a_part_for_each_reduce_and_an_empty_success() {
 
 #[test]
 fn without_reducer_the_maps_write_the_output_unsorted() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.put("in/a", "b\na\n");
     place.put("in/b", "d\nc\n");
     for options in
@@ -36,7 +36,7 @@ fn without_reducer_the_maps_write_the_output_unsorted() {
 
 #[test]
 fn output_is_compressed_when_asked() {
-    let place = Place::with("b\na\n");
+    let place = Sandbox::with("b\na\n");
     place.ok(&["-D", "mapreduce.output.fileoutputformat.compress=true"]);
     assert_eq!(place.names("out"), ["_SUCCESS", "part-00000.gz"]);
     let file = std::fs::File::open(place.path("out/part-00000.gz")).unwrap();
@@ -49,25 +49,25 @@ fn output_is_compressed_when_asked() {
 fn another_codec_is_refused() {
     let codec = "mapreduce.output.fileoutputformat.compress.codec=org.apache.hadoop.io.compress.SnappyCodec";
     let on = "mapreduce.output.fileoutputformat.compress=true";
-    assert!(Place::with("a\n").refused(&["-D", on, "-D", codec]).contains("SnappyCodec"));
+    assert!(Sandbox::with("a\n").refused(&["-D", on, "-D", codec]).contains("SnappyCodec"));
 }
 
 #[test]
 fn the_last_line_of_a_program_gets_an_end() {
-    let ran = Place::with("a\n").ok(&["-reducer", "printf 'x\\ny'"]);
+    let ran = Sandbox::with("a\n").ok(&["-reducer", "printf 'x\\ny'"]);
     assert_eq!(ran.all(), "x\ny\n");
 }
 
 #[test]
 fn another_separator_of_the_output_may_be_given() {
-    let ran = Place::with("k\tv\tw\nalone\n")
+    let ran = Sandbox::with("k\tv\tw\nalone\n")
         .ok(&["-D", "mapreduce.output.textoutputformat.separator=: "]);
     assert_eq!(ran.all(), "alone: \nk: v\tw\n");
 }
 
 #[test]
 fn a_key_without_a_value_has_its_tab_in_the_output_unless_there_is_no_separator() {
-    let place = Place::with("k\n");
+    let place = Sandbox::with("k\n");
     assert_eq!(place.ok(&["-mapper", "cat", "-reducer", "NONE"]).parts, ["k\t\n"]);
     std::fs::remove_dir_all(place.path("out")).unwrap();
     let without = "mapreduce.output.textoutputformat.separator=";
@@ -76,7 +76,7 @@ fn a_key_without_a_value_has_its_tab_in_the_output_unless_there_is_no_separator(
 
 #[test]
 fn the_reducer_s_own_separator_is_understood() {
-    let ran = Place::with("a\n").ok(&[
+    let ran = Sandbox::with("a\n").ok(&[
         "-reducer",
         "echo k.v",
         "-D",
@@ -87,7 +87,7 @@ fn the_reducer_s_own_separator_is_understood() {
 
 #[test]
 fn nothing_temporary_is_left_in_the_output_or_in_the_scratch_space() {
-    let place = Place::with("a\n");
+    let place = Sandbox::with("a\n");
     place.ok(&["-mapper", "sh -c 'cat; echo side >left-behind'"]);
     assert!(!place.names("out").iter().any(|name| name.starts_with("_temp")));
     for worker in place.names("scratch") {
@@ -97,7 +97,7 @@ fn nothing_temporary_is_left_in_the_output_or_in_the_scratch_space() {
 
 #[test]
 fn lazy_output_leaves_parts_without_records_out() {
-    let place = Place::with("a\n");
+    let place = Sandbox::with("a\n");
     let gzip = "mapreduce.output.fileoutputformat.compress=true";
     for (more, ending) in [(&[][..], ""), (&["-D", gzip], ".gz")] {
         place.ok(&[&["-lazyOutput", "-numReduceTasks", "3"], more].concat());
@@ -109,7 +109,7 @@ fn lazy_output_leaves_parts_without_records_out() {
 
 #[test]
 fn an_output_that_was_removed_while_its_job_ran_and_that_another_has_taken_is_left_to_that() {
-    let (first, second) = (Place::with("first\n"), Place::with("second\n"));
+    let (first, second) = (Sandbox::with("first\n"), Sandbox::with("second\n"));
     let (begun, go) = (first.text("begun"), first.text("go"));
     let waits = format!("touch {begun}; until [ -e {go} ]; do sleep 0.02; done; cat");
     let options = ["-D", "plumeria.shell=true", "-mapper", &waits, "-D", "mapreduce.job.reduces=1"];

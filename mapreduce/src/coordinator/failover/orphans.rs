@@ -11,7 +11,7 @@ use world::{Time, World};
 use super::standby::Standbys;
 use crate::{
     bug::{self, Bug},
-    protocol::election::{Ballots, Orphan},
+    protocol::election::{Election, Orphan},
 };
 
 /// Between two looks, and up to as much again.
@@ -68,7 +68,7 @@ impl Orphans {
 pub(super) async fn watch(
     world: World,
     standbys: Weak<Standbys>,
-    ballots: std::sync::Arc<dyn Ballots>,
+    ballots: std::sync::Arc<dyn Election>,
 ) {
     let mut orphans = Orphans::default();
     let mut pause = SOON;

@@ -216,14 +216,14 @@ mod tests {
         protocol::{election::Term, spec::JobSpec},
     };
 
-    struct Place {
+    struct Fixture {
         files: Arc<dyn Files>,
         output: String,
         begin: Begin,
         _dir: tempfile::TempDir,
     }
 
-    impl Place {
+    impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let output = dir.path().join("out").display().to_string();
@@ -259,7 +259,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_follows_is_where_the_machine_is_whoever_leads() {
-        let place = Place::new();
+        let place = Fixture::new();
         let mut machine = place.machine();
         let mut first = place.journal(1, &place.first()).await;
         let mut replica = Replica::new(&place.files, 7, &place.output);
@@ -292,7 +292,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_is_given_the_entries_does_not_read_the_journal() {
-        let place = Place::new();
+        let place = Fixture::new();
         let (mut machine, recent) = (place.machine(), Arc::new(Recent::default()));
         let mut journal = place.journal(1, &place.first()).await.shown_in(&recent);
         let mut replica = Replica::new(&place.files, 7, "/nowhere");
@@ -309,7 +309,7 @@ mod tests {
     /// A job of 20,000 small files waited ten seconds for its standbys again and again.
     #[tokio::test]
     async fn a_first_entry_that_is_too_long_to_be_sent_keeps_no_standby_behind() {
-        let mut place = Place::new();
+        let mut place = Fixture::new();
         place.begin.workers.push("w".repeat(3 << 20));
         let recent = Arc::new(Recent::default());
         let mut machine = place.machine();
@@ -327,7 +327,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replay_that_leads_to_something_else_is_told_with_its_entry() {
-        let place = Place::new();
+        let place = Fixture::new();
         let mut journal = place.journal(1, &place.first()).await;
         let event = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
         journal.append(&Entry::Told { at: 1, event, counters: None, digest: 12345 }).unwrap();
@@ -342,7 +342,7 @@ mod tests {
     async fn a_journal_of_another_release_is_refused_with_its_version_or_at_the_entry_that_differs()
     {
         let refused = async |version, digest| {
-            let mut place = Place::new();
+            let mut place = Fixture::new();
             place.begin.version = version;
             let mut journal = place.journal(1, &place.first()).await;
             let event = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
@@ -359,7 +359,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_journal_of_another_job_in_the_same_place_is_left_alone() {
-        let place = Place::new();
+        let place = Fixture::new();
         place.journal(1, &place.first()).await;
         let mut replica = Replica::new(&place.files, 8, &place.output);
         let error = replica.catch_up(Term(2)).await.unwrap_err();
@@ -368,7 +368,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_whose_journal_was_moved_away_does_not_go_on_in_that_of_another() {
-        let place = Place::new();
+        let place = Fixture::new();
         let mut machine = place.machine();
         let mut journal = place.journal(1, &place.first()).await;
         place.tell(&mut machine, &mut journal, 1).await;
@@ -384,7 +384,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_journal_there_is_nothing_to_go_on_with() {
-        let place = Place::new();
+        let place = Fixture::new();
         let mut replica = Replica::new(&place.files, 7, &place.output);
         assert_eq!(replica.catch_up(Term(2)).await.unwrap(), None);
         assert!(replica.position_and_machine().is_none());

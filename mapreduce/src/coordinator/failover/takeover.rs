@@ -19,8 +19,8 @@ use crate::{
     protocol::{
         election::Term,
         history::{self, History},
-        peers::Place,
-        progress::{Phase, Progress, View},
+        peers::WorkerAddress,
+        progress::{JobStatus, Phase, Progress},
         spec::JobSpec,
     },
 };
@@ -126,12 +126,12 @@ impl Case<'_> {
 
     /// Ends the job as one that has failed. The history is told first: whoever comes after a loss in between finds it there.
     pub(super) async fn fail(&self, replica: &Replica, error: &Error) -> Result<(), Error> {
-        let mut view = View {
+        let mut view = JobStatus {
             id: format!("{:016x}", self.job),
             output: self.output.to_owned(),
             reason: error.to_string(),
             progress: Progress { phase: Phase::Failed, ..Progress::default() },
-            ..View::default()
+            ..JobStatus::default()
         };
         let mut workers = Vec::new();
         if let Some((Begin { spec, splits, workers: places, .. }, machine)) = replica.known() {
@@ -143,7 +143,7 @@ impl Case<'_> {
             view.counters = machine.counters();
             view.failures = machine.failures().cloned().collect();
             view.lost = machine.lost().cloned().collect();
-            workers.extend(places.iter().cloned().map(Place));
+            workers.extend(places.iter().cloned().map(WorkerAddress));
         }
         let history = History::new(self.world, &self.cluster.files);
         if let Err(error) = history.keep(self.job, history::account(&view)).await {
@@ -194,14 +194,14 @@ mod tests {
         }
     }
 
-    struct Place {
+    struct Fixture {
         world: World,
         cluster: Cluster,
         output: String,
         _dir: tempfile::TempDir,
     }
 
-    impl Place {
+    impl Fixture {
         /// The output of a job that one coordinator has begun, of this release or another.
         async fn begun(version: Option<u32>) -> Self {
             let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
@@ -232,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_that_ends_each_of_its_coordinators_before_they_have_read_its_journal_fails() {
-        let place = Place::begun(None).await;
+        let place = Fixture::begun(None).await;
         let mut term = 2;
         while matches!(place.judge(term, None).await, Verdict::GoesOn) {
             term += 3;
@@ -249,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_that_ends_each_of_its_coordinators_before_a_task_is_done_fails() {
-        let place = Place::begun(None).await;
+        let place = Fixture::begun(None).await;
         let (files, output) = (&place.cluster.files, &place.output);
         let tail = files.stat(&journal::path(output, Term(1))).await.unwrap().unwrap();
         let (mut after, mut length) = (Term(1), tail.size);
@@ -266,10 +266,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_of_another_release_is_left_to_its_workers_for_a_while() {
-        let place = Place::begun(Some(99)).await;
+        let place = Fixture::begun(Some(99)).await;
         let now = Time::ZERO + STRANGERS * 2;
         let clock = Arc::new(Still(now));
-        let place = Place { world: World { clock, ..place.world.clone() }, ..place };
+        let place = Fixture { world: World { clock, ..place.world.clone() }, ..place };
         for term in 2..30 {
             let found = Some(now - STRANGERS + Duration::from_secs(1));
             let verdict = place.judge(term, found).await;

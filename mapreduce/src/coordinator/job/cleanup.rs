@@ -7,7 +7,7 @@ use world::World;
 use super::{Cluster, driver::Job};
 use crate::{
     proto,
-    protocol::{election::Term, history::History, peers::Place},
+    protocol::{election::Term, history::History, peers::WorkerAddress},
 };
 
 /// How long workers are waited for that are told that the job is over.
@@ -36,7 +36,7 @@ impl Job {
 pub(crate) async fn dismiss(
     world: &World,
     cluster: &Cluster,
-    workers: &[Place],
+    workers: &[WorkerAddress],
     (job, term): (u64, Term),
 ) {
     let tell = |place| async move {

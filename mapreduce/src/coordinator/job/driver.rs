@@ -27,7 +27,9 @@ use crate::{
     data::{counters::Counters, files::user, input::plan::Split},
     error::Error,
     proto::{self, PingReply, PingRequest},
-    protocol::{election::Term, peers::Place, progress::Phase, service::Service, spec::JobSpec},
+    protocol::{
+        election::Term, peers::WorkerAddress, progress::Phase, service::Service, spec::JobSpec,
+    },
 };
 
 const TICK: Duration = Duration::from_millis(250);
@@ -78,7 +80,7 @@ pub(super) struct Job {
     pub(super) journal: Option<Journal>,
     pub(super) world: World,
     pub(super) cluster: Cluster,
-    pub(super) workers: Vec<Place>,
+    pub(super) workers: Vec<WorkerAddress>,
     machines: Machines,
     pub(super) spec: JobSpec,
     pub(super) encoded: Vec<u8>,
@@ -162,7 +164,7 @@ impl Job {
     ) -> Self {
         let (news, inbox) = mpsc::channel(NEWS);
         let base = machine.at();
-        let workers: Vec<_> = begin.workers.into_iter().map(Place).collect();
+        let workers: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
         Self {
             machine,
             term,

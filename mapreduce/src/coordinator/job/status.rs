@@ -12,7 +12,7 @@ use crate::{
     proto,
     protocol::{
         history,
-        progress::{Attempt, Phase, Progress, View},
+        progress::{Attempt, JobStatus, Phase, Progress},
     },
 };
 
@@ -109,7 +109,7 @@ impl Job {
             let found = under_way.get(&task).filter(|one| one.attempt == attempt);
             found.map(|one| one.status.clone()).unwrap_or_default()
         };
-        let view = View {
+        let view = JobStatus {
             id: format!("{:016x}", self.id),
             name: self.spec.name.clone(),
             output: self.spec.output.clone(),

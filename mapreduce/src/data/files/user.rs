@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fs::InodeNo;
 use serde::{Deserialize, Serialize};
 
-use super::{Files, Line, Stat};
+use super::{DirEntry, Files, Stat};
 
 /// What somebody wants to do with a file or directory, as in its permission bits.
 pub(crate) const READ: u32 = 4;
@@ -119,7 +119,7 @@ impl Files for Theirs {
         self.reach(path, 0).await?;
         self.files.stat(path).await
     }
-    async fn list(&self, directory: InodeNo) -> Result<Vec<Line>, fs::Error> {
+    async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         self.check(directory, READ | SEARCH).await?;
         self.files.list(directory).await
     }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     glob::{alternatives, is_pattern, matches},
     links::follow,
-    record::Rule,
+    record::RecordFormat,
 };
 use crate::{
     coordinator::scheduler::NodeNo,
-    data::files::{Files, Line, Stat},
+    data::files::{DirEntry, Files, Stat},
     error::Error,
     proto::Piece,
 };
@@ -162,7 +162,7 @@ async fn expand(
                 (choice.hidden || !is_hidden(line)) && matches(part.as_bytes(), &line.name)
             });
             lines.sort_by(|a, b| a.name.cmp(&b.name));
-            let name = |line: &Line| format!("{path}/{}", String::from_utf8_lossy(&line.name));
+            let name = |line: &DirEntry| format!("{path}/{}", String::from_utf8_lossy(&line.name));
             next.extend(lines.iter().map(name));
         }
         paths = next;
@@ -186,7 +186,7 @@ pub(crate) fn named_from(inputs: &[String], files: &[InputFile]) -> usize {
     common.iter().map(|part| part.len() + 1).sum()
 }
 
-fn is_hidden(line: &Line) -> bool {
+fn is_hidden(line: &DirEntry) -> bool {
     line.name.starts_with(b".") || line.name.starts_with(b"_")
 }
 
@@ -196,7 +196,7 @@ pub(crate) struct Cutting {
     /// Bytes of a split, about.
     pub(crate) target: u64,
     /// What the records are.
-    pub(crate) rule: Rule,
+    pub(crate) rule: RecordFormat,
     /// Small files may share a task.
     pub(crate) together: bool,
 }
@@ -221,12 +221,12 @@ impl Compressed {
     }
 
     /// Whether files can be cut that have such records.
-    fn is_splittable(self, rule: &Rule) -> bool {
+    fn is_splittable(self, rule: &RecordFormat) -> bool {
         match self {
             Self::No => rule.is_splittable(),
             Self::Gzip => false,
             // Where its text is cut is known only when it is there.
-            Self::Bzip2 => *rule == Rule::Lines,
+            Self::Bzip2 => *rule == RecordFormat::Lines,
         }
     }
 }
@@ -248,8 +248,9 @@ pub(crate) fn splits(files: &[InputFile], cutting: &Cutting) -> Vec<Split> {
     let mut group = Split::default();
     let mut group_cost = 0;
     // Without records there is nothing to share a task; alone, an empty file has its map, as in Hadoop.
-    let counts =
-        |file: &&InputFile| file.size > 0 || !cutting.together || cutting.rule == Rule::Whole;
+    let counts = |file: &&InputFile| {
+        file.size > 0 || !cutting.together || cutting.rule == RecordFormat::Whole
+    };
     for file in files.iter().filter(counts) {
         let whole = !Compressed::of(&file.path).is_splittable(&cutting.rule);
         if !cutting.together || file.size > target / 2 {
@@ -275,7 +276,7 @@ fn piece(file: &InputFile, offset: u64, length: u64) -> Piece {
     Piece { ino: file.ino.0, offset, length, last, path: file.path.clone() }
 }
 
-fn cut(file: &InputFile, target: u64, rule: &Rule, splits: &mut Vec<Split>) {
+fn cut(file: &InputFile, target: u64, rule: &RecordFormat, splits: &mut Vec<Split>) {
     let mut offset = 0;
     loop {
         let left = file.size - offset;
@@ -300,7 +301,7 @@ mod tests {
     use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
     use super::{Cutting, InputFile, splits};
-    use crate::data::input::record::Rule;
+    use crate::data::input::record::RecordFormat;
 
     fn files(sizes: &[u64]) -> Vec<InputFile> {
         let file = |(at, size): (usize, &u64)| InputFile {
@@ -319,7 +320,7 @@ mod tests {
             together in any::<bool>(),
             fixed in any::<bool>(),
         ) {
-            let rule = if fixed { Rule::Fixed(100) } else { Rule::Lines };
+            let rule = if fixed { RecordFormat::Fixed(100) } else { RecordFormat::Lines };
             let mut covered: BTreeMap<u64, u64> = BTreeMap::new();
             for split in splits(&files(&sizes), &Cutting { target, rule, together }) {
                 prop_assert!(!split.pieces.is_empty());
@@ -368,7 +369,7 @@ mod tests {
 
     #[test]
     fn small_files_share_a_task_and_a_large_one_is_cut() {
-        let cutting = Cutting { target: 32 << 20, rule: Rule::Lines, together: true };
+        let cutting = Cutting { target: 32 << 20, rule: RecordFormat::Lines, together: true };
         let splits = splits(&files(&[10, 20, 99 << 20]), &cutting);
         let sizes: Vec<_> = splits.iter().map(|split| (split.pieces.len(), split.bytes)).collect();
         assert_eq!(sizes, [(1, 32 << 20), (1, 32 << 20), (1, 35 << 20), (2, 30)]);
@@ -381,8 +382,8 @@ mod tests {
             files[0].path = path.to_owned();
             splits(&files, &Cutting { target: 33 << 20, rule, together: false }).len()
         };
-        assert_eq!(cut("/big.gz", Rule::Lines), 1);
-        assert_eq!(cut("/big.bz2", Rule::Lines), 3);
-        assert_eq!(cut("/big.bz2", Rule::Delimited(b";".to_vec())), 1);
+        assert_eq!(cut("/big.gz", RecordFormat::Lines), 1);
+        assert_eq!(cut("/big.bz2", RecordFormat::Lines), 3);
+        assert_eq!(cut("/big.bz2", RecordFormat::Delimited(b";".to_vec())), 1);
     }
 }

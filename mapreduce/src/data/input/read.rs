@@ -13,7 +13,7 @@ use world::World;
 use super::{
     bzip2::Blocks,
     plan::Compressed,
-    record::{Rule, Tail},
+    record::{RecordFormat, Tail},
 };
 use crate::{data::files::Files, error::Error, proto::Piece};
 
@@ -44,7 +44,7 @@ pub(crate) const QUEUE: usize = 8;
 pub(crate) struct Reader {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
-    pub(crate) rule: Rule,
+    pub(crate) rule: RecordFormat,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) to: mpsc::Sender<Result<Feed, Error>>,
     /// Bytes of the split that were read, for whoever watches.
@@ -158,7 +158,7 @@ impl Reader {
     /// Reads on behind a piece, as far as its last record may reach.
     async fn tail(&self, piece: &Piece) -> Result<(), Stop> {
         let mut tail = Tail::new(&self.rule);
-        if matches!(self.rule, Rule::Fixed(_)) {
+        if matches!(self.rule, RecordFormat::Fixed(_)) {
             return Ok(());
         }
         let mut offset = piece.offset + piece.length;

@@ -17,7 +17,7 @@ const MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// What a record is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rule {
+pub enum RecordFormat {
     /// A line, without its end.
     #[default]
     Lines,
@@ -29,7 +29,7 @@ pub enum Rule {
     Whole,
 }
 
-impl Rule {
+impl RecordFormat {
     /// Whether a file may be cut anywhere.
     pub(crate) fn is_splittable(&self) -> bool {
         match self {
@@ -64,9 +64,9 @@ pub(crate) struct Cut<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
-/// Cuts one split of one file, fed from [`Rule::from`] its begin on, past its end for as long as it asks.
+/// Cuts one split of one file, fed from [`RecordFormat::from`] its begin on, past its end for as long as it asks.
 pub(crate) struct Cutter {
-    rule: Rule,
+    rule: RecordFormat,
     finder: Option<Finder<'static>>,
     begin: u64,
     end: u64,
@@ -83,9 +83,9 @@ pub(crate) struct Cutter {
 
 impl Cutter {
     /// For the bytes from `begin` to `end` of a file; `end` may be [`u64::MAX`].
-    pub(crate) fn new(rule: &Rule, begin: u64, end: u64) -> Self {
+    pub(crate) fn new(rule: &RecordFormat, begin: u64, end: u64) -> Self {
         let finder = match rule {
-            Rule::Delimited(mark) => Some(Finder::new(mark).into_owned()),
+            RecordFormat::Delimited(mark) => Some(Finder::new(mark).into_owned()),
             _ => None,
         };
         let position = rule.from(begin);
@@ -117,10 +117,10 @@ impl Cutter {
             return Ok(false);
         }
         match self.rule {
-            Rule::Lines => self.lines(bytes, emit)?,
-            Rule::Delimited(_) => self.delimited(bytes, emit)?,
-            Rule::Fixed(length) => self.fixed(bytes, length as usize, emit)?,
-            Rule::Whole => self.keep(bytes)?,
+            RecordFormat::Lines => self.lines(bytes, emit)?,
+            RecordFormat::Delimited(_) => self.delimited(bytes, emit)?,
+            RecordFormat::Fixed(length) => self.fixed(bytes, length as usize, emit)?,
+            RecordFormat::Whole => self.keep(bytes)?,
         }
         Ok(!self.over)
     }
@@ -133,14 +133,14 @@ impl Cutter {
         if self.over {
             return Ok(());
         }
-        if let Rule::Fixed(length) = self.rule
+        if let RecordFormat::Fixed(length) = self.rule
             && !self.carry.is_empty()
         {
             return Err(Error::Spec(format!(
                 "the input ends within a record: its length is no multiple of {length} bytes"
             )));
         }
-        let begun = self.after_cr || !self.carry.is_empty() || self.rule == Rule::Whole;
+        let begun = self.after_cr || !self.carry.is_empty() || self.rule == RecordFormat::Whole;
         if begun { self.complete(&[], self.position, emit) } else { Ok(()) }
     }
 
@@ -296,22 +296,22 @@ impl Cutter {
 /// How far behind the end of a split its last record reaches, looked for in what is read there: tells whether
 /// enough was seen.
 pub(crate) struct Tail {
-    rule: Rule,
+    rule: RecordFormat,
     seen: Vec<u8>,
     after_cr: bool,
 }
 
 impl Tail {
-    pub(crate) fn new(rule: &Rule) -> Self {
+    pub(crate) fn new(rule: &RecordFormat) -> Self {
         Self { rule: rule.clone(), seen: Vec::new(), after_cr: false }
     }
 
     /// Takes the next bytes from behind the end.
     pub(crate) fn is_enough(&mut self, bytes: &[u8]) -> bool {
         match &self.rule {
-            Rule::Fixed(_) => true,
-            Rule::Whole => false,
-            Rule::Lines => {
+            RecordFormat::Fixed(_) => true,
+            RecordFormat::Whole => false,
+            RecordFormat::Lines => {
                 if self.after_cr && !bytes.is_empty() {
                     return true;
                 }
@@ -321,7 +321,7 @@ impl Tail {
                     found == Some(bytes.len().wrapping_sub(1)) && bytes.ends_with(b"\r");
                 found.is_some() && !self.after_cr
             }
-            Rule::Delimited(mark) => {
+            RecordFormat::Delimited(mark) => {
                 // One that begins at or behind the end is surely behind it.
                 self.seen.extend_from_slice(bytes);
                 let found = memchr::memmem::find(&self.seen, mark).is_some();

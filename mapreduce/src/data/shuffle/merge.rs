@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use super::{
     order::Order,
-    run::{Place, Reader},
+    run::{Reader, Segment},
     sorted::Sorted,
 };
 use crate::error::Error;
@@ -26,7 +26,7 @@ pub(crate) struct Merge {
 
 impl Merge {
     /// Begins before the first record.
-    pub(crate) fn new(places: Vec<Place>, order: &Order) -> Result<Self, Error> {
+    pub(crate) fn new(places: Vec<Segment>, order: &Order) -> Result<Self, Error> {
         let heads: Vec<_> = places
             .into_iter()
             .map(|place| Head { prefix: 0, reader: Reader::new(place) })
@@ -110,7 +110,7 @@ mod tests {
     use crate::data::shuffle::{
         fields::Fields,
         order::Order,
-        run::{Packer, Place},
+        run::{Packer, Segment},
         sorted::Sorted as _,
     };
 
@@ -131,7 +131,7 @@ mod tests {
                     packer.put(key, &[*value]);
                 }
                 packer.end_block();
-                places.push(Place::Memory(std::mem::take(packer.packed()).into()));
+                places.push(Segment::Memory(std::mem::take(packer.packed()).into()));
                 all.extend(run);
             }
             all.sort_by(|a, b| order.compare(&a.0, &b.0));

@@ -103,7 +103,7 @@ impl Packer {
 
 /// Where a partition of a run lies.
 #[derive(Clone)]
-pub(crate) enum Place {
+pub(crate) enum Segment {
     /// In memory.
     Memory(Bytes),
     /// In a file.
@@ -119,7 +119,7 @@ pub(crate) enum Place {
 
 /// Reads a partition record by record. Reading blocks if it lies in a file.
 pub(crate) struct Reader {
-    place: Place,
+    place: Segment,
     /// Bytes of blocks, not yet unpacked.
     packed: Bytes,
     plain: Vec<u8>,
@@ -129,10 +129,10 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(place: Place) -> Self {
+    pub(crate) fn new(place: Segment) -> Self {
         let (place, packed) = match place {
-            Place::Memory(bytes) => (Place::Memory(Bytes::new()), bytes),
-            file @ Place::File { .. } => (file, Bytes::new()),
+            Segment::Memory(bytes) => (Segment::Memory(Bytes::new()), bytes),
+            file @ Segment::File { .. } => (file, Bytes::new()),
         };
         Self { place, packed, plain: Vec::new(), at: 0, key: (0, 0), value: (0, 0) }
     }
@@ -217,7 +217,7 @@ impl Reader {
             return Ok(true);
         }
         let kept = self.packed.len();
-        let Place::File { file, offset, length } = &mut self.place else { return short(kept) };
+        let Segment::File { file, offset, length } = &mut self.place else { return short(kept) };
         let take = READ.max((want - kept) as u64).min(*length);
         if kept as u64 + take < want as u64 {
             return short(kept + take as usize);
@@ -242,7 +242,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::{any, prop, prop_assert_eq, proptest};
 
-    use super::{Packer, Place, Reader};
+    use super::{Packer, Reader, Segment};
 
     type Records = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -256,7 +256,7 @@ mod tests {
     }
 
     fn unpack(bytes: Bytes) -> Result<Records, crate::error::Error> {
-        let mut reader = Reader::new(Place::Memory(bytes));
+        let mut reader = Reader::new(Segment::Memory(bytes));
         let mut records = Records::new();
         while reader.advance()? {
             records.push((reader.key().to_vec(), reader.value().to_vec()));

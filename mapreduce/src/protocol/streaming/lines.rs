@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    data::input::record::{Cutter, Rule},
+    data::input::record::{Cutter, RecordFormat},
     error::Error,
 };
 
@@ -48,7 +48,7 @@ pub(crate) struct Said(Cutter);
 
 impl Said {
     pub(crate) fn new() -> Self {
-        Self(Cutter::new(&Rule::Delimited(b"\n".to_vec()), 0, u64::MAX))
+        Self(Cutter::new(&RecordFormat::Delimited(b"\n".to_vec()), 0, u64::MAX))
     }
 
     pub(crate) fn feed(

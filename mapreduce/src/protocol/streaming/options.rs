@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use super::{Shipped, Streaming, lines::Format, words};
+use super::{ShippedFile, Streaming, lines::Format, words};
 use crate::{
     data::{
-        input::{glob::split_outside_braces, record::Rule},
+        input::{glob::split_outside_braces, record::RecordFormat},
         shuffle::{fields::Fields, order::Partitioner},
     },
     error::Error,
@@ -20,7 +20,7 @@ use crate::{
 
 /// A file or archive to be given along, as it was named.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Give {
+pub struct FileToShip {
     /// The host path.
     pub path: String,
     /// What it is called in the tasks' directory.
@@ -35,7 +35,7 @@ pub struct Options {
     /// The job; inputs and output are as they were typed.
     pub spec: JobSpec,
     /// Files to be given along.
-    pub give: Vec<Give>,
+    pub give: Vec<FileToShip>,
     /// On any local path, without a cluster.
     pub local: bool,
     /// The cluster, if one was named.
@@ -53,7 +53,12 @@ pub struct Options {
 impl Options {
     /// The job, with what is given along where it was put.
     #[must_use]
-    pub fn with(self, inputs: Vec<String>, output: String, files: Vec<Shipped>) -> JobSpec {
+    pub fn into_spec(
+        self,
+        inputs: Vec<String>,
+        output: String,
+        files: Vec<ShippedFile>,
+    ) -> JobSpec {
         let mut spec = JobSpec { inputs, output, ..self.spec };
         if let Program::Streaming(programs) = &mut spec.program {
             programs.files = files;
@@ -76,7 +81,7 @@ struct Typed {
     reduces: Option<String>,
     environment: BTreeMap<String, String>,
     properties: BTreeMap<String, String>,
-    give: Vec<Give>,
+    give: Vec<FileToShip>,
     local: bool,
     cluster: Option<String>,
     page: Option<String>,
@@ -214,7 +219,7 @@ impl Typed {
         let (path, name) = path.split_once('#').unwrap_or((path, ""));
         let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         let name = if name.is_empty() { last } else { name };
-        self.give.push(Give { path: path.to_owned(), name: name.to_owned(), archive });
+        self.give.push(FileToShip { path: path.to_owned(), name: name.to_owned(), archive });
     }
 
     /// The first property of `names` that is set: new names before old ones.
@@ -271,13 +276,13 @@ impl Typed {
         Ok(Some(words))
     }
 
-    fn records(&self) -> Result<(Rule, Option<Format>), Error> {
+    fn records(&self) -> Result<(RecordFormat, Option<Format>), Error> {
         let format = self.input_format.as_deref().unwrap_or("TextInputFormat");
         let delimiter = self.get(&["textinputformat.record.delimiter"]);
         let lines = match delimiter {
-            None => Rule::Lines,
+            None => RecordFormat::Lines,
             Some("") => return Err(usage("textinputformat.record.delimiter is empty")),
-            Some(text) => Rule::Delimited(unescape(text)),
+            Some(text) => RecordFormat::Delimited(unescape(text)),
         };
         match format.rsplit('.').next().unwrap_or(format) {
             "TextInputFormat" | "StreamInputFormat" => Ok((lines, None)),
@@ -294,9 +299,9 @@ impl Typed {
                 let length = self.number(&[name])?;
                 let length = length.filter(|length| *length > 0);
                 let length = length.ok_or_else(|| usage(format_args!("say -D {name}=BYTES")))?;
-                Ok((Rule::Fixed(length), None))
+                Ok((RecordFormat::Fixed(length), None))
             }
-            "WholeFileInputFormat" => Ok((Rule::Whole, None)),
+            "WholeFileInputFormat" => Ok((RecordFormat::Whole, None)),
             _ => Err(usage(format_args!("there is no input format {format}"))),
         }
     }
@@ -543,7 +548,7 @@ impl Typed {
 
 /// A program that is named by a relative path is given along, and found in the tasks' directory; one that is in something
 /// given along, as in an archive, is there already.
-fn give_along(command: &mut Option<Vec<String>>, give: &mut Vec<Give>) {
+fn give_along(command: &mut Option<Vec<String>>, give: &mut Vec<FileToShip>) {
     let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
     let first = program.trim_start_matches("./").split('/').next();
     let is_there = give.iter().any(|given| Some(given.name.as_str()) == first);
@@ -552,7 +557,7 @@ fn give_along(command: &mut Option<Vec<String>>, give: &mut Vec<Give>) {
     }
     let name = program.rsplit('/').next().unwrap_or(program).to_owned();
     if !give.iter().any(|given| given.name == name) {
-        give.push(Give { path: program.clone(), name: name.clone(), archive: false });
+        give.push(FileToShip { path: program.clone(), name: name.clone(), archive: false });
     }
     *program = format!("./{name}");
 }

@@ -12,7 +12,7 @@ use world::{File, OpenMode, World};
 use super::unpack::unpack;
 use crate::{
     error::Error,
-    protocol::streaming::{Shipped, Streaming},
+    protocol::streaming::{ShippedFile, Streaming},
     worker::task::Bench,
 };
 
@@ -120,7 +120,7 @@ fn remove(disk: &dyn world::Disk, dir: &Path) {
 }
 
 /// Brings the job's files from the file system to the local disk.
-async fn ship(bench: &Bench, shipped: &[Shipped], to: &Path) -> Result<(), Error> {
+async fn ship(bench: &Bench, shipped: &[ShippedFile], to: &Path) -> Result<(), Error> {
     let failed = |error| Error::disk(format!("copying the job's files to {}", to.display()), error);
     let (disk, dir) = (bench.world.disk.clone(), to.to_owned());
     bench.world.blocking(move || disk.create_dir_all(&dir)).await.map_err(failed)?;

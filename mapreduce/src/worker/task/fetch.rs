@@ -15,7 +15,7 @@ use super::{
     merge::{Merge, Meter},
 };
 use crate::{
-    data::shuffle::{order::Order, run::Place, sorted::Sorted as _},
+    data::shuffle::{order::Order, run::Segment, sorted::Sorted as _},
     error::Error,
     proto::{FetchReply, FetchRequest, MapOutput, Source},
     protocol::peers,
@@ -51,7 +51,7 @@ enum Part {
 #[derive(Default)]
 pub(crate) struct Parts {
     /// By map, so that equal keys come in the order of the maps whatever came first.
-    places: Vec<(u32, Place)>,
+    places: Vec<(u32, Segment)>,
     /// Parts in memory, by their place in `places`.
     memory: Vec<usize>,
     bytes: u64,
@@ -68,7 +68,7 @@ impl Parts {
                 self.bytes += bytes.len() as u64;
                 self.fetched += bytes.len() as u64;
                 self.memory.push(self.places.len());
-                Place::Memory(bytes)
+                Segment::Memory(bytes)
             }
             Part::Disk(output) => {
                 self.fetched += output.index.iter().map(|(_, length)| length).sum::<u64>();
@@ -83,7 +83,7 @@ impl Parts {
     /// Writes what is in memory to one file, part after part.
     fn spill(mut self, mut writer: Writer) -> Result<Self, Error> {
         for at in &self.memory {
-            if let Place::Memory(bytes) = &self.places[*at].1 {
+            if let Segment::Memory(bytes) = &self.places[*at].1 {
                 writer.append(bytes)?;
             }
             writer.end_partition();
@@ -295,7 +295,7 @@ async fn piece(
     (partition, offset): (u32, u64),
     source: &Source,
 ) -> Result<FetchReply, Error> {
-    let peer = bench.peers.get(&peers::Place(source.place.clone()))?;
+    let peer = bench.peers.get(&peers::WorkerAddress(source.place.clone()))?;
     let (job, map, attempt) = (bench.number, source.map, source.attempt);
     let request = FetchRequest { job, map, attempt, partition, offset, length: PIECE };
     let reply = peer.fetch(request).await?;

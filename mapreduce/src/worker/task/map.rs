@@ -24,7 +24,7 @@ use crate::{
         input::{
             plan::Compressed,
             read::{Feed, QUEUE, Reader},
-            record::{Cutter, Rule},
+            record::{Cutter, RecordFormat},
         },
     },
     error::Error,
@@ -212,7 +212,7 @@ impl RawOutput for Counted {
 struct Mapping {
     mapper: Box<dyn RawMapper>,
     out: Counted,
-    rule: Rule,
+    rule: RecordFormat,
     pieces: Vec<Piece>,
     skip: Vec<u64>,
     named_from: usize,
@@ -310,7 +310,7 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 }
 
 /// For a piece. Where the text of a compressed one ends is told on the way ([`Feed::End`]).
-pub(crate) fn cutter(rule: &Rule, piece: &Piece) -> Cutter {
+pub(crate) fn cutter(rule: &RecordFormat, piece: &Piece) -> Cutter {
     match Compressed::of(&piece.path) {
         Compressed::No => Cutter::new(rule, piece.offset, (piece.offset + piece.length).max(1)),
         // Behind the begin of the file its first line belongs to the piece before.

@@ -4,7 +4,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
-    data::shuffle::{merge, order::Order, run::Place, sorted::Sorted},
+    data::shuffle::{merge, order::Order, run::Segment, sorted::Sorted},
     error::Error,
     worker::monitor::Gauge,
 };
@@ -26,7 +26,7 @@ pub(crate) struct Meter {
 
 impl Meter {
     /// For runs of `bytes` that were fetched and are now read `times` over.
-    pub(crate) fn new(gauge: &Arc<Gauge>, runs: &[Place], (bytes, times): (u64, u64)) -> Self {
+    pub(crate) fn new(gauge: &Arc<Gauge>, runs: &[Segment], (bytes, times): (u64, u64)) -> Self {
         gauge.all.store(bytes * (1 + times), Ordering::Relaxed);
         gauge.read.store(bytes, Ordering::Relaxed);
         let looks = runs.iter().step_by(runs.len() / LOOKS + 1).filter_map(first_block);
@@ -49,12 +49,12 @@ impl Meter {
 }
 
 /// The bytes of a run's first block, as they are stored and as records (`shuffle::run` has its head).
-fn first_block(run: &Place) -> Option<(u64, u64)> {
+fn first_block(run: &Segment) -> Option<(u64, u64)> {
     let mut head = [0; 8];
     match run {
-        Place::Memory(bytes) => head.copy_from_slice(bytes.get(..8)?),
-        Place::File { length: 0..8, .. } => return None,
-        Place::File { file, offset, .. } => file.read_exact_at(&mut head, *offset).ok()?,
+        Segment::Memory(bytes) => head.copy_from_slice(bytes.get(..8)?),
+        Segment::File { length: 0..8, .. } => return None,
+        Segment::File { file, offset, .. } => file.read_exact_at(&mut head, *offset).ok()?,
     }
     let [stored, plain] =
         [[head[0], head[1], head[2], head[3]], [head[4], head[5], head[6], head[7]]]
@@ -70,7 +70,7 @@ pub(crate) struct Merge {
 
 impl Merge {
     /// Begins before the first record.
-    pub(crate) fn new(runs: Vec<Place>, order: &Order, meter: &Meter) -> Result<Self, Error> {
+    pub(crate) fn new(runs: Vec<Segment>, order: &Order, meter: &Meter) -> Result<Self, Error> {
         Ok(Self { merge: merge::Merge::new(runs, order)?, meter: meter.clone() })
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::{Gauge, Merge, Meter};
     use crate::data::shuffle::{
         order::Order,
-        run::{Packer, Place},
+        run::{Packer, Segment},
         sorted::Sorted as _,
     };
 
@@ -117,12 +117,12 @@ mod tests {
                     packer.put(format!("{record:08}").as_bytes(), value.as_bytes());
                 }
                 packer.end_block();
-                Place::Memory(std::mem::take(packer.packed()).into())
+                Segment::Memory(std::mem::take(packer.packed()).into())
             };
             let runs: Vec<_> = (0..5).map(run).collect();
-            let bytes = |run: &Place| match run {
-                Place::Memory(bytes) => bytes.len() as u64,
-                Place::File { length, .. } => *length,
+            let bytes = |run: &Segment| match run {
+                Segment::Memory(bytes) => bytes.len() as u64,
+                Segment::File { length, .. } => *length,
             };
             let fetched = runs.iter().map(bytes).sum();
             let gauge = Arc::<Gauge>::default();

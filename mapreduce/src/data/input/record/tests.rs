@@ -4,20 +4,20 @@ use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert_eq, prop_oneof, proptest,
 };
 
-use super::{Cutter, Rule, Tail};
+use super::{Cutter, RecordFormat, Tail};
 
 type Records = Vec<(u64, Vec<u8>)>;
 
 /// The records of a file, found in the simplest way.
-fn simple(file: &[u8], rule: &Rule) -> Records {
+fn simple(file: &[u8], rule: &RecordFormat) -> Records {
     let mut records = Records::new();
     let mut start = 0;
     let mut at = 0;
     while at < file.len() {
         let end = match rule {
-            Rule::Lines if file[at..].starts_with(b"\r\n") => 2,
-            Rule::Lines if file[at] == b'\n' || file[at] == b'\r' => 1,
-            Rule::Delimited(mark) if file[at..].starts_with(mark) => mark.len(),
+            RecordFormat::Lines if file[at..].starts_with(b"\r\n") => 2,
+            RecordFormat::Lines if file[at] == b'\n' || file[at] == b'\r' => 1,
+            RecordFormat::Delimited(mark) if file[at..].starts_with(mark) => mark.len(),
             _ => 0,
         };
         if end > 0 {
@@ -33,7 +33,7 @@ fn simple(file: &[u8], rule: &Rule) -> Records {
 }
 
 /// As a map task reads it: up to the end of the split, then behind it until the tail is enough.
-fn split(file: &[u8], rule: &Rule, (begin, end): (usize, usize), chunk: usize) -> Records {
+fn split(file: &[u8], rule: &RecordFormat, (begin, end): (usize, usize), chunk: usize) -> Records {
     let mut records = Records::new();
     let mut emit = |cut: super::Cut<'_>| {
         records.push((cut.offset, cut.bytes.to_vec()));
@@ -62,7 +62,7 @@ fn split(file: &[u8], rule: &Rule, (begin, end): (usize, usize), chunk: usize) -
     records
 }
 
-fn in_splits(file: &[u8], rule: &Rule, size: usize, chunk: usize) -> Records {
+fn in_splits(file: &[u8], rule: &RecordFormat, size: usize, chunk: usize) -> Records {
     let starts = (0..file.len()).step_by(size);
     starts
         .flat_map(|begin| split(file, rule, (begin, (begin + size).min(file.len())), chunk))
@@ -74,12 +74,12 @@ fn cases() -> u32 {
     std::env::var("PLUMERIA_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(4000)
 }
 
-fn rule() -> impl Strategy<Value = Rule> {
+fn rule() -> impl Strategy<Value = RecordFormat> {
     prop_oneof![
-        3 => Just(Rule::Lines),
-        1 => Just(Rule::Delimited(vec![0])),
-        1 => Just(Rule::Delimited(b"ab".to_vec())),
-        1 => Just(Rule::Delimited(b"\n\na".to_vec())),
+        3 => Just(RecordFormat::Lines),
+        1 => Just(RecordFormat::Delimited(vec![0])),
+        1 => Just(RecordFormat::Delimited(b"ab".to_vec())),
+        1 => Just(RecordFormat::Delimited(b"\n\na".to_vec())),
     ]
 }
 
@@ -102,7 +102,7 @@ proptest! {
         size in 1_usize..200,
         chunk in 1_usize..90,
     ) {
-        prop_assert_eq!(in_splits(&file, &Rule::Lines, size, chunk), simple(&file, &Rule::Lines));
+        prop_assert_eq!(in_splits(&file, &RecordFormat::Lines, size, chunk), simple(&file, &RecordFormat::Lines));
     }
 
     #[test]
@@ -112,7 +112,7 @@ proptest! {
         chunk in 1_usize..30,
     ) {
         let file = records.concat();
-        let rule = Rule::Fixed(5);
+        let rule = RecordFormat::Fixed(5);
         let size = rule.align(size + 4) as usize;
         let expected: Records =
             records.iter().enumerate().map(|(at, record)| (at as u64 * 5, record.to_vec())).collect();
@@ -122,21 +122,25 @@ proptest! {
 
 #[test]
 fn empty_lines_and_all_line_ends_are_kept_apart() {
-    let lines: Vec<_> = simple(b"\na\r\n\r\nb\rc\n\n", &Rule::Lines);
+    let lines: Vec<_> = simple(b"\na\r\n\r\nb\rc\n\n", &RecordFormat::Lines);
     let text: Vec<_> = lines.iter().map(|(_, line)| line.as_slice()).collect();
     assert_eq!(text, [&b""[..], b"a", b"", b"b", b"c", b""]);
     for size in 1..12 {
-        assert_eq!(in_splits(b"\na\r\n\r\nb\rc\n\n", &Rule::Lines, size, 1), lines, "{size}");
+        assert_eq!(
+            in_splits(b"\na\r\n\r\nb\rc\n\n", &RecordFormat::Lines, size, 1),
+            lines,
+            "{size}"
+        );
     }
 }
 
 #[test]
 fn a_byte_order_mark_is_no_part_of_the_first_line() {
     assert_eq!(
-        in_splits(b"\xef\xbb\xbfa\nb", &Rule::Lines, 100, 100),
+        in_splits(b"\xef\xbb\xbfa\nb", &RecordFormat::Lines, 100, 100),
         [(3, b"a".to_vec()), (5, b"b".to_vec())]
     );
-    assert_eq!(in_splits(b"\xef\xbb\xbf\n", &Rule::Lines, 100, 100), [(3, b"".to_vec())]);
+    assert_eq!(in_splits(b"\xef\xbb\xbf\n", &RecordFormat::Lines, 100, 100), [(3, b"".to_vec())]);
 }
 
 #[test]
@@ -144,17 +148,17 @@ fn a_line_of_ten_megabytes_belongs_to_the_first_of_its_splits() {
     let mut file = b"short\n".to_vec();
     file.extend(vec![b'x'; 10 << 20]);
     file.extend(b"\nlast");
-    let records = in_splits(&file, &Rule::Lines, 1 << 20, 64 << 10);
+    let records = in_splits(&file, &RecordFormat::Lines, 1 << 20, 64 << 10);
     let lengths: Vec<_> = records.iter().map(|(offset, line)| (*offset, line.len())).collect();
     assert_eq!(lengths, [(0, 5), (6, 10 << 20), (7 + (10 << 20), 4)]);
-    assert_eq!(split(&file, &Rule::Lines, (0, 1 << 20), 4096).len(), 2);
+    assert_eq!(split(&file, &RecordFormat::Lines, (0, 1 << 20), 4096).len(), 2);
 }
 
 #[test]
 fn a_whole_file_is_one_record_and_a_torn_fixed_record_is_refused() {
-    let whole = split(b"a\nb\n", &Rule::Whole, (0, 4), 3);
+    let whole = split(b"a\nb\n", &RecordFormat::Whole, (0, 4), 3);
     assert_eq!(whole, [(0, b"a\nb\n".to_vec())]);
-    let mut cutter = Cutter::new(&Rule::Fixed(4), 0, 6);
+    let mut cutter = Cutter::new(&RecordFormat::Fixed(4), 0, 6);
     assert!(cutter.feed(b"abcdef", &mut |_| Ok(())).unwrap());
     let error = cutter.finish(&mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("multiple of 4"), "{error}");
@@ -162,8 +166,8 @@ fn a_whole_file_is_one_record_and_a_torn_fixed_record_is_refused() {
 
 #[test]
 fn a_delimiter_that_overlaps_itself_is_not_split() {
-    assert!(!Rule::Delimited(b"aa".to_vec()).is_splittable());
-    assert!(!Rule::Delimited(b"aba".to_vec()).is_splittable());
-    assert!(Rule::Delimited(b"ab".to_vec()).is_splittable());
-    assert!(!Rule::Whole.is_splittable());
+    assert!(!RecordFormat::Delimited(b"aa".to_vec()).is_splittable());
+    assert!(!RecordFormat::Delimited(b"aba".to_vec()).is_splittable());
+    assert!(RecordFormat::Delimited(b"ab".to_vec()).is_splittable());
+    assert!(!RecordFormat::Whole.is_splittable());
 }
