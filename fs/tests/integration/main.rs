@@ -7,19 +7,19 @@
 )]
 
 mod advisory;
-mod ahead;
-mod cap;
+mod prefetch;
+mod cache_limit;
 mod coherence;
 mod common;
 mod durability;
 mod format;
 mod fsck;
-mod full;
+mod disk_full;
 mod handover;
 mod holes;
-mod leftovers;
+mod failures;
 mod operations;
 mod posix;
-mod pushes;
+mod slow_commit;
 mod recovery;
-mod rejoin;
+mod reconnect;

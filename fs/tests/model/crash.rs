@@ -16,9 +16,9 @@ use fs::{InodeNo, Kind, Lookup};
 
 use crate::{
     cluster::Mount,
-    drive::{Facts, expected, facts_in, facts_of},
+    driver::{Facts, expected, facts_in, facts_of},
     model::{Id, Model},
-    plan::Plan,
+    op::Plan,
 };
 
 /// What happened before a mount died.

@@ -11,10 +11,10 @@
 mod clock;
 mod cluster;
 mod crash;
-mod drive;
+mod driver;
 mod model;
-mod plan;
-mod shared;
+mod op;
+mod concurrent;
 mod slow_disk;
 mod stalls;
 mod stream;
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use cluster::Cluster;
 use crash::History;
-use drive::Player;
-use plan::{Dice, Plan};
+use driver::Player;
+use op::{Dice, Plan};
 use tokio::runtime::Builder;
 use world::World;
 
@@ -183,7 +183,7 @@ fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
 #[test]
 fn two_mounts_at_one_time_each_see_their_own_names_right() {
     for seed in seeds(80) {
-        one("at one time", seed, shared::run(seed));
+        one("at one time", seed, concurrent::run(seed));
     }
 }
 

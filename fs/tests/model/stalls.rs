@@ -14,8 +14,8 @@ use crate::{
     OPERATIONS,
     clock::simulate,
     cluster::Cluster,
-    drive::Player,
-    plan::{Dice, Plan},
+    driver::Player,
+    op::{Dice, Plan},
     seeds,
 };
 

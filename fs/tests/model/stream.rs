@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fs::{Allocate, Caller, Fs, InodeNo, SetAttributes};
 
-use crate::{OPERATIONS, cluster::Cluster, plan::Dice};
+use crate::{OPERATIONS, cluster::Cluster, op::Dice};
 
 const SIZE: u64 = 3 << 20;
 

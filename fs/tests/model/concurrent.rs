@@ -7,7 +7,7 @@ use fs::{Caller, Error, InodeNo, Kind, Lookup, Node, RenameMode};
 
 use crate::{
     cluster::{Cluster, Mount},
-    plan::Dice,
+    op::Dice,
 };
 
 const NOBODY: Caller = Caller { uid: 0, gid: 0, umask: 0 };

@@ -12,7 +12,7 @@ use crate::{
     cluster::Mount,
     crash::History,
     model::{EINVAL, Id, Model, ROOT},
-    plan::Plan,
+    op::Plan,
 };
 
 const EIO: i32 = 5;
