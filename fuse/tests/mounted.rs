@@ -197,11 +197,7 @@ fn kernel_caches_until_invalidated() {
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"first");
     let reads = mount.tiny.reads.load(Ordering::SeqCst);
     mount.tiny.put("file", b"other");
-    assert_eq!(
-        fs::read(mount.path("served from the page cache")).unwrap(),
-        b"first",
-        "the kernel may still believe"
-    );
+    assert_eq!(fs::read(mount.path("file")).unwrap(), b"first", "served from the page cache");
     assert_eq!(mount.tiny.reads.load(Ordering::SeqCst), reads, "no READ was sent");
     let notifier = mount.session().notifier();
     mount.runtime.block_on(notifier.invalidate(ino, all_pages(), TIMEOUT)).unwrap();
@@ -213,10 +209,7 @@ fn kernel_caches_until_invalidated() {
 
     assert!(fs::metadata(mount.path("absent")).is_err());
     mount.tiny.put("absent", b"now here");
-    assert!(
-        fs::metadata(mount.path("the negative entry is cached")).is_err(),
-        "an absence is remembered"
-    );
+    assert!(fs::metadata(mount.path("absent")).is_err(), "the negative entry is cached");
     mount.invalidate_name("absent", true);
     assert_eq!(fs::read(mount.path("absent")).unwrap(), b"now here");
     mount.tiny.remove("absent");
@@ -273,11 +266,7 @@ fn size_hint_prevents_false_eof() {
     mount.tiny.put("file", &[3; 20]);
     send_size(20, 0);
     invalidate(all_pages());
-    assert_eq!(
-        fs::read(mount.path("a size hint is only a lower bound")).unwrap(),
-        [3; 20],
-        "what it is told is a least size"
-    );
+    assert_eq!(fs::read(mount.path("file")).unwrap(), [3; 20], "a size hint is only a lower bound");
     drop(file);
     mount.unmount().unwrap();
 }

@@ -115,7 +115,12 @@ impl Invalidator {
                             .in_flight
                             .defer_older_than(ino, clock.now() - BLOCKED_IO_THRESHOLD) =>
                 {
-                    tracing::debug!(?ino, waited = ?clock.now().since(start), "page invalidation deferred behind a pending request");
+                    let waited = clock.now().since(start);
+                    tracing::debug!(
+                        ?ino,
+                        ?waited,
+                        "invalidation deferred behind a pending request"
+                    );
                     return;
                 }
                 Err(_) => {}

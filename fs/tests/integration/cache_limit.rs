@@ -1,46 +1,47 @@
-//! The cap of the cache holds also for what cannot leave it before it is written.
+//! The cache size limit also holds for dirty entries, which cannot be evicted until they are
+//! written.
 
 use fs::Config;
 
 use crate::common::{Mount, ROOT, Volume};
 
-const CAP: u64 = 1 << 20;
+const CACHE_LIMIT: u64 = 1 << 20;
 
-async fn capped(volume: &Volume) -> Mount {
-    volume.mount_with(Config { cache_bytes: CAP, ..Config::default() }).await
+async fn mount_with_limit(volume: &Volume) -> Mount {
+    volume.mount_with(Config { cache_bytes: CACHE_LIMIT, ..Config::default() }).await
 }
 
-/// Eviction takes a bounded effort for each operation, so it may be a little behind.
-fn assert_kept(mount: &Mount) {
+/// Each operation does a bounded amount of eviction, so the cache may exceed its limit slightly.
+fn assert_within_limit(mount: &Mount) {
     let cached = mount.fs.numbers().cached_bytes;
-    assert!(cached < CAP + CAP / 4, "{cached} bytes are cached");
+    assert!(cached < CACHE_LIMIT + CACHE_LIMIT / 4, "{cached} bytes are cached");
 }
 
 #[tokio::test]
-async fn pages_that_are_changed_a_little_each_keep_to_the_cap() {
+async fn dirty_metadata_stays_within_limit() {
     let volume = Volume::new().await;
-    let maker = volume.mount().await;
-    let file = maker.file(ROOT, "f", b"").await;
+    let creator = volume.mount().await;
+    let file = creator.file(ROOT, "f", b"").await;
     for number in 0..8000 {
-        maker.fs.link(file, ROOT, format!("{number:0200}").as_bytes()).await.unwrap();
+        creator.fs.link(file, ROOT, format!("{number:0200}").as_bytes()).await.unwrap();
     }
-    maker.fs.close().await.unwrap();
-    let small = capped(&volume).await;
+    creator.fs.close().await.unwrap();
+    let small = mount_with_limit(&volume).await;
     for number in 0..2000 {
         small.fs.link(file, ROOT, number.to_string().as_bytes()).await.unwrap();
-        assert_kept(&small);
+        assert_within_limit(&small);
     }
     small.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test]
-async fn files_of_one_byte_keep_to_the_cap() {
+async fn tiny_files_stay_within_limit() {
     let volume = Volume::new().await;
-    let small = capped(&volume).await;
+    let small = mount_with_limit(&volume).await;
     for number in 0..5000 {
         small.file(ROOT, &number.to_string(), b"x").await;
-        assert_kept(&small);
+        assert_within_limit(&small);
     }
     small.fs.close().await.unwrap();
     volume.check().await;

@@ -1,15 +1,15 @@
-//! Two mounts of one volume: each sees what the other completed, and what needs no message sends
-//! none.
+//! Cache coherence: each mount sees the completed changes of the other, and uncontended work sends
+//! no lock messages.
 
 use std::sync::Arc;
 
-use crate::common::{Kernel, ME, ROOT, Volume, close, two};
+use crate::common::{ME, ROOT, RecordingKernel, Volume, close, two};
 use bytes::Bytes;
 use fs::{Config, Node, RenameMode, SetAttributes, XattrMode};
 use lockservice::{Locks, Mode, Span};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_sizes_data_and_attributes_are_seen_at_once() {
+async fn changes_are_visible_immediately() {
     let (volume, a, b) = two().await;
     assert!(b.find(ROOT, "f").await.is_none());
     let ino = a.file(ROOT, "f", b"first").await;
@@ -27,14 +27,14 @@ async fn names_sizes_data_and_attributes_are_seen_at_once() {
     assert_eq!(a.names(ROOT).await, ["g"]);
     a.fs.unlink(ROOT, b"g").await.unwrap();
     assert!(b.names(ROOT).await.is_empty());
-    // Nobody has it open: it is gone, or about to go.
+    // No mount has the file open, so it is freed or about to be.
     let gone = b.fs.getattr(ino).await;
     assert!(gone.as_ref().map_or(true, |entry| entry.attributes.nlink == 0), "{gone:?}");
     close(volume, a, b).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_make_and_remove_in_one_directory() {
+async fn create_and_unlink_in_one_directory() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
     for i in 0..100 {
@@ -55,7 +55,7 @@ async fn both_make_and_remove_in_one_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_of_two_mounts_never_overwrite_each_other() {
+async fn concurrent_appends_do_not_overwrite() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "log", b"").await;
     let writer = |fs: Arc<fs::Fs>, line: &'static [u8]| async move {
@@ -76,32 +76,32 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_change_of_metadata_sends_a_message_where_a_mount_works_alone() {
+async fn uncontended_metadata_sends_no_messages() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     m.file(ROOT, "warm", b"up").await;
     m.fs.sync().await.unwrap();
     let before = m.clerk.messages();
-    let silent = |what: &str| assert_eq!(m.clerk.messages() - before, 0, "{what}");
+    let assert_no_messages = |what: &str| assert_eq!(m.clerk.messages() - before, 0, "{what}");
     let dir = m.dir(ROOT, "d").await;
     let other = m.dir(ROOT, "e").await;
-    silent("mkdir");
+    assert_no_messages("mkdir");
     for i in 0..1000 {
         m.file(dir, &format!("f{i}"), &[1; 4096]).await;
     }
-    silent("create and write");
+    assert_no_messages("create and write");
     let file = m.find(dir, "f999").await.unwrap().attributes.ino;
     m.fs.make(dir, b"s", Node::symlink(Bytes::from_static(b"t")), ME).await.unwrap();
     m.fs.make(dir, b"s2", Node::symlink(Bytes::from(vec![b't'; 3000])), ME).await.unwrap();
-    silent("symlink");
+    assert_no_messages("symlink");
     m.fs.link(file, other, b"hard").await.unwrap();
-    silent("link");
+    assert_no_messages("link");
     let set = SetAttributes { mode: Some(0o600), size: Some(100), ..SetAttributes::default() };
     m.fs.setattr(file, set).await.unwrap();
-    silent("setattr");
+    assert_no_messages("setattr");
     m.fs.setxattr(file, b"user.x", &[7; 2000], XattrMode::Set, ME).await.unwrap();
     m.fs.removexattr(file, b"user.x").await.unwrap();
-    silent("xattr");
+    assert_no_messages("xattr");
     for i in 0..500 {
         let (old, new) = (format!("f{i}"), format!("g{i}"));
         let mode = RenameMode::Replace;
@@ -109,23 +109,23 @@ async fn no_change_of_metadata_sends_a_message_where_a_mount_works_alone() {
     }
     m.fs.rename(dir, b"f700", dir, b"f701", RenameMode::Replace).await.unwrap();
     m.fs.rename(dir, b"f702", dir, b"f703", RenameMode::Exchange).await.unwrap();
-    silent("rename");
+    assert_no_messages("rename");
     for i in 0..500 {
         m.fs.unlink(other, format!("g{i}").as_bytes()).await.unwrap();
     }
-    silent("unlink");
+    assert_no_messages("unlink");
     m.fs.unlink(other, b"hard").await.unwrap();
     m.fs.rmdir(ROOT, b"e").await.unwrap();
-    silent("rmdir");
+    assert_no_messages("rmdir");
     m.fs.sync().await.unwrap();
-    silent("write-out");
-    assert_eq!(m.fs.numbers().lock_messages, m.clerk.messages(), "the number is exported");
+    assert_no_messages("write-back");
+    assert_eq!(m.fs.numbers().lock_messages, m.clerk.messages(), "the stats report the same count");
     m.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_to_the_disk_grow_with_bytes_not_with_files() {
+async fn small_files_are_written_in_batches() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     m.file(ROOT, "warm", b"up").await;
@@ -141,7 +141,7 @@ async fn requests_to_the_disk_grow_with_bytes_not_with_files() {
     m.fs.sync().await.unwrap();
     let after = m.disk.traffic();
     let reads = after.reads - before.reads;
-    assert!(reads < 16, "{reads} reads: one for the bitmap of each class, none for a file");
+    assert!(reads < 16, "{reads} reads: expected one per bitmap class and none per file");
     let writes = after.writes - before.writes;
     assert!(writes < 60, "{writes} writes for 5,000 files");
     m.fs.close().await.unwrap();
@@ -149,7 +149,7 @@ async fn requests_to_the_disk_grow_with_bytes_not_with_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_cache_holds_its_cap_and_loses_nothing() {
+async fn small_cache_keeps_limit_and_data() {
     let volume = Volume::new().await;
     let config = Config { cache_bytes: 4 << 20, ..Config::default() };
     let m = volume.mount_with(config).await;
@@ -168,13 +168,13 @@ async fn a_small_cache_holds_its_cap_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_kernel_is_told_before_a_lock_goes_and_not_when_it_is_only_shared() {
+async fn revocation_invalidates_kernel_cache() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"one").await;
-    let kernel = Arc::new(Kernel::default());
+    let kernel = Arc::new(RecordingKernel::default());
     a.fs.attach_kernel(Arc::clone(&kernel) as _);
     assert_eq!(b.content(ino).await, b"one");
-    assert!(kernel.0.lock().is_empty(), "a reader takes nothing away");
+    assert!(kernel.0.lock().is_empty(), "a downgrade must not invalidate");
     b.fs.write(ino, 0, Bytes::from_static(b"two")).await.unwrap();
     assert!(kernel.0.lock().contains(&(ino, "pages")));
     b.fs.make(ROOT, b"g", Node::file(0o600), ME).await.unwrap();
@@ -183,9 +183,9 @@ async fn the_kernel_is_told_before_a_lock_goes_and_not_when_it_is_only_shared() 
     close(volume, a, b).await;
 }
 
-/// One inode at a time they would cost four writes each.
+/// Revoking one inode at a time would cost four writes per file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tree_that_another_mount_goes_through_is_written_in_large_batches() {
+async fn scanned_tree_is_written_in_batches() {
     const FILES: u64 = 500;
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "tree").await;
@@ -202,17 +202,18 @@ async fn a_tree_that_another_mount_goes_through_is_written_in_large_batches() {
     close(volume, a, b).await;
 }
 
-/// The mount went on with the old inode, and wrote it over what the other had synced (`sim fs`, seed 1292).
+/// An inode that is read along with a neighbour before its own lock arrives may be stale. Using it
+/// would overwrite what another mount synced.
 #[tokio::test]
-async fn an_inode_that_was_read_along_before_its_lock_came_is_not_believed() {
+async fn inode_read_before_its_lock_is_reloaded() {
     let volume = Volume::new().await;
     let a = volume.mount().await;
-    let (b, disk) = volume.mount_odd_with(Config::default()).await;
+    let (b, disk) = volume.mount_faulty_with(Config::default()).await;
     let left = a.file(ROOT, "left", b"").await;
     let between = a.file(ROOT, "between", b"").await;
     let right = a.file(ROOT, "right", b"").await;
     b.fs.getattr(left).await.unwrap();
-    let (slow, reads) = (disk.answers.lock().await, b.disk.traffic().reads);
+    let (slow, reads) = (disk.read_replies.lock().await, b.disk.traffic().reads);
     let meanwhile = async {
         while b.disk.traffic().reads == reads {
             tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! Full disks: told at write, survived, and over as soon as something is deleted.
+//! Full disks: `ENOSPC` is returned by the write, the mount survives, and deleting frees space.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;
 
-/// A file of 1 MiB, if there is space for it.
+/// Creates a file of 1 MiB, if there is space for it.
 async fn fill(m: &Mount, number: u32) -> Result<InodeNo, Error> {
     let name = format!("f{number}");
     let entry = m.fs.create(ROOT, name.as_bytes(), 0o644, ME).await.unwrap();
@@ -22,8 +22,10 @@ async fn fill(m: &Mount, number: u32) -> Result<InodeNo, Error> {
     written.map(|()| ino)
 }
 
-/// Tries until it succeeds; freeing takes a moment.
-async fn soon<T, F: Future<Output = Result<T, Error>>>(mut attempt: impl FnMut() -> F) -> T {
+/// Retries on `ENOSPC` until `attempt` succeeds, because space is freed in the background.
+async fn retry_on_enospc<T, F: Future<Output = Result<T, Error>>>(
+    mut attempt: impl FnMut() -> F,
+) -> T {
     for _ in 0..500 {
         match attempt().await {
             Ok(done) => return done,
@@ -35,24 +37,24 @@ async fn soon<T, F: Future<Output = Result<T, Error>>>(mut attempt: impl FnMut()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_is_told_at_write_and_never_later_and_deleting_makes_room() {
+async fn enospc_is_early_and_delete_frees_space() {
     let volume = Volume::on(MemoryDisk::with_capacity(40 << 20)).await;
-    let (m, _) = volume.mount_odd(8 << 20, Semaphore::MAX_PERMITS).await;
+    let (m, _) = volume.mount_faulty(8 << 20, Semaphore::MAX_PERMITS).await;
     let mut files = Vec::new();
     let full = loop {
         match fill(&m, files.len() as u32).await {
             Ok(ino) => files.push(ino),
             Err(error) => break error,
         }
-        // Some are written back as they come, some wait.
+        // Write some files back now and leave the others dirty.
         if files.len().is_multiple_of(3) {
             m.fs.fsync(files[files.len() - 1]).await.unwrap();
         }
         assert!(files.len() < 40, "more than the disk holds");
     };
     assert_eq!(full.errno(), ENOSPC);
-    assert!(files.len() > 25, "only {} MiB of 31 were taken", files.len());
-    // What was taken is taken for good, also what had not been written back yet.
+    assert!(files.len() > 25, "only {} MiB of 31 were accepted", files.len());
+    // Every accepted write must succeed, including those not yet written back.
     m.fs.sync().await.unwrap();
     for (number, ino) in files.iter().enumerate() {
         m.fs.fsync(*ino).await.unwrap();
@@ -65,7 +67,7 @@ async fn a_full_disk_is_told_at_write_and_never_later_and_deleting_makes_room() 
     }
     m.fs.unlink(ROOT, format!("f{}", files.len()).as_bytes()).await.unwrap();
     let ino = m.file(ROOT, "after", b"").await;
-    soon(|| m.fs.write(ino, 0, Bytes::from(vec![7; 10 * MIB]))).await;
+    retry_on_enospc(|| m.fs.write(ino, 0, Bytes::from(vec![7; 10 * MIB]))).await;
     m.fs.fsync(ino).await.unwrap();
     assert!(m.content(ino).await == vec![7; 10 * MIB]);
     m.fs.close().await.unwrap();
@@ -73,10 +75,10 @@ async fn a_full_disk_is_told_at_write_and_never_later_and_deleting_makes_room() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_is_told_at_a_write_into_a_hole_too() {
+async fn write_into_a_hole_gets_enospc() {
     let volume = Volume::on(MemoryDisk::with_capacity(40 << 20)).await;
-    let (m, _) = volume.mount_odd(8 << 20, Semaphore::MAX_PERMITS).await;
-    // Two pages give it a run of many MiB that is nearly all hole.
+    let (m, _) = volume.mount_faulty(8 << 20, Semaphore::MAX_PERMITS).await;
+    // The two pages allocate an extent of many MiB that is almost all hole.
     let size = 32 * MIB as u64;
     let ino = m.file(ROOT, "sparse", b"").await;
     m.fs.write(ino, size - 4096, Bytes::from(vec![9; 4096])).await.unwrap();
@@ -93,23 +95,23 @@ async fn a_full_disk_is_told_at_a_write_into_a_hole_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_others_filled_to_the_last_page_ends_no_mount() {
+async fn mount_survives_externally_filled_disk() {
     let volume = Volume::on(MemoryDisk::with_capacity(16 << 20)).await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"before").await;
     m.fs.fsync(ino).await.unwrap();
-    // Far behind everything that the file system uses.
-    let (stranger, far) = (volume.disk.open(Fence(u64::MAX)), 1 << 62);
+    // An address far beyond everything that the file system uses.
+    let (raw_disk, far) = (volume.disk.open(Fence(u64::MAX)), 1 << 62);
     let mut pages = 0;
     let junk = || vec![Bytes::from(vec![1; 4096])];
-    while stranger.write(Offset(far + pages * 4096), junk(), Durability::Now).await.is_ok() {
+    while raw_disk.write(Offset(far + pages * 4096), junk(), Durability::Now).await.is_ok() {
         pages += 1;
     }
-    let refused = m.fs.write(ino, 0, Bytes::from(vec![2; 3 * MIB])).await;
-    // More than was asked for when there still was space.
-    assert_eq!(errno(refused), ENOSPC);
+    let result = m.fs.write(ino, 0, Bytes::from(vec![2; 3 * MIB])).await;
+    // The write exceeds the space that was granted before the disk filled up.
+    assert_eq!(errno(result), ENOSPC);
     assert_eq!(m.content(ino).await, b"before");
-    // More names than the rest of the log's last page takes.
+    // Create more names than fit in the rest of the journal's last page.
     for number in 0..200 {
         let name = format!("a long name for a file, number {number}");
         let made = m.fs.create(ROOT, name.as_bytes(), 0o644, ME).await.unwrap();
@@ -117,9 +119,9 @@ async fn a_disk_that_others_filled_to_the_last_page_ends_no_mount() {
     }
     assert_eq!(errno(m.fs.fsync(ino).await), ENOSPC);
     assert_eq!(m.names(ROOT).await.len(), 201);
-    stranger.discard(Offset(far), pages * 4096).await.unwrap();
-    stranger.flush().await.unwrap();
-    soon(|| m.fs.fsync(ino)).await;
+    raw_disk.discard(Offset(far), pages * 4096).await.unwrap();
+    raw_disk.flush().await.unwrap();
+    retry_on_enospc(|| m.fs.fsync(ino)).await;
     m.fs.write(ino, 0, Bytes::from_static(b"behind")).await.unwrap();
     let other = volume.mount().await;
     assert_eq!(other.content(ino).await, b"behind");
@@ -129,38 +131,38 @@ async fn a_disk_that_others_filled_to_the_last_page_ends_no_mount() {
     volume.check().await;
 }
 
-/// What one mount would have taken in for both, the disk would have refused when it was written back.
+/// If both mounts counted on the same free space, write-back would fail later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_mounts_that_fill_a_disk_at_one_time_lose_nothing_that_either_took() {
+async fn two_mounts_never_overcommit_space() {
     let volume = Volume::on(MemoryDisk::with_capacity(48 << 20)).await;
-    // What is kept of so small a disk is not enough for the logs and the metadata of two.
-    let (one, _) = volume.mount_odd(4 << 20, Semaphore::MAX_PERMITS).await;
-    let (two, _) = volume.mount_odd(4 << 20, Semaphore::MAX_PERMITS).await;
+    // The reserve of such a small disk is too small for the journals and metadata of two mounts.
+    let (one, _) = volume.mount_faulty(4 << 20, Semaphore::MAX_PERMITS).await;
+    let (two, _) = volume.mount_faulty(4 << 20, Semaphore::MAX_PERMITS).await;
     let mut files = [Vec::new(), Vec::new()];
     let mut full = [false, false];
     let dirs = [one.dir(ROOT, "one").await, two.dir(ROOT, "two").await];
     let mut round = 0;
     while full != [true, true] {
-        // One mount may be refused a round before the other, and then makes another file.
+        // One mount may get ENOSPC a round before the other, and then creates another file.
         round += 1;
-        for (who, m) in [&one, &two].into_iter().enumerate() {
-            let number = files[who].len() as u8;
+        for (index, m) in [&one, &two].into_iter().enumerate() {
+            let number = files[index].len() as u8;
             let name = format!("f{round}");
-            let made = m.fs.create(dirs[who], name.as_bytes(), 0o644, ME).await.unwrap();
+            let made = m.fs.create(dirs[index], name.as_bytes(), 0o644, ME).await.unwrap();
             let ino = made.attributes.ino;
             match m.fs.write(ino, 0, Bytes::from(vec![number; MIB])).await {
-                Ok(()) => files[who].push(ino),
+                Ok(()) => files[index].push(ino),
                 Err(error) => {
                     assert_eq!(error.errno(), ENOSPC, "{error}");
-                    full[who] = true;
+                    full[index] = true;
                 }
             }
             m.fs.release(ino);
         }
         assert!(files[0].len() + files[1].len() <= 48, "more than the disk holds");
     }
-    let taken = files[0].len() + files[1].len();
-    assert!(taken > 30, "only {taken} of some 39 MiB were taken");
+    let accepted = files[0].len() + files[1].len();
+    assert!(accepted > 30, "only {accepted} of about 39 MiB were accepted");
     for (m, files) in [(&one, &files[0]), (&two, &files[1])] {
         m.fs.sync().await.unwrap();
         for ino in files {
@@ -178,58 +180,58 @@ async fn two_mounts_that_fill_a_disk_at_one_time_lose_nothing_that_either_took()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_of_everything_says_that_a_file_could_not_be_written() {
+async fn sync_reports_failed_write_back() {
     let volume = Volume::new().await;
-    let (m, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+    let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     let ino = m.file(ROOT, "f", b"first").await;
-    disk.refuses.store(true, Ordering::SeqCst);
+    disk.rejects_data.store(true, Ordering::SeqCst);
     assert_eq!(errno(m.fs.sync().await), ENOSPC);
-    disk.refuses.store(false, Ordering::SeqCst);
+    disk.rejects_data.store(false, Ordering::SeqCst);
     m.fs.sync().await.unwrap();
-    assert_eq!(errno(m.fs.fsync(ino).await), ENOSPC, "its own error is told by the file");
+    assert_eq!(errno(m.fs.fsync(ino).await), ENOSPC, "the file also reports its own error");
     m.fs.fsync(ino).await.unwrap();
     m.fs.close().await.unwrap();
     volume.check().await;
 }
 
-/// Somebody else filled the disks of the block servers after the data was taken in; its owner may hear of it meanwhile, over
-/// and over.
+/// The block servers' disks fill up after a write was accepted. The writer may poll the error
+/// repeatedly while the revocation waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_finds_no_space_when_another_mount_wants_it_is_written_when_there_is_some() {
-    for told in [false, true] {
-        wait_for_space(told).await;
+async fn revocation_waits_for_free_space() {
+    for polls_errors in [false, true] {
+        wait_for_space(polls_errors).await;
     }
 }
 
-async fn wait_for_space(told: bool) {
+async fn wait_for_space(polls_errors: bool) {
     let volume = Volume::new().await;
-    let (one, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+    let (one, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     let other = volume.mount().await;
     let ino = one.file(ROOT, "f", b"first").await;
     one.fs.fsync(ino).await.unwrap();
     one.fs.write(ino, 0, Bytes::from_static(b"later")).await.unwrap();
-    disk.refuses.store(true, Ordering::SeqCst);
-    let room = async {
+    disk.rejects_data.store(true, Ordering::SeqCst);
+    let free_space = async {
         tokio::time::sleep(Duration::from_millis(700)).await;
-        disk.refuses.store(false, Ordering::SeqCst);
+        disk.rejects_data.store(false, Ordering::SeqCst);
     };
     let fs = one.fs.clone();
-    let hears = tokio::spawn(async move {
+    let poller = tokio::spawn(async move {
         let mut errors = 0;
-        while told && errors < 1000 {
+        while polls_errors && errors < 1000 {
             errors += u32::from(fs.told(ino).is_err());
             tokio::task::yield_now().await;
         }
     });
-    let (found, ()) = tokio::join!(other.content(ino), room);
-    hears.abort();
-    assert_eq!(found, b"later", "told: {told}");
+    let (found, ()) = tokio::join!(other.content(ino), free_space);
+    poller.abort();
+    assert_eq!(found, b"later", "polls errors: {polls_errors}");
     close(volume, one, other).await;
 }
 
-/// Much metadata waited for space, deleting waited for that metadata, and so nothing made room.
+/// Deletion must not wait for a checkpoint that itself waits for space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_deleted_makes_room_when_much_metadata_is_not_in_place() {
+async fn delete_frees_space_before_checkpoint() {
     let volume = Volume::new().await;
     let before = volume.mount().await;
     let dir = before.dir(ROOT, "dir").await;
@@ -240,40 +242,40 @@ async fn what_is_deleted_makes_room_when_much_metadata_is_not_in_place() {
     }
     before.fs.close().await.unwrap();
 
-    let (m, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+    let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     disk.full.store(true, Ordering::SeqCst);
-    // Every second one, so that no two of them are one write.
+    // Change every second inode, so that the checkpoint cannot merge their writes.
     for ino in files.iter().step_by(2) {
         let mode = SetAttributes { mode: Some(0o600), ..SetAttributes::default() };
         m.fs.setattr(*ino, mode).await.unwrap();
     }
-    let mut begun = disk.begun.subscribe();
+    let mut discards_started = disk.discards_started.subscribe();
     m.fs.unlink(dir, b"large").await.unwrap();
     m.fs.rmdir(ROOT, b"dir").await.unwrap();
-    let freed = tokio::time::timeout(Duration::from_secs(10), begun.changed());
-    freed.await.expect("what was deleted is not freed").unwrap();
+    let freed = tokio::time::timeout(Duration::from_secs(10), discards_started.changed());
+    freed.await.expect("the deleted file was not freed").unwrap();
     disk.full.store(false, Ordering::SeqCst);
     m.fs.close().await.unwrap();
     volume.check().await;
 }
 
-/// Empty files take space, too: what is kept back for deleting must not go into them.
+/// Empty files take space too, and must not use up the reserve that deletion needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_a_full_disk_a_thousand_names_are_made_and_then_no_more() {
+async fn full_disk_limits_creates() {
     let volume = Volume::new().await;
-    let (m, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+    let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     disk.full.store(true, Ordering::SeqCst);
     let mut made = 0;
-    let refused = loop {
+    let result = loop {
         let name = format!("f{made}");
         match m.fs.create(ROOT, name.as_bytes(), 0o644, ME).await {
             Ok(entry) => m.fs.release(entry.attributes.ino),
             Err(error) => break error,
         }
         made += 1;
-        assert!(made <= 1000, "there is no end");
+        assert!(made <= 1000, "creates are not limited");
     };
-    assert_eq!(refused.errno(), ENOSPC);
+    assert_eq!(result.errno(), ENOSPC);
     assert!(made > 900, "only {made} names");
     for number in 0..made {
         m.fs.unlink(ROOT, format!("f{number}").as_bytes()).await.unwrap();

@@ -1,4 +1,4 @@
-//! What survives: power loss of all servers, the death of a mount, a lost lease.
+//! Durability across a power loss of all servers, a mount crash and a lost lease.
 
 use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use fs::{Node, RenameMode, SetAttributes};
 use lockservice::Locks;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_fsync_acknowledged_survives_the_mount_and_a_power_loss() {
+async fn fsynced_data_survives_power_loss() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let dir = m.dir(ROOT, "d").await;
@@ -39,7 +39,7 @@ async fn what_fsync_acknowledged_survives_the_mount_and_a_power_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_write_is_durable_with_one_request() {
+async fn small_fsync_takes_one_write() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "log", b"begin").await;
@@ -51,7 +51,8 @@ async fn a_small_write_is_durable_with_one_request() {
         let after = m.disk.traffic();
         assert_eq!((after.writes - before.writes, after.flushes - before.flushes), (1, 0));
     }
-    // Too much for the log, over what the log has; and a little over that.
+    // Overwrite the journaled data with a write too large for the journal, then add a small write
+    // on top.
     m.fs.write(ino, 5, vec![77; 40_000].into()).await.unwrap();
     m.fs.fsync(ino).await.unwrap();
     m.fs.write(ino, 6, vec![78; 10].into()).await.unwrap();
@@ -71,9 +72,9 @@ async fn a_small_write_is_durable_with_one_request() {
     volume.check().await;
 }
 
-/// Found by killing a whole cluster: the log was pushed between a rename and the write-back of what was renamed.
+/// A journal commit between a rename and the write-back of the file must not expose an empty file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_renamed_before_it_was_written_is_whole_under_every_name_after_a_power_loss() {
+async fn renamed_file_is_complete_after_crash() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let other_name = m.file(ROOT, "over", b"older").await;
@@ -85,8 +86,8 @@ async fn a_file_renamed_before_it_was_written_is_whole_under_every_name_after_a_
     m.file(ROOT, "left", &[8; 5000]).await;
     m.file(ROOT, "right", &[9; 6000]).await;
     m.fs.rename(ROOT, b"left", ROOT, b"right", RenameMode::Exchange).await.unwrap();
-    m.file(ROOT, "plain", b"written back by nobody").await;
-    // The names are pushed; nobody asked for the content.
+    m.file(ROOT, "plain", b"never written back").await;
+    // Commit the names, without syncing the contents.
     m.fs.fsyncdir(ROOT).await.unwrap();
     let dead = m.clerk.session();
     m.clerk.abandon();
@@ -104,14 +105,15 @@ async fn a_file_renamed_before_it_was_written_is_whole_under_every_name_after_a_
         assert!(other.content(ino).await == content, "{name}");
     }
     let plain = other.find(ROOT, "plain").await.unwrap().attributes;
-    assert_eq!(plain.size, 0, "a push waits for the data of what was renamed, not for all");
+    assert_eq!(plain.size, 0, "a commit waits only for the data of renamed files");
     other.fs.close().await.unwrap();
     volume.check().await;
 }
 
-/// The log waits for the data of renamed files, and freeing what was cut off them waits for the log.
+/// A journal commit waits for the data of renamed files, while freeing their truncated extents
+/// waits for the journal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_cut_and_written_and_renamed_again_and_again_hold_up_nobody() {
+async fn truncate_write_rename_never_deadlocks() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let empty = SetAttributes { size: Some(0), ..SetAttributes::default() };
@@ -136,11 +138,11 @@ async fn files_cut_and_written_and_renamed_again_and_again_hold_up_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_at_any_request_leaves_a_volume_that_is_whole() {
-    for cut in (0..60).step_by(2).chain((60..200).step_by(11)) {
+async fn crash_at_any_request_is_consistent() {
+    for requests in (0..60).step_by(2).chain((60..200).step_by(11)) {
         let volume = Volume::new().await;
         let m = volume.mount().await;
-        volume.disk.break_after(cut);
+        volume.disk.break_after(requests);
         let work = async {
             let size = SetAttributes { size: Some(100), ..SetAttributes::default() };
             for i in 0..12_u8 {
@@ -159,12 +161,12 @@ async fn a_crash_at_any_request_leaves_a_volume_that_is_whole() {
             }
             Ok::<_, fs::Error>(())
         };
-        // A disk that does not answer makes the work wait for ever; the crash ends it.
+        // The work hangs once the disk stops responding. The crash ends it.
         let _ = tokio::time::timeout(std::time::Duration::from_millis(150), work).await;
         let dead = m.clerk.session();
         m.clerk.abandon();
         volume.disk.fence(blockstore::Fence(dead.0));
-        volume.disk.crash(cut);
+        volume.disk.crash(requests);
         let other = volume.mount().await;
         volume.locks.kill(dead).await.unwrap();
         for name in other.names(ROOT).await {
@@ -172,7 +174,10 @@ async fn a_crash_at_any_request_leaves_a_volume_that_is_whole() {
             if name.starts_with('f') {
                 let fill = name.as_bytes()[1] - 65;
                 let content = other.content(ino).await;
-                assert!(content.iter().all(|byte| *byte == fill), "cut {cut}: {name}");
+                assert!(
+                    content.iter().all(|byte| *byte == fill),
+                    "crash after {requests} requests: {name}"
+                );
             }
         }
         other.file(ROOT, "after", b"the crash").await;
@@ -182,14 +187,14 @@ async fn a_crash_at_any_request_leaves_a_volume_that_is_whole() {
     }
 }
 
-/// The log is cut when what it says is in place, which a power loss must find there.
+/// The journal is trimmed after a checkpoint, so the checkpointed blocks must be durable by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_log_does_not_say_any_more_outlives_a_power_loss() {
+async fn trimmed_journal_survives_power_loss() {
     let volume = Volume::new().await;
     let (m, other) = (volume.mount().await, volume.mount().await);
     let ino = m.file(ROOT, "f", &[7; 9000]).await;
     m.fs.fsync(ino).await.unwrap();
-    // What another mount looks at is written in place first.
+    // The revocation forces a checkpoint.
     assert!(other.find(ROOT, "f").await.is_some());
     let dead = [m.clerk.session(), other.clerk.session()];
     m.clerk.abandon();
@@ -199,20 +204,25 @@ async fn what_the_log_does_not_say_any_more_outlives_a_power_loss() {
     for session in dead {
         volume.locks.kill(session).await.unwrap();
     }
-    let found = last.find(ROOT, "f").await.expect("it was synced");
+    let found = last.find(ROOT, "f").await.expect("the file was synced");
     assert!(last.content(found.attributes.ino).await == [7; 9000]);
 }
 
-/// Space is given back when the disk knows that the file is gone, not before.
+/// A file's space may be discarded only after its deletion is durable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_a_power_loss_brings_back_has_its_bytes() {
+async fn undone_unlink_keeps_the_data() {
     let volume = Volume::new().await;
-    let (m, odd) = volume.mount_odd(0, 0).await;
+    let (m, faulty_disk) = volume.mount_faulty(0, 0).await;
     let ino = m.file(ROOT, "f", &[7; 90_000]).await;
     m.fs.fsync(ino).await.unwrap();
     m.fs.unlink(ROOT, b"f").await.unwrap();
-    odd.begun.subscribe().wait_for(|begun| *begun > 0).await.unwrap();
-    odd.go.add_permits(100);
+    faulty_disk
+        .discards_started
+        .subscribe()
+        .wait_for(|discards_started| *discards_started > 0)
+        .await
+        .unwrap();
+    faulty_disk.discard_permits.add_permits(100);
     volume.world.clock.sleep(std::time::Duration::from_millis(100)).await;
     let dead = m.clerk.session();
     m.clerk.abandon();
@@ -220,19 +230,19 @@ async fn a_file_that_a_power_loss_brings_back_has_its_bytes() {
     let last = volume.mount().await;
     volume.locks.kill(dead).await.unwrap();
     if let Some(found) = last.find(ROOT, "f").await {
-        assert!(last.content(found.attributes.ino).await == [7; 90_000], "it lost its bytes");
+        assert!(last.content(found.attributes.ino).await == [7; 90_000], "the file lost its data");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mount_that_lost_its_lease_fails_every_call() {
+async fn lost_lease_fails_every_call() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"x").await;
     let other = volume.mount().await;
     volume.locks.kill(m.clerk.session()).await.unwrap();
-    // The other mount gets the locks only when the first was told or fenced.
-    assert!(other.find(ROOT, "f").await.is_none(), "it was never synced");
+    // The other mount gets the locks only after the first was notified or fenced.
+    assert!(other.find(ROOT, "f").await.is_none(), "the file was never synced");
     let mut failed = false;
     for _ in 0..5000 {
         failed = m.fs.getattr(ino).await.is_err();

@@ -1,5 +1,5 @@
-//! What a mount leaves behind, by dying or by failing: bytes in free runs, bytes in its log, data that found no space,
-//! changes that another mount asks for, files without a name.
+//! State that a crash or failure leaves behind: stale data in free extents, inline data in the
+//! journal, data that hit `ENOSPC`, changes of another mount, and orphans.
 
 use std::{sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -10,38 +10,38 @@ use fs::{Allocate, Config, InodeNo, RenameMode};
 use lockservice::{Locks, Service as _, message::SessionRow};
 use tokio::sync::Semaphore;
 
-/// Longer than any test: what a test waits for comes from what it does.
+/// Longer than any test, so that no timer triggers what a test waits for.
 const NEVER: Duration = Duration::from_secs(3600);
 const PAGE: u64 = 4096;
-/// So far into a file its runs are so large that most of one is hole.
+/// At this offset, a file's extents are so large that they are mostly hole.
 const FAR: u64 = 15 << 20;
 
-/// Logs nothing unasked, and writes data back after `data_push_after`.
-fn unlogged(data_push_after: Duration) -> Config {
+/// A configuration without periodic journal commits that writes data back after `data_push_after`.
+fn no_periodic_commit(data_push_after: Duration) -> Config {
     let patience = Duration::from_secs(30);
     Config { patience, log_push_after: NEVER, data_push_after, ..Config::default() }
 }
 
-async fn eventually(mut so: impl FnMut() -> bool) {
+async fn eventually(mut condition: impl FnMut() -> bool) {
     for _ in 0..3000 {
-        if so() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("not so after 30 s");
+    panic!("the condition did not hold within 30 s");
 }
 
-/// A new file with nothing but a page of sevens at `at`.
+/// Creates a file whose only data is a page of sevens at `at`.
 async fn sparse(m: &Mount, name: &str, at: u64) -> InodeNo {
     let ino = m.file(ROOT, name, b"").await;
     m.fs.write(ino, at, Bytes::from(vec![7; PAGE as usize])).await.unwrap();
     ino
 }
 
-/// Kills mounts and all servers, and mounts anew. On return the new mount has recovered the dead ones, also those of which
-/// it wants no lock.
-async fn after_a_crash<const N: usize>(volume: &Volume, mounts: [&Mount; N]) -> Mount {
+/// Crashes `mounts` and all servers, then mounts again. Returns once the new mount has recovered
+/// all dead sessions, including those whose locks it does not need.
+async fn crash_and_recover<const N: usize>(volume: &Volume, mounts: [&Mount; N]) -> Mount {
     let dead = mounts.map(|m| m.clerk.session());
     mounts.iter().for_each(|m| m.clerk.abandon());
     dead.iter().for_each(|session| volume.disk.fence(Fence(session.0)));
@@ -51,44 +51,46 @@ async fn after_a_crash<const N: usize>(volume: &Volume, mounts: [&Mount; N]) -> 
         volume.locks.kill(session).await.unwrap();
     }
     let service = volume.locks.server();
-    let soon = volume.world.clock.now() + NEVER;
-    let are_there = |rows: Vec<SessionRow>| rows.iter().any(|row| dead.contains(&row.session));
-    while are_there(service.sessions(soon).await.unwrap()) {
+    let deadline = volume.world.clock.now() + NEVER;
+    let any_dead = |rows: Vec<SessionRow>| rows.iter().any(|row| dead.contains(&row.session));
+    while any_dead(service.sessions(deadline).await.unwrap()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     next
 }
 
-/// New files with a hole where the runs that a dead mount had written to begin.
-async fn holes_are_zeros(m: &Mount, files: u32) {
+/// Creates files with a hole at the offset where the dead mount wrote, and checks that the holes
+/// read as zeros.
+async fn assert_holes_are_zero(m: &Mount, files: u32) {
     for number in 0..files {
         let ino = sparse(m, &format!("new{number}"), FAR + PAGE).await;
         m.fs.fsync(ino).await.unwrap();
         let hole = fs::path::read_range(&m.fs, ino, FAR, PAGE).await.unwrap();
-        assert!(hole.iter().all(|byte| *byte == 0), "file {number} has bytes of another");
+        assert!(hole.iter().all(|byte| *byte == 0), "file {number} shows data of another file");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_file_shows_what_a_dead_mount_wrote_however_much_its_log_did_not_say() {
+async fn unjournaled_data_never_leaks() {
     let volume = Volume::new().await;
-    let m = volume.mount_with(unlogged(Duration::from_millis(1))).await;
+    let m = volume.mount_with(no_periodic_commit(Duration::from_millis(1))).await;
     for number in 0..40 {
         sparse(&m, &format!("old{number}"), FAR).await;
     }
     eventually(|| m.fs.numbers().dirty_bytes == 0).await;
-    let next = after_a_crash(&volume, [&m]).await;
-    holes_are_zeros(&next, 40).await;
+    let next = crash_and_recover(&volume, [&m]).await;
+    assert_holes_are_zero(&next, 40).await;
     next.fs.close().await.unwrap();
     volume.check().await;
 }
 
-/// The first run of its kind went to a file whose bytes the log was to carry, so the bitmap could not be announced.
+/// The first extent of its class goes to a file whose data is journaled inline, so no earlier
+/// record mentions the bitmap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_file_shows_what_a_dead_mount_wrote_to_runs_whose_bitmap_was_never_logged() {
+async fn unjournaled_bitmap_never_leaks_data() {
     let volume = Volume::new().await;
-    let (m, disk) = volume.mount_odd_with(unlogged(NEVER)).await;
-    // The log waits for what was renamed, and finds that the disk takes one more write.
+    let (m, disk) = volume.mount_faulty_with(no_periodic_commit(NEVER)).await;
+    // The commit waits for the renamed file's data, and the disk accepts only one more write.
     sparse(&m, "old", FAR).await;
     m.fs.rename(ROOT, b"old", ROOT, b"renamed", RenameMode::Replace).await.unwrap();
     let small = sparse(&m, "small", FAR).await;
@@ -97,51 +99,51 @@ async fn no_file_shows_what_a_dead_mount_wrote_to_runs_whose_bitmap_was_never_lo
     let fs = Arc::clone(&m.fs);
     let sync = tokio::spawn(async move { fs.fsync(small).await });
     eventually(|| disk.writes.available_permits() == 0).await;
-    // It is a moment from there to the disk.
+    // Give the admitted write time to reach the disk.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let next = after_a_crash(&volume, [&m]).await;
+    let next = crash_and_recover(&volume, [&m]).await;
     sync.abort();
-    holes_are_zeros(&next, 2).await;
+    assert_holes_are_zero(&next, 2).await;
     next.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_punched_out_stays_out_after_a_crash_also_if_the_log_had_it() {
+async fn replay_does_not_refill_punched_hole() {
     let volume = Volume::new().await;
-    let m = volume.mount_with(unlogged(NEVER)).await;
+    let m = volume.mount_with(no_periodic_commit(NEVER)).await;
     let ino = m.file(ROOT, "f", &[7; 2 * PAGE as usize]).await;
     m.fs.fsync(ino).await.unwrap();
     m.fs.allocate(ino, 0, PAGE, Allocate::Punch).await.unwrap();
-    let next = after_a_crash(&volume, [&m]).await;
+    let next = crash_and_recover(&volume, [&m]).await;
     let found = next.content(ino).await;
-    assert!(found[..PAGE as usize].iter().all(|byte| *byte == 0), "the hole is filled again");
+    assert!(found[..PAGE as usize].iter().all(|byte| *byte == 0), "replay refilled the hole");
     assert!(found[PAGE as usize..] == [7; PAGE as usize]);
     next.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_file_that_found_no_space_is_written_when_there_is_some() {
+async fn closed_file_is_retried_after_enospc() {
     let volume = Volume::new().await;
-    let (m, disk) = volume.mount_odd_with(unlogged(Duration::from_secs(1))).await;
-    disk.refuses.store(true, Ordering::SeqCst);
+    let (m, disk) = volume.mount_faulty_with(no_periodic_commit(Duration::from_secs(1))).await;
+    disk.rejects_data.store(true, Ordering::SeqCst);
     let ino = m.file(ROOT, "f", &[7; 100_000]).await;
     assert_eq!(errno(m.fs.sync().await), 28);
-    disk.refuses.store(false, Ordering::SeqCst);
+    disk.rejects_data.store(false, Ordering::SeqCst);
     eventually(|| m.fs.numbers().dirty_bytes == 0).await;
     m.fs.fsyncdir(ROOT).await.unwrap();
-    let next = after_a_crash(&volume, [&m]).await;
+    let next = crash_and_recover(&volume, [&m]).await;
     assert!(next.content(ino).await == [7; 100_000]);
     next.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_on_one_mount_holds_what_another_has_done_to_the_file_or_directory() {
+async fn fsync_covers_other_mounts_changes() {
     let volume = Volume::new().await;
-    let a = volume.mount_with(unlogged(NEVER)).await;
-    let b = volume.mount_with(unlogged(NEVER)).await;
+    let a = volume.mount_with(no_periodic_commit(NEVER)).await;
+    let b = volume.mount_with(no_periodic_commit(NEVER)).await;
     let dir = a.dir(ROOT, "d").await;
     let ino = a.file(ROOT, "f", b"first").await;
     a.fs.fsync(ino).await.unwrap();
@@ -153,8 +155,8 @@ async fn a_sync_on_one_mount_holds_what_another_has_done_to_the_file_or_director
     let messages = a.fs.numbers().lock_messages;
     a.fs.fsync(ino).await.unwrap();
     a.fs.fsyncdir(dir).await.unwrap();
-    assert_eq!(a.fs.numbers().lock_messages, messages, "who has the lock asks nobody");
-    let next = after_a_crash(&volume, [&a, &b]).await;
+    assert_eq!(a.fs.numbers().lock_messages, messages, "the lock holder sends no messages");
+    let next = crash_and_recover(&volume, [&a, &b]).await;
     assert_eq!(next.content(ino).await, b"later");
     assert_eq!(next.names(dir).await, ["name"]);
     next.fs.close().await.unwrap();
@@ -162,7 +164,7 @@ async fn a_sync_on_one_mount_holds_what_another_has_done_to_the_file_or_director
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_whose_deleter_dies_with_it_open_is_freed_by_who_has_its_segment() {
+async fn segment_owner_frees_dead_mounts_orphan() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", &[1; 400_000]).await;
     b.fs.open(ino, false).await.unwrap();
@@ -173,9 +175,9 @@ async fn a_file_whose_deleter_dies_with_it_open_is_freed_by_who_has_its_segment(
     volume.locks.kill(b.clerk.session()).await.unwrap();
     drop(b);
     a.fs.adopt_left().await.unwrap();
-    // Some metadata comes to the disk meanwhile.
+    // Allow for metadata that is written meanwhile.
     eventually(|| volume.disk.used() < used - 300_000).await;
-    // It goes on with the same segment.
+    // The mount keeps using the same segment.
     assert_eq!(a.file(ROOT, "next", b"").await.segment(), ino.segment());
     a.fs.close().await.unwrap();
     volume.check().await;

@@ -1,4 +1,4 @@
-//! The read-only check: a healthy volume is clean, and every kind of damage is found and named.
+//! The read-only fsck: a healthy volume is clean, and each kind of damage is reported.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,11 +29,12 @@ fn ino(index: u32) -> InodeNo {
     InodeNo::new(SegmentNo::default(), index).unwrap()
 }
 
-fn run(use_: Use, class: u8, slot: u32) -> Run {
-    Run::new(use_, class, SegmentNo::default(), slot).unwrap()
+fn extent(kind: Use, class: u8, slot: u32) -> Run {
+    Run::new(kind, class, SegmentNo::default(), slot).unwrap()
 }
 
-/// A volume made by hand: `/d` (inode 2), `/f` and `/d/hard` (inode 3, one run), `/l` (inode 4).
+/// A volume built block by block: `/d` (inode 2), `/f` and `/d/hard` (inode 3, one extent), `/l`
+/// (inode 4).
 struct Volume {
     disk: Arc<dyn VirtualDisk>,
     key: HashKey,
@@ -41,7 +42,7 @@ struct Volume {
     names: Vec<(InodeNo, Run, DirPage)>,
     map: Bitmap,
     orphans: Bitmap,
-    runs: Vec<Run>,
+    extents: Vec<Run>,
 }
 
 impl Volume {
@@ -50,8 +51,8 @@ impl Volume {
         let (superblock, new) = format(&World::real(), &disk, ROOT).await.unwrap();
         assert!(new);
         let key = superblock.hash_key;
-        let (root_run, d_run) = (run(Use::Metadata, 0, 0), run(Use::Metadata, 0, 1));
-        let data = run(Use::Data, 2, 0);
+        let (root_extent, d_extent) = (extent(Use::Metadata, 0, 0), extent(Use::Metadata, 0, 1));
+        let data = extent(Use::Data, 2, 0);
         let mut map = Bitmap::blank();
         for i in 1..=4 {
             map.put(i, true);
@@ -59,22 +60,25 @@ impl Volume {
         let mut file = inode(FileType::Regular, 2, InodeNo(0));
         file.size = 9000;
         file.first_class = 2;
-        set_run(&mut file, 0, data);
+        set_extent(&mut file, 0, data);
         let mut link = inode(FileType::Symlink, 1, InodeNo(0));
         link.size = 2;
         link.body = Body::Target((*b"/f").into());
         let mut root = inode(FileType::Directory, 3, ino(1));
-        set_run(&mut root, 0, root_run);
+        set_extent(&mut root, 0, root_extent);
         let mut d = inode(FileType::Directory, 2, ino(1));
-        set_run(&mut d, 0, d_run);
+        set_extent(&mut d, 0, d_extent);
         let mut volume = Self {
             disk,
             key,
             inodes: vec![(ino(1), root), (ino(2), d), (ino(3), file), (ino(4), link)],
-            names: vec![(ino(1), root_run, DirPage::blank()), (ino(2), d_run, DirPage::blank())],
+            names: vec![
+                (ino(1), root_extent, DirPage::blank()),
+                (ino(2), d_extent, DirPage::blank()),
+            ],
             map,
             orphans: Bitmap::blank(),
-            runs: vec![root_run, d_run, data],
+            extents: vec![root_extent, d_extent, data],
         };
         volume.name(0, "d", ino(2), FileType::Directory);
         volume.name(0, "f", ino(3), FileType::Regular);
@@ -101,18 +105,18 @@ impl Volume {
         for (ino, inode) in &self.inodes {
             self.put(ino.address(), &inode.encode()).await;
         }
-        for (_, run, page) in &self.names {
-            self.put(run.address(), page.bytes()).await;
+        for (_, extent, page) in &self.names {
+            self.put(extent.address(), page.bytes()).await;
         }
         let segment = SegmentNo::default();
         self.put(segment.inode_map(), self.map.bytes()).await;
         self.put(segment.orphan_map(), self.orphans.bytes()).await;
-        for (use_, class) in [(Use::Metadata, 0), (Use::Data, 2)] {
+        for (kind, class) in [(Use::Metadata, 0), (Use::Data, 2)] {
             let mut map = Bitmap::blank();
-            for run in self.runs.iter().filter(|r| (r.use_(), r.class()) == (use_, class)) {
-                map.put(run.slot(), true);
+            for extent in self.extents.iter().filter(|r| (r.kind(), r.class()) == (kind, class)) {
+                map.put(extent.slot(), true);
             }
-            self.put(segment.run_map(use_, class), map.bytes()).await;
+            self.put(segment.run_map(kind, class), map.bytes()).await;
         }
         check(Arc::clone(&self.disk), None).await.unwrap()
     }
@@ -130,13 +134,13 @@ fn inode(kind: FileType, links: u32, parent: InodeNo) -> Inode {
     inode
 }
 
-fn set_run(inode: &mut Inode, index: usize, run: Run) {
-    let Body::Runs(runs) = &mut inode.body else { panic!("no runs") };
-    runs[index] = Some(run);
+fn set_extent(inode: &mut Inode, index: usize, extent: Run) {
+    let Body::Runs(extents) = &mut inode.body else { panic!("the inode has no extents") };
+    extents[index] = Some(extent);
 }
 
 #[tokio::test]
-async fn a_new_volume_is_clean_and_is_not_formatted_twice() {
+async fn new_volume_is_clean_and_formatted_once() {
     let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
     assert!(check(Arc::clone(&disk), None).await.is_err(), "not formatted yet");
     let (first, _) = format(&World::real(), &disk, ROOT).await.unwrap();
@@ -147,19 +151,19 @@ async fn a_new_volume_is_clean_and_is_not_formatted_twice() {
 }
 
 #[tokio::test]
-async fn a_check_makes_mounts_write_back_and_they_go_on_in_the_segments_behind() {
+async fn online_check_quiesces_mounts() {
     let (volume, a, b) = two().await;
     let fsck = volume.locks.open("fsck").await.unwrap();
     fsck.attach(Arc::new(Nothing), None);
-    // So long that its space is only taken when it is written back, which the check makes it do.
+    // The file is so large that its space is allocated only at write-back, which the check forces.
     a.file(crate::common::ROOT, "one", &[1; 300_000]).await;
-    let disk = volume.odd(&fsck, 0, 0);
+    let disk = volume.faulty_disk(&fsck, 0, 0);
     let report = check(Arc::clone(&disk) as _, Some(&*fsck)).await.unwrap();
-    // A live mount cuts its log when that is worth a write, not when a lock goes.
+    // A live mount trims its journal only when that is worth a write, not on every revocation.
     let is_in_use = |finding: &Finding| matches!(finding, Finding::LogInUse { .. });
     assert!(report.findings.iter().all(is_in_use) && report.counts.files == 1, "{report:?}");
 
-    // A check of a slow disk: whoever needs a segment waits for its end, and passes none by.
+    // On a slow disk, a mount that needs a segment waits for the check to end and skips no segment.
     disk.reads.forget_permits(Semaphore::MAX_PERMITS);
     disk.reads.add_permits(1);
     let mut checking = Box::pin(check(Arc::clone(&disk) as _, Some(&*fsck)));
@@ -167,17 +171,17 @@ async fn a_check_makes_mounts_write_back_and_they_go_on_in_the_segments_behind()
     assert!(slow.is_err() && fsck.held(LOCK_TAKING_INODES, Mode::Exclusive).is_some());
     let mut second = Box::pin(b.file(crate::common::ROOT, "two", b"of the other"));
     let early = tokio::time::timeout(Duration::from_millis(100), &mut second).await;
-    assert!(early.is_err(), "a segment was taken while the volume was at rest");
+    assert!(early.is_err(), "a segment was taken during the check");
     disk.reads.add_permits(1 << 20);
     let (report, ino) = tokio::join!(checking, second);
     assert!(report.unwrap().findings.iter().all(is_in_use));
-    assert!(ino.segment().get() < 3, "segments were passed by: {ino}");
+    assert!(ino.segment().get() < 3, "segments were skipped: {ino}");
     fsck.close().await.unwrap();
     close(volume, a, b).await;
 }
 
 #[tokio::test]
-async fn a_healthy_volume_is_clean_and_counted() {
+async fn healthy_volume_is_clean_and_counted() {
     let report = Volume::new().await.check().await;
     assert_eq!(report.findings, []);
     let counts = report.counts;
@@ -187,7 +191,7 @@ async fn a_healthy_volume_is_clean_and_counted() {
 }
 
 #[tokio::test]
-async fn wrong_inode_bits_are_found() {
+async fn finds_wrong_inode_bits() {
     let mut volume = Volume::new().await;
     volume.map.put(4, false);
     volume.map.put(9, true);
@@ -204,7 +208,7 @@ async fn wrong_inode_bits_are_found() {
 }
 
 #[tokio::test]
-async fn wrong_links_parents_and_types_are_found() {
+async fn finds_wrong_links_parents_and_types() {
     let mut volume = Volume::new().await;
     volume.inode(3).links = 1;
     volume.inode(2).parent = ino(3);
@@ -224,7 +228,7 @@ async fn wrong_links_parents_and_types_are_found() {
 }
 
 #[tokio::test]
-async fn names_that_lead_nowhere_or_in_circles_are_found() {
+async fn finds_dangling_entries_and_cycles() {
     let mut volume = Volume::new().await;
     volume.name(0, "gone", ino(50), FileType::Regular);
     let hash = NameHash::of(b"d", volume.key);
@@ -238,7 +242,7 @@ async fn names_that_lead_nowhere_or_in_circles_are_found() {
 }
 
 #[tokio::test]
-async fn an_inode_without_name_is_damage_unless_it_is_on_the_orphan_list() {
+async fn unnamed_inode_must_be_an_orphan() {
     let mut volume = Volume::new().await;
     let hash = NameHash::of(b"l", volume.key);
     volume.names[0].2.remove(hash, b"l");
@@ -250,7 +254,7 @@ async fn an_inode_without_name_is_damage_unless_it_is_on_the_orphan_list() {
 }
 
 #[tokio::test]
-async fn names_in_the_wrong_place_are_found() {
+async fn finds_misplaced_entries() {
     let mut volume = Volume::new().await;
     let wrong = NameHash::of(b"x", volume.key);
     volume.names[1].2.insert(wrong, b"y", ino(4), FileType::Symlink).unwrap();
@@ -260,30 +264,30 @@ async fn names_in_the_wrong_place_are_found() {
 }
 
 #[tokio::test]
-async fn runs_of_two_inodes_or_with_wrong_bits_are_found() {
+async fn finds_shared_and_mismarked_extents() {
     let mut volume = Volume::new().await;
-    let data = run(Use::Data, 2, 0);
+    let data = extent(Use::Data, 2, 0);
     let mut twin = inode(FileType::Regular, 1, InodeNo(0));
     (twin.size, twin.first_class) = (5, 2);
-    set_run(&mut twin, 0, data);
-    set_run(&mut twin, 1, run(Use::Data, 3, 8));
+    set_extent(&mut twin, 0, data);
+    set_extent(&mut twin, 1, extent(Use::Data, 3, 8));
     volume.inodes.push((ino(5), twin));
     volume.map.put(5, true);
     volume.name(1, "twin", ino(5), FileType::Regular);
-    volume.runs.push(run(Use::Data, 2, 30));
+    volume.extents.push(extent(Use::Data, 2, 30));
     let found = volume.findings().await;
-    let extra = run(Use::Data, 3, 8);
+    let extra = extent(Use::Data, 3, 8);
     let expected = [
         Finding::RunTwice { run: data, one: ino(3), other: ino(5) },
         Finding::RunPastEnd { run: extra, ino: ino(5) },
-        Finding::RunLost { run: run(Use::Data, 2, 30) },
+        Finding::RunLost { run: extent(Use::Data, 2, 30) },
         Finding::RunNotInMap { run: extra, ino: ino(5) },
     ];
     assert_eq!(found, expected);
 }
 
 #[tokio::test]
-async fn blocks_that_make_no_sense_are_found() {
+async fn finds_corrupt_blocks() {
     let mut volume = Volume::new().await;
     let page = volume.names.remove(1).1;
     let mut noise = vec![0xaa; PAGE as usize];
@@ -299,30 +303,30 @@ async fn blocks_that_make_no_sense_are_found() {
 }
 
 #[tokio::test]
-async fn a_large_directory_of_split_pages_is_walked_whole() {
+async fn walks_split_directory_pages() {
     let mut volume = Volume::new().await;
-    let deeper = run(Use::Metadata, 1, 4);
+    let children = extent(Use::Metadata, 1, 4);
     let mut map = Bitmap::blank();
     map.put(4, true);
     volume.put(SegmentNo::default().run_map(Use::Metadata, 1), map.bytes()).await;
     let (low, high) = volume.names[0].2.split(0);
     let root = volume.inode(1);
-    set_run(root, 1, deeper);
+    set_extent(root, 1, children);
     volume.names[0].2 = DirPage::split_mark(V);
-    volume.put(deeper.address(), low.bytes()).await;
-    volume.put(Offset(deeper.address().0 + PAGE), high.bytes()).await;
+    volume.put(children.address(), low.bytes()).await;
+    volume.put(Offset(children.address().0 + PAGE), high.bytes()).await;
     let report = volume.check().await;
     assert_eq!((report.findings.as_slice(), report.counts.entries), (&[][..], 4));
-    // The halves exchanged: every name in the wrong page.
-    volume.put(deeper.address(), high.bytes()).await;
-    volume.put(Offset(deeper.address().0 + PAGE), low.bytes()).await;
+    // With the two pages swapped, every name is in the wrong page.
+    volume.put(children.address(), high.bytes()).await;
+    volume.put(Offset(children.address().0 + PAGE), low.bytes()).await;
     let report = volume.check().await;
     assert_eq!((report.damage, report.is_clean()), (3, false));
 }
 
-/// After some ten million files had been deleted, the check ended before those that were made later.
+/// Segments that were emptied by deletions must not end the scan before later segments.
 #[tokio::test]
-async fn inodes_behind_many_emptied_segments_are_checked() {
+async fn scans_past_emptied_segments() {
     const EMPTIED: u32 = 500;
     let disk: Arc<dyn VirtualDisk> = MemoryDisk::new().open(Fence(1));
     format(&World::real(), &disk, ROOT).await.unwrap();

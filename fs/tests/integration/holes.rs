@@ -14,7 +14,7 @@ use fs::{
 };
 use lockservice::Locks;
 
-use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};
+use crate::common::{ME, Mount, ROOT, Rng, Volume, close, errno, two};
 
 const ENXIO: i32 = 6;
 const EFBIG: i32 = 27;
@@ -53,7 +53,7 @@ async fn assert_pages(mount: &Mount, ino: InodeNo, expected: &BTreeSet<u64>, whe
     assert_eq!(&data_pages(mount, ino).await, expected, "{when}");
 }
 
-/// Cuts the power under `mount`, and returns the mount that replayed its journal.
+/// Simulates a power loss under `mount`, and returns the mount that replayed its journal.
 async fn crash(volume: &Volume, mount: Mount, seed: u64) -> Mount {
     let dead = mount.clerk.session();
     mount.clerk.abandon();
@@ -101,13 +101,10 @@ impl Model {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holes_stay_exact_through_random_changes_handovers_and_crashes() {
+async fn holes_stay_exact_under_random_changes() {
     let (volume, mut a, mut b) = two().await;
-    let mut state = 1_u64;
-    let mut random = |bound: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) % bound
-    };
+    let mut rng = Rng::new(1);
+    let mut random = |bound: u64| rng.below(bound);
     let (ino, mut model) = (a.file(ROOT, "f", b"").await, Model::default());
     for step in 0..500 {
         model.step(&a, ino, &mut random).await;
@@ -135,7 +132,7 @@ async fn holes_stay_exact_through_random_changes_handovers_and_crashes() {
 
 /// The data of a write-back is durable before the journal record that describes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_during_write_back_leaves_no_data_in_a_hole() {
+async fn crash_leaves_no_data_in_a_hole() {
     let mut outcomes = BTreeSet::new();
     for requests in 0..4 {
         let volume = Volume::new().await;
@@ -159,7 +156,7 @@ async fn a_crash_during_write_back_leaves_no_data_in_a_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_with_many_holes_is_exact_and_its_map_is_freed_with_it() {
+async fn large_allocation_map_is_exact_and_freed() {
     let volume = Volume::new().await;
     let a = volume.mount().await;
     let ino = a.file(ROOT, "f", b"").await;
@@ -186,9 +183,9 @@ async fn a_file_with_many_holes_is_exact_and_its_map_is_freed_with_it() {
     close(volume, a, b).await;
 }
 
-/// A space segment has two runs of 1 TiB and four of 512 GiB.
+/// A space segment has two extents of 1 TiB and four of 512 GiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_write_back_takes_large_runs_from_several_space_segments() {
+async fn write_back_spans_space_segments() {
     const TIB: u64 = (1 << 40) / PAGE;
     let (volume, a, b) = two().await;
     let mut files = Vec::new();
@@ -221,7 +218,7 @@ async fn sparse_file() -> (Volume, InodeNo) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_that_version_4_wrote_into_a_hole_is_not_reported_as_a_hole() {
+async fn version_4_data_is_not_reported_as_hole() {
     let (volume, ino) = sparse_file().await;
     // Version 4 fills the hole in place, and rewrites only the inode fields that it knows.
     let disk = volume.disk.open(Fence(u64::MAX));
@@ -242,7 +239,7 @@ async fn data_that_version_4_wrote_into_a_hole_is_not_reported_as_a_hole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_allocation_map_hides_no_data() {
+async fn damaged_allocation_map_hides_no_data() {
     let (volume, ino) = sparse_file().await;
     let disk = volume.disk.open(Fence(u64::MAX));
     disk.discard(map_address(ino), PAGE).await.unwrap();
@@ -255,7 +252,7 @@ async fn a_damaged_allocation_map_hides_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_filled_from_its_start_needs_no_allocation_map() {
+async fn dense_file_needs_no_allocation_map() {
     let volume = Volume::new().await;
     let mount = volume.mount().await;
     let ino = mount.file(ROOT, "f", b"").await;
@@ -279,7 +276,7 @@ const MODES: [Allocate; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_fallocate_mode_removes_privileges() {
+async fn fallocate_always_removes_privileges() {
     const CAPABILITY: &[u8] = b"security.capability";
     let volume = Volume::new().await;
     let mount = volume.mount().await;
@@ -290,15 +287,15 @@ async fn every_fallocate_mode_removes_privileges() {
         (0o6767, false, &[5], 0o767),
         (0o6777, true, &[], 0o6777),
     ];
-    for what in MODES {
+    for operation in MODES {
         for (before, has_fsetid, groups, after) in cases {
             let set = SetAttributes { mode: Some(before), ..SetAttributes::default() };
             fs.setattr(ino, set).await.unwrap();
             fs.setxattr(ino, CAPABILITY, b"all", XattrMode::Set, ME).await.unwrap();
-            let changed = fs.allocate_as(ino, 0, 2, what, has_fsetid, groups).await.unwrap();
+            let changed = fs.allocate_as(ino, 0, 2, operation, has_fsetid, groups).await.unwrap();
             let mode = fs.getattr(ino).await.unwrap().attributes.mode;
-            assert_eq!((mode, changed), (after, before != after), "{what:?} on {before:o}");
-            assert_eq!(errno(fs.getxattr(ino, CAPABILITY).await), 61, "{what:?}");
+            assert_eq!((mode, changed), (after, before != after), "{operation:?} on {before:o}");
+            assert_eq!(errno(fs.getxattr(ino, CAPABILITY).await), 61, "{operation:?}");
         }
     }
     fs.close().await.unwrap();
@@ -306,7 +303,7 @@ async fn every_fallocate_mode_removes_privileges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn extreme_offsets_and_lengths_give_a_result_or_an_error() {
+async fn extreme_offsets_never_panic() {
     const EXTREMES: [u64; 8] =
         [0, 1, MAX_SIZE - PAGE, MAX_SIZE - 1, MAX_SIZE, MAX_SIZE + 1, 1 << 63, u64::MAX];
     let (volume, a, b) = two().await;
@@ -329,13 +326,20 @@ async fn extreme_offsets_and_lengths_give_a_result_or_an_error() {
         }
     }
     for offset in EXTREMES {
-        for (length, what) in EXTREMES.iter().flat_map(|it| MODES.map(|what| (*it, what))) {
-            let error = a.fs.allocate(ino, offset, length, what).await.err().map(|it| it.errno());
+        for (length, operation) in
+            EXTREMES.iter().flat_map(|it| MODES.map(|operation| (*it, operation)))
+        {
+            let error =
+                a.fs.allocate(ino, offset, length, operation).await.err().map(|it| it.errno());
             let is_too_large = offset.saturating_add(length) > MAX_SIZE;
             match error {
                 Some(22) => assert_eq!(length, 0),
-                Some(28) => assert!(matches!(what, Allocate::Reserve { .. })),
-                _ => assert_eq!(error, is_too_large.then_some(EFBIG), "{what:?} {offset}+{length}"),
+                Some(28) => assert!(matches!(operation, Allocate::Reserve { .. })),
+                _ => assert_eq!(
+                    error,
+                    is_too_large.then_some(EFBIG),
+                    "{operation:?} {offset}+{length}"
+                ),
             }
         }
         let set = SetAttributes { size: Some(offset), ..SetAttributes::default() };

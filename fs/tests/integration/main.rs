@@ -1,25 +1,25 @@
-//! What `fs` promises, tested through its public interface, in one program: each that links the room takes
-//! longer to build than all of its tests to run. What a module shows is told in its own first lines.
+//! Tests of the `fs` crate through its public interface. They form one binary, because linking a
+//! binary takes longer than running all its tests. Each module describes its subject.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "tests drive the real machine, and may panic"
+    reason = "tests use the real machine and may panic"
 )]
 
 mod advisory;
-mod prefetch;
 mod cache_limit;
 mod coherence;
 mod common;
+mod disk_full;
 mod durability;
+mod failures;
 mod format;
 mod fsck;
-mod disk_full;
 mod handover;
 mod holes;
-mod failures;
 mod operations;
 mod posix;
-mod slow_commit;
-mod recovery;
+mod prefetch;
 mod reconnect;
+mod recovery;
+mod slow_commit;

@@ -1,4 +1,4 @@
-//! Each operation on one mount: what it does, and what it refuses.
+//! The results and errors of each operation on a single mount.
 
 use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use lockservice::Locks as _;
 use world::Wall;
 
 #[tokio::test]
-async fn a_file_is_made_written_read_and_found_again() {
+async fn create_write_read_and_remount() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "hello", b"hello, world").await;
@@ -30,7 +30,7 @@ async fn a_file_is_made_written_read_and_found_again() {
 }
 
 #[tokio::test]
-async fn directories_count_their_links_and_go_only_when_empty() {
+async fn directory_links_and_rmdir() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let a = m.dir(ROOT, "a").await;
@@ -51,7 +51,7 @@ async fn directories_count_their_links_and_go_only_when_empty() {
 }
 
 #[tokio::test]
-async fn ten_thousand_names_are_listed_once_each_and_all_go() {
+async fn large_directory_lists_each_name_once() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let dir = m.dir(ROOT, "big").await;
@@ -61,13 +61,13 @@ async fn ten_thousand_names_are_listed_once_each_and_all_go() {
     }
     names.sort();
     assert_eq!(m.names(dir).await, names);
-    // Removing while listing never hides what is still there.
-    let some = m.fs.readdir(dir, 0, 500, true).await.unwrap();
-    assert!(some[2..].iter().all(|e| e.entry.is_some_and(|a| a.attributes.ino == e.ino)));
-    for entry in &some[2..] {
+    // Removing entries during a listing never hides the remaining ones.
+    let batch = m.fs.readdir(dir, 0, 500, true).await.unwrap();
+    assert!(batch[2..].iter().all(|e| e.entry.is_some_and(|a| a.attributes.ino == e.ino)));
+    for entry in &batch[2..] {
         m.fs.unlink(dir, &entry.name).await.unwrap();
     }
-    let rest = m.fs.readdir(dir, some[499].cookie, 20_000, false).await.unwrap();
+    let rest = m.fs.readdir(dir, batch[499].cookie, 20_000, false).await.unwrap();
     assert_eq!(rest.len(), 10_000 - 498);
     for entry in rest {
         m.fs.unlink(dir, &entry.name).await.unwrap();
@@ -78,7 +78,7 @@ async fn ten_thousand_names_are_listed_once_each_and_all_go() {
 }
 
 #[tokio::test]
-async fn links_share_an_inode_until_the_last_goes() {
+async fn hard_links_share_an_inode() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "one", b"data").await;
@@ -96,7 +96,7 @@ async fn links_share_an_inode_until_the_last_goes() {
 }
 
 #[tokio::test]
-async fn an_unlinked_open_file_stays_readable_until_it_is_closed() {
+async fn unlinked_open_file_stays_usable() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", &[7; 10_000]).await;
@@ -116,7 +116,7 @@ async fn an_unlinked_open_file_stays_readable_until_it_is_closed() {
 }
 
 #[tokio::test]
-async fn symbolic_links_short_and_long_come_back() {
+async fn short_and_long_symlinks_round_trip() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let long = "x/".repeat(1000);
@@ -141,44 +141,44 @@ async fn symbolic_links_short_and_long_come_back() {
 }
 
 #[tokio::test]
-async fn rename_moves_replaces_exchanges_and_refuses_loops() {
+async fn rename_modes_and_errors() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let (a, b) = (m.dir(ROOT, "a").await, m.dir(ROOT, "b").await);
     let f = m.file(a, "f", b"f").await;
     let g = m.file(b, "g", b"g").await;
-    let go = |p: InodeNo, n: &'static str, q: InodeNo, o: &'static str, mode| {
+    let rename = |p: InodeNo, n: &'static str, q: InodeNo, o: &'static str, mode| {
         let fs = &m.fs;
         async move { fs.rename(p, n.as_bytes(), q, o.as_bytes(), mode).await }
     };
-    assert_eq!(errno(go(a, "f", b, "g", RenameMode::NoReplace).await), 17);
-    go(a, "f", b, "g", RenameMode::Exchange).await.unwrap();
+    assert_eq!(errno(rename(a, "f", b, "g", RenameMode::NoReplace).await), 17);
+    rename(a, "f", b, "g", RenameMode::Exchange).await.unwrap();
     assert_eq!(m.find(a, "f").await.unwrap().attributes.ino, g);
-    go(b, "g", a, "f", RenameMode::Replace).await.unwrap();
+    rename(b, "g", a, "f", RenameMode::Replace).await.unwrap();
     assert_eq!(m.find(a, "f").await.unwrap().attributes.ino, f);
     assert_eq!(errno(m.fs.getattr(g).await), 116);
     assert!(m.find(b, "g").await.is_none());
-    assert_eq!(errno(go(a, "x", b, "g", RenameMode::Replace).await), 2);
+    assert_eq!(errno(rename(a, "x", b, "g", RenameMode::Replace).await), 2);
 
     let c = m.dir(a, "c").await;
-    assert_eq!(errno(go(ROOT, "a", c, "in", RenameMode::Replace).await), 22);
-    assert_eq!(errno(go(a, "f", a, "c", RenameMode::Replace).await), 21);
-    assert_eq!(errno(go(a, "c", a, "f", RenameMode::Replace).await), 20);
-    go(a, "c", b, "c", RenameMode::Replace).await.unwrap();
+    assert_eq!(errno(rename(ROOT, "a", c, "in", RenameMode::Replace).await), 22);
+    assert_eq!(errno(rename(a, "f", a, "c", RenameMode::Replace).await), 21);
+    assert_eq!(errno(rename(a, "c", a, "f", RenameMode::Replace).await), 20);
+    rename(a, "c", b, "c", RenameMode::Replace).await.unwrap();
     assert_eq!(m.find(c, "..").await.unwrap().attributes.ino, b);
     assert_eq!(m.find(ROOT, "a").await.unwrap().attributes.nlink, 2);
     assert_eq!(m.find(ROOT, "b").await.unwrap().attributes.nlink, 3);
-    // An empty directory is replaced, a full one is not.
+    // An empty directory can be replaced, and a non-empty one cannot.
     let d = m.dir(ROOT, "d").await;
-    go(ROOT, "d", b, "c", RenameMode::Replace).await.unwrap();
+    rename(ROOT, "d", b, "c", RenameMode::Replace).await.unwrap();
     assert_eq!(m.find(b, "c").await.unwrap().attributes.ino, d);
-    assert_eq!(errno(go(ROOT, "a", ROOT, "b", RenameMode::Replace).await), 39);
+    assert_eq!(errno(rename(ROOT, "a", ROOT, "b", RenameMode::Replace).await), 39);
     m.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test]
-async fn attributes_are_set_and_setgid_is_inherited() {
+async fn setattr_and_setgid_inheritance() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let dir = m.dir(ROOT, "d").await;
@@ -208,7 +208,7 @@ async fn attributes_are_set_and_setgid_is_inherited() {
 }
 
 #[tokio::test]
-async fn what_lies_behind_a_cut_reads_as_zeros_when_the_file_grows_again() {
+async fn truncated_range_regrows_as_zeros() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", &[9; 50_000]).await;
@@ -217,23 +217,23 @@ async fn what_lies_behind_a_cut_reads_as_zeros_when_the_file_grows_again() {
     m.fs.setattr(ino, size(10_001)).await.unwrap();
     m.fs.sync().await.unwrap();
     m.fs.write(ino, 30_000, Bytes::from_static(b"end")).await.unwrap();
-    let mut want = vec![9; 10_001];
-    want.resize(30_000, 0);
-    want.extend(b"end");
-    assert!(m.content(ino).await == want);
+    let mut expected = vec![9; 10_001];
+    expected.resize(30_000, 0);
+    expected.extend(b"end");
+    assert!(m.content(ino).await == expected);
     m.fs.close().await.unwrap();
 
     let m = volume.mount().await;
     let ino = m.find(ROOT, "f").await.unwrap().attributes.ino;
-    assert!(m.content(ino).await == want);
+    assert!(m.content(ino).await == expected);
     m.fs.setattr(ino, size(5)).await.unwrap();
     m.fs.setattr(ino, size(60_000)).await.unwrap();
-    want = vec![9; 5];
-    want.resize(60_000, 0);
-    assert!(m.content(ino).await == want);
+    expected = vec![9; 5];
+    expected.resize(60_000, 0);
+    assert!(m.content(ino).await == expected);
     m.fs.close().await.unwrap();
     let m = volume.mount().await;
-    assert!(m.content(ino).await == want);
+    assert!(m.content(ino).await == expected);
     m.fs.open(ino, true).await.unwrap();
     assert!(m.content(ino).await.is_empty());
     m.fs.release(ino);
@@ -242,7 +242,7 @@ async fn what_lies_behind_a_cut_reads_as_zeros_when_the_file_grows_again() {
 }
 
 #[tokio::test]
-async fn a_large_sparse_file_reads_back_and_costs_only_what_was_written() {
+async fn large_sparse_file_round_trip() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "sparse", b"start").await;
@@ -262,7 +262,7 @@ async fn a_large_sparse_file_reads_back_and_costs_only_what_was_written() {
 }
 
 #[tokio::test]
-async fn appends_go_to_the_end_and_paths_are_walked() {
+async fn append_and_path_helpers() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     path::make_directories(&m.fs, "/a/b/c", ME).await.unwrap();
@@ -280,16 +280,16 @@ async fn appends_go_to_the_end_and_paths_are_walked() {
 }
 
 #[tokio::test]
-async fn statfs_counts_the_inodes_of_all_mounts_and_asks_for_no_lock() {
+async fn statfs_counts_inodes_without_locks() {
     let volume = Volume::new().await;
     let (a, b) = (volume.mount().await, volume.mount().await);
     let (here, there) = (a.dir(ROOT, "a").await, b.dir(ROOT, "b").await);
     b.file(there, "f", b"").await;
     b.fs.close().await.unwrap();
-    let used = async || a.fs.statfs().await.map(|told| told.inodes - told.free_inodes).unwrap();
+    let used = async || a.fs.statfs().await.map(|stats| stats.inodes - stats.free_inodes).unwrap();
     let before = a.clerk.messages();
     assert_eq!(used().await, 4);
     assert_eq!(a.clerk.messages(), before);
     a.file(here, "f", b"").await;
-    assert_eq!(used().await, 5, "its own count before they are written");
+    assert_eq!(used().await, 5, "the mount's own unwritten inodes are counted");
 }

@@ -1,5 +1,5 @@
-//! Who goes through files or a tree that another mount made waits now and then, not at each of them, and nothing is read
-//! twice on the way.
+//! Prefetching: a scan of another mount's files waits only occasionally instead of once per file,
+//! and reads nothing twice.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -10,37 +10,37 @@ use crate::common::{Mount, ROOT, Volume, close, two};
 const DIRECTORIES: u64 = 12;
 const FILES: u64 = 10;
 
-/// Directories in directories with some files each.
-async fn tree(maker: &Mount) {
+/// Creates two levels of directories, with a few files in each leaf.
+async fn create_tree(creator: &Mount) {
     for outer in 0..DIRECTORIES {
-        let outer = maker.dir(ROOT, &format!("outer-{outer}")).await;
+        let outer = creator.dir(ROOT, &format!("outer-{outer}")).await;
         for inner in 0..DIRECTORIES {
-            let inner = maker.dir(outer, &format!("inner-{inner}")).await;
+            let inner = creator.dir(outer, &format!("inner-{inner}")).await;
             for file in 0..FILES {
-                maker.file(inner, &format!("file-{file}"), b"some").await;
+                creator.file(inner, &format!("file-{file}"), b"some").await;
             }
         }
     }
 }
 
-/// A tree whose maker is gone.
-async fn left_tree() -> Volume {
+/// A volume with a tree whose creator has unmounted.
+async fn unmounted_tree() -> Volume {
     let volume = Volume::new().await;
-    let maker = volume.mount().await;
-    tree(&maker).await;
-    maker.fs.close().await.unwrap();
+    let creator = volume.mount().await;
+    create_tree(&creator).await;
+    creator.fs.close().await.unwrap();
     volume
 }
 
-/// Lists all directories with attributes; how many files had them.
+/// Lists all directories with attributes. Returns the number of files that came with attributes.
 async fn walk(m: &Mount) -> u64 {
-    let (mut left, mut files): (VecDeque<InodeNo>, u64) = ([ROOT].into(), 0);
-    while let Some(dir) = left.pop_back() {
+    let (mut pending, mut files): (VecDeque<InodeNo>, u64) = ([ROOT].into(), 0);
+    while let Some(dir) = pending.pop_back() {
         for entry in m.fs.readdir(dir, 0, 1000, true).await.unwrap() {
-            let named = entry.entry.is_some();
+            let has_attributes = entry.entry.is_some();
             match entry.kind {
-                Kind::Directory if !entry.name.starts_with(b".") => left.push_back(entry.ino),
-                Kind::File => files += u64::from(named),
+                Kind::Directory if !entry.name.starts_with(b".") => pending.push_back(entry.ino),
+                Kind::File => files += u64::from(has_attributes),
                 _ => {}
             }
         }
@@ -48,15 +48,15 @@ async fn walk(m: &Mount) -> u64 {
     files
 }
 
-/// Far fewer waits than directories.
-fn assert_few(waits: u64) {
+/// Asserts that there were far fewer waits than directories.
+fn assert_few_waits(waits: u64) {
     let all = DIRECTORIES * DIRECTORIES;
     assert!(waits < all / 5, "{waits} waits in a tree of {all} directories");
 }
 
 #[tokio::test]
-async fn who_looks_at_each_name_of_a_tree_does_not_wait_in_each_directory() {
-    let volume = left_tree().await;
+async fn lookup_scan_rarely_waits() {
+    let volume = unmounted_tree().await;
     let other = volume.mount().await;
     let before = other.fs.numbers().waits;
     for outer in 0..DIRECTORIES {
@@ -68,22 +68,22 @@ async fn who_looks_at_each_name_of_a_tree_does_not_wait_in_each_directory() {
             }
         }
     }
-    assert_few(other.fs.numbers().waits - before);
+    assert_few_waits(other.fs.numbers().waits - before);
     other.fs.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn inodes_between_those_of_a_listing_come_with_them_unless_another_mount_has_them() {
+async fn listing_prefetches_unlocked_neighbours() {
     let volume = Volume::new().await;
-    let maker = volume.mount().await;
-    let first = maker.dir(ROOT, "first").await;
-    maker.file(first, "between", b"").await;
+    let creator = volume.mount().await;
+    let first = creator.dir(ROOT, "first").await;
+    creator.file(first, "between", b"").await;
     let mut busy = Vec::new();
     for number in 0..8 {
-        busy.push(maker.file(first, &number.to_string(), b"").await);
+        busy.push(creator.file(first, &number.to_string(), b"").await);
     }
-    maker.dir(ROOT, "second").await;
-    maker.fs.close().await.unwrap();
+    creator.dir(ROOT, "second").await;
+    creator.fs.close().await.unwrap();
     let (writer, other) = (volume.mount().await, volume.mount().await);
     for ino in busy {
         writer.fs.write(ino, 0, "some".into()).await.unwrap();
@@ -97,55 +97,56 @@ async fn inodes_between_those_of_a_listing_come_with_them_unless_another_mount_h
 }
 
 #[tokio::test]
-async fn who_lists_a_tree_does_not_wait_in_each_directory() {
-    let volume = left_tree().await;
+async fn listing_scan_rarely_waits() {
+    let volume = unmounted_tree().await;
     let other = volume.mount().await;
     let before = other.fs.numbers().waits;
     let files = walk(&other).await;
     assert_eq!(files, DIRECTORIES * DIRECTORIES * FILES);
-    assert_few(other.fs.numbers().waits - before);
+    assert_few_waits(other.fs.numbers().waits - before);
     other.fs.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_removes_a_tree_that_another_mount_has_seen_does_not_wait_in_each_directory() {
-    let (volume, maker, reader) = two().await;
-    tree(&maker).await;
+async fn removing_a_shared_tree_rarely_waits() {
+    let (volume, creator, reader) = two().await;
+    create_tree(&creator).await;
     let seen = walk(&reader).await;
     assert!(seen > DIRECTORIES * DIRECTORIES * FILES / 2, "{seen} files were seen with attributes");
     reader.fs.close().await.unwrap();
-    // As `rm -r` does. What it gets back so lies behind the gates of when it was given away.
-    walk(&maker).await;
-    let before = maker.fs.numbers().waits;
+    // List first, as `rm -r` does. The locks that this reacquires are still covered by the gates of
+    // their earlier revocation.
+    walk(&creator).await;
+    let before = creator.fs.numbers().waits;
     for outer in 0..DIRECTORIES {
-        let above = format!("outer-{outer}");
-        let outer = maker.find(ROOT, &above).await.unwrap().attributes.ino;
+        let outer_name = format!("outer-{outer}");
+        let outer = creator.find(ROOT, &outer_name).await.unwrap().attributes.ino;
         for inner in 0..DIRECTORIES {
             let name = format!("inner-{inner}");
-            let inner = maker.find(outer, &name).await.unwrap().attributes.ino;
+            let inner = creator.find(outer, &name).await.unwrap().attributes.ino;
             for file in 0..FILES {
-                maker.fs.unlink(inner, format!("file-{file}").as_bytes()).await.unwrap();
+                creator.fs.unlink(inner, format!("file-{file}").as_bytes()).await.unwrap();
             }
-            maker.fs.rmdir(outer, name.as_bytes()).await.unwrap();
+            creator.fs.rmdir(outer, name.as_bytes()).await.unwrap();
         }
-        maker.fs.rmdir(ROOT, above.as_bytes()).await.unwrap();
+        creator.fs.rmdir(ROOT, outer_name.as_bytes()).await.unwrap();
     }
-    assert_few(maker.fs.numbers().waits - before);
-    maker.fs.close().await.unwrap();
+    assert_few_waits(creator.fs.numbers().waits - before);
+    creator.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_being_read_ahead_is_not_read_a_second_time() {
+async fn read_ahead_is_not_read_twice() {
     const SIZE: u64 = 16 << 20;
-    const PIECE: u64 = 1 << 20;
+    const READ_BYTES: u64 = 1 << 20;
     let volume = Volume::new().await;
-    let maker = volume.mount().await;
-    let ino = maker.file(ROOT, "long", &vec![7; SIZE as usize]).await;
-    maker.fs.close().await.unwrap();
-    let (reader, disk) = volume.mount_odd(0, 0).await;
+    let creator = volume.mount().await;
+    let ino = creator.file(ROOT, "long", &vec![7; SIZE as usize]).await;
+    creator.fs.close().await.unwrap();
+    let (reader, disk) = volume.mount_faulty(0, 0).await;
     let before = reader.disk.traffic().read_bytes;
-    // From now on each read takes a while, so that the reader catches up with what is read ahead of it.
+    // Slow down each read, so that the reader catches up with the read-ahead.
     disk.reads.forget_permits(usize::MAX);
     let slow = tokio::spawn(async move {
         loop {
@@ -153,17 +154,17 @@ async fn what_is_being_read_ahead_is_not_read_a_second_time() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    for at in (0..SIZE).step_by(PIECE as usize) {
-        let pieces = reader.fs.read(ino, at, PIECE).await.unwrap();
-        assert!(pieces.concat().iter().all(|byte| *byte == 7));
+    for at in (0..SIZE).step_by(READ_BYTES as usize) {
+        let buffers = reader.fs.read(ino, at, READ_BYTES).await.unwrap();
+        assert!(buffers.concat().iter().all(|byte| *byte == 7));
     }
     slow.abort();
     let read = reader.disk.traffic().read_bytes - before;
-    assert!((SIZE..SIZE + PIECE).contains(&read), "{read} bytes for a file of {SIZE}");
+    assert!((SIZE..SIZE + READ_BYTES).contains(&read), "{read} bytes for a file of {SIZE}");
 }
 
 #[tokio::test]
-async fn a_stream_that_its_reader_keeps_leaves_the_cache_but_for_what_is_not_written_back() {
+async fn drop_behind_keeps_dirty_pages() {
     const MIB: u64 = 1 << 20;
     let volume = Volume::new().await;
     let m = volume.mount().await;
@@ -176,19 +177,19 @@ async fn a_stream_that_its_reader_keeps_leaves_the_cache_but_for_what_is_not_wri
         m.fs.read(ino, at, MIB).await.unwrap();
         m.fs.drop_behind(ino, at, MIB);
     }
-    assert_eq!(m.fs.numbers().cached_bytes / MIB, 8, "its beginning stays");
+    assert_eq!(m.fs.numbers().cached_bytes / MIB, 8, "the start of the file stays cached");
     assert!(m.content(ino).await == content);
 }
 
 #[tokio::test]
-async fn of_a_directory_that_the_cache_cannot_hold_only_a_listing_reads_ahead() {
+async fn huge_directory_prefetches_only_listings() {
     let volume = Volume::new().await;
-    let maker = volume.mount().await;
-    let file = maker.file(ROOT, "f", b"").await;
+    let creator = volume.mount().await;
+    let file = creator.file(ROOT, "f", b"").await;
     for number in 0..4000 {
-        maker.fs.link(file, ROOT, format!("{number:0200}").as_bytes()).await.unwrap();
+        creator.fs.link(file, ROOT, format!("{number:0200}").as_bytes()).await.unwrap();
     }
-    maker.fs.close().await.unwrap();
+    creator.fs.close().await.unwrap();
     let small = volume.mount_with(Config { cache_bytes: 1 << 20, ..Config::default() }).await;
     assert!(small.names(ROOT).await.len() > 4000);
     let listed = small.disk.traffic();
@@ -202,23 +203,23 @@ async fn of_a_directory_that_the_cache_cannot_hold_only_a_listing_reads_ahead() 
 }
 
 #[tokio::test]
-async fn small_files_are_written_ahead_of_who_looks_at_one_after_the_other_and_a_large_one_is_not()
-{
+async fn scan_triggers_small_file_write_back() {
     const MIB: u64 = 1 << 20;
-    let (volume, maker, reader) = two().await;
+    let (volume, creator, reader) = two().await;
     for number in 0..2000 {
-        maker.file(ROOT, &number.to_string(), &[7; 4096]).await;
+        creator.file(ROOT, &number.to_string(), &[7; 4096]).await;
     }
-    maker.file(ROOT, "large", &vec![7; 2 * MIB as usize]).await;
+    creator.file(ROOT, "large", &vec![7; 2 * MIB as usize]).await;
     for number in 0..100 {
         assert!(reader.find(ROOT, &number.to_string()).await.is_some());
     }
     let written = async {
-        while maker.fs.numbers().dirty_bytes >= 3 * MIB || maker.fs.numbers().dirty_metadata > 0 {
+        while creator.fs.numbers().dirty_bytes >= 3 * MIB || creator.fs.numbers().dirty_metadata > 0
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::time::timeout(Config::default().data_push_after / 2, written).await.unwrap();
-    assert_eq!(maker.fs.numbers().dirty_bytes / MIB, 2);
-    close(volume, maker, reader).await;
+    assert_eq!(creator.fs.numbers().dirty_bytes / MIB, 2);
+    close(volume, creator, reader).await;
 }

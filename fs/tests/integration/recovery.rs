@@ -1,5 +1,5 @@
-//! Replay of a dead session's log on a disk in memory: what is applied, what is not, and that it
-//! can be cut off anywhere. The records are made by hand; no mount is involved.
+//! Journal replay for a dead session, on an in-memory disk: which changes are applied, and that
+//! replay can be interrupted anywhere. The tests build the records directly, without a mount.
 
 use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, memory::MemoryDisk};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ fn held(span: Span, mode: Mode, grant: Grant) -> Held {
     Held { span, mode, grant }
 }
 
-/// What the dead session held: its log, and the segment of the inodes.
+/// The locks of the dead session: its journal slot, its inode segment and its space segment.
 fn all_held() -> Vec<Held> {
     vec![
         held(Span::one(log_lock(SLOT)), Mode::Exclusive, Grant(3)),
@@ -50,8 +50,8 @@ fn all_held() -> Vec<Held> {
     ]
 }
 
-/// A disk with a pushed log of these transactions.
-async fn dead_log(records: Vec<Vec<Change>>) -> MemoryDisk {
+/// A disk with a committed journal of these transactions.
+async fn dead_journal(records: Vec<Vec<Change>>) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let log = Log::start(disk.open(Fence(DEAD.0)), DEAD, SLOT).await.unwrap();
     for changes in records {
@@ -77,8 +77,8 @@ async fn put(disk: &MemoryDisk, at: Offset, bytes: Vec<u8>) {
 }
 
 #[tokio::test]
-async fn changes_under_locks_that_were_held_are_replayed_in_order() {
-    let disk = dead_log(vec![
+async fn held_changes_are_replayed_in_order() {
+    let disk = dead_journal(vec![
         vec![change(2, 1, 0o1), change(3, 2, 0o2), change(900, 3, 0o4)],
         vec![change(2, 4, 0o5)],
     ])
@@ -90,13 +90,14 @@ async fn changes_under_locks_that_were_held_are_replayed_in_order() {
 }
 
 #[tokio::test]
-async fn a_change_is_judged_by_its_own_lock_and_grant() {
-    let disk = dead_log(vec![vec![change(2, 1, 0o1), change(3, 2, 0o2), change(4, 3, 0o4)]]).await;
+async fn each_change_needs_its_lock_and_grant() {
+    let disk =
+        dead_journal(vec![vec![change(2, 1, 0o1), change(3, 2, 0o2), change(4, 3, 0o4)]]).await;
     let (two, three, four) = (ino(2).lock(), ino(3).lock(), ino(4).lock());
     let held = vec![
         held(Span::one(log_lock(SLOT)), Mode::Exclusive, Grant(3)),
         held(Span::one(two), Mode::Exclusive, GRANT),
-        // Given up and taken again: what was changed before was flushed in place.
+        // The lock was released and reacquired, so the earlier change was already checkpointed.
         held(Span::one(three), Mode::Exclusive, Grant(GRANT.0 + 1)),
         held(Span::one(four), Mode::Shared, GRANT),
     ];
@@ -105,8 +106,8 @@ async fn a_change_is_judged_by_its_own_lock_and_grant() {
 }
 
 #[tokio::test]
-async fn what_is_newer_on_the_disk_stays() {
-    let disk = dead_log(vec![vec![change(2, 5, 0o1), change(3, 6, 0o2)]]).await;
+async fn replay_keeps_newer_blocks() {
+    let disk = dead_journal(vec![vec![change(2, 5, 0o1), change(3, 6, 0o2)]]).await;
     put(&disk, ino(2).address(), image(9, 0o7)).await;
     put(&disk, ino(3).address(), image(4, 0o7)).await;
     assert!(recover(&disk, all_held()).await);
@@ -114,10 +115,12 @@ async fn what_is_newer_on_the_disk_stays() {
 }
 
 #[tokio::test]
-async fn what_the_dead_wrote_in_place_and_did_not_flush_is_flushed_before_its_log_goes() {
-    // In two pages: the fence flushes the one that the dead session wrote to, and would take the other inode along.
-    let disk = dead_log(vec![vec![change(2, 5, 0o1), change(900, 6, 0o2)]]).await;
-    // As if a recoverer had died in the middle, or the dead session had just begun to bring its log home.
+async fn replay_flushes_before_clearing_journal() {
+    // Use two pages: the fence flushes the page that the dead session wrote, which would also cover
+    // an inode in the same page.
+    let disk = dead_journal(vec![vec![change(2, 5, 0o1), change(900, 6, 0o2)]]).await;
+    // Simulate an earlier recovery that crashed midway, and a checkpoint that the dead session had
+    // just started.
     let write = |session, index, bytes: Vec<u8>| {
         let disk = disk.open(Fence(session));
         async move {
@@ -132,7 +135,7 @@ async fn what_the_dead_wrote_in_place_and_did_not_flush_is_flushed_before_its_lo
 }
 
 #[tokio::test]
-async fn bytes_of_files_count_unless_their_grant_ended_or_a_later_record_cancels_them() {
+async fn inline_data_obeys_grants_and_cancels() {
     let page = |slot| Run::new(Use::Data, 0, SegmentNo::default(), slot).unwrap().address();
     let bytes = |slot, grant, bytes: &'static [u8]| Inline::Bytes {
         at: page(slot),
@@ -165,7 +168,7 @@ async fn bytes_of_files_count_unless_their_grant_ended_or_a_later_record_cancels
 }
 
 #[tokio::test]
-async fn the_dead_session_is_fenced_even_if_it_had_no_log() {
+async fn session_without_journal_is_fenced() {
     let disk = MemoryDisk::new();
     assert!(recover(&disk, Vec::new()).await);
     let dead = disk.open(Fence(DEAD.0));
@@ -174,16 +177,16 @@ async fn the_dead_session_is_fenced_even_if_it_had_no_log() {
 }
 
 #[tokio::test]
-async fn the_log_of_an_earlier_session_in_the_slot_is_left_alone() {
-    let disk = dead_log(vec![vec![change(2, 1, 0o1)]]).await;
+async fn other_sessions_journal_is_ignored() {
+    let disk = dead_journal(vec![vec![change(2, 1, 0o1)]]).await;
     let recovery = Recovery::new(World::real(), disk.open(Fence(99)));
     recovery.recover(SessionId(8), all_held()).await.unwrap();
     assert_eq!(mode(&disk, 2).await, 0);
 }
 
 #[tokio::test]
-async fn space_segments_of_the_dead_are_marked_and_nothing_else_of_them_changes() {
-    let disk = dead_log(Vec::new()).await;
+async fn space_segments_are_marked_dirty() {
+    let disk = dead_journal(Vec::new()).await;
     let head = SegmentNo::default().space_head();
     let mut map = Bitmap::blank();
     map.put(77, true);
@@ -195,30 +198,35 @@ async fn space_segments_of_the_dead_are_marked_and_nothing_else_of_them_changes(
 }
 
 #[tokio::test]
-async fn recovery_cut_off_anywhere_and_done_again_ends_the_same() {
-    for cut in 0.. {
+async fn interrupted_recovery_is_idempotent() {
+    for requests in 0.. {
         let changes = (2..40).map(|i| change(i * 40, u64::from(i), 0o6)).collect();
-        let disk = dead_log(vec![changes]).await;
-        disk.break_after(cut);
+        let disk = dead_journal(vec![changes]).await;
+        disk.break_after(requests);
         let done = recover(&disk, all_held()).await;
-        disk.crash(cut);
+        disk.crash(requests);
         assert!(recover(&disk, all_held()).await);
-        // Somebody changes what was recovered; a late second recovery must not undo that.
+        // Change a recovered inode. A late second recovery must not undo the change.
         put(&disk, ino(80).address(), image(99, 0o3)).await;
         assert!(recover(&disk, all_held()).await);
         assert_eq!(mode(&disk, 80).await, 0o3);
         for i in 3..40 {
-            assert_eq!(mode(&disk, i * 40).await, 0o6, "inode {}, cut at {cut}", i * 40);
+            assert_eq!(
+                mode(&disk, i * 40).await,
+                0o6,
+                "inode {}, interrupted after {requests} requests",
+                i * 40
+            );
         }
         if done {
-            assert!(cut > 3);
+            assert!(requests > 3);
             return;
         }
     }
 }
 
 #[tokio::test]
-async fn many_logs_are_replayed_at_one_time() {
+async fn journals_are_replayed_concurrently() {
     let disk = MemoryDisk::new();
     let mut recoveries = Vec::new();
     for i in 0..20_u32 {

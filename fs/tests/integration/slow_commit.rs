@@ -1,4 +1,5 @@
-//! What goes on while the log is slow: a record has a bound, and whoever the log waits for must not wait for the log.
+//! Work during a slow journal commit: a record has a size limit, and work that the commit waits for
+//! must not wait for the commit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,51 +7,51 @@ use bytes::Bytes;
 use fs::RenameMode;
 use tokio::sync::Semaphore;
 
-use crate::common::{ME, Mount, Odd, ROOT, Volume};
+use crate::common::{FaultyDisk, ME, Mount, ROOT, Volume};
 
-/// Changes that wait for the next record, from which on others wait, too.
-const FULL: u64 = 3 << 20;
+/// The amount of uncommitted metadata at which further changes block.
+const RECORD_FULL_BYTES: u64 = 3 << 20;
 
-/// Begins to push everything to a disk that does not answer, lets `work` go on, and then the disk.
-async fn beside_a_push(
+/// Starts a journal commit on a blocked disk, runs `work`, then unblocks the disk.
+async fn during_blocked_commit(
     volume: &Volume,
-    (mount, disk): (&Mount, &Odd),
+    (mount, disk): (&Mount, &FaultyDisk),
     work: impl Future<Output = ()>,
 ) {
     disk.writes.forget_permits(usize::MAX);
     let fs = Arc::clone(&mount.fs);
-    let push = tokio::spawn(async move { fs.fsyncdir(ROOT).await });
+    let commit = tokio::spawn(async move { fs.fsyncdir(ROOT).await });
     tokio::task::yield_now().await;
     work.await;
     disk.writes.add_permits(Semaphore::MAX_PERMITS / 2);
-    let soon = volume.world.clock.now() + Duration::from_secs(8);
-    volume.world.until(soon, push).await.unwrap().unwrap().unwrap();
+    let deadline = volume.world.clock.now() + Duration::from_secs(8);
+    volume.world.until(deadline, commit).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_renamed_file_is_written_back_though_the_next_record_is_full() {
+async fn rename_write_back_ignores_full_record() {
     let volume = Volume::new().await;
-    let (mount, disk) = volume.mount_odd(0, 0).await;
+    let (mount, disk) = volume.mount_faulty(0, 0).await;
     let ino = mount.file(ROOT, "old", b"1").await;
     mount.fs.rename(ROOT, b"old", ROOT, b"new", RenameMode::Replace).await.unwrap();
     let others = async {
         let mut number = 0;
-        while mount.fs.numbers().dirty_metadata <= FULL {
+        while mount.fs.numbers().dirty_metadata <= RECORD_FULL_BYTES {
             number += 1;
             let name = format!("other-{number}");
             mount.fs.create(ROOT, name.as_bytes(), 0o644, ME).await.unwrap();
         }
     };
-    beside_a_push(&volume, (&mount, &disk), others).await;
+    during_blocked_commit(&volume, (&mount, &disk), others).await;
     assert_eq!(mount.content(ino).await, b"1");
     mount.fs.close().await.unwrap();
     volume.check().await;
 }
 
 #[tokio::test]
-async fn very_many_files_can_be_read_while_a_push_is_slow() {
+async fn reads_proceed_during_a_slow_commit() {
     let volume = Volume::new().await;
-    let (mount, disk) = volume.mount_odd(0, 0).await;
+    let (mount, disk) = volume.mount_faulty(0, 0).await;
     let mut files = Vec::new();
     for number in 0..8000 {
         files.push(mount.file(ROOT, &number.to_string(), b"0123456789").await);
@@ -62,16 +63,16 @@ async fn very_many_files_can_be_read_while_a_push_is_slow() {
             mount.content(ino).await;
         }
     };
-    beside_a_push(&volume, (&mount, &disk), readers).await;
+    during_blocked_commit(&volume, (&mount, &disk), readers).await;
     mount.fs.close().await.unwrap();
     volume.check().await;
 }
 
-/// A record has an end, and what came to more than that was a panic.
+/// Together, the inline data of the files would exceed the maximum record size.
 #[tokio::test]
-async fn many_small_files_that_are_synced_at_one_time_are_not_all_of_one_record() {
+async fn concurrent_fsyncs_span_several_records() {
     let volume = Volume::new().await;
-    let (mount, disk) = volume.mount_odd(0, 0).await;
+    let (mount, disk) = volume.mount_faulty(0, 0).await;
     let mut files = Vec::new();
     for number in 0..400 {
         files.push(mount.file(ROOT, &number.to_string(), b"").await);
@@ -87,7 +88,7 @@ async fn many_small_files_that_are_synced_at_one_time_are_not_all_of_one_record(
             tokio::task::yield_now().await;
         }
     };
-    beside_a_push(&volume, (&mount, &disk), work).await;
+    during_blocked_commit(&volume, (&mount, &disk), work).await;
     for sync in syncs {
         sync.await.unwrap().unwrap();
     }

@@ -1,4 +1,4 @@
-//! A disk and a lock table in memory, with mounts on them that can die.
+//! An in-memory disk and lock table, with mounts that can crash.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,11 +52,11 @@ impl Cluster {
         self.mount_with(owner, Duration::from_secs(15)).await
     }
 
-    /// A mount whose operations give up after `patience`.
-    pub(crate) async fn mount_with(&self, owner: &str, patience: Duration) -> Mount {
-        let mut config = Config { patience, ..Config::default() };
-        // Some caches are so small that clean pages go and dirty ones must be written early; some
-        // logs are pushed all the time.
+    /// A mount whose operations time out after `timeout`.
+    pub(crate) async fn mount_with(&self, owner: &str, timeout: Duration) -> Mount {
+        let mut config = Config { patience: timeout, ..Config::default() };
+        // Some seeds get a cache so small that it evicts clean pages and writes dirty ones early.
+        // Some commit the journal constantly.
         config.cache_bytes = [512 << 10, 2 << 20, 64 << 20, 64 << 20][self.seed as usize % 4];
         if self.seed % 8 > 3 {
             config.log_push_after = Duration::from_millis(2);
@@ -77,14 +77,14 @@ impl Cluster {
         Mount { fs, clerk }
     }
 
-    /// Kills all `mounts` as they are, and the power of the disk if there is a seed for what it
-    /// keeps; then mounts again, which recovers them.
-    pub(crate) async fn crash(&self, mounts: Vec<Mount>, power: Option<u64>) -> Mount {
+    /// Crashes all `mounts`. With a `power_loss` seed, the disk also loses power and keeps a random part
+    /// of its unflushed writes. Returns a new mount, which recovers the dead ones.
+    pub(crate) async fn crash(&self, mounts: Vec<Mount>, power_loss: Option<u64>) -> Mount {
         for mount in &mounts {
-            // The process is gone: nothing that it still does counts.
+            // Fence the session, so that tasks of the crashed mount have no further effect.
             self.disk.fence(Fence(mount.clerk.session().0));
         }
-        match power {
+        match power_loss {
             Some(seed) => self.disk.crash(seed),
             None => self.disk.mend(),
         }
@@ -95,11 +95,11 @@ impl Cluster {
         self.mount("next").await
     }
 
-    /// The volume passes fsck, and nothing was lost. A truncation may be left to be finished.
+    /// Asserts that the volume passes fsck without leaks. Unfinished truncations are allowed.
     pub(crate) async fn check(&self) {
         let report = check(self.disk.open(Fence(0)), None).await.unwrap();
         let bad = report.findings.iter().filter(|f| !matches!(f, Finding::RunPastEnd { .. }));
-        let told: Vec<String> = bad.map(Finding::to_string).collect();
-        assert!(told.is_empty(), "fsck: {told:#?}");
+        let findings: Vec<String> = bad.map(Finding::to_string).collect();
+        assert!(findings.is_empty(), "fsck: {findings:#?}");
     }
 }

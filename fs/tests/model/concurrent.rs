@@ -1,5 +1,5 @@
-//! Two mounts that work at the same time in the same directories, each on names of its own: each
-//! must see its own names exactly right, whatever the other does beside it.
+//! Two mounts work concurrently in the same directories, each on its own names. Each must see its
+//! own names correctly, whatever the other does.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use fs::{Caller, Error, InodeNo, Kind, Lookup, Node, RenameMode};
 
 use crate::{
     cluster::{Cluster, Mount},
-    op::Dice,
+    rng::Rng,
 };
 
-const NOBODY: Caller = Caller { uid: 0, gid: 0, umask: 0 };
+const ROOT_USER: Caller = Caller { uid: 0, gid: 0, umask: 0 };
 const STEPS: u32 = 120;
 
-/// One mount and what it knows of its own names: (directory, name) to content.
+/// One mount, and the expected content of its files by directory and name.
 struct Worker {
     mount: Mount,
     tag: char,
     directories: Vec<InodeNo>,
     files: BTreeMap<(usize, Vec<u8>), Vec<u8>>,
-    dice: Dice,
+    rng: Rng,
 }
 
 pub(crate) async fn run(seed: u64) {
@@ -27,7 +27,7 @@ pub(crate) async fn run(seed: u64) {
     let (a, b) = (cluster.mount("a").await, cluster.mount("b").await);
     let mut directories = vec![InodeNo::ROOT];
     for (fs, name) in [(&a.fs, "one"), (&b.fs, "two")] {
-        let made = fs.make(InodeNo::ROOT, name.as_bytes(), Node::directory(0o755), NOBODY).await;
+        let made = fs.make(InodeNo::ROOT, name.as_bytes(), Node::directory(0o755), ROOT_USER).await;
         directories.push(made.unwrap().attributes.ino);
     }
     let worker = |mount, tag, salt| Worker {
@@ -35,11 +35,11 @@ pub(crate) async fn run(seed: u64) {
         tag,
         directories: directories.clone(),
         files: BTreeMap::new(),
-        dice: Dice(seed ^ salt),
+        rng: Rng::new(seed ^ salt),
     };
     let (mut a, mut b) = (worker(a, 'a', 1 << 40), worker(b, 'b', 2 << 40));
     tokio::join!(a.work(), b.work());
-    // Each sees the other's names, too.
+    // Each mount also sees the other's files.
     a.verify(&b.files).await;
     b.verify(&a.files).await;
     let counts = (a.count().await, b.count().await);
@@ -53,10 +53,10 @@ pub(crate) async fn run(seed: u64) {
 impl Worker {
     async fn work(&mut self) {
         for step in 0..STEPS {
-            let directory = self.dice.below(3) as usize;
-            let name = format!("{}{}", self.tag, self.dice.below(12)).into_bytes();
+            let directory = self.rng.below(3) as usize;
+            let name = format!("{}{}", self.tag, self.rng.below(12)).into_bytes();
             let key = (directory, name);
-            match self.dice.below(8) {
+            match self.rng.below(8) {
                 0..=2 => self.write(key, step).await,
                 3 => self.unlink(key).await,
                 4 | 5 => self.rename(key).await,
@@ -89,14 +89,14 @@ impl Worker {
             Some(ino) => ino,
             None => {
                 let made =
-                    self.mount.fs.make(self.at(&key), &key.1, Node::file(0o644), NOBODY).await;
+                    self.mount.fs.make(self.at(&key), &key.1, Node::file(0o644), ROOT_USER).await;
                 let ino = made.unwrap().attributes.ino;
                 self.mount.fs.forget(ino, 1);
                 ino
             }
         };
         let known = self.files.entry(key).or_default();
-        let data = vec![step as u8; 1 + self.dice.below(9000) as usize];
+        let data = vec![step as u8; 1 + self.rng.below(9000) as usize];
         let offset = self.mount.fs.append(ino, data.clone().into()).await.unwrap();
         assert_eq!(offset as usize, known.len());
         known.extend_from_slice(&data);
@@ -111,8 +111,8 @@ impl Worker {
     }
 
     async fn rename(&mut self, key: (usize, Vec<u8>)) {
-        let directory = self.dice.below(3) as usize;
-        let to = (directory, format!("{}{}", self.tag, self.dice.below(12)).into_bytes());
+        let directory = self.rng.below(3) as usize;
+        let to = (directory, format!("{}{}", self.tag, self.rng.below(12)).into_bytes());
         let fs = &self.mount.fs;
         let renamed =
             fs.rename(self.at(&key), &key.1, self.at(&to), &to.1, RenameMode::Replace).await;
@@ -133,13 +133,13 @@ impl Worker {
 
     async fn verify(&self, files: &BTreeMap<(usize, Vec<u8>), Vec<u8>>) {
         for (key, content) in files {
-            let Some(ino) = self.find(key).await else { panic!("{key:?} is gone") };
+            let Some(ino) = self.find(key).await else { panic!("{key:?} is missing") };
             let read = self.mount.fs.read(ino, 0, 4 << 20).await.unwrap().concat();
             assert!(read == *content, "{key:?}: {} bytes, not {}", read.len(), content.len());
         }
     }
 
-    /// All names, in all directories.
+    /// Counts the names in all directories.
     async fn count(&self) -> usize {
         let mut count = 0;
         for directory in &self.directories {

@@ -1,11 +1,12 @@
-//! Whether what a recovery left is a state that the model passed through, not before the last sync.
+//! Checks that the state after a recovery is one that the model passed through, no earlier than the
+//! last sync.
 //!
-//! What other mounts did stays in any case: before they saw anything of the dead one's, it was
-//! written out.
+//! The changes of other mounts always survive, because the crashed mount wrote back everything that
+//! they observed.
 //!
-//! Names, kinds, links, modes and owners enter the log in the order of the operations, so the tree
-//! must be exactly that of one moment. Content is written back on its own: each byte of a file
-//! must be one that it had since the file was last synced.
+//! Names, types, links, modes and owners are journaled in operation order, so the tree must match
+//! one model state exactly. Data is written back independently: each byte of a file must have a
+//! value that it had at some time since the file was last synced.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,35 +17,37 @@ use fs::{InodeNo, Kind, Lookup};
 
 use crate::{
     cluster::Mount,
-    driver::{Facts, expected, facts_in, facts_of},
+    driver::{StatFields, expected, model_stat, stat_of},
     model::{Id, Model},
-    op::Plan,
+    op::Op,
 };
 
-/// What happened before a mount died.
+/// The operations and model states before a mount crashed.
 pub(crate) struct History {
     /// The states of the model, one after each operation.
     states: Vec<Model>,
-    /// The operations: by whom, what, and the number that a new node got.
-    steps: Vec<(usize, Plan, Id)>,
-    /// Who died.
+    /// Each operation with its mount, and the ID that a new node would get.
+    steps: Vec<(usize, Op, Id)>,
+    /// The index of the mount that crashes.
     dead: usize,
-    /// What the dead did up to here was synced.
+    /// The state up to which the crashed mount's changes were synced.
     floor: usize,
-    /// The content of a node is at least as new as this state.
+    /// For each node, the oldest state that its content may have.
     synced: BTreeMap<Id, usize>,
-    /// And as this one if the tree is: the dead renamed the node here.
+    /// The states at which the crashed mount renamed a node. If the tree includes the rename, the
+    /// content is at least that new.
     renamed: Vec<(usize, Id)>,
 }
 
-/// What is compared of a node: all but content, size and times; and the first of its paths.
-type Shape = Vec<(Vec<u8>, Facts, Vec<u8>, Vec<u8>)>;
+/// For each path: its attributes without size and times, its symlink target, and the first path of
+/// the same inode.
+type Shape = Vec<(Vec<u8>, StatFields, Vec<u8>, Vec<u8>)>;
 
-/// A node as it was found after a recovery.
+/// A node found after a recovery.
 struct Found {
     path: Vec<u8>,
     ino: InodeNo,
-    facts: Facts,
+    stat: StatFields,
     target: Vec<u8>,
 }
 
@@ -55,29 +58,29 @@ impl History {
         Self { states, steps, dead, floor: 0, synced, renamed }
     }
 
-    /// An operation was done, or failed for the disk's sake, and led from `before` to `model`.
+    /// Records an operation that led from `before` to `model`. `done` is false if it failed.
     pub(crate) fn add(
         &mut self,
         before: &Model,
         model: &Model,
-        (who, plan): (usize, &Plan),
+        (mount_index, op): (usize, &Op),
         done: bool,
     ) {
         let now = self.states.len();
         self.states.push(model.clone());
-        self.steps.push((who, plan.clone(), before.next));
-        let mine = who == self.dead;
-        match plan {
-            Plan::Fsync(id) if done => {
-                self.floor = if mine { now } else { self.floor };
+        self.steps.push((mount_index, op.clone(), before.next));
+        let by_dead_mount = mount_index == self.dead;
+        match op {
+            Op::Fsync(id) if done => {
+                self.floor = if by_dead_mount { now } else { self.floor };
                 self.synced.insert(*id, now);
             }
-            Plan::Sync if done && mine => {
+            Op::Sync if done && by_dead_mount => {
                 self.floor = now;
                 self.synced.extend(model.nodes.keys().map(|id| (*id, now)));
             }
-            Plan::Rename(from, to, _) if done && mine => {
-                // What is behind a name that had something else before.
+            Op::Rename(from, to, _) if done && by_dead_mount => {
+                // Record each node that now has a name which referred to something else before.
                 for (directory, name) in [from, to] {
                     let [was, is] =
                         [before, model].map(|m| m.lookup(*directory, name).ok().flatten());
@@ -88,35 +91,35 @@ impl History {
         }
     }
 
-    /// Compares what `mount` shows with the history; returns the model of what is there.
-    pub(crate) async fn judge(self, mount: &Mount, life: u32) -> Model {
+    /// Compares the tree on `mount` with the history. Returns the model of the recovered state.
+    pub(crate) async fn check_recovery(self, mount: &Mount, crash_number: u32) -> Model {
         let found = walk(mount).await;
         let shape = shape_of(&found);
         let inodes: BTreeSet<InodeNo> = found.iter().map(|found| found.ino).collect();
         let mut contents = BTreeMap::new();
-        for found in found.iter().filter(|found| found.facts.kind == Kind::File) {
+        for found in found.iter().filter(|found| found.stat.kind == Kind::File) {
             let content = mount.fs.read(found.ino, 0, 4 << 20).await.unwrap().concat();
-            assert_eq!(Some(content.len() as u64), found.facts.size);
+            assert_eq!(Some(content.len() as u64), found.stat.size);
             contents.insert(found.path.clone(), Arc::new(content));
         }
-        let mut wrong = None;
-        let mut right = None;
+        let mut mismatch = None;
+        let mut matched = None;
         for k in (self.floor..self.states.len()).rev() {
-            let Some(model) = self.without_what_came_after(k) else { continue };
+            let Some(model) = self.state_if_stopped_at(k) else { continue };
             let named = model.nodes.values().filter(|node| node.links > 0).count();
-            if named != inodes.len() || shape_in(&model) != shape {
+            if named != inodes.len() || model_shape(&model) != shape {
                 continue;
             }
-            // Two moments may have the same tree, and another file in one place of it.
-            match self.judge_contents(k, &model, &contents) {
+            // Two states may have the same tree but different files at one path.
+            match self.check_contents(k, &model, &contents) {
                 Ok(()) => {
-                    right = Some(model);
+                    matched = Some(model);
                     break;
                 }
-                Err(error) => wrong = Some(error),
+                Err(error) => mismatch = Some(error),
             }
         }
-        let Some(mut model) = right else { self.explain(life, &shape, wrong) };
+        let Some(mut model) = matched else { self.fail(crash_number, &shape, mismatch) };
         for (path, id) in model.tree() {
             if let Some(content) = contents.get(&path) {
                 model.node(id).content = Arc::clone(content);
@@ -132,42 +135,43 @@ impl History {
         model
     }
 
-    /// The model if the dead had done nothing after state `k` and all others the same; `None` if
-    /// they could not have.
-    fn without_what_came_after(&self, k: usize) -> Option<Model> {
+    /// The model if the crashed mount had stopped at state `k` and the others had done the same
+    /// operations. `None` if those operations are then impossible.
+    fn state_if_stopped_at(&self, k: usize) -> Option<Model> {
         let mut model = self.states[k].clone();
-        for (who, plan, next) in &self.steps[k..] {
-            if *who == self.dead {
+        for (mount_index, op, next) in &self.steps[k..] {
+            if *mount_index == self.dead {
                 continue;
             }
-            if !plan.nodes().iter().all(|id| model.nodes.contains_key(id)) {
+            if !op.nodes().iter().all(|id| model.nodes.contains_key(id)) {
                 return None;
             }
             model.next = *next;
-            // What others were refused changes nothing.
-            let _ = expected(&mut model, *who, plan);
+            // A failed operation of another mount changes nothing.
+            let _ = expected(&mut model, *mount_index, op);
         }
         model.next = self.states[self.states.len() - 1].next;
         Some(model)
     }
 
-    fn explain(&self, life: u32, shape: &Shape, wrong: Option<String>) -> ! {
-        if let Some(wrong) = wrong {
-            panic!("life {life}: {wrong}");
+    fn fail(&self, crash_number: u32, shape: &Shape, mismatch: Option<String>) -> ! {
+        if let Some(mismatch) = mismatch {
+            panic!("crash {crash_number}: {mismatch}");
         }
-        let newest = shape_in(&self.states[self.states.len() - 1]);
-        let floor = shape_in(&self.states[self.floor]);
+        let newest = model_shape(&self.states[self.states.len() - 1]);
+        let floor = model_shape(&self.states[self.floor]);
         panic!(
-            "life {life}: the tree is of no moment since the last sync ({} to {})\n found, not newest: {:#?}\n newest, not found: {:#?}\n synced, not found: {:#?}",
+            "crash {crash_number}: the tree matches no state since the last sync ({} to {})\n found, \
+             not newest: {:#?}\n newest, not found: {:#?}\n synced, not found: {:#?}",
             self.floor,
             self.states.len() - 1,
-            minus(shape, &newest),
-            minus(&newest, shape),
-            minus(&floor, shape),
+            difference(shape, &newest),
+            difference(&newest, shape),
+            difference(&floor, shape),
         );
     }
 
-    fn judge_contents(
+    fn check_contents(
         &self,
         k: usize,
         model: &Model,
@@ -175,14 +179,14 @@ impl History {
     ) -> Result<(), String> {
         for (path, id) in model.tree() {
             if let Some(content) = contents.get(&path) {
-                self.judge_content(k, id, content)
+                self.check_content(k, id, content)
                     .map_err(|error| format!("{}: {error}", String::from_utf8_lossy(&path)))?;
             }
         }
         Ok(())
     }
 
-    fn judge_content(&self, k: usize, id: Id, content: &[u8]) -> Result<(), String> {
+    fn check_content(&self, k: usize, id: Id, content: &[u8]) -> Result<(), String> {
         let renamed = self.renamed.iter().filter(|(at, moved)| *moved == id && *at <= k);
         let synced = self.synced.get(&id).copied().unwrap_or(0);
         let from = renamed.map(|(at, _)| *at).max().unwrap_or(0).max(synced);
@@ -198,67 +202,73 @@ impl History {
         }
         for (i, byte) in content.iter().enumerate() {
             if !versions.iter().any(|v| v.get(i).copied().unwrap_or(0) == *byte) {
-                let what = self.done_to(id);
+                let operations = self.operations_on(id);
                 return Err(format!(
-                    "byte {i} is {byte}, which it never was from {from} on, in the tree of {k}; sizes {sizes:?}; {what}"
+                    "byte {i} is {byte}, a value it never had since state {from}, in the tree \
+                     of state {k}; sizes {sizes:?}; {operations}"
                 ));
             }
         }
         Ok(())
     }
 
-    /// The operations on a node, each with the number of the state that it led to.
-    fn done_to(&self, id: Id) -> String {
-        let steps = self.steps.iter().enumerate().filter(|(_, (_, plan, _))| {
-            plan.nodes().contains(&id) || matches!(plan, Plan::Sync | Plan::Rename(..))
+    /// Lists the operations on a node, each with the number of the resulting state.
+    fn operations_on(&self, id: Id) -> String {
+        let steps = self.steps.iter().enumerate().filter(|(_, (_, op, _))| {
+            op.nodes().contains(&id) || matches!(op, Op::Sync | Op::Rename(..))
         });
-        steps.map(|(number, (_, plan, _))| format!("\n {}: {plan:?}", number + 1)).collect()
+        steps.map(|(number, (_, op, _))| format!("\n {}: {op:?}", number + 1)).collect()
     }
 }
 
-fn minus<'a>(one: &'a Shape, other: &Shape) -> Vec<(String, &'a Facts)> {
+fn difference<'a>(one: &'a Shape, other: &Shape) -> Vec<(String, &'a StatFields)> {
     let only = one.iter().filter(|entry| !other.contains(entry));
-    only.map(|(path, facts, ..)| (String::from_utf8_lossy(path).into_owned(), facts)).collect()
+    only.map(|(path, stat, ..)| (String::from_utf8_lossy(path).into_owned(), stat)).collect()
 }
 
-fn plain(mut facts: Facts) -> Facts {
-    facts.size = None;
-    facts.mtime = None;
-    facts
+fn without_size_and_mtime(mut stat: StatFields) -> StatFields {
+    stat.size = None;
+    stat.mtime = None;
+    stat
 }
 
 fn shape_of(found: &[Found]) -> Shape {
     let mut first: BTreeMap<InodeNo, Vec<u8>> = BTreeMap::new();
     let mut shape = Vec::new();
-    for Found { path, ino, facts, target } in found {
+    for Found { path, ino, stat, target } in found {
         let one = first.entry(*ino).or_insert_with(|| path.clone()).clone();
-        shape.push((path.clone(), plain(facts.clone()), target.clone(), one));
+        shape.push((path.clone(), without_size_and_mtime(stat.clone()), target.clone(), one));
     }
     shape
 }
 
-fn shape_in(model: &Model) -> Shape {
+fn model_shape(model: &Model) -> Shape {
     let mut first: BTreeMap<Id, Vec<u8>> = BTreeMap::new();
     let mut shape = Vec::new();
     for (path, id) in model.tree() {
         let one = first.entry(id).or_insert_with(|| path.clone()).clone();
-        shape.push((path, plain(facts_in(model, id)), model.get(id).target.clone(), one));
+        shape.push((
+            path,
+            without_size_and_mtime(model_stat(model, id)),
+            model.get(id).target.clone(),
+            one,
+        ));
     }
     shape
 }
 
-/// Everything that can be reached on `mount`, sorted by path.
+/// All nodes that are reachable on `mount`, sorted by path.
 async fn walk(mount: &Mount) -> Vec<Found> {
     let fs = &mount.fs;
     let mut found = Vec::new();
     let mut todo = vec![(Vec::new(), InodeNo::ROOT)];
     while let Some((path, ino)) = todo.pop() {
-        let facts = facts_of(&fs.getattr(ino).await.unwrap().attributes);
+        let stat = stat_of(&fs.getattr(ino).await.unwrap().attributes);
         let mut target = Vec::new();
-        if facts.kind == Kind::Symlink {
+        if stat.kind == Kind::Symlink {
             target = fs.readlink(ino).await.unwrap().to_vec();
         }
-        if facts.kind == Kind::Directory {
+        if stat.kind == Kind::Directory {
             let mut cookie = 0;
             loop {
                 let batch = fs.readdir(ino, cookie, 64, false).await.unwrap();
@@ -266,7 +276,7 @@ async fn walk(mount: &Mount) -> Vec<Found> {
                 cookie = last.cookie;
                 for entry in batch.iter().filter(|e| !matches!(&e.name[..], b"." | b"..")) {
                     let Lookup::Found(seen) = fs.lookup(ino, &entry.name).await.unwrap() else {
-                        panic!("{:?} is listed and not found", entry.name);
+                        panic!("{:?} is listed but its lookup fails", entry.name);
                     };
                     fs.forget(seen.attributes.ino, 1);
                     let mut deeper = path.clone();
@@ -276,7 +286,7 @@ async fn walk(mount: &Mount) -> Vec<Found> {
                 }
             }
         }
-        found.push(Found { path, ino, facts, target });
+        found.push(Found { path, ino, stat, target });
     }
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found

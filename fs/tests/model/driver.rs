@@ -1,4 +1,4 @@
-//! Does each operation on a mount and on the model, and compares what they answer.
+//! Runs each operation on a mount and on the model, and compares the results.
 
 use std::collections::BTreeMap;
 
@@ -12,52 +12,53 @@ use crate::{
     cluster::Mount,
     crash::History,
     model::{EINVAL, Id, Model, ROOT},
-    op::Plan,
+    op::Op,
 };
 
 const EIO: i32 = 5;
-const NOBODY: Caller = Caller { uid: 0, gid: 0, umask: 0 };
+const ROOT_USER: Caller = Caller { uid: 0, gid: 0, umask: 0 };
 
-/// What an operation answered, as far as the model knows.
+/// The part of an operation's result that the model predicts.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Done,
     Absent,
-    Facts(Facts),
+    StatFields(StatFields),
     Offset(u64),
     Content(Vec<u8>),
     Names(BTreeMap<Vec<u8>, Kind>),
 }
 
-/// What `stat` tells, as far as the model knows.
+/// The part of `stat` that the model predicts.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct StatFields {
     pub(crate) kind: Kind,
     pub(crate) mode: u32,
     pub(crate) owner: (u32, u32),
     pub(crate) links: u32,
-    /// Of files.
+    /// Only for regular files.
     pub(crate) size: Option<u64>,
-    /// If the model knows it.
+    /// `None` if the model cannot predict it.
     pub(crate) mtime: Option<i64>,
 }
 
-pub(crate) type Outcome = Result<Answer, i32>;
+pub(crate) type Outcome = Result<Reply, i32>;
 
 /// Mounts and the model that they are compared with.
-pub(crate) struct Player {
+pub(crate) struct Driver {
     pub(crate) model: Model,
     pub(crate) history: Option<History>,
-    /// A disk fault is injected. Without one, every EIO is a failure of the test, timeouts too.
+    /// Set while a disk fault is injected. Otherwise every EIO, including a timeout, fails the
+    /// test.
     pub(crate) disk_may_fail: bool,
     mounts: Vec<Mount>,
-    /// The inodes of nodes, as first seen.
+    /// The inode number of each node, recorded when first seen.
     inodes: BTreeMap<Id, InodeNo>,
 }
 
-pub(crate) fn facts_of(attributes: &Attributes) -> Facts {
+pub(crate) fn stat_of(attributes: &Attributes) -> StatFields {
     let file = attributes.kind == Kind::File;
-    Facts {
+    StatFields {
         kind: attributes.kind,
         mode: attributes.mode,
         owner: (attributes.uid, attributes.gid),
@@ -67,9 +68,9 @@ pub(crate) fn facts_of(attributes: &Attributes) -> Facts {
     }
 }
 
-pub(crate) fn facts_in(model: &Model, id: Id) -> Facts {
+pub(crate) fn model_stat(model: &Model, id: Id) -> StatFields {
     let node = model.get(id);
-    Facts {
+    StatFields {
         kind: node.kind,
         mode: node.mode,
         owner: (node.uid, node.gid),
@@ -79,7 +80,7 @@ pub(crate) fn facts_in(model: &Model, id: Id) -> Facts {
     }
 }
 
-impl Player {
+impl Driver {
     pub(crate) fn new(mounts: Vec<Mount>) -> Self {
         Self::with_model(mounts, Model::new())
     }
@@ -89,9 +90,9 @@ impl Player {
         Self { model, history: None, disk_may_fail: false, mounts, inodes }
     }
 
-    /// The mounts as they are, and what happened on them.
-    pub(crate) fn die(self) -> (Vec<Mount>, History) {
-        (self.mounts, self.history.expect("a history was begun"))
+    /// Returns the mounts without closing them, and their history.
+    pub(crate) fn into_crashed(self) -> (Vec<Mount>, History) {
+        (self.mounts, self.history.expect("a history was started"))
     }
 
     pub(crate) async fn close(self) {
@@ -100,42 +101,44 @@ impl Player {
         }
     }
 
-    /// Plays `plan` on mount `who` and on the model. `false`: it failed for the disk's sake.
-    pub(crate) async fn play(&mut self, who: usize, plan: &Plan) -> bool {
-        if let Plan::Many { directory, from, count } = plan {
+    /// Runs `op` on mount `mount_index` and on the model. Returns `false` if an injected disk fault
+    /// failed it.
+    pub(crate) async fn run_op(&mut self, mount_index: usize, op: &Op) -> bool {
+        if let Op::Many { directory, from, count } = op {
             for i in *from..from + count {
                 let name = format!("many-{i}").into_bytes();
                 let (directory, target) = (*directory, Vec::new());
-                let step = Plan::Make { directory, name, kind: Kind::File, mode: 0o600, target };
-                if !self.step(who, &step).await {
+                let step = Op::Make { directory, name, kind: Kind::File, mode: 0o600, target };
+                if !self.step(mount_index, &step).await {
                     return false;
                 }
             }
             return true;
         }
-        self.step(who, plan).await
+        self.step(mount_index, op).await
     }
 
-    async fn step(&mut self, who: usize, plan: &Plan) -> bool {
+    async fn step(&mut self, mount_index: usize, op: &Op) -> bool {
         let before = self.model.clone();
-        let mut real = self.real(who, plan).await;
-        let expected = expected(&mut self.model, who, plan);
+        let mut actual = self.actual(mount_index, op).await;
+        let expected = expected(&mut self.model, mount_index, op);
         if let Some(history) = &mut self.history {
-            history.add(&before, &self.model, (who, plan), real.is_ok());
-            if self.disk_may_fail && real == Err(EIO) {
+            history.add(&before, &self.model, (mount_index, op), actual.is_ok());
+            if self.disk_may_fail && actual == Err(EIO) {
                 return false;
             }
         }
-        if let (Ok(Answer::Facts(real)), Ok(Answer::Facts(expected))) = (&mut real, &expected)
+        if let (Ok(Reply::StatFields(actual)), Ok(Reply::StatFields(expected))) =
+            (&mut actual, &expected)
             && expected.mtime.is_none()
         {
-            real.mtime = None;
+            actual.mtime = None;
         }
         assert!(
-            real == expected,
-            "mount {who}: {plan:?}\n  answers {}\n instead of {}\n with the tree {:?}",
-            short(&real),
-            short(&expected),
+            actual == expected,
+            "mount {mount_index}: {op:?}\n   returned {}\n instead of {}\n with the tree {:?}",
+            describe(&actual),
+            describe(&expected),
             before
                 .tree()
                 .iter()
@@ -145,12 +148,12 @@ impl Player {
         true
     }
 
-    /// The inode of `id`, looked up name by name if it has any.
-    async fn inode(&mut self, who: usize, id: Id) -> Result<InodeNo, i32> {
+    /// The inode of `id`, resolved by path if the node has one.
+    async fn inode(&mut self, mount_index: usize, id: Id) -> Result<InodeNo, i32> {
         let Some(path) = self.model.path(id) else {
             return Ok(*self.inodes.get(&id).expect("an open file was seen before"));
         };
-        let fs = &self.mounts[who].fs;
+        let fs = &self.mounts[mount_index].fs;
         let mut at = InodeNo::ROOT;
         for name in path {
             match fs.lookup(at, &name).await.map_err(|error| error.errno())? {
@@ -158,7 +161,9 @@ impl Player {
                     at = entry.attributes.ino;
                     fs.forget(at, 1);
                 }
-                Lookup::Absent { .. } => panic!("mount {who}: {name:?} of node {id} is not there"),
+                Lookup::Absent { .. } => {
+                    panic!("mount {mount_index}: {name:?} of node {id} does not exist")
+                }
             }
         }
         let known = *self.inodes.entry(id).or_insert(at);
@@ -166,144 +171,146 @@ impl Player {
         Ok(at)
     }
 
-    async fn real(&mut self, who: usize, plan: &Plan) -> Outcome {
-        match plan {
-            Plan::Lookup(directory, name) => {
-                let at = self.inode(who, *directory).await?;
-                let fs = &self.mounts[who].fs;
+    async fn actual(&mut self, mount_index: usize, op: &Op) -> Outcome {
+        match op {
+            Op::Lookup(directory, name) => {
+                let at = self.inode(mount_index, *directory).await?;
+                let fs = &self.mounts[mount_index].fs;
                 match fs.lookup(at, name).await.map_err(|e| errno(&e))? {
                     Lookup::Found(entry) => {
                         fs.forget(entry.attributes.ino, 1);
-                        Ok(Answer::Facts(facts_of(&entry.attributes)))
+                        Ok(Reply::StatFields(stat_of(&entry.attributes)))
                     }
-                    Lookup::Absent { .. } => Ok(Answer::Absent),
+                    Lookup::Absent { .. } => Ok(Reply::Absent),
                 }
             }
-            Plan::Make { .. } | Plan::Create { .. } | Plan::Link(..) => self.made(who, plan).await,
-            Plan::Unlink(directory, name) => {
-                let at = self.inode(who, *directory).await?;
-                done(self.mounts[who].fs.unlink(at, name).await)
+            Op::Make { .. } | Op::Create { .. } | Op::Link(..) => {
+                self.create_name(mount_index, op).await
             }
-            Plan::Rmdir(directory, name) => {
-                let at = self.inode(who, *directory).await?;
-                done(self.mounts[who].fs.rmdir(at, name).await)
+            Op::Unlink(directory, name) => {
+                let at = self.inode(mount_index, *directory).await?;
+                done(self.mounts[mount_index].fs.unlink(at, name).await)
             }
-            Plan::Rename(from, to, mode) => {
-                let old = self.inode(who, from.0).await?;
-                let new = self.inode(who, to.0).await?;
-                done(self.mounts[who].fs.rename(old, &from.1, new, &to.1, *mode).await)
+            Op::Rmdir(directory, name) => {
+                let at = self.inode(mount_index, *directory).await?;
+                done(self.mounts[mount_index].fs.rmdir(at, name).await)
             }
-            Plan::List(directory) => self.list(who, *directory).await,
-            Plan::Sync => done(self.mounts[who].fs.sync().await),
-            Plan::Many { .. } => unreachable!("played step by step"),
-            Plan::Stat(id)
-            | Plan::Write { id, .. }
-            | Plan::Append { id, .. }
-            | Plan::Read(id, ..)
-            | Plan::Truncate(id, _)
-            | Plan::Clear { id, .. }
-            | Plan::Chmod(id, ..)
-            | Plan::Utimes(id, _)
-            | Plan::Readlink(id)
-            | Plan::Open(id)
-            | Plan::Release(id)
-            | Plan::Fsync(id) => {
-                let ino = self.inode(who, *id).await?;
-                self.on_inode(who, ino, plan).await
+            Op::Rename(from, to, mode) => {
+                let old = self.inode(mount_index, from.0).await?;
+                let new = self.inode(mount_index, to.0).await?;
+                done(self.mounts[mount_index].fs.rename(old, &from.1, new, &to.1, *mode).await)
+            }
+            Op::List(directory) => self.list(mount_index, *directory).await,
+            Op::Sync => done(self.mounts[mount_index].fs.sync().await),
+            Op::Many { .. } => unreachable!("expanded into single operations"),
+            Op::Stat(id)
+            | Op::Write { id, .. }
+            | Op::Append { id, .. }
+            | Op::Read(id, ..)
+            | Op::Truncate(id, _)
+            | Op::Clear { id, .. }
+            | Op::Chmod(id, ..)
+            | Op::Utimes(id, _)
+            | Op::Readlink(id)
+            | Op::Open(id)
+            | Op::Release(id)
+            | Op::Fsync(id) => {
+                let ino = self.inode(mount_index, *id).await?;
+                self.on_inode(mount_index, ino, op).await
             }
         }
     }
 
-    async fn made(&mut self, who: usize, plan: &Plan) -> Outcome {
-        let fs = std::sync::Arc::clone(&self.mounts[who].fs);
-        let entry = match plan {
-            Plan::Make { directory, name, kind, mode, target } => {
-                let at = self.inode(who, *directory).await?;
+    async fn create_name(&mut self, mount_index: usize, op: &Op) -> Outcome {
+        let fs = std::sync::Arc::clone(&self.mounts[mount_index].fs);
+        let entry = match op {
+            Op::Make { directory, name, kind, mode, target } => {
+                let at = self.inode(mount_index, *directory).await?;
                 let target = Bytes::copy_from_slice(target);
                 let node = Node { kind: *kind, mode: *mode, rdev: 0, target };
-                fs.make(at, name, node, NOBODY).await
+                fs.make(at, name, node, ROOT_USER).await
             }
-            Plan::Create { directory, name } => {
-                let at = self.inode(who, *directory).await?;
-                let entry = fs.create(at, name, 0o644, NOBODY).await;
+            Op::Create { directory, name } => {
+                let at = self.inode(mount_index, *directory).await?;
+                let entry = fs.create(at, name, 0o644, ROOT_USER).await;
                 if let Ok(entry) = &entry {
                     fs.release(entry.attributes.ino);
                 }
                 entry
             }
-            Plan::Link(id, directory, name) => {
-                let ino = self.inode(who, *id).await?;
-                let at = self.inode(who, *directory).await?;
+            Op::Link(id, directory, name) => {
+                let ino = self.inode(mount_index, *id).await?;
+                let at = self.inode(mount_index, *directory).await?;
                 fs.link(ino, at, name).await
             }
-            _ => unreachable!("makes no inode"),
+            _ => unreachable!("not an operation that creates a name"),
         };
         let attributes = entry.map_err(|e| errno(&e))?.attributes;
         fs.forget(attributes.ino, 1);
-        Ok(Answer::Facts(facts_of(&attributes)))
+        Ok(Reply::StatFields(stat_of(&attributes)))
     }
 
-    async fn on_inode(&self, who: usize, ino: InodeNo, plan: &Plan) -> Outcome {
-        let fs = &self.mounts[who].fs;
+    async fn on_inode(&self, mount_index: usize, ino: InodeNo, op: &Op) -> Outcome {
+        let fs = &self.mounts[mount_index].fs;
         let set = |set: SetAttributes| async move {
-            fs.setattr(ino, set).await.map(|entry| Answer::Facts(facts_of(&entry.attributes)))
+            fs.setattr(ino, set).await.map(|entry| Reply::StatFields(stat_of(&entry.attributes)))
         };
-        match plan {
-            Plan::Write { offset, length, fill, .. } => {
+        match op {
+            Op::Write { offset, length, fill, .. } => {
                 done(fs.write(ino, *offset, vec![*fill; *length].into()).await)
             }
-            Plan::Append { length, fill, .. } => fs
+            Op::Append { length, fill, .. } => fs
                 .append(ino, vec![*fill; *length].into())
                 .await
-                .map(Answer::Offset)
+                .map(Reply::Offset)
                 .map_err(|e| errno(&e)),
-            Plan::Read(_, offset, length) => {
-                let pieces = fs.read(ino, *offset, *length).await.map_err(|e| errno(&e))?;
-                Ok(Answer::Content(pieces.concat()))
+            Op::Read(_, offset, length) => {
+                let buffers = fs.read(ino, *offset, *length).await.map_err(|e| errno(&e))?;
+                Ok(Reply::Content(buffers.concat()))
             }
-            Plan::Clear { offset, length, how, .. } => {
+            Op::Clear { offset, length, how, .. } => {
                 done(fs.allocate(ino, *offset, *length, *how).await)
             }
-            Plan::Truncate(_, size) => {
+            Op::Truncate(_, size) => {
                 set(SetAttributes { size: Some(*size), ..SetAttributes::default() })
                     .await
                     .map_err(|e| errno(&e))
             }
-            Plan::Chmod(_, mode, owner) => {
+            Op::Chmod(_, mode, owner) => {
                 let (uid, gid) = (Some(*owner), Some(owner + 1));
                 set(SetAttributes { mode: Some(*mode), uid, gid, ..SetAttributes::default() })
                     .await
                     .map_err(|e| errno(&e))
             }
-            Plan::Utimes(_, seconds) => {
+            Op::Utimes(_, seconds) => {
                 let mtime = Some(SetTime::At(Wall { seconds: *seconds, nanos: 7 }));
                 set(SetAttributes { mtime, ..SetAttributes::default() })
                     .await
                     .map_err(|e| errno(&e))
             }
-            Plan::Readlink(_) => {
+            Op::Readlink(_) => {
                 let target = fs.readlink(ino).await.map_err(|e| errno(&e))?;
-                Ok(Answer::Content(target.to_vec()))
+                Ok(Reply::Content(target.to_vec()))
             }
-            Plan::Open(_) => done(fs.open(ino, false).await),
-            Plan::Release(id) => {
-                // The model releases what this mount opened; nothing if it did not.
-                if self.model.get(*id).opens.contains_key(&who) {
+            Op::Open(_) => done(fs.open(ino, false).await),
+            Op::Release(id) => {
+                // Like the model, release only what this mount has open.
+                if self.model.get(*id).opens.contains_key(&mount_index) {
                     fs.release(ino);
                 }
-                Ok(Answer::Done)
+                Ok(Reply::Done)
             }
-            Plan::Fsync(_) => done(fs.fsync(ino).await),
+            Op::Fsync(_) => done(fs.fsync(ino).await),
             _ => {
                 let entry = fs.getattr(ino).await.map_err(|e| errno(&e))?;
-                Ok(Answer::Facts(facts_of(&entry.attributes)))
+                Ok(Reply::StatFields(stat_of(&entry.attributes)))
             }
         }
     }
 
-    async fn list(&mut self, who: usize, directory: Id) -> Outcome {
-        let at = self.inode(who, directory).await?;
-        let fs = &self.mounts[who].fs;
+    async fn list(&mut self, mount_index: usize, directory: Id) -> Outcome {
+        let at = self.inode(mount_index, directory).await?;
+        let fs = &self.mounts[mount_index].fs;
         let (mut names, mut cookie, mut seen) = (BTreeMap::new(), 0, Vec::new());
         loop {
             let batch = fs
@@ -321,25 +328,25 @@ impl Player {
                 if !matches!(&entry.name[..], b"." | b"..") {
                     assert!(
                         names.insert(entry.name.to_vec(), entry.kind).is_none(),
-                        "a name twice"
+                        "a name is listed twice"
                     );
                 }
             }
         }
         assert_eq!(seen[..2], [b".".to_vec(), b"..".to_vec()]);
-        Ok(Answer::Names(names))
+        Ok(Reply::Names(names))
     }
 
-    /// Everything that can be reached is, on every mount, what the model says.
+    /// Asserts that every reachable node matches the model on every mount.
     pub(crate) async fn compare_all(&mut self) {
-        for who in 0..self.mounts.len() {
+        for mount_index in 0..self.mounts.len() {
             for (_, id) in self.model.tree() {
                 let kind = self.model.get(id).kind;
-                self.step(who, &Plan::Stat(id)).await;
+                self.step(mount_index, &Op::Stat(id)).await;
                 match kind {
-                    Kind::Directory => self.step(who, &Plan::List(id)).await,
-                    Kind::Symlink => self.step(who, &Plan::Readlink(id)).await,
-                    Kind::File => self.step(who, &Plan::Read(id, 0, 1 << 20)).await,
+                    Kind::Directory => self.step(mount_index, &Op::List(id)).await,
+                    Kind::Symlink => self.step(mount_index, &Op::Readlink(id)).await,
+                    Kind::File => self.step(mount_index, &Op::Read(id, 0, 1 << 20)).await,
                     _ => true,
                 };
             }
@@ -347,95 +354,95 @@ impl Player {
     }
 }
 
-/// Does `plan` for mount `who` on `model` and answers what it should.
-pub(crate) fn expected(model: &mut Model, who: usize, plan: &Plan) -> Outcome {
-    let facts = |model: &Model, id| Ok(Answer::Facts(facts_in(model, id)));
-    match plan {
-        Plan::Lookup(directory, name) => match model.lookup(*directory, name)? {
-            Some(id) => facts(model, id),
-            None => Ok(Answer::Absent),
+/// Applies `op` for mount `mount_index` to `model`, and returns the expected result.
+pub(crate) fn expected(model: &mut Model, mount_index: usize, op: &Op) -> Outcome {
+    let stat = |model: &Model, id| Ok(Reply::StatFields(model_stat(model, id)));
+    match op {
+        Op::Lookup(directory, name) => match model.lookup(*directory, name)? {
+            Some(id) => stat(model, id),
+            None => Ok(Reply::Absent),
         },
-        Plan::Make { directory, name, kind, mode, target } => {
+        Op::Make { directory, name, kind, mode, target } => {
             let id = model.make(*directory, name, *kind, *mode, target)?;
-            facts(model, id)
+            stat(model, id)
         }
-        Plan::Create { directory, name } => {
+        Op::Create { directory, name } => {
             let id = model.make(*directory, name, Kind::File, 0o644, b"")?;
-            facts(model, id)
+            stat(model, id)
         }
-        Plan::Link(id, directory, name) => {
+        Op::Link(id, directory, name) => {
             model.link(*id, *directory, name)?;
-            facts(model, *id)
+            stat(model, *id)
         }
-        Plan::Unlink(directory, name) => model.unlink(*directory, name).map(|()| Answer::Done),
-        Plan::Rmdir(directory, name) => model.rmdir(*directory, name).map(|()| Answer::Done),
-        Plan::Rename(from, to, mode) => {
-            model.rename((from.0, &from.1), (to.0, &to.1), *mode).map(|()| Answer::Done)
+        Op::Unlink(directory, name) => model.unlink(*directory, name).map(|()| Reply::Done),
+        Op::Rmdir(directory, name) => model.rmdir(*directory, name).map(|()| Reply::Done),
+        Op::Rename(from, to, mode) => {
+            model.rename((from.0, &from.1), (to.0, &to.1), *mode).map(|()| Reply::Done)
         }
-        Plan::List(directory) => {
+        Op::List(directory) => {
             let kinds = model.get(*directory).entries.iter();
             let names = kinds.map(|(name, id)| (name.clone(), model.get(*id).kind)).collect();
-            Ok(Answer::Names(names))
+            Ok(Reply::Names(names))
         }
-        _ => expected_on_inode(model, who, plan),
+        _ => expected_on_inode(model, mount_index, op),
     }
 }
 
-fn expected_on_inode(model: &mut Model, who: usize, plan: &Plan) -> Outcome {
-    let facts = |model: &Model, id| Ok(Answer::Facts(facts_in(model, id)));
-    match plan {
-        Plan::Write { id, offset, length, fill } => {
+fn expected_on_inode(model: &mut Model, mount_index: usize, op: &Op) -> Outcome {
+    let stat = |model: &Model, id| Ok(Reply::StatFields(model_stat(model, id)));
+    match op {
+        Op::Write { id, offset, length, fill } => {
             model.write(*id, *offset, &vec![*fill; *length]);
-            Ok(Answer::Done)
+            Ok(Reply::Done)
         }
-        Plan::Append { id, length, fill } => {
+        Op::Append { id, length, fill } => {
             let end = model.get(*id).content.len() as u64;
             model.write(*id, end, &vec![*fill; *length]);
-            Ok(Answer::Offset(end))
+            Ok(Reply::Offset(end))
         }
-        Plan::Read(id, offset, length) => {
+        Op::Read(id, offset, length) => {
             let content = &model.get(*id).content;
             let from = content.len().min(*offset as usize);
             let to = content.len().min(from + *length as usize);
-            Ok(Answer::Content(content[from..to].to_vec()))
+            Ok(Reply::Content(content[from..to].to_vec()))
         }
-        Plan::Clear { id, offset, length, how } => {
+        Op::Clear { id, offset, length, how } => {
             let keep_size = *how != Allocate::Zero { keep_size: false };
             model.clear(*id, *offset, *length, keep_size);
-            Ok(Answer::Done)
+            Ok(Reply::Done)
         }
-        Plan::Truncate(id, size) => {
+        Op::Truncate(id, size) => {
             model.truncate(*id, *size);
-            facts(model, *id)
+            stat(model, *id)
         }
-        Plan::Chmod(id, mode, owner) => {
+        Op::Chmod(id, mode, owner) => {
             let node = model.node(*id);
             (node.mode, node.uid, node.gid) = (*mode, *owner, owner + 1);
-            facts(model, *id)
+            stat(model, *id)
         }
-        Plan::Utimes(id, seconds) => {
+        Op::Utimes(id, seconds) => {
             model.node(*id).mtime = Some(*seconds);
-            facts(model, *id)
+            stat(model, *id)
         }
-        Plan::Readlink(id) => match model.get(*id).kind {
-            Kind::Symlink => Ok(Answer::Content(model.get(*id).target.clone())),
+        Op::Readlink(id) => match model.get(*id).kind {
+            Kind::Symlink => Ok(Reply::Content(model.get(*id).target.clone())),
             _ => Err(EINVAL),
         },
-        Plan::Open(id) => {
-            *model.node(*id).opens.entry(who).or_default() += 1;
-            Ok(Answer::Done)
+        Op::Open(id) => {
+            *model.node(*id).opens.entry(mount_index).or_default() += 1;
+            Ok(Reply::Done)
         }
-        Plan::Release(id) => {
+        Op::Release(id) => {
             let opens = &mut model.node(*id).opens;
-            if let Some(times) = opens.get_mut(&who) {
+            if let Some(times) = opens.get_mut(&mount_index) {
                 *times -= 1;
             }
             opens.retain(|_, times| *times > 0);
             model.collect(*id);
-            Ok(Answer::Done)
+            Ok(Reply::Done)
         }
-        Plan::Stat(id) => facts(model, *id),
-        _ => Ok(Answer::Done),
+        Op::Stat(id) => stat(model, *id),
+        _ => Ok(Reply::Done),
     }
 }
 
@@ -447,18 +454,18 @@ fn errno(error: &Error) -> i32 {
 }
 
 fn done(result: Result<(), Error>) -> Outcome {
-    result.map(|()| Answer::Done).map_err(|e| errno(&e))
+    result.map(|()| Reply::Done).map_err(|e| errno(&e))
 }
 
-/// An outcome for people; content as stretches of equal bytes.
-fn short(outcome: &Outcome) -> String {
-    let Ok(Answer::Content(bytes)) = outcome else { return format!("{outcome:?}") };
-    let mut stretches: Vec<(usize, u8)> = Vec::new();
+/// Formats an outcome for a failure message, with file content run-length encoded.
+fn describe(outcome: &Outcome) -> String {
+    let Ok(Reply::Content(bytes)) = outcome else { return format!("{outcome:?}") };
+    let mut repeats: Vec<(usize, u8)> = Vec::new();
     for byte in bytes {
-        match stretches.last_mut() {
+        match repeats.last_mut() {
             Some((count, of)) if of == byte => *count += 1,
-            _ => stretches.push((1, *byte)),
+            _ => repeats.push((1, *byte)),
         }
     }
-    format!("{} bytes {stretches:?}", bytes.len())
+    format!("{} bytes {repeats:?}", bytes.len())
 }

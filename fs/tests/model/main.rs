@@ -1,20 +1,21 @@
-//! The file system against a reference model: random operations on one mount, on two mounts that
-//! take each other's locks away, and with mounts and disks that die in between. What every
-//! operation answers must be what the model answers; what a recovery leaves must be a state that
-//! the model passed through, with everything in it that was synced; and the volume must pass fsck.
+//! Tests the file system against a reference model, with random operations on one mount, on two
+//! mounts that revoke each other's locks, and with mount crashes and power losses. Every result
+//! must match the model. A recovery must yield a state that the model passed through, including
+//! everything that was synced. The volume must pass fsck.
 //!
-//! `PLUMERIA_MODEL_RUNS` sets how many sequences of operations each test runs, and
-//! `PLUMERIA_MODEL_SEED` the first; a failure names the seed.
+//! `PLUMERIA_MODEL_RUNS` sets the number of operation sequences per test, and `PLUMERIA_MODEL_SEED`
+//! the first seed. A failure prints its seed.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "tests may panic and talk")]
+#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "tests may panic and print")]
 
 mod clock;
 mod cluster;
+mod concurrent;
 mod crash;
 mod driver;
 mod model;
 mod op;
-mod concurrent;
+mod rng;
 mod slow_disk;
 mod stalls;
 mod stream;
@@ -23,8 +24,9 @@ use std::time::Duration;
 
 use cluster::Cluster;
 use crash::History;
-use driver::Player;
-use op::{Dice, Plan};
+use driver::Driver;
+use op::Op;
+use rng::Rng;
 use tokio::runtime::Builder;
 use world::World;
 
@@ -36,8 +38,8 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     first..first + number("PLUMERIA_MODEL_RUNS").unwrap_or(default)
 }
 
-/// Runs one sequence; a panic in it tells the seed, and so does one that does not end.
-fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
+/// Runs one sequence, and prints the seed if it panics or hangs.
+fn run_seed(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
     struct Seed<'a>(&'a str, u64);
     impl Drop for Seed<'_> {
         fn drop(&mut self) {
@@ -47,7 +49,8 @@ fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
         }
     }
     let _seed = Seed(name, seed);
-    // Of its own: what is left of a cluster would go on ticking beside all that follow.
+    // Use a separate runtime, or the cluster's background tasks would keep running during later
+    // sequences.
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let ended = runtime.block_on(async {
         let world = World::real();
@@ -57,145 +60,147 @@ fn one(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
 }
 
 #[test]
-fn one_mount_does_what_the_model_does() {
+fn one_mount_matches_the_model() {
     for seed in seeds(400) {
-        one("one mount", seed, async {
+        run_seed("one mount", seed, async {
             let cluster = Cluster::new(seed).await;
-            let mut player = Player::new(vec![cluster.mount("a").await]);
-            let mut dice = Dice(seed);
+            let mut driver = Driver::new(vec![cluster.mount("a").await]);
+            let mut rng = Rng::new(seed);
             for _ in 0..OPERATIONS {
-                let plan = Plan::roll(&mut dice, &player.model, 1);
-                player.play(0, &plan).await;
+                let op = Op::random(&mut rng, &driver.model, 1);
+                driver.run_op(0, &op).await;
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }
 }
 
 #[test]
-fn two_mounts_in_turn_do_what_the_model_does() {
+fn two_mounts_match_the_model() {
     for seed in seeds(300) {
-        one("two mounts", seed, async {
+        run_seed("two mounts", seed, async {
             let cluster = Cluster::new(seed).await;
-            let mut player = Player::new(vec![cluster.mount("a").await, cluster.mount("b").await]);
-            let mut dice = Dice(seed ^ 0xabcd);
+            let mut driver = Driver::new(vec![cluster.mount("a").await, cluster.mount("b").await]);
+            let mut rng = Rng::new(seed ^ 0xabcd);
             for _ in 0..OPERATIONS {
-                let who = dice.below(2) as usize;
-                let plan = Plan::roll(&mut dice, &player.model, 2);
-                player.play(who, &plan).await;
+                let mount_index = rng.below(2) as usize;
+                let op = Op::random(&mut rng, &driver.model, 2);
+                driver.run_op(mount_index, &op).await;
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }
 }
 
 #[test]
-fn what_was_synced_survives_a_mount_and_all_power() {
+fn synced_state_survives_crashes() {
     for seed in seeds(100) {
-        one("crash", seed, async {
+        run_seed("crash", seed, async {
             let cluster = Cluster::new(seed).await;
-            let mut dice = Dice(seed ^ 0x1234);
-            let mut player = Player::new(vec![cluster.mount("a").await]);
-            for life in 0..3 {
-                player.history = Some(History::begin(&player.model, 0));
-                for _ in 0..dice.below(u64::from(OPERATIONS)) {
-                    let plan = Plan::roll(&mut dice, &player.model, 1);
-                    player.play(0, &plan).await;
+            let mut rng = Rng::new(seed ^ 0x1234);
+            let mut driver = Driver::new(vec![cluster.mount("a").await]);
+            for crash_number in 0..3 {
+                driver.history = Some(History::begin(&driver.model, 0));
+                for _ in 0..rng.below(u64::from(OPERATIONS)) {
+                    let op = Op::random(&mut rng, &driver.model, 1);
+                    driver.run_op(0, &op).await;
                 }
-                let power = dice.below(2) == 0;
-                let (mounts, history) = player.die();
-                let next = cluster.crash(mounts, power.then(|| dice.roll())).await;
-                let model = history.judge(&next, life).await;
-                player = Player::with_model(vec![next], model);
+                let power_loss = rng.below(2) == 0;
+                let (mounts, history) = driver.into_crashed();
+                let next = cluster.crash(mounts, power_loss.then(|| rng.next_u64())).await;
+                let model = history.check_recovery(&next, crash_number).await;
+                driver = Driver::with_model(vec![next], model);
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }
 }
 
 #[test]
-fn a_mount_that_dies_takes_only_its_own_latest_work_with_it() {
+fn crash_loses_only_own_recent_changes() {
     for seed in seeds(50) {
-        one("one of two dies", seed, async {
+        run_seed("one of two crashes", seed, async {
             let cluster = Cluster::new(seed).await;
-            let mut dice = Dice(seed ^ 0x4321);
+            let mut rng = Rng::new(seed ^ 0x4321);
             let (a, b) = (cluster.mount("a").await, cluster.mount("b").await);
-            let mut player = Player::new(vec![a, b]);
-            for life in 0..3 {
-                player.history = Some(History::begin(&player.model, 1));
-                for _ in 0..dice.below(u64::from(OPERATIONS)) {
-                    let who = dice.below(2) as usize;
-                    let plan = Plan::roll(&mut dice, &player.model, 2);
-                    player.play(who, &plan).await;
+            let mut driver = Driver::new(vec![a, b]);
+            for crash_number in 0..3 {
+                driver.history = Some(History::begin(&driver.model, 1));
+                for _ in 0..rng.below(u64::from(OPERATIONS)) {
+                    let mount_index = rng.below(2) as usize;
+                    let op = Op::random(&mut rng, &driver.model, 2);
+                    driver.run_op(mount_index, &op).await;
                 }
-                let (mut mounts, history) = player.die();
+                let (mut mounts, history) = driver.into_crashed();
                 let dead = mounts.split_off(1);
                 mounts.push(cluster.crash(dead, None).await);
-                let model = history.judge(&mounts[(life as usize) % 2], life).await;
-                player = Player::with_model(mounts, model);
+                let model = history
+                    .check_recovery(&mounts[(crash_number as usize) % 2], crash_number)
+                    .await;
+                driver = Driver::with_model(mounts, model);
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }
 }
 
 #[test]
-fn a_disk_cut_off_at_any_write_leaves_a_state_of_the_model() {
+fn disk_failure_leaves_a_model_state() {
     for seed in seeds(120) {
-        one("cut", seed, async {
+        run_seed("disk failure", seed, async {
             let cluster = Cluster::new(seed).await;
-            let mut dice = Dice(seed ^ 0x77_1234);
+            let mut rng = Rng::new(seed ^ 0x77_1234);
             let mount = cluster.mount_with("a", Duration::from_millis(300)).await;
-            let mut player = Player::new(vec![mount]);
-            player.history = Some(History::begin(&player.model, 0));
-            player.disk_may_fail = true;
-            cluster.disk.break_after(dice.below(60));
+            let mut driver = Driver::new(vec![mount]);
+            driver.history = Some(History::begin(&driver.model, 0));
+            driver.disk_may_fail = true;
+            cluster.disk.break_after(rng.below(60));
             for _ in 0..OPERATIONS {
-                let plan = Plan::roll(&mut dice, &player.model, 1);
-                // An operation that fails for the disk's sake may or may not have happened.
-                if !player.play(0, &plan).await {
+                let op = Op::random(&mut rng, &driver.model, 1);
+                // An operation that the disk fault fails may or may not have taken effect.
+                if !driver.run_op(0, &op).await {
                     break;
                 }
             }
-            let (mounts, history) = player.die();
-            let next = cluster.crash(mounts, Some(dice.roll())).await;
-            let model = history.judge(&next, 0).await;
-            let mut player = Player::with_model(vec![next], model);
+            let (mounts, history) = driver.into_crashed();
+            let next = cluster.crash(mounts, Some(rng.next_u64())).await;
+            let model = history.check_recovery(&next, 0).await;
+            let mut driver = Driver::with_model(vec![next], model);
             for _ in 0..OPERATIONS / 4 {
-                let plan = Plan::roll(&mut dice, &player.model, 1);
-                player.play(0, &plan).await;
+                let op = Op::random(&mut rng, &driver.model, 1);
+                driver.run_op(0, &op).await;
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }
 }
 
 #[test]
-fn two_mounts_at_one_time_each_see_their_own_names_right() {
+fn concurrent_mounts_keep_their_names() {
     for seed in seeds(80) {
-        one("at one time", seed, concurrent::run(seed));
+        run_seed("concurrent", seed, concurrent::run(seed));
     }
 }
 
 #[test]
-fn a_stream_shows_what_is_changed_ahead_of_its_reader() {
+fn read_ahead_sees_concurrent_changes() {
     for seed in seeds(60) {
-        one("stream", seed, stream::run(seed));
+        run_seed("stream", seed, stream::run(seed));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_target_is_durable_with_its_directory() {
+async fn long_symlink_is_durable_with_its_name() {
     let cluster = Cluster::new(2).await;
     let mount = cluster.mount("a").await;
     let target = vec![b't'; 3000];

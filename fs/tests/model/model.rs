@@ -1,5 +1,5 @@
-//! The reference: a file system that is a map in memory. It knows what POSIX says and nothing of
-//! disks, logs or locks.
+//! The reference model: an in-memory file system with POSIX semantics, and without disks, journals
+//! or locks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,16 +29,16 @@ pub(crate) struct Node {
     pub(crate) target: Vec<u8>,
     pub(crate) entries: BTreeMap<Vec<u8>, Id>,
     pub(crate) parent: Id,
-    /// Who has it open: (mount, times).
+    /// The open count for each mount.
     pub(crate) opens: BTreeMap<usize, u32>,
-    /// Known only between setting it and the next change.
+    /// Known only from when it is set until the next change.
     pub(crate) mtime: Option<i64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Model {
     pub(crate) nodes: BTreeMap<Id, Node>,
-    /// The number of the next node that is made.
+    /// The ID of the next node to be created.
     pub(crate) next: Id,
 }
 
@@ -78,7 +78,7 @@ impl Model {
         &self.nodes[&id]
     }
 
-    /// The names that lead to a node that has any; empty for the root.
+    /// A path to the node, if it has a name. Empty for the root.
     pub(crate) fn path(&self, id: Id) -> Option<Vec<Vec<u8>>> {
         if id == ROOT {
             return Some(Vec::new());
@@ -97,7 +97,7 @@ impl Model {
         if node.kind == Kind::Directory { Ok(node) } else { Err(ENOTDIR) }
     }
 
-    fn free_name(&self, directory: Id, name: &[u8]) -> Result<(), i32> {
+    fn check_name_is_free(&self, directory: Id, name: &[u8]) -> Result<(), i32> {
         if name.len() > 255 {
             return Err(ENAMETOOLONG);
         }
@@ -119,14 +119,14 @@ impl Model {
         mode: u32,
         target: &[u8],
     ) -> Result<Id, i32> {
-        self.free_name(directory, name)?;
+        self.check_name_is_free(directory, name)?;
         let id = self.add(kind, mode, directory);
         self.node(id).target = target.to_vec();
-        self.enter(directory, name, id);
+        self.add_entry(directory, name, id);
         Ok(id)
     }
 
-    fn enter(&mut self, directory: Id, name: &[u8], id: Id) {
+    fn add_entry(&mut self, directory: Id, name: &[u8], id: Id) {
         let is_directory = self.get(id).kind == Kind::Directory;
         let parent = self.node(directory);
         parent.entries.insert(name.to_vec(), id);
@@ -137,7 +137,7 @@ impl Model {
         }
     }
 
-    fn leave(&mut self, directory: Id, name: &[u8]) {
+    fn remove_entry(&mut self, directory: Id, name: &[u8]) {
         let parent = self.node(directory);
         let id = parent.entries.remove(name).unwrap();
         parent.mtime = None;
@@ -153,8 +153,8 @@ impl Model {
         if self.get(id).kind == Kind::Directory {
             return Err(EPERM);
         }
-        self.free_name(directory, name)?;
-        self.enter(directory, name, id);
+        self.check_name_is_free(directory, name)?;
+        self.add_entry(directory, name, id);
         self.node(id).links += 1;
         Ok(())
     }
@@ -164,7 +164,7 @@ impl Model {
         if self.get(id).kind == Kind::Directory {
             return Err(EISDIR);
         }
-        self.leave(directory, name);
+        self.remove_entry(directory, name);
         self.drop_link(id);
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Model {
         self.collect(id);
     }
 
-    /// Forgets a node that has neither name nor open.
+    /// Removes a node that is neither linked nor open.
     pub(crate) fn collect(&mut self, id: Id) {
         let node = self.get(id);
         if node.links == 0 && node.opens.is_empty() {
@@ -191,13 +191,13 @@ impl Model {
         if !self.get(id).entries.is_empty() {
             return Err(ENOTEMPTY);
         }
-        self.leave(directory, name);
+        self.remove_entry(directory, name);
         self.drop_link(id);
         Ok(())
     }
 
-    /// Whether `id` is `of` or lies above it.
-    fn is_above(&self, id: Id, of: Id) -> bool {
+    /// Whether `id` is `of` or one of its ancestors.
+    fn is_ancestor(&self, id: Id, of: Id) -> bool {
         let mut at = of;
         loop {
             if at == id {
@@ -225,14 +225,14 @@ impl Model {
             if source == target {
                 return Ok(());
             }
-            let under = |a, b| self.get(a).kind == Kind::Directory && self.is_above(a, b);
+            let under = |a, b| self.get(a).kind == Kind::Directory && self.is_ancestor(a, b);
             if under(source, to.0) || under(target, from.0) {
                 return Err(EINVAL);
             }
-            self.leave(from.0, from.1);
-            self.leave(to.0, to.1);
-            self.enter(from.0, from.1, target);
-            self.enter(to.0, to.1, source);
+            self.remove_entry(from.0, from.1);
+            self.remove_entry(to.0, to.1);
+            self.add_entry(from.0, from.1, target);
+            self.add_entry(to.0, to.1, source);
             return Ok(());
         }
         if let Some(target) = target {
@@ -242,7 +242,7 @@ impl Model {
             if source == target {
                 return Ok(());
             }
-            if is_directory && self.is_above(source, to.0) {
+            if is_directory && self.is_ancestor(source, to.0) {
                 return Err(EINVAL);
             }
             match (is_directory, self.get(target).kind == Kind::Directory) {
@@ -251,13 +251,13 @@ impl Model {
                 (true, true) if !self.get(target).entries.is_empty() => return Err(ENOTEMPTY),
                 _ => {}
             }
-            self.leave(to.0, to.1);
+            self.remove_entry(to.0, to.1);
             self.drop_link(target);
-        } else if is_directory && self.is_above(source, to.0) {
+        } else if is_directory && self.is_ancestor(source, to.0) {
             return Err(EINVAL);
         }
-        self.leave(from.0, from.1);
-        self.enter(to.0, to.1, source);
+        self.remove_entry(from.0, from.1);
+        self.add_entry(to.0, to.1, source);
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Model {
         node.mtime = None;
     }
 
-    /// A range becomes zeros; the file grows to its end, or keeps its size.
+    /// Zeroes a range. The file grows to the end of the range unless `keep_size` is set.
     pub(crate) fn clear(&mut self, id: Id, offset: u64, length: u64, keep_size: bool) {
         let node = self.node(id);
         let content = Arc::make_mut(&mut node.content);
@@ -292,7 +292,7 @@ impl Model {
         node.mtime = None;
     }
 
-    /// What can be reached: path to node, in order.
+    /// All reachable nodes, sorted by path.
     pub(crate) fn tree(&self) -> Vec<(Vec<u8>, Id)> {
         let mut tree = Vec::new();
         let mut todo = vec![(Vec::new(), ROOT)];

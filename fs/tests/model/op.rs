@@ -1,33 +1,15 @@
-//! Random operations that make sense on a given model, and now and then some that do not.
+//! Generates random operations for a model state. Most are valid, and some are meant to fail.
 
 use fs::{Allocate, Kind, RenameMode};
 
-use crate::model::{Id, Model};
-
-/// Splitmix: numbers that a seed decides.
-pub(crate) struct Dice(pub(crate) u64);
-
-impl Dice {
-    pub(crate) fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
-        if end == 0 { 0 } else { self.roll() % end }
-    }
-
-    fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
-        of.get(self.below(of.len() as u64) as usize).copied()
-    }
-}
+use crate::{
+    model::{Id, Model},
+    rng::Rng,
+};
 
 /// One operation, in terms of the model.
 #[derive(Clone, Debug)]
-pub(crate) enum Plan {
+pub(crate) enum Op {
     Lookup(Id, Vec<u8>),
     Stat(Id),
     Make {
@@ -37,7 +19,7 @@ pub(crate) enum Plan {
         mode: u32,
         target: Vec<u8>,
     },
-    /// Many files in one directory, so that its pages split.
+    /// Creates many files in one directory, so that its pages split.
     Many {
         directory: Id,
         from: u32,
@@ -64,7 +46,7 @@ pub(crate) enum Plan {
     },
     Read(Id, u64, u64),
     Truncate(Id, u64),
-    /// Makes a range zeros, by a hole or not.
+    /// Zeroes a range, by punching a hole or with `FALLOC_FL_ZERO_RANGE`.
     Clear {
         id: Id,
         offset: u64,
@@ -83,39 +65,39 @@ pub(crate) enum Plan {
 
 const NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "longer name", "\u{e4}", "x"];
 
-fn name(dice: &mut Dice) -> Vec<u8> {
-    match dice.below(40) {
+fn name(rng: &mut Rng) -> Vec<u8> {
+    match rng.below(40) {
         0 => vec![b'y'; 255],
         1 => vec![b'z'; 256],
         n => NAMES[n as usize % NAMES.len()].as_bytes().to_vec(),
     }
 }
 
-fn offset(dice: &mut Dice) -> u64 {
-    match dice.below(8) {
-        0 => dice.below(600_000),
-        1 => 4096 * dice.below(40),
-        2 | 3 => dice.below(70_000),
-        _ => dice.below(9_000),
+fn offset(rng: &mut Rng) -> u64 {
+    match rng.below(8) {
+        0 => rng.below(600_000),
+        1 => 4096 * rng.below(40),
+        2 | 3 => rng.below(70_000),
+        _ => rng.below(9_000),
     }
 }
 
-fn length(dice: &mut Dice) -> usize {
-    match dice.below(6) {
-        0 => 1 + dice.below(150_000) as usize,
+fn length(rng: &mut Rng) -> usize {
+    match rng.below(6) {
+        0 => 1 + rng.below(150_000) as usize,
         1 => 4096,
-        _ => 1 + dice.below(6_000) as usize,
+        _ => 1 + rng.below(6_000) as usize,
     }
 }
 
-impl Plan {
-    /// An operation on `model`, whose mounts are `mounts`: with several, nothing is unlinked that
-    /// some mount has open, because open files are not handed over yet.
-    pub(crate) fn roll(dice: &mut Dice, model: &Model, mounts: usize) -> Self {
+impl Op {
+    /// A random operation on `model`. With more than one mount, the operation never unlinks an open
+    /// file.
+    pub(crate) fn random(rng: &mut Rng, model: &Model, mounts: usize) -> Self {
         loop {
-            let plan = Self::any(dice, model);
-            if mounts == 1 || !plan.unlinks_open(model) {
-                return plan;
+            let op = Self::any(rng, model);
+            if mounts == 1 || !op.unlinks_open(model) {
+                return op;
             }
         }
     }
@@ -132,7 +114,7 @@ impl Plan {
         }
     }
 
-    /// The nodes that it speaks of.
+    /// The nodes that the operation refers to.
     pub(crate) fn nodes(&self) -> Vec<Id> {
         match self {
             Self::Lookup(id, _)
@@ -160,7 +142,7 @@ impl Plan {
         }
     }
 
-    fn any(dice: &mut Dice, model: &Model) -> Self {
+    fn any(rng: &mut Rng, model: &Model) -> Self {
         let of = |kind| -> Vec<Id> {
             let is = |(id, node): (&Id, &crate::model::Node)| (node.kind == kind).then_some(*id);
             model.nodes.iter().filter_map(is).collect()
@@ -169,84 +151,84 @@ impl Plan {
             ids.into_iter().filter(|id| model.get(*id).links > 0).collect()
         };
         let directories = named(of(Kind::Directory));
-        let directory = dice.pick(&directories).unwrap_or(1);
+        let directory = rng.pick(&directories).unwrap_or(1);
         let files = of(Kind::File);
         let everything: Vec<Id> = named(model.nodes.keys().copied().collect());
-        let any = dice.pick(&everything).unwrap_or(1);
-        let Some(file) = dice.pick(&files) else {
-            return Self::Create { directory, name: name(dice) };
+        let any = rng.pick(&everything).unwrap_or(1);
+        let Some(file) = rng.pick(&files) else {
+            return Self::Create { directory, name: name(rng) };
         };
-        let fill = 1 + dice.below(255) as u8;
-        match dice.below(50) {
-            0 => Self::Lookup(directory, name(dice)),
+        let fill = 1 + rng.below(255) as u8;
+        match rng.below(50) {
+            0 => Self::Lookup(directory, name(rng)),
             1 | 2 => Self::Stat(any),
-            3..=5 => Self::make(dice, directory),
-            6 => Self::Many { directory, from: dice.below(300) as u32, count: 120 },
-            7..=10 => Self::Create { directory, name: name(dice) },
-            11 => Self::Link(any, directory, name(dice)),
-            12..=14 => Self::Unlink(directory, existing(dice, model, directory)),
-            15 => Self::Rmdir(directory, existing(dice, model, directory)),
+            3..=5 => Self::make(rng, directory),
+            6 => Self::Many { directory, from: rng.below(300) as u32, count: 120 },
+            7..=10 => Self::Create { directory, name: name(rng) },
+            11 => Self::Link(any, directory, name(rng)),
+            12..=14 => Self::Unlink(directory, existing(rng, model, directory)),
+            15 => Self::Rmdir(directory, existing(rng, model, directory)),
             16..=20 => {
-                let to = dice.pick(&directories).unwrap_or(1);
-                let from = (directory, existing(dice, model, directory));
-                let mode = match dice.below(6) {
+                let to = rng.pick(&directories).unwrap_or(1);
+                let from = (directory, existing(rng, model, directory));
+                let mode = match rng.below(6) {
                     0 => RenameMode::NoReplace,
                     1 => RenameMode::Exchange,
                     _ => RenameMode::Replace,
                 };
-                Self::Rename(from, (to, name(dice)), mode)
+                Self::Rename(from, (to, name(rng)), mode)
             }
-            21..=26 => Self::Write { id: file, offset: offset(dice), length: length(dice), fill },
-            27 | 28 => Self::Append { id: file, length: length(dice), fill },
-            29..=31 => Self::Read(file, offset(dice), length(dice) as u64),
-            32 | 33 => Self::Truncate(file, if dice.below(2) == 0 { 0 } else { offset(dice) }),
-            34 => Self::Chmod(any, dice.below(0o1000) as u32, dice.below(3) as u32),
-            35 => Self::Utimes(any, dice.below(1 << 33) as i64 - (1 << 31)),
+            21..=26 => Self::Write { id: file, offset: offset(rng), length: length(rng), fill },
+            27 | 28 => Self::Append { id: file, length: length(rng), fill },
+            29..=31 => Self::Read(file, offset(rng), length(rng) as u64),
+            32 | 33 => Self::Truncate(file, if rng.below(2) == 0 { 0 } else { offset(rng) }),
+            34 => Self::Chmod(any, rng.below(0o1000) as u32, rng.below(3) as u32),
+            35 => Self::Utimes(any, rng.below(1 << 33) as i64 - (1 << 31)),
             36 | 37 => Self::List(directory),
-            38 => Self::Readlink(dice.pick(&named(of(Kind::Symlink))).unwrap_or(any)),
-            39 | 40 => Self::Open(dice.pick(&named(files.clone())).unwrap_or(any)),
-            41 => Self::Release(any_open(dice, model).unwrap_or(any)),
+            38 => Self::Readlink(rng.pick(&named(of(Kind::Symlink))).unwrap_or(any)),
+            39 | 40 => Self::Open(rng.pick(&named(files.clone())).unwrap_or(any)),
+            41 => Self::Release(any_open(rng, model).unwrap_or(any)),
             42..=44 => Self::Fsync(file),
             45..=48 => {
-                let how = match dice.below(4) {
+                let how = match rng.below(4) {
                     0 => Allocate::Zero { keep_size: false },
                     1 => Allocate::Zero { keep_size: true },
                     _ => Allocate::Punch,
                 };
-                Self::Clear { id: file, offset: offset(dice), length: length(dice) as u64, how }
+                Self::Clear { id: file, offset: offset(rng), length: length(rng) as u64, how }
             }
             _ => Self::Sync,
         }
     }
 
-    fn make(dice: &mut Dice, directory: Id) -> Self {
-        let kind = match dice.below(5) {
+    fn make(rng: &mut Rng, directory: Id) -> Self {
+        let kind = match rng.below(5) {
             0 => Kind::Symlink,
             1 => Kind::Fifo,
             2 => Kind::File,
             _ => Kind::Directory,
         };
         let target = match kind {
-            // Longer ones are data, and not durable with their names yet.
-            Kind::Symlink if dice.below(3) == 0 => vec![b't'; 1 + dice.below(352) as usize],
+            // These targets fit in the inode. A separate test covers longer ones.
+            Kind::Symlink if rng.below(3) == 0 => vec![b't'; 1 + rng.below(352) as usize],
             Kind::Symlink => b"some/where".to_vec(),
             _ => Vec::new(),
         };
-        let mode = if kind == Kind::Symlink { 0o777 } else { dice.below(0o1000) as u32 };
-        Self::Make { directory, name: name(dice), kind, mode, target }
+        let mode = if kind == Kind::Symlink { 0o777 } else { rng.below(0o1000) as u32 };
+        Self::Make { directory, name: name(rng), kind, mode, target }
     }
 }
 
-fn existing(dice: &mut Dice, model: &Model, directory: Id) -> Vec<u8> {
+fn existing(rng: &mut Rng, model: &Model, directory: Id) -> Vec<u8> {
     let names: Vec<&Vec<u8>> = model.get(directory).entries.keys().collect();
-    match dice.pick(&names) {
-        Some(found) if dice.below(8) > 0 => found.clone(),
-        _ => name(dice),
+    match rng.pick(&names) {
+        Some(found) if rng.below(8) > 0 => found.clone(),
+        _ => name(rng),
     }
 }
 
-fn any_open(dice: &mut Dice, model: &Model) -> Option<Id> {
+fn any_open(rng: &mut Rng, model: &Model) -> Option<Id> {
     let open: Vec<Id> =
         model.nodes.iter().filter(|(_, node)| !node.opens.is_empty()).map(|(id, _)| *id).collect();
-    dice.pick(&open)
+    rng.pick(&open)
 }

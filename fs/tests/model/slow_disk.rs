@@ -31,7 +31,7 @@ impl Device {
         Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second)
     }
 
-    async fn answer_at(&self, time: Time) {
+    async fn reply_at(&self, time: Time) {
         let clock = &self.world.clock;
         clock.sleep_until(time.max(clock.now()) + LATENCY).await;
     }
@@ -46,33 +46,33 @@ pub(crate) struct SlowDisk {
 #[async_trait]
 impl VirtualDisk for SlowDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
-        self.device.answer_at(Time::ZERO).await;
+        self.device.reply_at(Time::ZERO).await;
         self.disk.read(at, length).await
     }
 
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
         let device = &self.device;
-        let takes = device.transfer_time(data.iter().map(|piece| piece.len() as u64).sum());
+        let duration = device.transfer_time(data.iter().map(|piece| piece.len() as u64).sum());
         let now = device.world.clock.now();
         let done = {
             let mut idle_at = device.idle_at.lock();
-            *idle_at = now.max(*idle_at) + takes;
+            *idle_at = now.max(*idle_at) + duration;
             *idle_at
         };
-        // A durable write is committed apart from the buffered ones.
+        // A durable write is committed separately from the buffered ones.
         let buffered = done - device.transfer_time(BUFFER);
-        device.answer_at(if when == Durability::Now { now + takes } else { buffered }).await;
+        device.reply_at(if when == Durability::Now { now + duration } else { buffered }).await;
         self.disk.write(at, data, when).await
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
-        self.device.answer_at(Time::ZERO).await;
+        self.device.reply_at(Time::ZERO).await;
         self.disk.discard(at, length).await
     }
 
     async fn flush(&self) -> Result<(), Error> {
         let idle_at = *self.device.idle_at.lock();
-        self.device.answer_at(idle_at).await;
+        self.device.reply_at(idle_at).await;
         self.disk.flush().await
     }
 
@@ -84,8 +84,8 @@ impl VirtualDisk for SlowDisk {
         self.disk.space().await
     }
 
-    async fn reserve(&self, ask: SpaceAsk) -> Result<u64, Error> {
-        self.disk.reserve(ask).await
+    async fn reserve(&self, request: SpaceAsk) -> Result<u64, Error> {
+        self.disk.reserve(request).await
     }
 
     fn traffic(&self) -> Traffic {

@@ -11,17 +11,12 @@ use fs::{Caller, Config, Error, Fs, InodeNo, SetAttributes};
 use world::World;
 
 use crate::{
-    OPERATIONS,
-    clock::simulate,
-    cluster::Cluster,
-    driver::Player,
-    op::{Dice, Plan},
-    seeds,
+    OPERATIONS, clock::simulate, cluster::Cluster, driver::Driver, op::Op, rng::Rng, seeds,
 };
 
 const MIB: u64 = 1 << 20;
 /// Shorter than the period of the background tasks, so a call that only their timer wakes fails.
-const PROMPT: Duration = Duration::from_millis(500);
+const STALL_LIMIT: Duration = Duration::from_millis(500);
 
 /// Runs calls and fails the test if one fails or exceeds `limit`.
 struct Stopwatch {
@@ -58,11 +53,11 @@ fn cache_of(cache_bytes: u64) -> Config {
 }
 
 #[test]
-fn rewriting_a_file_larger_than_the_cache_does_not_stall() {
+fn rewriting_a_large_file_does_not_stall() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
         let fs = cluster.mount_configured("a", cache_of(64 * MIB)).await.fs;
-        let watch = Stopwatch { world, limit: PROMPT };
+        let watch = Stopwatch { world, limit: STALL_LIMIT };
         for round in 1..=2 {
             let ino = watch.create(&fs, "large").await;
             watch.fill(&fs, ino, 128, round).await;
@@ -83,7 +78,7 @@ async fn keep_writing(watch: &Stopwatch, fs: &Fs, ino: InodeNo, stop: &AtomicBoo
 }
 
 #[test]
-fn a_slow_disk_slows_writers_smoothly() {
+fn slow_disk_throttles_writers_smoothly() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 5 * MIB).await;
         let fs = cluster.mount_configured("a", Config::default()).await.fs;
@@ -97,7 +92,7 @@ fn a_slow_disk_slows_writers_smoothly() {
 }
 
 #[test]
-fn fsync_outlasts_its_timeout_while_write_back_advances() {
+fn write_back_progress_extends_timeout() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), MIB / 2).await;
         let config = Config::default();
@@ -112,11 +107,11 @@ fn fsync_outlasts_its_timeout_while_write_back_advances() {
 }
 
 #[test]
-fn a_disk_that_stops_still_fails_the_call_at_its_timeout() {
+fn stopped_disk_still_times_out() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 10 * MIB).await;
         let fs = cluster.mount_configured("a", Config::default()).await.fs;
-        let watch = Stopwatch { world: world.clone(), limit: PROMPT };
+        let watch = Stopwatch { world: world.clone(), limit: STALL_LIMIT };
         let ino = watch.create(&fs, "large").await;
         watch.fill(&fs, ino, 32, 1).await;
         cluster.disk.break_after(20);
@@ -126,7 +121,7 @@ fn a_disk_that_stops_still_fails_the_call_at_its_timeout() {
 }
 
 #[test]
-fn calls_on_a_continuously_written_file_are_not_starved() {
+fn busy_file_does_not_starve_calls() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 20 * MIB).await;
         let a = cluster.mount_configured("a", Config::default()).await.fs;
@@ -153,7 +148,7 @@ fn calls_on_a_continuously_written_file_are_not_starved() {
 }
 
 #[test]
-fn a_continuously_written_file_does_not_keep_other_files_from_the_disk() {
+fn busy_file_does_not_starve_write_back() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 100 * MIB).await;
         let second = Duration::from_secs(1);
@@ -180,7 +175,7 @@ fn writes_larger_than_the_cache_complete() {
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
         let fs = cluster.mount_configured("a", cache_of(MIB / 4)).await.fs;
-        let watch = Stopwatch { world, limit: PROMPT };
+        let watch = Stopwatch { world, limit: STALL_LIMIT };
         let ino = watch.create(&fs, "large").await;
         watch.fill(&fs, ino, 8, 3).await;
         let read = watch.time("read", fs.read(ino, 7 * MIB, MIB)).await;
@@ -189,13 +184,13 @@ fn writes_larger_than_the_cache_complete() {
 }
 
 #[test]
-fn open_files_get_their_locks_back_in_batches() {
+fn open_files_relock_in_batches() {
     const FILES: u64 = 1500;
     simulate(|world| async move {
         let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
         let a = cluster.mount_configured("a", Config::default()).await.fs;
         let b = cluster.mount_configured("b", Config::default()).await.fs;
-        let watch = Stopwatch { world: world.clone(), limit: PROMPT };
+        let watch = Stopwatch { world: world.clone(), limit: STALL_LIMIT };
         let mut files = Vec::new();
         for number in 0..FILES {
             let ino = watch.create(&a, &number.to_string()).await;
@@ -225,25 +220,25 @@ fn open_files_get_their_locks_back_in_batches() {
 
 /// Random operations of two mounts, with caches down to a small fraction of the data.
 #[test]
-fn no_operation_of_the_model_waits_for_a_timer() {
+fn no_operation_waits_for_a_timer() {
     for seed in seeds(24) {
         eprintln!("seed {seed}");
         simulate(|world| async move {
             let cluster = Cluster::slow(world.clone(), 1000 * MIB).await;
             let config = cache_of([32 << 10, 128 << 10, 512 << 10][seed as usize % 3]);
             let a = cluster.mount_configured("a", config.clone()).await;
-            let mut player = Player::new(vec![a, cluster.mount_configured("b", config).await]);
-            let mut dice = Dice(seed ^ 0x57a1);
+            let mut driver = Driver::new(vec![a, cluster.mount_configured("b", config).await]);
+            let mut rng = Rng::new(seed ^ 0x57a1);
             for _ in 0..OPERATIONS {
-                let who = dice.below(2) as usize;
-                let plan = Plan::roll(&mut dice, &player.model, 2);
+                let mount_index = rng.below(2) as usize;
+                let op = Op::random(&mut rng, &driver.model, 2);
                 let began = world.clock.now();
-                player.play(who, &plan).await;
+                driver.run_op(mount_index, &op).await;
                 let took = world.clock.now().since(began);
-                assert!(took < PROMPT || matches!(plan, Plan::Many { .. }), "{took:?}: {plan:?}");
+                assert!(took < STALL_LIMIT || matches!(op, Op::Many { .. }), "{took:?}: {op:?}");
             }
-            player.compare_all().await;
-            player.close().await;
+            driver.compare_all().await;
+            driver.close().await;
             cluster.check().await;
         });
     }

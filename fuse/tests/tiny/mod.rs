@@ -121,7 +121,7 @@ impl FileSystem for Tiny {
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
         self.lookups.fetch_add(1, Ordering::SeqCst);
         self.wait_if_opens_are_slow().await;
-        assert_ne!(name, b"injected panic", "as the test asked for");
+        assert_ne!(name, b"panic", "injected panic");
         match self.with(parent, |node| node.names.get(name).copied())? {
             Some(ino) => self.entry(ino).map(Found::Entry),
             None => Ok(Found::Nothing(TTL)),

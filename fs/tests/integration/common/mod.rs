@@ -1,4 +1,4 @@
-//! A volume in memory and mounts of it, for the tests of this room.
+//! Test fixtures: an in-memory volume, its mounts, and wrappers that inject faults.
 
 use std::{
     sync::{
@@ -17,6 +17,10 @@ use bytes::Bytes;
 use fs::{Caller, Config, Entry, Error, Fs, InodeNo, KernelCache, Lookup, Node, Recovery, mkfs};
 use lockservice::{Clerk, Holder, Locks, Mode, Span, local::LocalLocks};
 use parking_lot::Mutex;
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 use tokio::sync::{Semaphore, watch};
 use world::World;
 
@@ -30,14 +34,14 @@ pub(crate) struct Volume {
     pub locks: LocalLocks,
 }
 
-/// A volume and two mounts of it.
+/// Creates a volume and two mounts of it.
 pub(crate) async fn two() -> (Volume, Mount, Mount) {
     let volume = Volume::new().await;
     let (a, b) = (volume.mount().await, volume.mount().await);
     (volume, a, b)
 }
 
-/// The end of both, after which the volume is in order.
+/// Closes both mounts and runs fsck.
 pub(crate) async fn close(volume: Volume, a: Mount, b: Mount) {
     a.fs.close().await.unwrap();
     b.fs.close().await.unwrap();
@@ -56,7 +60,7 @@ impl Volume {
         Self::on(MemoryDisk::new()).await
     }
 
-    /// On a disk that may be formatted already; the lock service is a new one.
+    /// Uses `disk`, which may be formatted already, with a new lock service.
     pub(crate) async fn on(disk: MemoryDisk) -> Self {
         let world = World::real();
         let root = mkfs::Root { uid: 0, gid: 0, mode: 0o755 };
@@ -67,7 +71,7 @@ impl Volume {
     }
 
     pub(crate) async fn mount(&self) -> Mount {
-        self.mount_with(patient()).await
+        self.mount_with(default_config()).await
     }
 
     pub(crate) async fn mount_with(&self, config: Config) -> Mount {
@@ -76,45 +80,55 @@ impl Volume {
         self.start(clerk, disk, config).await
     }
 
-    /// On a disk that lets `discards` go on and says nothing of `reserve` bytes that it has.
-    pub(crate) async fn mount_odd(&self, reserve: u64, discards: usize) -> (Mount, Arc<Odd>) {
-        let clerk = self.locks.open("odd").await.unwrap();
-        let odd = self.odd(&clerk, reserve, discards);
-        let disk = Arc::clone(&odd);
-        (self.start(clerk, disk, patient()).await, odd)
+    /// Mounts on a [`FaultyDisk`] disk that hides `reserve` bytes of free space and lets `discards`
+    /// discards proceed.
+    pub(crate) async fn mount_faulty(
+        &self,
+        reserve: u64,
+        discards: usize,
+    ) -> (Mount, Arc<FaultyDisk>) {
+        let clerk = self.locks.open("faulty").await.unwrap();
+        let faulty_disk = self.faulty_disk(&clerk, reserve, discards);
+        let disk = Arc::clone(&faulty_disk);
+        (self.start(clerk, disk, default_config()).await, faulty_disk)
     }
 
-    /// The same, without either, for a mount that behaves as `config` says.
-    pub(crate) async fn mount_odd_with(&self, config: Config) -> (Mount, Arc<Odd>) {
-        let clerk = self.locks.open("odd").await.unwrap();
-        let odd = self.odd(&clerk, 0, Semaphore::MAX_PERMITS);
-        let disk = Arc::clone(&odd);
-        (self.start(clerk, disk, config).await, odd)
+    /// Mounts with `config` on a [`FaultyDisk`] disk that starts without faults.
+    pub(crate) async fn mount_faulty_with(&self, config: Config) -> (Mount, Arc<FaultyDisk>) {
+        let clerk = self.locks.open("faulty").await.unwrap();
+        let faulty_disk = self.faulty_disk(&clerk, 0, Semaphore::MAX_PERMITS);
+        let disk = Arc::clone(&faulty_disk);
+        (self.start(clerk, disk, config).await, faulty_disk)
     }
 
-    pub(crate) fn odd(&self, clerk: &Clerk, reserve: u64, discards: usize) -> Arc<Odd> {
-        Arc::new(Odd {
+    pub(crate) fn faulty_disk(
+        &self,
+        clerk: &Clerk,
+        reserve: u64,
+        discards: usize,
+    ) -> Arc<FaultyDisk> {
+        Arc::new(FaultyDisk {
             disk: self.disk.open(Fence(clerk.session().0)),
-            begun: watch::Sender::new(0),
-            go: Semaphore::new(discards),
+            discards_started: watch::Sender::new(0),
+            discard_permits: Semaphore::new(discards),
             reads: Semaphore::new(Semaphore::MAX_PERMITS),
-            answers: tokio::sync::Mutex::default(),
+            read_replies: tokio::sync::Mutex::default(),
             writes: Semaphore::new(Semaphore::MAX_PERMITS),
             reserve,
-            refuses: false.into(),
+            rejects_data: false.into(),
             full: false.into(),
         })
     }
 
-    /// Whose clerk hears late that a lock was given up.
-    pub(crate) async fn mount_lingering(&self) -> (Mount, Arc<Lingering>) {
-        let clerk = self.locks.open("lingering").await.unwrap();
+    /// Mounts with a [`DelayingHolder`] holder, which delays the completion of revocations.
+    pub(crate) async fn mount_delaying(&self) -> (Mount, Arc<DelayingHolder>) {
+        let clerk = self.locks.open("delaying").await.unwrap();
         let disk = self.disk.open(Fence(clerk.session().0));
-        let mount = self.unattached(clerk, disk, patient());
-        let holder = Arc::new(Lingering {
+        let mount = self.unattached(clerk, disk, default_config());
+        let holder = Arc::new(DelayingHolder {
             fs: Arc::clone(&mount.fs),
-            given_up: watch::Sender::new(0),
-            go: Semaphore::new(0),
+            revocations: watch::Sender::new(0),
+            permits: Semaphore::new(0),
         });
         mount.clerk.attach(Arc::clone(&holder) as _, None);
         mount.fs.start().await.unwrap();
@@ -134,7 +148,7 @@ impl Volume {
         mount
     }
 
-    /// What fsck finds wrong.
+    /// Asserts that fsck has no findings.
     pub(crate) async fn check(&self) {
         let disk: Arc<dyn VirtualDisk> = self.disk.open(Fence(u64::MAX));
         let report = fs::check::check(disk, None).await.unwrap();
@@ -155,7 +169,7 @@ impl Mount {
         self.fs.make(parent, name.as_bytes(), node, ME).await.unwrap().attributes.ino
     }
 
-    /// A file with this content, closed.
+    /// Creates a file with `content` and closes it.
     pub(crate) async fn file(&self, parent: InodeNo, name: &str, content: &[u8]) -> InodeNo {
         let entry = self.fs.create(parent, name.as_bytes(), 0o644, ME).await.unwrap();
         let ino = entry.attributes.ino;
@@ -172,10 +186,10 @@ impl Mount {
         let mut names = Vec::new();
         let mut cookie = 0;
         loop {
-            let some = self.fs.readdir(dir, cookie, 100, false).await.unwrap();
-            let Some(last) = some.last() else { break };
+            let batch = self.fs.readdir(dir, cookie, 100, false).await.unwrap();
+            let Some(last) = batch.last() else { break };
             cookie = last.cookie;
-            names.extend(some.iter().map(|e| String::from_utf8(e.name.to_vec()).unwrap()));
+            names.extend(batch.iter().map(|e| String::from_utf8(e.name.to_vec()).unwrap()));
         }
         names.sort();
         names.retain(|name| name != "." && name != "..");
@@ -183,59 +197,60 @@ impl Mount {
     }
 }
 
-/// Between a file system and its clerk: holds back the word that a lock was given up.
-pub(crate) struct Lingering {
+/// Sits between a file system and its clerk, and delays reporting that a revocation is complete.
+pub(crate) struct DelayingHolder {
     fs: Arc<Fs>,
-    /// Locks that the file system has given up.
-    pub given_up: watch::Sender<u32>,
-    /// Of how many the clerk may hear.
-    pub go: Semaphore,
+    /// The number of revocations that the file system has completed.
+    pub revocations: watch::Sender<u32>,
+    /// Each permit lets one revocation return to the clerk.
+    pub permits: Semaphore,
 }
 
 #[async_trait]
-impl Holder for Lingering {
+impl Holder for DelayingHolder {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
         self.fs.revoke(span, keep).await;
-        self.given_up.send_modify(|given_up| *given_up += 1);
-        self.go.acquire().await.unwrap().forget();
+        self.revocations.send_modify(|revocations| *revocations += 1);
+        self.permits.acquire().await.unwrap().forget();
     }
     fn expired(&self) {
         self.fs.expired();
     }
 }
 
-/// A disk that is difficult on purpose.
-pub(crate) struct Odd {
+/// A disk that can block or fail requests.
+pub(crate) struct FaultyDisk {
     disk: Arc<dyn VirtualDisk>,
-    /// Discards that have begun.
-    pub begun: watch::Sender<u32>,
-    /// Discards that may go on.
-    pub go: Semaphore,
-    /// Reads that may go on.
+    /// The number of discards that have started.
+    pub discards_started: watch::Sender<u32>,
+    /// Each permit lets one discard proceed.
+    pub discard_permits: Semaphore,
+    /// Each permit lets one read proceed.
     pub reads: Semaphore,
-    /// While this is locked, what was read is on its way.
-    pub answers: tokio::sync::Mutex<()>,
-    /// Writes that may go on.
+    /// While this is locked, completed reads do not return.
+    pub read_replies: tokio::sync::Mutex<()>,
+    /// Each permit lets one write proceed.
     pub writes: Semaphore,
-    /// Free space that it does not tell of: what servers keep back for logs and metadata.
+    /// Free space that the disk hides, like the servers' reserve for journals and metadata.
     reserve: u64,
-    /// Refuses all data of files for good.
-    pub refuses: AtomicBool,
-    /// Has only what full servers keep back: that takes flagged writes.
+    /// While set, all writes of file data fail with `NoSpace`.
+    pub rejects_data: AtomicBool,
+    /// While set, the disk acts like full servers: only durable writes, which use the reserve,
+    /// succeed.
     pub full: AtomicBool,
 }
 
 #[async_trait]
-impl VirtualDisk for Odd {
+impl VirtualDisk for FaultyDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, DiskError> {
         self.reads.acquire().await.unwrap().forget();
         let read = self.disk.read(at, length).await;
-        drop(self.answers.lock().await);
+        drop(self.read_replies.lock().await);
         read
     }
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), DiskError> {
         self.writes.acquire().await.unwrap().forget();
-        if self.refuses.load(Ordering::SeqCst) && (32..64).contains(&(at.0 >> 57)) {
+        if self.rejects_data.load(Ordering::SeqCst) && (32..64).contains(&(at.0 >> 57)) {
             return Err(DiskError::NoSpace);
         }
         if self.full.load(Ordering::SeqCst) && when != Durability::Now {
@@ -244,8 +259,8 @@ impl VirtualDisk for Odd {
         self.disk.write(at, data, when).await
     }
     async fn discard(&self, at: Offset, length: u64) -> Result<(), DiskError> {
-        self.begun.send_modify(|begun| *begun += 1);
-        self.go.acquire().await.unwrap().forget();
+        self.discards_started.send_modify(|discards_started| *discards_started += 1);
+        self.discard_permits.acquire().await.unwrap().forget();
         self.disk.discard(at, length).await
     }
     async fn flush(&self) -> Result<(), DiskError> {
@@ -258,12 +273,13 @@ impl VirtualDisk for Odd {
         let space = self.disk.space().await?;
         Ok(Space { free: space.free.saturating_sub(self.reserve), ..space })
     }
-    async fn reserve(&self, ask: SpaceAsk) -> Result<u64, DiskError> {
+    async fn reserve(&self, request: SpaceAsk) -> Result<u64, DiskError> {
         if self.full.load(Ordering::SeqCst) {
             return Ok(0);
         }
-        let [holds, least, most] = [ask.holds, ask.least, ask.most].map(|x| x + self.reserve);
-        let granted = self.disk.reserve(SpaceAsk { holds, least, most, ..ask }).await?;
+        let [holds, least, most] =
+            [request.holds, request.least, request.most].map(|x| x + self.reserve);
+        let granted = self.disk.reserve(SpaceAsk { holds, least, most, ..request }).await?;
         Ok(granted.saturating_sub(self.reserve))
     }
     fn traffic(&self) -> Traffic {
@@ -271,12 +287,12 @@ impl VirtualDisk for Odd {
     }
 }
 
-/// A kernel that only notes what it was told to forget.
+/// A kernel cache that records invalidations.
 #[derive(Default)]
-pub(crate) struct Kernel(pub Mutex<Vec<(InodeNo, &'static str)>>);
+pub(crate) struct RecordingKernel(pub Mutex<Vec<(InodeNo, &'static str)>>);
 
 #[async_trait]
-impl KernelCache for Kernel {
+impl KernelCache for RecordingKernel {
     async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
         self.0.lock().push((ino, "pages"));
     }
@@ -286,7 +302,21 @@ impl KernelCache for Kernel {
     async fn drop_all(&self) {}
 }
 
-fn patient() -> Config {
+/// A seeded random number generator.
+pub(crate) struct Rng(SplitMix64);
+
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
+    }
+
+    /// A number in `0..end`.
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
+        self.0.next_u64() % end
+    }
+}
+
+fn default_config() -> Config {
     Config { patience: Duration::from_secs(10), ..Config::default() }
 }
 

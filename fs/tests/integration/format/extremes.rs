@@ -1,4 +1,4 @@
-//! Arguments at the limits of their types: stored exactly or refused, never a panic.
+//! Arguments at the limits of their types are stored exactly or rejected, and never cause a panic.
 
 use fs::{Caller, InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, XattrMode};
 use world::Wall;
@@ -14,7 +14,7 @@ fn times(at: Wall) -> SetAttributes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn extreme_times_are_stored_exactly_and_invalid_ones_refused() {
+async fn extreme_times_are_exact_or_rejected() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
     for seconds in [i64::MIN, -2, -1, i64::MAX] {
@@ -28,14 +28,14 @@ async fn extreme_times_are_stored_exactly_and_invalid_ones_refused() {
             a.content(ino).await;
         }
     }
-    // Stored, such a time would make the inode unreadable.
+    // If stored, such a time would make the inode unreadable.
     let invalid = times(Wall { seconds: 0, nanos: 1_000_000_000 });
     assert_eq!(errno(a.fs.setattr(ino, invalid).await), EINVAL);
     close(volume, a, b).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn extreme_numbers_are_refused_or_stored() {
+async fn extreme_numbers_are_exact_or_rejected() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
     for limit in LIMITS {
@@ -69,7 +69,7 @@ async fn extreme_numbers_are_refused_or_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_count_at_its_limit_is_emlink() {
+async fn maximum_link_count_gives_emlink() {
     const EMLINK: i32 = 31;
     let volume = Volume::new().await;
     let m = volume.mount().await;

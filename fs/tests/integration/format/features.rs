@@ -50,7 +50,7 @@ async fn try_mount(volume: &Volume, read_only: bool) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_first_use_of_a_feature_raises_the_format() {
+async fn first_feature_use_raises_the_format() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"x").await;
     a.fs.setxattr(ino, b"user.small", &[1; 3000], XattrMode::Set, ME).await.unwrap();
@@ -69,7 +69,7 @@ async fn only_the_first_use_of_a_feature_raises_the_format() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_4_session_blocks_the_upgrade_until_it_ends() {
+async fn version_4_session_blocks_upgrade() {
     let (volume, a, b) = two().await;
     let old = bare_session(&volume).await;
     let (set, enabled) = tokio::join!(
@@ -87,12 +87,13 @@ async fn a_version_4_session_blocks_the_upgrade_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_4_session_that_opens_during_the_upgrade_reverts_it() {
+async fn late_version_4_session_reverts_upgrade() {
     let volume = Volume::new().await;
-    let (m, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+    let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
     disk.writes.forget_permits(usize::MAX);
     let (enabled, _old) = tokio::join!(m.fs.enable_features(Features::INODE_FLAGS), async {
-        // If the first check is not over by then, that one refuses, with the same outcome.
+        // If the first check has not finished by then, it rejects the upgrade, with the same
+        // outcome.
         tokio::time::sleep(Duration::from_millis(500)).await;
         let old = bare_session(&volume).await;
         disk.writes.add_permits(1000);
@@ -103,11 +104,11 @@ async fn a_version_4_session_that_opens_during_the_upgrade_reverts_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_after_any_write_of_the_upgrade_leaves_a_usable_volume() {
+async fn upgrade_survives_crash_at_any_write() {
     let steps = [(1, Features::NONE), (2, Features::NONE), (2, Features::INODE_FLAGS)];
     for (writes, expected) in steps.into_iter().enumerate() {
         let volume = Volume::new().await;
-        let (m, disk) = volume.mount_odd(0, Semaphore::MAX_PERMITS).await;
+        let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
         disk.writes.forget_permits(usize::MAX);
         disk.writes.add_permits(writes);
         let fs = Arc::clone(&m.fs);
@@ -151,7 +152,7 @@ async fn unknown_features_are_handled_by_class() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_feature_is_not_enabled_under_a_mount_that_does_not_know_it() {
+async fn unaware_mount_blocks_a_feature() {
     let volume = Volume::new().await;
     let other = bare_session(&volume).await;
     let lock = |features: Features| Span::one(features.locks().next().unwrap());
@@ -166,7 +167,7 @@ async fn a_feature_is_not_enabled_under_a_mount_that_does_not_know_it() {
     let writer = volume.mount().await;
     assert!(!can_enable(read_only).await);
 
-    // Now the other session plays a program that knows feature bits, but not this one.
+    // Now the other session acts as a program that knows feature bits, but not this one.
     for span in Features::client_locks(true).chain([lock(Features::INODE_FLAGS)]) {
         drop(other.acquire(span, span, Mode::Shared).await.unwrap());
     }
@@ -175,7 +176,7 @@ async fn a_feature_is_not_enabled_under_a_mount_that_does_not_know_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_inode_bytes_and_flags_survive_changes_and_replay() {
+async fn unknown_inode_bytes_are_preserved() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"x").await;
@@ -199,7 +200,7 @@ async fn unknown_inode_bytes_and_flags_survive_changes_and_replay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fsck_reports_a_feature_that_the_superblock_lacks() {
+async fn fsck_reports_unlisted_feature() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     m.fs.set_flags(ROOT, InodeFlags::NODUMP).await.unwrap();

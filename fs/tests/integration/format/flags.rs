@@ -16,7 +16,8 @@ fn touch() -> SetAttributes {
     set(|set| (set.atime, set.mtime) = (Some(SetTime::Now), Some(SetTime::Now)))
 }
 
-/// What both flags forbid for the file `ino`, which is named "f" and lies beside "other".
+/// Asserts that everything both flags forbid fails for `ino`. The file is named "f", next to
+/// "other".
 async fn assert_protected(m: &Mount, ino: InodeNo) {
     let epoch = Some(SetTime::At(Wall { seconds: 0, nanos: 0 }));
     for change in [
@@ -45,7 +46,7 @@ async fn assert_protected(m: &Mount, ino: InodeNo) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn immutable_and_append_only_files_are_protected_on_every_mount() {
+async fn flags_protect_files_on_every_mount() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"kept").await;
     a.file(ROOT, "other", b"").await;
@@ -76,7 +77,7 @@ async fn immutable_and_append_only_files_are_protected_on_every_mount() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn protected_directories_keep_their_entries() {
+async fn flags_protect_directory_entries() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
     let inside = a.file(dir, "f", b"").await;
@@ -106,7 +107,7 @@ async fn protected_directories_keep_their_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodump_and_noatime_are_inherited_and_survive_a_crash_with_the_birth_time() {
+async fn inherited_flags_and_btime_survive_crash() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let inherited = InodeFlags::NODUMP | InodeFlags::NOATIME;

@@ -13,7 +13,7 @@ async fn unnamed(m: &Mount) -> Attributes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unnamed_file_can_be_linked_once_it_is_written() {
+async fn unnamed_file_can_be_linked() {
     let (volume, a, b) = two().await;
     let made = unnamed(&a).await;
     assert_eq!((made.nlink, a.names(ROOT).await.len()), (0, 0));
@@ -29,7 +29,7 @@ async fn an_unnamed_file_can_be_linked_once_it_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mount_that_saw_the_file_as_an_orphan_keeps_its_writes_after_the_link() {
+async fn linked_orphan_keeps_later_writes() {
     let (volume, a, b) = two().await;
     let ino = unnamed(&a).await.ino;
     b.fs.open(ino, false).await.unwrap();
@@ -43,7 +43,7 @@ async fn a_mount_that_saw_the_file_as_an_orphan_keeps_its_writes_after_the_link(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unnamed_file_is_freed_after_close_or_a_crash_and_a_linked_one_has_its_data() {
+async fn unnamed_file_is_freed_unless_linked() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let (closed, open, linked) = (unnamed(&m).await, unnamed(&m).await, unnamed(&m).await);
@@ -65,7 +65,7 @@ async fn an_unnamed_file_is_freed_after_close_or_a_crash_and_a_linked_one_has_it
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rename_leaves_its_whiteout_or_changes_nothing() {
+async fn whiteout_rename_is_atomic() {
     let (volume, a, b) = two().await;
     let dir = a.dir(ROOT, "d").await;
     let ino = a.file(ROOT, "f", b"x").await;
@@ -85,7 +85,7 @@ async fn a_rename_leaves_its_whiteout_or_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_handle_survives_a_remount_and_is_stale_after_deletion_and_reuse() {
+async fn file_handle_lasts_until_deletion() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let dir = m.dir(ROOT, "d").await;

@@ -14,7 +14,7 @@ async fn mode(m: &Mount, ino: InodeNo) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acl_clears_setgid_only_as_the_caller_says() {
+async fn acl_clears_setgid_only_on_request() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let dir = m.dir(ROOT, "team").await;
@@ -33,7 +33,7 @@ async fn an_acl_clears_setgid_only_as_the_caller_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_outside_the_group_clears_setgid_without_group_execute() {
+async fn non_member_write_clears_setgid() {
     let volume = Volume::new().await;
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"x").await;

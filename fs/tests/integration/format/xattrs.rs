@@ -36,7 +36,7 @@ async fn all(m: &Mount, ino: InodeNo) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_of_changing_size_match_a_model_across_mounts_and_crashes() {
+async fn large_values_match_a_model() {
     const LENGTHS: [usize; 11] = [MAX, 0, 4064, 256, 4065, 3900, 257, 8128, 2000, 60_000, 1];
     let volume = Volume::new().await;
     let mut writer = volume.mount().await;
@@ -67,7 +67,7 @@ async fn values_of_changing_size_match_a_model_across_mounts_and_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_inode_holds_28_full_values_and_returns_their_space_when_freed() {
+async fn overflow_extent_fills_and_is_freed() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
     for i in 0..28 {
@@ -91,7 +91,7 @@ async fn an_inode_holds_28_full_values_and_returns_their_space_when_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_names_never_exceed_what_listxattr_can_return() {
+async fn names_fit_the_listxattr_limit() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
     let name = |i: usize| format!("user.{i:0250}");
@@ -106,7 +106,7 @@ async fn the_names_never_exceed_what_listxattr_can_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_acls_are_inherited_and_follow_chmod() {
+async fn large_acls_inherit_and_follow_chmod() {
     let (volume, a, b) = two().await;
     let entry = |tag: u8, id: u32| [[tag, 0, 7, 0], id.to_le_bytes()].concat();
     let users = (0..400).flat_map(|id| entry(2, id));
@@ -131,9 +131,9 @@ async fn large_acls_are_inherited_and_follow_chmod() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_new_values_and_allows_replacing_and_removing() {
+async fn full_disk_rejects_only_new_values() {
     let volume = Volume::on(MemoryDisk::with_capacity(17 << 20)).await;
-    let (m, _) = volume.mount_odd(16 << 20, Semaphore::MAX_PERMITS).await;
+    let (m, _) = volume.mount_faulty(16 << 20, Semaphore::MAX_PERMITS).await;
     let ino = m.file(ROOT, "f", b"").await;
     let mut count = 0;
     let full = loop {
@@ -154,15 +154,15 @@ async fn a_full_disk_refuses_new_values_and_allows_replacing_and_removing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_value_or_index_is_an_error_and_fsck_reports_it() {
+async fn damaged_xattrs_are_detected() {
     for page in [0, INDEX_PAGES + 1] {
         let volume = Volume::new().await;
         let m = volume.mount().await;
         let ino = m.file(ROOT, "f", b"").await;
         set(&m, ino, "user.v", &value(0, 10_000)).await.unwrap();
         m.fs.close().await.unwrap();
-        let run = stored_inode(&volume, ino).await.xattr_overflow.unwrap();
-        write_raw(&volume, page_address(run, page), TextPage::of(b"cut").bytes()).await;
+        let extent = stored_inode(&volume, ino).await.xattr_overflow.unwrap();
+        write_raw(&volume, page_address(extent, page), TextPage::of(b"cut").bytes()).await;
 
         let findings = check(raw_disk(&volume), None).await.unwrap().findings;
         assert!(matches!(findings[..], [Finding::BadInode { ino: bad, .. }] if bad == ino));
