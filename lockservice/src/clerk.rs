@@ -5,17 +5,18 @@
 //! This file is the shell around the pure `machine`: the public calls, and the carrying out of
 //! effects. The tasks that talk to the service are in `tasks`.
 
-mod asked;
-mod claims;
+mod advisory;
+pub(crate) mod api;
+mod cancel;
 mod closing;
-mod estate;
 mod held;
-mod lanes;
 #[cfg(test)]
 mod lease_tests;
+mod links;
 pub mod machine;
 #[cfg(test)]
 mod machine_tests;
+mod recovery;
 mod sessions;
 mod tasks;
 
@@ -38,18 +39,20 @@ use tokio::sync::{Notify, oneshot, watch};
 use world::{Task, Time, World};
 
 use crate::{
-    advisory::{Claim, Claimed, Patience},
     bug::{self, Bug},
-    error::Error,
-    group::Shard,
-    locks::{Held, Holder, Locks, Pin, Recoverer},
-    message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
-    name::{Grant, Mode, Name, SessionId, Span},
+    clerk::api::{Holder, Locks, Pin, Recoverer},
+    protocol::{
+        advisory::{Claim, Claimed, Patience},
+        error::Error,
+        group::Shard,
+        message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
+        name::{Grant, Held, Mode, Name, SessionId, Span},
+        service::Service,
+    },
     registry::{Registry, Store},
-    service::Service,
 };
-use asked::Asked;
-use lanes::Lane;
+use cancel::Asked;
+use links::Lane;
 use machine::{Answer, Effect, Machine, PinId, Want};
 
 /// Who a clerk works for and how patient it is.

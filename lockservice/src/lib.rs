@@ -1,40 +1,46 @@
-//! The `lockservice` room: sessions, leases, read/write locks on spans of names, and the registry.
+//! The lock service: sessions, leases, reader/writer locks on ranges of names, advisory file
+//! locks, and the registry.
 //!
-//! It does not know what a name stands for, what a holder flushes or what a recoverer replays: no
-//! inode, no block, and nothing of `blockstore`.
+//! Lock names are opaque to this crate. A client supplies a [`Holder`], which flushes its state
+//! when a lock is revoked, and a [`Recoverer`], which fences a dead session and replays its journal.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `protocol` | Shared types, messages, gRPC transport and leader discovery; re-exported here |
+//! | [`registry`] | A ZooKeeper-style tree of versioned nodes, its client, and recipes |
+//! | [`table`] | The replicated state machine: sessions, grants, waiters and lock groups |
+//! | [`server`] | Leases, event streams and lock group moves, on a coordinator |
+//! | [`clerk`] | The client: caches grants, handles revocations and renews the lease |
+//! | [`testing`] | An in-process service for tests |
+//!
+//! Each module imports only from those listed before it.
 
-pub mod advisory;
 pub mod bug;
 pub mod clerk;
-mod convert;
-pub mod engine;
-mod error;
-mod group;
-pub mod local;
-mod locks;
-#[cfg(test)]
-mod manual;
-pub mod message;
-mod name;
-mod proto;
+mod compat;
+mod protocol;
 pub mod registry;
-pub mod remote;
-mod router;
-#[cfg(test)]
-mod scripts;
 pub mod server;
-pub mod service;
-pub mod shards;
 pub mod table;
+pub mod testing;
 
-pub use clerk::Clerk;
-pub use error::Error;
-pub use group::{LockGroup, MoveId, Shard};
-pub use locks::{Held, Holder, Locks, Pin, RecoverError, Recoverer};
-pub use name::{Grant, Mode, Name, SessionId, Span};
+pub use clerk::{
+    Clerk,
+    api::{Holder, Locks, Pin, RecoverError, Recoverer},
+};
+#[doc(hidden)]
+pub use compat::*;
+pub use protocol::{
+    advisory,
+    error::Error,
+    group::{LockGroup, MoveId, Shard},
+    message,
+    name::{Grant, Held, Mode, Name, SessionId, Span},
+    remote::{self, Remote, adapter},
+    router::{Member, Router},
+    service::{self, Service},
+    shards,
+};
 pub use registry::Registry;
-pub use remote::{Remote, adapter};
-pub use router::{Member, Router};
-pub use server::Server;
-pub use service::Service;
+pub use server::{Server, engine};
 pub use table::Table;

@@ -10,14 +10,9 @@
 //! reads is never older than what it read or wrote or was told before, also when it moves to
 //! another server; a watch tells of a change before any later call of the client answers with it.
 
+pub(crate) mod checkpoint;
 mod client;
-pub(crate) mod convert;
-mod message;
-mod path;
 pub mod recipes;
-mod remote;
-pub(crate) mod server;
-mod store;
 mod tree;
 mod watch;
 
@@ -25,12 +20,15 @@ mod watch;
 mod tests;
 
 pub use client::Registry;
-pub use message::{
-    Answers, Change, Changed, Done, Happened, Make, Node, Op, Question, Refusal, Revision, Scope,
-    Stat, Tidings, Watching, What,
-};
-pub use path::{BadPath, NodePath};
-pub use remote::adapter;
-pub use store::{Store, TidingsStream};
 pub use tree::Tree;
 pub use watch::Watch;
+
+pub use crate::protocol::{
+    message::registry::{
+        Answers, Change, Changed, Done, Happened, Make, Node, Op, Question, Refusal, Revision,
+        Scope, Stat, Tidings, Watching, What,
+    },
+    path::{BadPath, NodePath},
+    remote::registry::adapter,
+    store::{Store, TidingsStream},
+};

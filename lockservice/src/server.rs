@@ -2,12 +2,14 @@
 //! commands through the replicated table. It does not know how the table is replicated
 //! ([`Engine`]) nor what a lock protects.
 
+pub mod engine;
 mod groups;
 pub mod leases;
 mod marks;
 mod registry;
 #[cfg(test)]
 mod tests;
+mod watchers;
 
 use std::{
     collections::BTreeMap,
@@ -27,16 +29,17 @@ use world::{Task, Time, World};
 
 use crate::{
     bug::{self, Bug},
-    engine::Engine,
-    error::Error,
-    group::{LockGroup, MoveId, Shard},
-    message::{
-        Ask, Assignment, Client, Command, Estate, Event, GroupCommand, GroupReply, LoadRow,
-        LockRows, Opened, Part, Renewal, Reply, Seq, SessionRow,
+    protocol::{
+        error::Error,
+        group::{LockGroup, MoveId, Shard},
+        message::{
+            Ask, Assignment, Client, Command, Estate, Event, GroupCommand, GroupReply, LoadRow,
+            LockRows, Opened, Part, Renewal, Reply, Seq, SessionRow,
+        },
+        name::{Grant, Name, SessionId},
+        service::{Events, Service},
     },
-    name::{Grant, Name, SessionId},
-    registry::server::Watchers,
-    service::{Events, Service},
+    server::{engine::Engine, watchers::Watchers},
     table::Table,
 };
 pub use groups::Peers;

@@ -16,8 +16,8 @@ mod list;
 mod locks;
 mod pieces;
 mod queue;
+mod session_index;
 mod sessions;
-mod shares;
 mod slots;
 
 #[cfg(test)]
@@ -39,10 +39,11 @@ pub use locks::Mark;
 
 use crate::{
     bug::{self, Bug},
-    group::{LockGroup, MoveId, Shard},
-    locks::Held,
-    message::{Ask, Client, Command, Event, Reply, Seq, Ticket},
-    name::{Grant, SessionId, Span},
+    protocol::{
+        group::{LockGroup, MoveId, Shard},
+        message::{Ask, Client, Command, Event, Reply, Seq, Ticket},
+        name::{Grant, Held, SessionId, Span},
+    },
     registry::{Changed, Op, Tree},
 };
 use advisory::Advisory;

@@ -9,7 +9,7 @@ use std::{
 use world::Time;
 
 use super::{Shared, tasks};
-use crate::{
+use crate::protocol::{
     error::Error,
     name::{Name, Span},
 };

@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 
 use world::Time;
 
-use crate::{
-    locks::Held,
-    name::{Grant, Mode, Name, Span},
-};
+use crate::protocol::name::{Grant, Held, Mode, Name, Span};
 
 #[derive(Clone, Copy, Debug)]
 struct Part {
@@ -151,10 +148,7 @@ mod tests {
     use world::Time;
 
     use super::Holdings;
-    use crate::{
-        locks::Held,
-        name::{Grant, Mode, Name, Span},
-    };
+    use crate::protocol::name::{Grant, Held, Mode, Name, Span};
 
     proptest! {
         #[test]

@@ -6,14 +6,15 @@ use async_trait::async_trait;
 use world::{Time, World};
 
 use super::{Clerk, Config, Nothing, usable};
-use crate::manual::Manual;
 use crate::{
     Error, Grant, Locks, Mode, Name, Server, Service, SessionId, Span,
-    engine::Direct,
-    message::{Ask, Client, Kind, LockRows, Opened, Renewal, Seq, SessionRow},
+    protocol::{
+        message::{Ask, Client, Kind, LockRows, Opened, Renewal, Seq, SessionRow},
+        service::Events,
+    },
     registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
-    server,
-    service::Events,
+    server::{self, engine::Direct},
+    testing::clock::Manual,
 };
 
 const LEASE: Duration = Duration::from_secs(30);

@@ -5,8 +5,8 @@
 //! Asks leave in numbered batches, one batch at a time, so that a release and the acquire behind
 //! it can never change places and a repeated batch is recognized.
 
-mod claims;
-mod lanes;
+mod advisory;
+mod shards;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,17 +14,18 @@ use world::Time;
 
 use super::held::Holdings;
 use crate::{
-    advisory::Claimed,
     bug::{self, Bug},
-    error::Error,
-    group::{self, LockGroup, Shard},
-    locks::Held,
-    message::{Acquire, Ask, Event, Seq, Ticket},
-    name::{Grant, Mode, Name, SessionId, Span},
+    protocol::{
+        advisory::Claimed,
+        error::Error,
+        group::{self, LockGroup, Shard},
+        message::{Acquire, Ask, Event, Seq, Ticket},
+        name::{Grant, Held, Mode, Name, SessionId, Span},
+    },
 };
 
-use claims::Claims;
-use lanes::{Atlas, Lane, Told};
+use advisory::Claims;
+use shards::{Atlas, Lane, Told};
 
 /// Names a pin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

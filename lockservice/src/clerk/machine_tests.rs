@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use super::machine::{Answer, Effect, Machine, PinId, RevocationId, Want};
 use crate::{
     Error, Grant, Held, LockGroup, Mode, Name, SessionId, Shard, Span, Table,
-    message::{
+    protocol::message::{
         Ask, Client, Command, Event, GroupCommand, GroupReply, GroupRow, Kind, Part, Reply, Seq,
         Ticket,
     },

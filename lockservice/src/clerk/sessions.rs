@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::Shared;
-use crate::{error::Error, message::SessionRow, name::Name, shards};
+use crate::protocol::{error::Error, message::SessionRow, name::Name, shards};
 
 impl Shared {
     /// See [`crate::Locks::sessions_without`].

@@ -9,13 +9,14 @@ use std::{
 use futures_util::StreamExt;
 use world::{Time, World};
 
-use super::{Attached, Lane, Shared, estate, machine::RevocationId, usable};
+use super::{Attached, Lane, Shared, machine::RevocationId, recovery, usable};
 use crate::{
     bug::{self, Bug},
-    error::Error,
-    locks::Held,
-    name::{Mode, SessionId, Span},
-    service::Service,
+    protocol::{
+        error::Error,
+        name::{Held, Mode, SessionId, Span},
+        service::Service,
+    },
     table::Table,
 };
 
@@ -189,7 +190,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
         return;
     };
     let again = (shared.lease / 20).max(BACK_OFF);
-    let Some((held, seen)) = estate::of(&shared, dead, held).await else { return };
+    let Some((held, seen)) = recovery::of(&shared, dead, held).await else { return };
     loop {
         if bug::is_enabled(Bug::RecoveredEarly) {
             break;

@@ -17,9 +17,11 @@ use world::World;
 use super::Clerk;
 use crate::{
     Error, Held, Holder, Locks, Mode, Name, RecoverError, Recoverer, SessionId, Span,
-    advisory::{Claim, Claimant, Claimed, Patience, Stretch},
-    local::LocalLocks,
-    service::Service as _,
+    protocol::{
+        advisory::{Claim, Claimant, Claimed, Patience, Stretch},
+        service::Service as _,
+    },
+    testing::LocalLocks,
 };
 
 const SOON: Duration = Duration::from_secs(5);

@@ -11,13 +11,19 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use world::{Time, World};
 
-use super::{
-    message::{Done, Make, Node, Op, Question, Refusal, Revision, Scope, Stat, Watching, What},
+use super::watch::Watch;
+use crate::protocol::{
+    error::Error,
+    message::{
+        Seq,
+        registry::{
+            Done, Make, Node, Op, Question, Refusal, Revision, Scope, Stat, Watching, What,
+        },
+    },
+    name::SessionId,
     path::NodePath,
     store::{MOST_ASKED, Store},
-    watch::Watch,
 };
-use crate::{error::Error, message::Seq, name::SessionId};
 
 /// Calls that may wait to be sent.
 const QUEUE: usize = 4096;

@@ -9,9 +9,9 @@ mod barrier;
 mod config;
 mod counter;
 mod election;
-mod line;
 mod members;
 mod mutex;
+mod queue;
 mod read_write;
 
 #[cfg(test)]
@@ -21,7 +21,7 @@ pub use barrier::DoubleBarrier;
 pub use config::Configuration;
 pub use counter::Counter;
 pub use election::{Candidate, Election};
-pub use line::Place;
 pub use members::Members;
 pub use mutex::Mutex;
+pub use queue::Place;
 pub use read_write::ReadWriteLock;

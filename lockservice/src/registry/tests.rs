@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     Clerk, Error, Locks, SessionId, Table,
-    local::LocalLocks,
-    message::{Client, Command, Kind, Reply, Seq},
+    protocol::message::{Client, Command, Kind, Reply, Seq},
+    testing::LocalLocks,
 };
 
 const ONE: SessionId = SessionId(1);

@@ -9,11 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{
-    message::{Change, Done, Happened, Make, Node, Op, Question, Refusal, Revision, Stat, What},
+use crate::protocol::{
+    message::registry::{
+        Change, Done, Happened, MAX_NODE_DATA_LEN, Make, Node, Op, Question, Refusal, Revision,
+        Stat, What,
+    },
+    name::SessionId,
     path::NodePath,
 };
-use crate::name::SessionId;
 
 /// One node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -59,7 +62,7 @@ fn checked(version: Option<u64>, found: u64) -> Result<(), Refusal> {
 
 impl Tree {
     /// The most bytes of one node's data.
-    pub const MOST_DATA: usize = 256 << 10;
+    pub const MOST_DATA: usize = MAX_NODE_DATA_LEN;
     /// The most nodes.
     pub const MOST_NODES: usize = 1_000_000;
     /// The most bytes of all paths and data.

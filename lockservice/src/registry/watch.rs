@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::{Task, Time};
 
-use super::{
-    client::{BACK_OFF, Core},
-    message::{Change, Happened, Revision, Scope, Tidings},
+use super::client::{BACK_OFF, Core};
+use crate::protocol::{
+    error::Error,
+    message::registry::{Change, Happened, Revision, Scope, Tidings},
     path::NodePath,
     store::{Store, TidingsStream},
 };
-use crate::error::Error;
 
 /// How many changes wait to be taken before they are summed up as one [`Happened::Resumed`].
 const MOST_WAITING: usize = 1024;

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, future::join_all};
 use world::{Task, Time, World};
 
 use super::{Inner, Server};
-use crate::{
+use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{Ask, Command, GroupCommand, GroupReply, GroupRow, LoadRow, News, Part},

@@ -8,8 +8,10 @@ use world::Time;
 
 use crate::{
     bug::{self, Bug},
-    message::{Renewal, SessionRow},
-    name::SessionId,
+    protocol::{
+        message::{Renewal, SessionRow},
+        name::SessionId,
+    },
 };
 
 /// When to expire a session again whose expiry did not take effect.
@@ -112,7 +114,7 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use super::Leases;
-    use crate::{message::Renewal, name::SessionId};
+    use crate::protocol::{message::Renewal, name::SessionId};
     use std::time::Duration;
     use world::Time;
 

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use world::Time;
 
-use crate::{name::Grant, table::Mark};
+use crate::{protocol::name::Grant, table::Mark};
 
 /// Marks by time; the older they are, the fewer are kept.
 #[derive(Default)]
@@ -62,7 +62,7 @@ mod tests {
     use world::Time;
 
     use super::{MOST, Marks};
-    use crate::{name::Grant, table::Mark};
+    use crate::{protocol::name::Grant, table::Mark};
 
     fn second(number: u64) -> Time {
         Time(number * 1_000_000_000)

@@ -7,9 +7,11 @@ use world::Time;
 
 use super::Server;
 use crate::{
-    error::Error,
-    message::{Command, Reply, Seq},
-    name::SessionId,
+    protocol::{
+        error::Error,
+        message::{Command, Reply, Seq},
+        name::SessionId,
+    },
     registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
 };
 

@@ -8,13 +8,15 @@ use world::{Clock, Time, World};
 use super::{Config, Server};
 use crate::{
     Error, Mode, Name, Service, SessionId, Span,
-    engine::Direct,
-    manual::Manual,
-    message::{Acquire, Ask, Client, Event, Kind, Renewal, Seq, Ticket},
-    service::Events,
+    protocol::{
+        message::{Acquire, Ask, Client, Event, Kind, Renewal, Seq, Ticket},
+        service::Events,
+    },
+    server::engine::Direct,
+    testing::clock::Manual,
 };
 
-mod meeting;
+mod announce;
 
 const LEASE: Duration = Duration::from_secs(30);
 

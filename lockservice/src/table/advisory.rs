@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Table;
-use crate::{
+use crate::protocol::{
     advisory::{Claim, ClaimRow, Claimant, Claimed, Holdings, InTheWay, Patience},
     message::{Event, Ticket},
     name::SessionId,

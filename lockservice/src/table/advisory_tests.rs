@@ -8,9 +8,11 @@ use proptest::prelude::*;
 use super::Table;
 use crate::{
     SessionId,
-    advisory::{Claim, Claimant, Claimed, Patience, Stretch},
-    message::{Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
-    name::Mode,
+    protocol::{
+        advisory::{Claim, Claimant, Claimed, Patience, Stretch},
+        message::{Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
+        name::Mode,
+    },
 };
 
 const BYTES: u64 = 10;

@@ -14,19 +14,21 @@ use super::{
     queue::Waiter,
     slots::{Slot, Standing},
 };
-use crate::{
+use crate::protocol::{
     advisory::Patience,
     convert::{
         claim_of, claim_to, client_of,
         groups::{assignment_of, at_of, at_to, waiter_of, waiter_to},
-        id_of, option_of, owner_of, owner_to, span_of,
+        id_of, option_of, owner_of, owner_to,
+        registry::changed_of,
+        span_of,
     },
     group::{LockGroup, Shard},
     message::{GroupRow, Seq, Ticket},
     name::{Grant, Mode, Name, SessionId},
     proto,
-    registry::convert::{changed_of, tree_of},
 };
+use crate::registry::checkpoint::tree_of;
 
 /// The bytes are no checkpoint of this format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -134,7 +136,7 @@ impl Table {
             ..Self::default()
         };
         table.queue.set_next(saved.next_waiter);
-        let odd = |e: crate::convert::Odd| Damaged(e.to_string());
+        let odd = |e: crate::protocol::convert::Odd| Damaged(e.to_string());
         for row in saved.sessions {
             let state = match (row.live, row.recoverer) {
                 _ if row.over => State::Over,
@@ -189,7 +191,7 @@ impl Table {
     fn load_groups(
         &mut self,
         (shard, slots, directory): (u32, Vec<proto::Slot>, Option<proto::Assignment>),
-    ) -> Result<(), crate::convert::Odd> {
+    ) -> Result<(), crate::protocol::convert::Odd> {
         self.slots.shard = Shard(shard);
         for slot in slots {
             let (group, slot) = slot_of(slot)?;
@@ -211,7 +213,7 @@ impl Table {
         &mut self,
         (claims, waits, next): (Vec<proto::ClaimRow>, Vec<proto::ClaimWait>, u64),
     ) -> Result<(), Damaged> {
-        let odd = |e: crate::convert::Odd| Damaged(e.to_string());
+        let odd = |e: crate::protocol::convert::Odd| Damaged(e.to_string());
         for row in claims {
             let (_, claim, _) = claim_of(option_of(row.claim).map_err(odd)?).map_err(odd)?;
             if !self.advisory.restore(id_of(row.session).map_err(odd)?, claim) {
@@ -250,7 +252,7 @@ fn slot_to(group: LockGroup, slot: &Slot) -> proto::Slot {
     saved
 }
 
-fn slot_of(saved: proto::Slot) -> Result<(LockGroup, Slot), crate::convert::Odd> {
+fn slot_of(saved: proto::Slot) -> Result<(LockGroup, Slot), crate::protocol::convert::Odd> {
     use proto::SlotStanding as P;
     let standing = saved.standing();
     let (group, by) = at_of(saved.group)?;

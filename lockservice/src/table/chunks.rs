@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::pieces::Hold;
-use crate::name::Name;
+use crate::protocol::name::Name;
 
 /// Names that are held alike.
 #[derive(Clone, Debug)]

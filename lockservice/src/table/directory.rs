@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
+use crate::protocol::{
     group::{LockGroup, MoveId, Shard},
     message::{Assignment, GroupReply, GroupRow},
 };

@@ -14,13 +14,14 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    group::{LockGroup, MoveId, Shard},
-    locks::Held,
-    message::{
-        Assignment, Client, Estate, Event, GroupCommand, GroupReply, Kind, LoadRow, News, Part,
-        Seq, Ticket, View,
+    protocol::{
+        group::{LockGroup, MoveId, Shard},
+        message::{
+            Assignment, Client, Estate, Event, GroupCommand, GroupReply, Kind, LoadRow, News, Part,
+            Seq, Ticket, View,
+        },
+        name::{Grant, Held, Name, SessionId, Span},
     },
-    name::{Grant, Name, SessionId, Span},
 };
 
 /// The name behind all names.

@@ -1,7 +1,7 @@
 //! What people see of the table.
 
 use super::{State, Table, pieces::Hold};
-use crate::{
+use crate::protocol::{
     message::{LockRow, LockRows, SessionRow, WaiterRow},
     name::Grant,
 };

@@ -17,9 +17,10 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    locks::Held,
-    message::{Acquire, Ask, Event, Owner, Ticket},
-    name::{Grant, Mode, Name, SessionId, Span},
+    protocol::{
+        message::{Acquire, Ask, Event, Owner, Ticket},
+        name::{Grant, Held, Mode, Name, SessionId, Span},
+    },
 };
 
 fn conflict(one: Mode, other: Mode) -> bool {

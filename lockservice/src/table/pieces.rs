@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 
 use super::{
     chunks::{Chunks, Piece},
-    shares::Shares,
+    session_index::Shares,
 };
 use crate::{
     bug::{self, Bug},
-    group::is_border,
-    locks::Held,
-    message::Owner,
-    name::{Grant, Mode, Name, SessionId, Span},
+    protocol::{
+        group::is_border,
+        message::Owner,
+        name::{Grant, Held, Mode, Name, SessionId, Span},
+    },
 };
 
 /// Who owns a piece.

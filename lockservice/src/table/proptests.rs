@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{Table, pieces::Pieces};
 use crate::{
     Grant, Held, Mode, Name, SessionId, Span,
-    message::{Acquire, Ask, Client, Command, Event, Kind, Owner, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Ask, Client, Command, Event, Kind, Owner, Reply, Seq, Ticket},
 };
 
 const NAMES: u64 = 12;

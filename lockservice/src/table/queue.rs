@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
+use crate::protocol::{
     message::{Acquire, Ticket},
     name::{Mode, Name, SessionId, Span},
 };
@@ -183,7 +183,7 @@ mod tests {
     use super::{Queue, Waiter, class};
     use crate::{
         Mode, Name, SessionId, Span,
-        message::{Acquire, Ticket},
+        protocol::message::{Acquire, Ticket},
     };
 
     fn span(start: u64, end: u64) -> Span {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Table;
 use crate::{
     Held, Mode, Name, SessionId, Span,
-    message::{Acquire, Ask, Client, Command, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Ask, Client, Command, Kind, Reply, Seq, Ticket},
 };
 
 struct Bench {

@@ -7,8 +7,10 @@
 use super::{Session, State, Table};
 use crate::{
     bug::{self, Bug},
-    message::{Client, Event, Reply},
-    name::{Grant, SessionId, Span},
+    protocol::{
+        message::{Client, Event, Reply},
+        name::{Grant, SessionId, Span},
+    },
 };
 
 impl Table {

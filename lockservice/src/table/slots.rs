@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::queue::Waiter;
-use crate::{
+use crate::protocol::{
     group::{self, LockGroup, MoveId, Shard},
     message::Ask,
     name::{Name, Span},

@@ -3,7 +3,7 @@
 use super::Table;
 use crate::{
     Grant, Held, Mode, Name, SessionId, Span,
-    message::{Acquire, Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
 };
 use Mode::{Exclusive, Shared};
 

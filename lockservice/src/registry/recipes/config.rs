@@ -4,7 +4,7 @@ use bytes::Bytes;
 use world::Time;
 
 use crate::{
-    error::Error,
+    protocol::error::Error,
     registry::{Make, NodePath, Refusal, Registry, Scope},
 };
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use world::Time;
 
 use crate::{
-    error::Error,
+    protocol::error::Error,
     registry::{Make, NodePath, Refusal, Registry},
 };
 

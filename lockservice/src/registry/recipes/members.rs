@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    error::Error,
+    protocol::error::Error,
     registry::{Make, NodePath, Refusal, Registry, Scope, Watch},
 };
 

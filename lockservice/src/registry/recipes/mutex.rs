@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use world::Time;
 
-use super::line::Place;
+use super::queue::Place;
 use crate::{
-    error::Error,
+    protocol::error::Error,
     registry::{NodePath, Registry},
 };
 

@@ -10,8 +10,8 @@ use world::{Time, World};
 use super::{Configuration, Counter, DoubleBarrier, Election, Members, Mutex, ReadWriteLock};
 use crate::{
     Clerk, Error, Locks,
-    local::LocalLocks,
     registry::{Happened, NodePath, Registry},
+    testing::LocalLocks,
 };
 
 struct Bench {

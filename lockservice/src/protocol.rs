@@ -1,0 +1,23 @@
+//! The types, messages and transports that clerks and servers share.
+//!
+//! Each group depends only on those before it:
+//!
+//! 1. `name`, `group`, `path`, `advisory`: value types.
+//! 2. `message`, `error`: requests, events, log commands and errors.
+//! 3. `store`, `service`: the traits of the registry and of the lock service.
+//! 4. `proto`, `convert`: generated protobuf code and validating conversions.
+//! 5. `remote`, `router`, `shards`: gRPC, leader discovery and listings across shards.
+
+pub mod advisory;
+pub(crate) mod convert;
+pub(crate) mod error;
+pub(crate) mod group;
+pub mod message;
+pub(crate) mod name;
+pub(crate) mod path;
+pub(crate) mod proto;
+pub mod remote;
+pub(crate) mod router;
+pub mod service;
+pub mod shards;
+pub(crate) mod store;

@@ -1,0 +1,45 @@
+//! Converts the registry tree to and from its part of a lock table checkpoint.
+
+use super::tree::{Row, Tree};
+use crate::protocol::{
+    convert::{
+        Odd, Read,
+        registry::{path_of, stat_of, stat_to},
+    },
+    message::registry::{Revision, Stat},
+    path::NodePath,
+    proto,
+};
+
+impl From<&Tree> for proto::TreeState {
+    fn from(tree: &Tree) -> Self {
+        let row = |(path, row): (&NodePath, &Row)| proto::NodeRow {
+            path: path.to_string(),
+            data: row.data.to_vec(),
+            stat: Some(stat_to(&row.stat)),
+            next: row.next,
+        };
+        Self { revision: tree.revision.0, rows: tree.rows.iter().map(row).collect() }
+    }
+}
+
+/// The tree of a checkpoint.
+pub(crate) fn tree_of(state: proto::TreeState) -> Read<Tree> {
+    let mut tree = Tree::default();
+    tree.revision = Revision(state.revision);
+    for row in state.rows {
+        let (path, stat) = (path_of(row.path)?, stat_of(row.stat)?);
+        let row = Row { data: row.data.into(), stat, next: row.next, ..Row::default() };
+        // In order of paths a parent comes before its children.
+        let Some(parent) = path.parent() else {
+            tree.rows.insert(path, Row { stat: Stat { children: 0, ..row.stat }, ..row });
+            continue;
+        };
+        if !tree.rows.contains_key(&parent) || tree.rows.contains_key(&path) {
+            return Err(Odd("a node without a parent, or twice"));
+        }
+        let row = Row { stat: Stat { children: 0, ..row.stat }, ..row };
+        tree.put_in(&path, row);
+    }
+    Ok(tree)
+}
