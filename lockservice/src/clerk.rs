@@ -42,7 +42,7 @@ use crate::{
     bug::{self, Bug},
     clerk::api::{Holder, Locks, Pin, Recoverer},
     protocol::{
-        advisory::{Claim, Claimed, Patience},
+        advisory::{LockRequest, LockOutcome, WaitMode},
         error::Error,
         group::Shard,
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
@@ -53,7 +53,10 @@ use crate::{
 };
 use cancel::Asked;
 use links::Lane;
-use machine::{Answer, Effect, Machine, PinId, Want};
+use machine::{Completion, Effect, Machine, PinId, AcquireStatus};
+
+#[doc(hidden)]
+pub use crate::compat::clerk::*;
 
 /// Who a clerk works for and how patient it is.
 #[derive(Clone, Debug)]
@@ -80,7 +83,7 @@ const MARGIN: u32 = 10;
 
 /// What a renewal that was sent at a time is good for, by the client's clock.
 #[must_use]
-pub fn usable(lease: Duration) -> Duration {
+pub fn usable_lease(lease: Duration) -> Duration {
     lease - lease / DRIFT - lease / MARGIN
 }
 
@@ -115,7 +118,7 @@ struct Shared {
 struct State {
     machine: Machine,
     answers: BTreeMap<Ticket, oneshot::Sender<Told>>,
-    claims: BTreeMap<Ticket, oneshot::Sender<Result<Claimed, Error>>>,
+    claims: BTreeMap<Ticket, oneshot::Sender<Result<LockOutcome, Error>>>,
     recovering: BTreeSet<SessionId>,
 }
 
@@ -135,10 +138,10 @@ struct Attached {
 }
 
 /// A holder that keeps nothing under its locks: for tools.
-pub struct Nothing;
+pub struct NoopHolder;
 
 #[async_trait]
-impl Holder for Nothing {
+impl Holder for NoopHolder {
     async fn revoke(&self, _: Span, _: Option<Mode>) {}
     fn expired(&self) {}
 }
@@ -154,7 +157,7 @@ impl Clerk {
         config: Config,
     ) -> Result<Arc<Self>, Error> {
         let same = Arc::clone(&service);
-        Self::open_apart(world, service, config, move |_| same).await
+        Self::open_with_renewal_service(world, service, config, move |_| same).await
     }
 
     /// As [`Clerk::open`]. The lease is renewed on a thread of its own; `apart` makes the service
@@ -163,7 +166,7 @@ impl Clerk {
     ///
     /// # Errors
     /// As [`Clerk::open`].
-    pub async fn open_apart(
+    pub async fn open_with_renewal_service(
         world: World,
         service: Arc<dyn Service>,
         config: Config,
@@ -203,7 +206,7 @@ impl Clerk {
         patience: Duration,
         apart: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Arc<Self> {
-        let valid_until = sent + usable(opened.lease);
+        let valid_until = sent + usable_lease(opened.lease);
         let shared = Arc::new(Shared {
             world,
             service,
@@ -240,7 +243,7 @@ impl Clerk {
         let able = recoverer.is_some();
         self.shared.attached.send_replace(Some(Attached { holder, recoverer }));
         if able {
-            let effects = self.shared.state.lock().machine.able();
+            let effects = self.shared.state.lock().machine.enable_recovery();
             self.shared.run(effects);
         }
     }
@@ -260,7 +263,7 @@ impl Clerk {
     /// From now on gives back what of `within` was not used for `idle` ([`Locks::held`] and the
     /// acquires are uses); and, when the session holds nearly as much as one may, what of it was
     /// not used for longest. Only for locks that are asked for before every use.
-    pub fn give_back_after(&self, idle: Duration, within: Span) {
+    pub fn release_idle_locks(&self, idle: Duration, within: Span) {
         let task = tasks::tidy(Arc::clone(&self.shared), idle, within);
         let task = self.shared.world.spawn("lock-tidy", task);
         if let Some(before) = self.tidying.lock().replace(task) {
@@ -352,13 +355,13 @@ impl Shared {
         }
     }
 
-    fn answer(self: &Arc<Self>, ticket: Ticket, answer: Answer) {
+    fn answer(self: &Arc<Self>, ticket: Ticket, answer: Completion) {
         let told = match answer {
-            Answer::Granted(pin, held) => Told::Granted(self.pinned(pin, held)),
-            Answer::Refused => Told::Refused,
-            Answer::Full => Told::Full,
-            Answer::Hinted => Told::Hinted,
-            Answer::Over(error) => Told::Over(error),
+            Completion::Granted(pin, held) => Told::Granted(self.pinned(pin, held)),
+            Completion::Refused => Told::Refused,
+            Completion::Full => Told::Full,
+            Completion::Hinted => Told::Hinted,
+            Completion::Over(error) => Told::Over(error),
         };
         let sender = self.state.lock().answers.remove(&ticket);
         if let Some(sender) = sender {
@@ -397,7 +400,7 @@ impl Shared {
 
     /// What the next renewal says.
     fn renewal(&self) -> Renewal {
-        let flushing = self.state.lock().machine.flushing();
+        let flushing = self.state.lock().machine.pending_revocations();
         let report = self.report.lock().clone();
         Renewal { report, flushing: u32::try_from(flushing).unwrap_or(u32::MAX) }
     }
@@ -430,28 +433,28 @@ impl Shared {
             let (want, effects) = {
                 let mut state = self.state.lock();
                 state.machine.now = self.world.clock.now();
-                let (want, effects) = state.machine.want(ask, wait);
-                if let Want::Asked(ticket) = want {
+                let (want, effects) = state.machine.acquire(ask, wait);
+                if let AcquireStatus::Asked(ticket) = want {
                     state.answers.insert(ticket, sender);
                 }
                 (want, effects)
             };
             self.run(effects);
             match want {
-                Want::Have(pin, held) if self.valid() => return Ok(Some(self.pinned(pin, held))),
-                Want::Have(pin, held) => {
+                AcquireStatus::Have(pin, held) if self.valid() => return Ok(Some(self.pinned(pin, held))),
+                AcquireStatus::Have(pin, held) => {
                     drop(self.pinned(pin, held));
                     return Err(Error::Expired);
                 }
-                Want::Over(error) => return Err(error),
-                Want::Straddles => return Err(Error::Straddles),
-                Want::Revoking if !wait => return Ok(None),
-                Want::Revoking | Want::Asking => {
+                AcquireStatus::Over(error) => return Err(error),
+                AcquireStatus::Straddles => return Err(Error::Straddles),
+                AcquireStatus::Revoking if !wait => return Ok(None),
+                AcquireStatus::Revoking | AcquireStatus::Asking => {
                     if self.world.until(deadline, changed).await.is_err() {
                         return Err(Error::Deadline);
                     }
                 }
-                Want::Asked(ticket) => {
+                AcquireStatus::Asked(ticket) => {
                     let asked = Asked { shared: self, ticket, take_back: State::cancel };
                     let answer = self.answered(receiver, deadline).await;
                     drop(asked);
@@ -480,7 +483,7 @@ impl Shared {
                 if let Some(error) = &state.machine.over {
                     return Err(error.clone());
                 }
-                if !state.machine.giving_up(span) {
+                if !state.machine.is_revoking(span) {
                     return Ok(());
                 }
             }
@@ -564,10 +567,10 @@ impl Locks for Clerk {
 
     async fn claim(
         &self,
-        claim: Claim,
-        patience: Patience,
+        claim: LockRequest,
+        patience: WaitMode,
         back: BoxFuture<'_, ()>,
-    ) -> Result<Claimed, Error> {
+    ) -> Result<LockOutcome, Error> {
         self.shared.claim(claim, patience, back).await
     }
 

@@ -25,10 +25,13 @@ pub use watch::Watch;
 
 pub use crate::protocol::{
     message::registry::{
-        Answers, Change, Changed, Done, Happened, Make, Node, Op, Question, Refusal, Revision,
-        Scope, Stat, Tidings, Watching, What,
+        QueryResults, Change, OpResults, OpOutput, ChangeKind, CreateOptions, Node, Op, Query, NodeError, Revision,
+        Scope, Stat, WatchBatch, WatchSpec, QueryKind,
     },
     path::{BadPath, NodePath},
     remote::registry::adapter,
-    store::{Store, TidingsStream},
+    store::{Store, WatchBatches},
 };
+
+#[doc(hidden)]
+pub use crate::compat::registry::*;

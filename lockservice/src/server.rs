@@ -33,8 +33,8 @@ use crate::{
         error::Error,
         group::{LockGroup, MoveId, Shard},
         message::{
-            Ask, Assignment, Client, Command, Estate, Event, GroupCommand, GroupReply, LoadRow,
-            LockRows, Opened, Part, Renewal, Reply, Seq, SessionRow,
+            LockOp, Assignment, Client, Command, LocksToRecover, Event, GroupCommand, GroupReply, LoadRow,
+            LockRows, Opened, GroupPart, Renewal, Reply, Seq, SessionRow,
         },
         name::{Grant, Name, SessionId},
         service::{Events, Service},
@@ -58,7 +58,7 @@ impl Config {
     /// the data path's deadline and than a clerk waits for a lock while it has another pinned.
     /// Whoever takes longer is fenced.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn revocation_timeout(&self) -> Duration {
         self.lease * 4 + Duration::from_secs(60)
     }
 }
@@ -183,7 +183,7 @@ impl Server {
         }
         let mut living = Vec::new();
         self.look(|table| {
-            living = table.living().collect();
+            living = table.live_sessions().collect();
             inner.marks.push(now, table.mark());
         });
         self.press(&mut inner, now);
@@ -213,27 +213,27 @@ impl Server {
         inner.pressed = Some(now);
         let since = |marks: &Marks, age: Duration| {
             let mark = marks.at(now - age)?;
-            Some(self.look(|table| table.unanswered(mark, MOST_PRESSED)))
+            Some(self.look(|table| table.unresponsive_holders(mark, MOST_PRESSED)))
         };
         let slow = since(&inner.marks, lease).unwrap_or_default();
         inner.told.retain(|session, _| slow.contains(session));
         if slow.is_empty() {
             return;
         }
-        for session in since(&inner.marks, self.config.patience()).unwrap_or_default() {
+        for session in since(&inner.marks, self.config.revocation_timeout()).unwrap_or_default() {
             tracing::error!(session = session.0, "a revocation was not answered; it is fenced");
             self.fence(inner, session, true, now);
         }
         for session in slow {
             match inner.told.get(&session).copied() {
-                _ if self.shard == Shard::HOME && !inner.leases.deaf(session, now - lease / 2) => {
+                _ if self.shard == Shard::HOME && !inner.leases.reports_no_revocation(session, now - lease / 2) => {
                     inner.told.remove(&session);
                 }
                 None => {
                     tracing::warn!(session = session.0, "a revocation was not heard; told again");
                     inner.told.insert(session, now);
                     inner.streams.remove(&session);
-                    self.look(|table| table.deafen(session));
+                    self.look(|table| table.unlisten(session));
                 }
                 Some(told) if now.since(told) > lease => {
                     tracing::error!(session = session.0, "it hears no revocation; it is fenced");
@@ -248,7 +248,7 @@ impl Server {
         let streams = std::mem::take(&mut inner.streams);
         self.engine.look(&mut |table| {
             for session in streams.keys() {
-                table.deafen(*session);
+                table.unlisten(*session);
             }
         });
     }
@@ -273,7 +273,7 @@ impl Server {
             let sent = inner.streams.get(&session).is_some_and(|s| s.try_send(group).is_ok());
             if over || !sent {
                 inner.streams.remove(&session);
-                self.engine.look(&mut |table| table.deafen(session));
+                self.engine.look(&mut |table| table.unlisten(session));
             }
         }
     }
@@ -317,7 +317,7 @@ impl Service for Server {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
         self.count(asks)?;
@@ -335,7 +335,7 @@ impl Service for Server {
         }
         self.pump(&mut inner);
         // In one look: a shard that met the session between two would take it for one that has ended.
-        let (first, unmet) = self.look(|table| (table.listen(session), table.is_unmet(session)));
+        let (first, unmet) = self.look(|table| (table.listen(session), table.is_unannounced(session)));
         if first.contains(&Event::Ended) {
             return Err(if unmet { Error::Unmet } else { Error::Expired });
         }
@@ -363,7 +363,7 @@ impl Service for Server {
         if inner.term.is_none() || inner.term != self.engine.leading() {
             return Err(Error::NotLeader { leader: None });
         }
-        if !self.look(|table| table.lives(session)) {
+        if !self.look(|table| table.is_live(session)) {
             return Err(Error::Expired);
         }
         let now = self.world.clock.now();
@@ -415,7 +415,7 @@ impl Service for Server {
         // Whoever does not answer in time is shown with its old numbers.
         let _ = self.world.until(deadline.min(began + FRESH), fresh).await;
         let mut rows = self.look(|table| table.list_sessions());
-        self.inner.lock().leases.show(&mut rows, self.world.clock.now());
+        self.inner.lock().leases.fill_rows(&mut rows, self.world.clock.now());
         Ok(rows)
     }
 
@@ -443,9 +443,9 @@ impl Service for Server {
         Ok(self.loads())
     }
 
-    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<Estate, Error> {
+    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         self.engine.barrier(deadline).await?;
-        self.look(|table| table.estate(dead)).ok_or(Error::Unmet)
+        self.look(|table| table.locks_to_recover(dead)).ok_or(Error::Unmet)
     }
 
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
@@ -461,7 +461,7 @@ impl Service for Server {
         by: MoveId,
         from: Name,
         deadline: Time,
-    ) -> Result<Part, Error> {
+    ) -> Result<GroupPart, Error> {
         self.engine.barrier(deadline).await?;
         let part = self.look(|table| table.export(group, by, from, groups::MOST_PIECES));
         part.ok_or_else(|| Error::Protocol(format!("{group:?} is not frozen for {by:?} here")))
@@ -473,8 +473,8 @@ impl Service for Server {
             return Err(Error::NotLeader { leader: None });
         }
         let now = self.world.clock.now();
-        if hopeless || inner.leases.deaf(session, now - self.config.lease / 2) {
-            inner.leases.doom(session, now);
+        if hopeless || inner.leases.reports_no_revocation(session, now - self.config.lease / 2) {
+            inner.leases.stop_renewing(session, now);
         }
         Ok(())
     }

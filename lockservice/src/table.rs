@@ -33,24 +33,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-pub use check::Broken;
-pub use checkpoint::Damaged;
+pub use check::InvariantViolation;
+pub use checkpoint::CorruptCheckpoint;
 pub use locks::Mark;
 
 use crate::{
     bug::{self, Bug},
     protocol::{
         group::{LockGroup, MoveId, Shard},
-        message::{Ask, Client, Command, Event, Reply, Seq, Ticket},
+        message::{LockOp, Client, Command, Event, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
     },
-    registry::{Changed, Op, Tree},
+    registry::{OpResults, Op, Tree},
 };
 use advisory::Advisory;
 use directory::Directory;
 use pieces::Pieces;
 use queue::Queue;
 use slots::Slots;
+
+#[doc(hidden)]
+pub use crate::compat::table::*;
 
 /// The locks and the waiters of one shard; at home also the sessions, the registry and the assignment
 /// of lock groups.
@@ -82,7 +85,7 @@ struct Session {
     state: State,
     /// The last batch of changes of the registry, and what it answered.
     tree_seq: Seq,
-    tree_last: Option<Changed>,
+    tree_last: Option<OpResults>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,9 +102,9 @@ enum State {
 impl Table {
     /// The most spans that one session may hold; beyond it, asks are answered [`Event::Full`]. It
     /// bounds what a snapshot of a session takes, too.
-    pub const MOST_SPANS: u64 = 1 << 20;
+    pub const MAX_SPANS_PER_SESSION: u64 = 1 << 20;
     /// The most acquires of one session that may wait.
-    pub const MOST_WAITS: usize = 1 << 14;
+    pub const MAX_WAITERS_PER_SESSION: usize = 1 << 14;
 
     /// An empty table.
     #[must_use]
@@ -128,7 +131,7 @@ impl Table {
 
     /// Another number whenever sessions, or the assignment of groups, may have changed.
     #[must_use]
-    pub fn stirred(&self) -> u64 {
+    pub fn control_version(&self) -> u64 {
         self.stirred
     }
 
@@ -173,7 +176,7 @@ impl Table {
     }
 
     /// Ends what [`Table::listen`] began.
-    pub fn deafen(&mut self, session: SessionId) {
+    pub fn unlisten(&mut self, session: SessionId) {
         self.listeners.remove(&session);
         self.outbox.retain(|(to, _)| *to != session);
     }
@@ -184,7 +187,7 @@ impl Table {
     }
 
     /// The sessions that live.
-    pub fn living(&self) -> impl Iterator<Item = SessionId> {
+    pub fn live_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions
             .iter()
             .filter(|(_, session)| session.state == State::Live)
@@ -199,7 +202,7 @@ impl Table {
 
     /// Whether `session` lives.
     #[must_use]
-    pub fn lives(&self, session: SessionId) -> bool {
+    pub fn is_live(&self, session: SessionId) -> bool {
         self.live(session).is_some()
     }
 
@@ -227,7 +230,7 @@ impl Table {
             return again.map_or(Reply::Refused, Reply::Tree);
         }
         let results = ops.iter().map(|op| self.tree.change(session, op)).collect();
-        let changed = Changed { revision: self.tree.revision(), results };
+        let changed = OpResults { revision: self.tree.revision(), results };
         if let Some(row) = self.sessions.get_mut(&session) {
             row.tree_seq = seq;
             row.tree_last = Some(changed.clone());
@@ -235,9 +238,9 @@ impl Table {
         Reply::Tree(changed)
     }
 
-    fn batch(&mut self, session: SessionId, seq: Seq, asks: Vec<Ask>) -> Reply {
+    fn batch(&mut self, session: SessionId, seq: Seq, asks: Vec<LockOp>) -> Reply {
         let missing = self.slots.missing_for(&asks);
-        let unmet = self.is_unmet(session);
+        let unmet = self.is_unannounced(session);
         let Some(row) = self.sessions.get_mut(&session).filter(|row| row.state == State::Live)
         else {
             return if unmet { Reply::Unmet } else { Reply::Expired };

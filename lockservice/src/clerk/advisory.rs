@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{Effect, Shared, State, cancel::Asked};
 use crate::protocol::{
-    advisory::{Claim, Claimed, Patience},
+    advisory::{LockRequest, LockOutcome, WaitMode},
     error::Error,
     message::Ticket,
 };
@@ -16,7 +16,7 @@ use crate::protocol::{
 impl State {
     fn leave(&mut self, ticket: Ticket) -> Vec<Effect> {
         self.claims.remove(&ticket);
-        self.machine.leave(ticket)
+        self.machine.abandon_advisory(ticket)
     }
 }
 
@@ -25,28 +25,28 @@ impl Shared {
     /// then on, as for all that does not wait for them, until the service's patience is at its end.
     pub(super) async fn claim(
         self: &Arc<Self>,
-        claim: Claim,
-        patience: Patience,
+        claim: LockRequest,
+        patience: WaitMode,
         back: impl Future<Output = ()> + Send,
-    ) -> Result<Claimed, Error> {
+    ) -> Result<LockOutcome, Error> {
         if !self.awake() {
             return Err(self.over().unwrap_or(Error::Expired));
         }
         let (sender, mut receiver) = oneshot::channel();
         let (ticket, effects) = {
             let mut state = self.state.lock();
-            let (ticket, effects) = state.machine.claim(claim, patience)?;
+            let (ticket, effects) = state.machine.request_advisory(claim, patience)?;
             state.claims.insert(ticket, sender);
             (ticket, effects)
         };
         self.run(effects);
         let _asked = Asked { shared: self, ticket, take_back: State::leave };
         let closed = |_| Err(Error::Closed);
-        if patience == Patience::Wait {
+        if patience == WaitMode::Wait {
             match select(&mut receiver, pin!(back)).await {
                 Either::Left((answer, _)) => return answer.unwrap_or_else(closed),
                 Either::Right(((), _)) => {
-                    let effects = self.state.lock().machine.take_back(ticket);
+                    let effects = self.state.lock().machine.cancel_advisory(ticket);
                     self.run(effects);
                 }
             }

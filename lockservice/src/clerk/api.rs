@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use world::Time;
 
 use crate::protocol::{
-    advisory::{Claim, Claimed, Patience},
+    advisory::{LockRequest, LockOutcome, WaitMode},
     error::Error,
     message::SessionRow,
     name::{Grant, Held, Mode, Name, SessionId, Span},
@@ -76,14 +76,14 @@ pub trait Locks: Send + Sync {
     async fn give_up(&self, span: Span) -> Result<(), Error>;
 
     /// Claims an advisory lock, or gives one up. Whoever waits for others does so until `back` is ready
-    /// or the session ends; after `back` the answer is [`Claimed::Cancelled`], unless another came
+    /// or the session ends; after `back` the answer is [`LockOutcome::Cancelled`], unless another came
     /// first. If the future is dropped, what the claim gets is given up.
     async fn claim(
         &self,
-        claim: Claim,
-        patience: Patience,
+        claim: LockRequest,
+        patience: WaitMode,
         back: BoxFuture<'_, ()>,
-    ) -> Result<Claimed, Error>;
+    ) -> Result<LockOutcome, Error>;
 
     /// The live sessions that do not hold `name`. Includes every such session that was opened
     /// before the call. The service lists only the lowest [`crate::Table::MOST_ROWS`] locks of a

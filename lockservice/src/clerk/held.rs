@@ -7,7 +7,7 @@ use world::Time;
 use crate::protocol::name::{Grant, Held, Mode, Name, Span};
 
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct Entry {
     end: Name,
     mode: Mode,
     grant: Grant,
@@ -16,23 +16,23 @@ struct Part {
 
 /// The spans by their first name, and when each was last used.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Holdings {
-    map: BTreeMap<Name, Part>,
+pub(crate) struct HeldLocks {
+    map: BTreeMap<Name, Entry>,
 }
 
-fn held(start: Name, part: &Part) -> Held {
+fn held(start: Name, part: &Entry) -> Held {
     let span = Span::new(start, part.end).expect("spans are never empty");
     Held { span, mode: part.mode, grant: part.grant }
 }
 
-impl Holdings {
+impl HeldLocks {
     /// The lock that `name` is held under.
     pub(crate) fn get(&self, name: Name) -> Option<Held> {
         let (start, rest) = self.map.range(..=name).next_back()?;
         (rest.end > name).then(|| held(*start, rest))
     }
 
-    /// As [`Holdings::get`], and notes that it was used at `now`.
+    /// As [`HeldLocks::get`], and notes that it was used at `now`.
     pub(crate) fn touch(&mut self, name: Name, now: Time) -> Option<Held> {
         let (start, part) = self.map.range_mut(..=name).next_back()?;
         if part.end <= name {
@@ -106,7 +106,7 @@ impl Holdings {
     /// Puts `new` over whatever was known of its names.
     pub(crate) fn set(&mut self, new: Held, used: Time) {
         self.remove(new.span);
-        let part = Part { end: new.span.end(), mode: new.mode, grant: new.grant, used };
+        let part = Entry { end: new.span.end(), mode: new.mode, grant: new.grant, used };
         self.map.insert(new.span.start(), part);
     }
 
@@ -133,7 +133,7 @@ impl Holdings {
             let Some(whole) = self.get(part.start()) else { continue };
             let Some(old) = self.map.remove(&whole.span.start()) else { continue };
             if whole.span.start() < part.start() {
-                self.map.insert(whole.span.start(), Part { end: part.start(), ..old });
+                self.map.insert(whole.span.start(), Entry { end: part.start(), ..old });
             }
             if part.end() < whole.span.end() {
                 self.map.insert(part.end(), old);
@@ -147,7 +147,7 @@ mod tests {
     use proptest::prelude::*;
     use world::Time;
 
-    use super::Holdings;
+    use super::HeldLocks;
     use crate::protocol::name::{Grant, Held, Mode, Name, Span};
 
     proptest! {
@@ -158,7 +158,7 @@ mod tests {
             names in prop::collection::btree_set((0..70_u64).prop_map(Name), 0..40),
         ) {
             let span = |(start, length)| Span::new(Name(start), Name(start + length)).unwrap();
-            let mut held = Holdings::default();
+            let mut held = HeldLocks::default();
             let mut model = std::collections::BTreeSet::new();
             for within in spans.into_iter().map(span) {
                 held.set(Held { span: within, mode: Mode::Shared, grant: Grant(1) }, Time::ZERO);

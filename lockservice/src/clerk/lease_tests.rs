@@ -5,15 +5,15 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use world::{Time, World};
 
-use super::{Clerk, Config, Nothing, usable};
+use super::{Clerk, Config, NoopHolder, usable_lease};
 use crate::{
     Error, Grant, Locks, Mode, Name, Server, Service, SessionId, Span,
     protocol::{
-        message::{Ask, Client, Kind, LockRows, Opened, Renewal, Seq, SessionRow},
+        message::{LockOp, Client, Kind, LockRows, Opened, Renewal, Seq, SessionRow},
         service::Events,
     },
-    registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
-    server::{self, engine::Direct},
+    registry::{QueryResults, OpResults, Op, Query, Revision, Store, WatchBatches, WatchSpec},
+    server::{self, engine::InMemory},
     testing::clock::Manual,
 };
 
@@ -36,7 +36,7 @@ impl Service for Far {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
         self.near.request(session, seq, asks, deadline).await
@@ -78,10 +78,10 @@ impl Store for Far {
         seq: Seq,
         ops: &[Op],
         at: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         self.near.change(session, seq, ops, at).await
     }
-    async fn read(&self, what: &[Question], seen: Revision, at: Time) -> Result<Answers, Error> {
+    async fn read(&self, what: &[Query], seen: Revision, at: Time) -> Result<QueryResults, Error> {
         self.near.read(what, seen, at).await
     }
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
@@ -89,10 +89,10 @@ impl Store for Far {
     }
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         at: Time,
-    ) -> Result<TidingsStream, Error> {
+    ) -> Result<WatchBatches, Error> {
         self.near.watch(watching, seen, at).await
     }
 }
@@ -107,7 +107,7 @@ async fn bench() -> Bench {
     let opened = Time(1_000_000_000_000);
     let clock = Manual::new(opened);
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
-    let engine = Arc::new(Direct::default());
+    let engine = Arc::new(InMemory::default());
     let near = Server::start(world.clone(), engine, server::Config { lease: LEASE });
     let far = Arc::new(Far { clock: Arc::clone(&clock), near });
     let config = Config {
@@ -118,7 +118,7 @@ async fn bench() -> Bench {
         patience: None,
     };
     let clerk = Clerk::open(world, far, config).await.unwrap();
-    clerk.attach(Arc::new(Nothing), None);
+    clerk.attach(Arc::new(NoopHolder), None);
     let name = Span::one(Name(1));
     drop(clerk.acquire(name, name, Mode::Exclusive).await.unwrap());
     Bench { clock, clerk, opened }
@@ -138,17 +138,17 @@ async fn a_clerk_that_slept_longer_than_its_lease_knows_it_before_it_does_anythi
 #[tokio::test]
 async fn a_renewal_counts_from_before_it_was_sent() {
     let bench = bench().await;
-    assert_eq!(bench.clerk.valid_until(), bench.opened + usable(LEASE));
+    assert_eq!(bench.clerk.valid_until(), bench.opened + usable_lease(LEASE));
     let third = LEASE / 3;
     bench.clock.forward(third);
     let sent = bench.opened + third;
-    while bench.clerk.valid_until() == bench.opened + usable(LEASE) {
+    while bench.clerk.valid_until() == bench.opened + usable_lease(LEASE) {
         tokio::task::yield_now().await;
     }
-    assert_eq!(bench.clerk.valid_until(), sent + usable(LEASE), "not from the answer");
+    assert_eq!(bench.clerk.valid_until(), sent + usable_lease(LEASE), "not from the answer");
 }
 
 #[test]
 fn the_usable_part_of_a_lease_leaves_drift_and_margin() {
-    assert_eq!(usable(Duration::from_secs(50)), Duration::from_secs(44));
+    assert_eq!(usable_lease(Duration::from_secs(50)), Duration::from_secs(44));
 }

@@ -12,20 +12,23 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use world::Time;
 
-use super::held::Holdings;
+use super::held::HeldLocks;
 use crate::{
     bug::{self, Bug},
     protocol::{
-        advisory::Claimed,
+        advisory::LockOutcome,
         error::Error,
         group::{self, LockGroup, Shard},
-        message::{Acquire, Ask, Event, Seq, Ticket},
+        message::{Acquire, LockOp, Event, Seq, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
 
 use advisory::Claims;
 use shards::{Atlas, Lane, Told};
+
+#[doc(hidden)]
+pub use crate::compat::machine::*;
 
 /// Names a pin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,7 +42,7 @@ pub struct RevocationId(pub u64);
 #[derive(Debug, PartialEq)]
 pub enum Effect {
     /// Tell whoever asked.
-    Answer(Ticket, Answer),
+    Answer(Ticket, Completion),
     /// There is a batch to send.
     Send,
     /// Something changed that a blocked acquire may have waited for.
@@ -51,7 +54,7 @@ pub enum Effect {
     /// Renew the lease now.
     Renew,
     /// Tell whoever claimed.
-    Claimed(Ticket, Result<Claimed, Error>),
+    Claimed(Ticket, Result<LockOutcome, Error>),
     /// The stream of a shard shows the past, or what cannot be judged yet: listen again.
     Stale(Shard),
     /// There are so many shards: talk to all of them.
@@ -62,7 +65,7 @@ pub enum Effect {
 
 /// The answer to a ticket.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Answer {
+pub enum Completion {
     /// It is held, and pinned until [`Machine::unpin`].
     Granted(PinId, Held),
     /// Not free; or, for a need of several names, one was given up while the others were waited
@@ -78,7 +81,7 @@ pub enum Answer {
 
 /// What becomes of a wish for a lock.
 #[derive(Debug, PartialEq)]
-pub enum Want {
+pub enum AcquireStatus {
     /// It is held, and pinned until [`Machine::unpin`].
     Have(PinId, Held),
     /// The service was asked.
@@ -93,9 +96,9 @@ pub enum Want {
     Over(Error),
 }
 
-struct Revocation {
-    span: Span,
-    keep: Option<Mode>,
+pub(crate) struct Revocation {
+    pub(crate) span: Span,
+    pub(crate) keep: Option<Mode>,
     /// What the holder was called for, once it was; what is granted while it is at it stays.
     running: Option<Vec<Held>>,
 }
@@ -116,7 +119,7 @@ impl Revocation {
     }
 }
 
-struct Question {
+struct PendingAcquire {
     /// `None` for a hint.
     need: Option<Span>,
     /// Of a hint: whom it was asked of.
@@ -128,7 +131,7 @@ struct Question {
     cancelled: bool,
 }
 
-impl Question {
+impl PendingAcquire {
     fn overlaps(&self, span: Span) -> bool {
         self.need.is_some_and(|need| need.overlaps(span))
             || self.names.iter().any(|name| span.contains(*name))
@@ -138,7 +141,7 @@ impl Question {
 /// The state of one clerk.
 #[derive(Default)]
 pub struct Machine {
-    pub(crate) held: Holdings,
+    pub(crate) held: HeldLocks,
     pub(crate) newest: Grant,
     pub(crate) over: Option<Error>,
     /// Nothing more is wanted: the session is about to be closed.
@@ -146,17 +149,17 @@ pub struct Machine {
     /// The time, as the shell last told it: only to know what has not been used for long.
     pub(crate) now: Time,
     pins: BTreeMap<PinId, Span>,
-    revocations: BTreeMap<RevocationId, Revocation>,
-    questions: BTreeMap<Ticket, Question>,
+    pub(crate) revocations: BTreeMap<RevocationId, Revocation>,
+    questions: BTreeMap<Ticket, PendingAcquire>,
     claims: Claims,
-    queue: Vec<Ask>,
+    queue: Vec<LockOp>,
     lanes: BTreeMap<Shard, Lane>,
     atlas: Atlas,
     next: u64,
 }
 
 /// A numbered batch of asks.
-pub type Batch = (Seq, Arc<[Ask]>);
+pub type Batch = (Seq, Arc<[LockOp]>);
 
 /// The most asks of one batch.
 const BATCH: usize = 4096;
@@ -179,36 +182,36 @@ impl Machine {
 
     /// Whether the session is over.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.over.is_some()
     }
 
     /// Somebody wants `need`.
-    pub fn want(&mut self, ask: (Span, Span, Mode), wait: bool) -> (Want, Vec<Effect>) {
+    pub fn acquire(&mut self, ask: (Span, Span, Mode), wait: bool) -> (AcquireStatus, Vec<Effect>) {
         let (need, wish, mode) = ask;
         if let Some(error) = &self.over {
-            return (Want::Over(error.clone()), Vec::new());
+            return (AcquireStatus::Over(error.clone()), Vec::new());
         }
         if self.closing {
-            return (Want::Over(Error::Closed), Vec::new());
+            return (AcquireStatus::Over(Error::Closed), Vec::new());
         }
         if !self.atlas.is_plain() && LockGroup::only(need).is_none() {
-            return (Want::Straddles, Vec::new());
+            return (AcquireStatus::Straddles, Vec::new());
         }
         if self.revoking(need) {
-            return (Want::Revoking, Vec::new());
+            return (AcquireStatus::Revoking, Vec::new());
         }
         if let Some(held) = self.held.covers(need, mode) {
             self.held.touch(need.start(), self.now);
-            return (Want::Have(self.pin(need), held), Vec::new());
+            return (AcquireStatus::Have(self.pin(need), held), Vec::new());
         }
         if self.questions.values().any(|question| question.overlaps(need)) {
-            return (Want::Asking, Vec::new());
+            return (AcquireStatus::Asking, Vec::new());
         }
         let ticket = Ticket(self.fresh());
         self.questions.insert(
             ticket,
-            Question {
+            PendingAcquire {
                 need: Some(need),
                 shard: Shard::HOME,
                 names: Vec::new(),
@@ -217,8 +220,8 @@ impl Machine {
             },
         );
         let wish = if self.atlas.is_plain() { wish } else { group::clip(need, wish) };
-        self.queue.push(Ask::Acquire(Acquire { ticket, need, wish, mode, wait }));
-        (Want::Asked(ticket), vec![Effect::Send])
+        self.queue.push(LockOp::Acquire(Acquire { ticket, need, wish, mode, wait }));
+        (AcquireStatus::Asked(ticket), vec![Effect::Send])
     }
 
     /// Asks for what is free of `names`, each shard for its own.
@@ -243,8 +246,8 @@ impl Machine {
         let mut tickets = Vec::new();
         for (shard, names) in parts {
             let ticket = Ticket(self.fresh());
-            self.queue.push(Ask::Hint { ticket, names: names.clone(), mode });
-            let question = Question { need: None, shard, names, mode, cancelled: false };
+            self.queue.push(LockOp::Hint { ticket, names: names.clone(), mode });
+            let question = PendingAcquire { need: None, shard, names, mode, cancelled: false };
             self.questions.insert(ticket, question);
             tickets.push(ticket);
         }
@@ -258,21 +261,21 @@ impl Machine {
         let hint = question.need.is_none();
         let before = self.queue.len();
         self.queue.retain(|ask| match ask {
-            Ask::Acquire(Acquire { ticket: asked, .. }) | Ask::Hint { ticket: asked, .. } => {
+            LockOp::Acquire(Acquire { ticket: asked, .. }) | LockOp::Hint { ticket: asked, .. } => {
                 *asked != ticket
             }
-            Ask::Cancel(_)
-            | Ask::Release(_)
-            | Ask::Downgrade(_)
-            | Ask::Able
-            | Ask::Seen(_)
-            | Ask::At(..)
-            | Ask::Claim { .. } => true,
+            LockOp::Cancel(_)
+            | LockOp::Release(_)
+            | LockOp::Downgrade(_)
+            | LockOp::Able
+            | LockOp::Seen(_)
+            | LockOp::At(..)
+            | LockOp::Claim { .. } => true,
         });
         if self.queue.len() < before {
             self.questions.remove(&ticket);
         } else if !hint {
-            self.queue.push(Ask::Cancel(ticket));
+            self.queue.push(LockOp::Cancel(ticket));
         }
         vec![Effect::Send, Effect::Changed]
     }
@@ -331,7 +334,7 @@ impl Machine {
 
     /// Gives up what of `within` has not been used for `idle`; and, when the session holds nearly
     /// `most` spans, what of it has not been used for longest.
-    pub fn tidy(&mut self, within: Span, idle: Duration, most: usize) -> Vec<Effect> {
+    pub fn release_idle(&mut self, within: Span, idle: Duration, most: usize) -> Vec<Effect> {
         let mut old = self.held.unused(within, self.now - idle, self.held.len());
         if self.held.len() > most / 10 * 9 {
             old.extend(self.held.unused(within, self.now, self.held.len() - most / 10 * 8));
@@ -346,12 +349,12 @@ impl Machine {
     }
 
     /// How many revocations are not answered yet.
-    pub fn flushing(&self) -> usize {
+    pub fn pending_revocations(&self) -> usize {
         self.revocations.len()
     }
 
     /// Whether something of `span` is still to be given up.
-    pub fn giving_up(&self, span: Span) -> bool {
+    pub fn is_revoking(&self, span: Span) -> bool {
         self.revocations.values().any(|r| r.span.overlaps(span))
     }
 
@@ -362,8 +365,8 @@ impl Machine {
     }
 
     /// A recoverer is there: the service may choose this session.
-    pub fn able(&mut self) -> Vec<Effect> {
-        self.queue.push(Ask::Able);
+    pub fn enable_recovery(&mut self) -> Vec<Effect> {
+        self.queue.push(LockOp::Able);
         vec![Effect::Send]
     }
 
@@ -376,7 +379,7 @@ impl Machine {
         let mut effects = Vec::new();
         for ticket in asked {
             effects.extend(self.cancel(ticket));
-            effects.push(Effect::Answer(ticket, Answer::Over(Error::Closed)));
+            effects.push(Effect::Answer(ticket, Completion::Over(Error::Closed)));
         }
         effects.extend(self.end_claims(&Error::Closed));
         effects
@@ -418,12 +421,6 @@ impl Machine {
         effects
     }
 
-    /// What a revocation that is under way names, and what may stay.
-    #[must_use]
-    pub fn revoking_span(&self, id: RevocationId) -> Option<(Span, Option<Mode>)> {
-        self.revocations.get(&id).map(|revocation| (revocation.span, revocation.keep))
-    }
-
     /// The holder has given up what the revocation asked for.
     pub fn revoked(&mut self, id: RevocationId) -> Vec<Effect> {
         let Some(Revocation { keep, running, .. }) = self.revocations.remove(&id) else {
@@ -432,8 +429,8 @@ impl Machine {
         for part in running.into_iter().flatten() {
             self.held.change(&part, keep, self.now);
             self.queue.push(match keep {
-                None => Ask::Release(part),
-                Some(_) => Ask::Downgrade(part),
+                None => LockOp::Release(part),
+                Some(_) => LockOp::Downgrade(part),
             });
         }
         let mut effects = vec![Effect::Send, Effect::Changed];
@@ -456,8 +453,8 @@ impl Machine {
             }
             Event::Shards(shards) => self.grown(shards),
             Event::Granted { ticket, held } => self.granted(shard, ticket, &held),
-            Event::Refused(ticket) => self.refused(ticket, Answer::Refused),
-            Event::Full(ticket) => self.refused(ticket, Answer::Full),
+            Event::Refused(ticket) => self.refused(ticket, Completion::Refused),
+            Event::Full(ticket) => self.refused(ticket, Completion::Full),
             Event::Revoke { span, .. } if !self.atlas.believes(shard, span) => Vec::new(),
             Event::Revoke { span, keep } => self.revoke(span, keep),
             Event::Recover { dead, held } => vec![Effect::Recover(dead, held)],
@@ -467,7 +464,7 @@ impl Machine {
         }
     }
 
-    fn refused(&mut self, ticket: Ticket, answer: Answer) -> Vec<Effect> {
+    fn refused(&mut self, ticket: Ticket, answer: Completion) -> Vec<Effect> {
         let question = self.questions.remove(&ticket);
         match question.filter(|question| !question.cancelled) {
             Some(_) => vec![Effect::Answer(ticket, answer), Effect::Changed],
@@ -501,13 +498,13 @@ impl Machine {
         // Of a session that closes, the end is no loss: it holds nothing.
         let error = if self.closing { Error::Closed } else { error };
         self.over = Some(error.clone());
-        self.held = Holdings::default();
+        self.held = HeldLocks::default();
         self.stop_lanes();
         self.revocations.clear();
         let mut effects: Vec<Effect> = std::mem::take(&mut self.questions)
             .into_iter()
             .filter(|(_, question)| !question.cancelled)
-            .map(|(ticket, _)| Effect::Answer(ticket, Answer::Over(error.clone())))
+            .map(|(ticket, _)| Effect::Answer(ticket, Completion::Over(error.clone())))
             .collect();
         effects.extend(self.end_claims(&error));
         effects.push(Effect::Changed);

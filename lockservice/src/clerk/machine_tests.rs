@@ -10,11 +10,11 @@ use std::{
 
 use proptest::prelude::*;
 
-use super::machine::{Answer, Effect, Machine, PinId, RevocationId, Want};
+use super::machine::{Completion, Effect, Machine, PinId, RevocationId, AcquireStatus};
 use crate::{
     Error, Grant, Held, LockGroup, Mode, Name, SessionId, Shard, Span, Table,
     protocol::message::{
-        Ask, Client, Command, Event, GroupCommand, GroupReply, GroupRow, Kind, Part, Reply, Seq,
+        LockOp, Client, Command, Event, GroupCommand, GroupReply, GroupRow, Kind, GroupPart, Reply, Seq,
         Ticket,
     },
 };
@@ -106,7 +106,7 @@ fn session(who: usize) -> SessionId {
 impl Run {
     /// With one shard all names are in one segment; with several there are more.
     fn new(shards: usize) -> Self {
-        let tables = (0..shards).map(|shard| Table::of(Shard(shard as u32))).collect();
+        let tables = (0..shards).map(|shard| Table::for_shard(Shard(shard as u32))).collect();
         let mut run = Self { tables, clerks: Vec::new(), said: Vec::new() };
         for who in 0..CLERKS {
             let client = Client {
@@ -122,7 +122,7 @@ impl Run {
         }
         if shards > 1 {
             run.say(0, GroupCommand::Shards(shards as u32));
-            let news = run.tables[0].news_for(SessionId(0));
+            let news = run.tables[0].session_update(SessionId(0));
             for shard in 1..shards {
                 run.say(shard, GroupCommand::News(news.clone()));
             }
@@ -173,7 +173,7 @@ impl Run {
         let GroupRow { group, shard, moving, .. } = rows[which % rows.len()];
         let (to, by) = moving.unwrap();
         let (from, to) = (shard.0 as usize, to.0 as usize);
-        let part = Part::nothing();
+        let part = GroupPart::probe();
         match self.say(to, GroupCommand::Adopt { group, by, part }) {
             GroupReply::Needs(name) => match self.tables[from].export(group, by, name, 1) {
                 Some(part) => {
@@ -196,7 +196,7 @@ impl Run {
     fn reconnect(&mut self, who: usize, shard: usize) {
         self.pump();
         self.clerks[who].stale.remove(&shard);
-        self.clerks[who].machine.listening(Shard(shard as u32));
+        self.clerks[who].machine.begin_listen(Shard(shard as u32));
         self.clerks[who].streams[shard] = self.tables[shard].listen(session(who)).into();
     }
 
@@ -216,8 +216,8 @@ impl Run {
                     let wanted = clerk.asked.remove(&ticket);
                     let (certain, need) = wanted.unwrap_or((None, span(99, 1)));
                     match answer {
-                        Answer::Granted(pin, _) => clerk.pins.push_back((pin, need)),
-                        Answer::Refused => {
+                        Completion::Granted(pin, _) => clerk.pins.push_back((pin, need)),
+                        Completion::Refused => {
                             // It had the name shared and is just giving that up, because another wanted it, too. Or
                             // it had the name already, which the shard that lost the group could not tell, and gave it
                             // up before the answer came. As any waiter it looks again.
@@ -230,9 +230,9 @@ impl Run {
                                 self.want(who, need, mode, true);
                             }
                         }
-                        Answer::Hinted => {}
-                        Answer::Full => panic!("a few locks are not too many"),
-                        Answer::Over(error) => panic!("{error}"),
+                        Completion::Hinted => {}
+                        Completion::Full => panic!("a few locks are not too many"),
+                        Completion::Over(error) => panic!("{error}"),
                     }
                 }
                 Effect::Revoke(id, span, _) => {
@@ -264,7 +264,7 @@ impl Run {
             Reply::Done => self.clerks[who].machine.acked(at, seq),
             Reply::Moved { group, by } => {
                 assert!(!self.is_one(), "there is nowhere to go");
-                let effects = self.clerks[who].machine.refused_batch(at, seq, (group, by));
+                let effects = self.clerks[who].machine.batch_rejected(at, seq, (group, by));
                 self.effects(who, effects);
             }
             other => panic!("{other:?}"),
@@ -299,16 +299,16 @@ impl Run {
 
     fn want(&mut self, who: usize, need: Span, mode: Mode, wait: bool) {
         let one = need.end().0 - need.start().0 == 1;
-        let (want, effects) = self.clerks[who].machine.want((need, need, mode), wait);
+        let (want, effects) = self.clerks[who].machine.acquire((need, need, mode), wait);
         match want {
-            Want::Asked(ticket) => {
+            AcquireStatus::Asked(ticket) => {
                 let certain = (wait && one).then_some(mode);
                 self.clerks[who].asked.insert(ticket, (certain, need));
             }
-            Want::Have(pin, _) => self.clerks[who].pins.push_back((pin, need)),
-            Want::Revoking | Want::Asking => {}
-            Want::Straddles => panic!("{need:?} is in one segment"),
-            Want::Over(error) => panic!("{error}"),
+            AcquireStatus::Have(pin, _) => self.clerks[who].pins.push_back((pin, need)),
+            AcquireStatus::Revoking | AcquireStatus::Asking => {}
+            AcquireStatus::Straddles => panic!("{need:?} is in one segment"),
+            AcquireStatus::Over(error) => panic!("{error}"),
         }
         self.effects(who, effects);
     }
@@ -403,7 +403,7 @@ impl Run {
         for (who, clerk) in self.clerks.iter().enumerate() {
             assert!(clerk.asked.is_empty(), "clerk {who} still waits: {:?}", clerk.asked);
             let all = Span::new(Name(0), Name(u64::MAX)).unwrap();
-            assert!(!clerk.machine.giving_up(all), "clerk {who} still gives up");
+            assert!(!clerk.machine.is_revoking(all), "clerk {who} still gives up");
             assert!(!clerk.machine.asking(), "clerk {who} has an open question");
             let locks: Vec<Held> =
                 self.tables.iter().flat_map(|table| table.held_by(session(who))).collect();
@@ -486,9 +486,9 @@ fn that_gave_up(held: Held, called: Span) -> Machine {
 fn that_was_shown_the_past() -> (Machine, Seq) {
     let mut machine = that_gave_up(exclusive(1, 1), span(1, 1));
     let (seq, asks) = machine.batch(Shard::HOME).unwrap();
-    assert_eq!(*asks, [Ask::Release(exclusive(1, 1))]);
+    assert_eq!(*asks, [LockOp::Release(exclusive(1, 1))]);
     machine.acked(Shard::HOME, seq);
-    machine.listening(Shard::HOME);
+    machine.begin_listen(Shard::HOME);
     let shown = machine.event(Shard::HOME, snapshot(0, vec![exclusive(1, 1)]));
     assert_eq!(shown, [Effect::Stale(Shard::HOME)]);
     (machine, seq)
@@ -508,7 +508,7 @@ fn what_follows_a_refused_snapshot_is_not_heard() {
     let recover = || Event::Recover { dead: SessionId(7), held: Vec::new() };
     assert_eq!(machine.event(Shard::HOME, recover()), []);
     assert_eq!(machine.event(Shard::HOME, Event::Shards(2)), []);
-    machine.listening(Shard::HOME);
+    machine.begin_listen(Shard::HOME);
     machine.event(Shard::HOME, snapshot(seq.0, Vec::new()));
     assert_eq!(
         machine.event(Shard::HOME, recover()),
@@ -529,15 +529,15 @@ fn a_release_on_its_way_is_taken_off_a_snapshot() {
 #[test]
 fn a_grant_that_came_while_nobody_listened_is_answered_from_the_snapshot() {
     let mut machine = Machine::default();
-    let (want, _) = machine.want((span(1, 1), span(1, 1), Mode::Exclusive), true);
-    let Want::Asked(ticket) = want else { panic!("{want:?}") };
-    let (seq, asks): (Seq, Arc<[Ask]>) = machine.batch(Shard::HOME).unwrap();
+    let (want, _) = machine.acquire((span(1, 1), span(1, 1), Mode::Exclusive), true);
+    let AcquireStatus::Asked(ticket) = want else { panic!("{want:?}") };
+    let (seq, asks): (Seq, Arc<[LockOp]>) = machine.batch(Shard::HOME).unwrap();
     assert_eq!((seq, asks.len()), (Seq(1), 1));
     let effects = machine.event(Shard::HOME, snapshot(1, vec![exclusive(1, 1)]));
     assert!(
         effects
             .iter()
-            .any(|effect| matches!(effect, Effect::Answer(t, Answer::Granted(..)) if *t == ticket)),
+            .any(|effect| matches!(effect, Effect::Answer(t, Completion::Granted(..)) if *t == ticket)),
         "{effects:?}"
     );
 }
@@ -555,12 +555,12 @@ fn a_pin_that_goes_wakes_those_whom_it_barred_although_the_revocation_still_wait
     let mut machine = Machine::default();
     machine.event(Shard::HOME, snapshot(0, vec![exclusive(1, 2)]));
     let ask = |start| (span(start, 1), span(start, 1), Mode::Exclusive);
-    let (Want::Have(first, _), _) = machine.want(ask(1), true) else { panic!() };
-    let (Want::Have(second, _), _) = machine.want(ask(2), true) else { panic!() };
+    let (AcquireStatus::Have(first, _), _) = machine.acquire(ask(1), true) else { panic!() };
+    let (AcquireStatus::Have(second, _), _) = machine.acquire(ask(2), true) else { panic!() };
     assert!(machine.revoke(span(1, 2), None).is_empty(), "it waits for both pins");
-    assert_eq!(machine.want(ask(2), true).0, Want::Revoking);
+    assert_eq!(machine.acquire(ask(2), true).0, AcquireStatus::Revoking);
     assert_eq!(machine.unpin(second), [Effect::Changed], "or the waiter sleeps to its deadline");
-    let (Want::Have(again, _), _) = machine.want(ask(2), true) else { panic!() };
+    let (AcquireStatus::Have(again, _), _) = machine.acquire(ask(2), true) else { panic!() };
     machine.unpin(again);
     let effects = machine.unpin(first);
     assert!(matches!(effects[..], [Effect::Revoke(_, _, None)]), "{effects:?}");

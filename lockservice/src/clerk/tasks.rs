@@ -9,7 +9,7 @@ use std::{
 use futures_util::StreamExt;
 use world::{Time, World};
 
-use super::{Attached, Lane, Shared, machine::RevocationId, recovery, usable};
+use super::{Attached, Lane, Shared, machine::RevocationId, recovery, usable_lease};
 use crate::{
     bug::{self, Bug},
     protocol::{
@@ -50,7 +50,7 @@ pub(super) async fn send(shared: Arc<Shared>, lane: Arc<Lane>) {
             Ok(Ok(())) => shared.state.lock().machine.acked(lane.shard, seq),
             Ok(Err(Error::Moved { group, by })) => {
                 let moved = (group, by);
-                let effects = shared.state.lock().machine.refused_batch(lane.shard, seq, moved);
+                let effects = shared.state.lock().machine.batch_rejected(lane.shard, seq, moved);
                 shared.run(effects);
             }
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
@@ -71,7 +71,7 @@ pub(super) async fn listen(shared: Arc<Shared>, lane: Arc<Lane>) {
             if state.machine.over.is_some() {
                 return;
             }
-            state.machine.listening(lane.shard);
+            state.machine.begin_listen(lane.shard);
         }
         shared.messages.fetch_add(1, Ordering::Relaxed);
         let deadline = shared.world.clock.now() + CALL;
@@ -124,7 +124,7 @@ pub(super) async fn renew(
             Ok(Ok(())) => {
                 let late = bug::is_enabled(Bug::LeaseFromAnswer);
                 let from = if late { world.clock.now() } else { sent };
-                let valid = from + usable(shared.lease);
+                let valid = from + usable_lease(shared.lease);
                 if world.clock.now() >= until || shared.over().is_some() {
                     // The lease lapsed meanwhile and `held` has said so: no way back.
                     return shared.end(Error::Expired);
@@ -150,11 +150,11 @@ pub(super) async fn tidy(shared: Arc<Shared>, idle: Duration, within: Span) {
         if !shared.awake() {
             return;
         }
-        let most = usize::try_from(Table::MOST_SPANS).unwrap_or(usize::MAX);
+        let most = usize::try_from(Table::MAX_SPANS_PER_SESSION).unwrap_or(usize::MAX);
         let effects = {
             let mut state = shared.state.lock();
             state.machine.now = shared.world.clock.now();
-            state.machine.tidy(within, idle, most)
+            state.machine.release_idle(within, idle, most)
         };
         shared.run(effects);
     }

@@ -18,7 +18,7 @@ use super::Clerk;
 use crate::{
     Error, Held, Holder, Locks, Mode, Name, RecoverError, Recoverer, SessionId, Span,
     protocol::{
-        advisory::{Claim, Claimant, Claimed, Patience, Stretch},
+        advisory::{LockRequest, LockOwner, LockOutcome, WaitMode, ByteRange},
         service::Service as _,
     },
     testing::LocalLocks,
@@ -301,7 +301,7 @@ async fn idle_locks_are_given_back_and_used_or_other_ones_stay() {
         drop(get(&a, index, Mode::Exclusive).await);
     }
     let within = Span::new(name(0), name(100)).unwrap();
-    a.give_back_after(Duration::from_millis(200), within);
+    a.release_idle_locks(Duration::from_millis(200), within);
     let gone = async {
         // Asking is using: only name 2 is asked for.
         while a.all_held().iter().any(|held| held.span.contains(name(1))) {
@@ -360,8 +360,8 @@ async fn only_a_session_with_a_recoverer_is_asked_to_recover() {
     drop(waiting);
 }
 
-fn claim(by: u64, mode: Option<Mode>) -> Claim {
-    Claim { file: 1, by: Claimant(by), process: 1, stretch: Stretch::WHOLE, mode }
+fn claim(by: u64, mode: Option<Mode>) -> LockRequest {
+    LockRequest { file: 1, by: LockOwner(by), process: 1, stretch: ByteRange::WHOLE, mode }
 }
 
 #[tokio::test]
@@ -372,26 +372,26 @@ async fn an_advisory_lock_is_waited_for_taken_back_and_given_up_when_nobody_is_l
     let never = || Box::pin(std::future::pending::<()>());
     let exclusive = claim(1, Some(Mode::Exclusive));
     let try_ = |clerk: Arc<Clerk>| async move {
-        let tried = clerk.claim(exclusive, Patience::Try, Box::pin(std::future::pending::<()>()));
+        let tried = clerk.claim(exclusive, WaitMode::Try, Box::pin(std::future::pending::<()>()));
         timeout(SOON, tried).await.unwrap().unwrap()
     };
-    assert_eq!(try_(Arc::clone(&a)).await, Claimed::Done);
-    assert!(matches!(try_(Arc::clone(&b)).await, Claimed::Busy(found) if found.process == 0));
-    let taken_back = b.claim(exclusive, Patience::Wait, Box::pin(std::future::ready(())));
-    assert_eq!(timeout(SOON, taken_back).await.unwrap(), Ok(Claimed::Cancelled));
+    assert_eq!(try_(Arc::clone(&a)).await, LockOutcome::Done);
+    assert!(matches!(try_(Arc::clone(&b)).await, LockOutcome::Busy(found) if found.process == 0));
+    let taken_back = b.claim(exclusive, WaitMode::Wait, Box::pin(std::future::ready(())));
+    assert_eq!(timeout(SOON, taken_back).await.unwrap(), Ok(LockOutcome::Cancelled));
     // Whoever waits is gone before its turn comes.
-    let left = timeout(Duration::from_millis(20), b.claim(exclusive, Patience::Wait, never()));
+    let left = timeout(Duration::from_millis(20), b.claim(exclusive, WaitMode::Wait, never()));
     assert!(left.await.is_err());
-    let given_up = a.claim(claim(1, None), Patience::Try, never()).await;
-    assert_eq!(given_up, Ok(Claimed::Done));
+    let given_up = a.claim(claim(1, None), WaitMode::Try, never()).await;
+    assert_eq!(given_up, Ok(LockOutcome::Done));
     let again = async {
-        while try_(Arc::clone(&a)).await != Claimed::Done {
+        while try_(Arc::clone(&a)).await != LockOutcome::Done {
             tokio::task::yield_now().await;
         }
     };
     timeout(SOON, again).await.expect("what the one that is gone got was given up");
     // It ends with the session.
     timeout(SOON, a.close()).await.unwrap().unwrap();
-    assert_eq!(try_(b).await, Claimed::Done);
+    assert_eq!(try_(b).await, LockOutcome::Done);
     locals.check().unwrap();
 }

@@ -7,30 +7,33 @@
 
 mod file_locks;
 
-pub use file_locks::Holdings;
+pub use file_locks::FileLocks;
 
 use crate::protocol::name::{Mode, SessionId};
 
+#[doc(hidden)]
+pub use crate::compat::advisory::*;
+
 /// Whoever can hold one: a process, or an open file, as its client numbers them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Claimant(pub u64);
+pub struct LockOwner(pub u64);
 
 /// Bytes of a file from `first` to `last`, both included.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Stretch {
+pub struct ByteRange {
     first: u64,
     last: u64,
 }
 
-impl Stretch {
+impl ByteRange {
     /// All of a file.
     pub const WHOLE: Self = Self { first: 0, last: u64::MAX };
 
     /// Every byte that an fcntl lock can name.
     pub const RECORDS: Self = Self { first: 0, last: i64::MAX.unsigned_abs() };
 
-    /// What flock locks. It lies beyond [`Stretch::RECORDS`], so that flock and fcntl locks never
-    /// conflict, and inside [`Stretch::WHOLE`], which version 4 mounts lock for flock.
+    /// What flock locks. It lies beyond [`ByteRange::RECORDS`], so that flock and fcntl locks never
+    /// conflict, and inside [`ByteRange::WHOLE`], which version 4 mounts lock for flock.
     pub const FLOCK: Self = Self { first: Self::RECORDS.last + 1, last: u64::MAX };
 
     /// Whether a program that locks this means the whole file.
@@ -76,35 +79,35 @@ impl Stretch {
 
 /// What somebody wants to hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct LockRequest {
     /// The file, by a number that all clients share.
     pub file: u64,
     /// Who.
-    pub by: Claimant,
+    pub by: LockOwner,
     /// The process, by its number where it runs: only to be shown.
     pub process: u32,
     /// Of what.
-    pub stretch: Stretch,
+    pub stretch: ByteRange,
     /// How; `None` to give it up. What is held already becomes this.
     pub mode: Option<Mode>,
 }
 
 /// What to do if others are in the way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Patience {
+pub enum WaitMode {
     /// Wait for them, in turn.
     Wait,
-    /// Answer [`Claimed::Busy`].
+    /// Answer [`LockOutcome::Busy`].
     Try,
-    /// As [`Patience::Try`], and hold nothing either way.
+    /// As [`WaitMode::Try`], and hold nothing either way.
     Test,
 }
 
 /// What somebody holds, seen by whoever it is in the way of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct InTheWay {
+pub struct Conflict {
     /// Of what.
-    pub stretch: Stretch,
+    pub stretch: ByteRange,
     /// How.
     pub mode: Mode,
     /// The process, if it is of the same client; else 0.
@@ -113,11 +116,11 @@ pub struct InTheWay {
 
 /// What became of a claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Claimed {
+pub enum LockOutcome {
     /// It is so. For a test: it could be so.
     Done,
     /// Somebody is in the way.
-    Busy(InTheWay),
+    Busy(Conflict),
     /// To wait would be to wait for oneself.
     Deadlock,
     /// It waited, and was taken back before it was its turn.
@@ -128,11 +131,11 @@ pub enum Claimed {
 
 /// An advisory lock as `plumeria locks` shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClaimRow {
+pub struct AdvisoryLockRow {
     /// Whose session.
     pub session: SessionId,
     /// What.
-    pub claim: Claim,
+    pub claim: LockRequest,
     /// Whether it waits for others.
     pub waits: bool,
 }

@@ -12,7 +12,7 @@ use prost::Message;
 use crate::protocol::{
     convert::registry::{changed_of, ops_of},
     message::{
-        Acquire, Ask, Client, Command, Event, Kind, LockRow, LockRows, Owner, Reply, Seq,
+        Acquire, LockOp, Client, Command, Event, Kind, LockRow, LockRows, Owner, Reply, Seq,
         SessionRow, Ticket, WaiterRow,
     },
     name::{Grant, Held, Mode, Name, SessionId, Span},
@@ -167,30 +167,30 @@ fn steps_of(steps: &[u64]) -> Vec<Name> {
     steps.iter().scan(0, add).collect()
 }
 
-impl From<&Ask> for proto::Ask {
-    fn from(ask: &Ask) -> Self {
+impl From<&LockOp> for proto::Ask {
+    fn from(ask: &LockOp) -> Self {
         use proto::ask::Ask as P;
         Self {
             ask: Some(match ask {
-                Ask::Acquire(acquire) => P::Acquire(proto::Acquire {
+                LockOp::Acquire(acquire) => P::Acquire(proto::Acquire {
                     ticket: acquire.ticket.0,
                     need: Some(acquire.need.into()),
                     wish: Some(acquire.wish.into()),
                     mode: mode_to(Some(acquire.mode)),
                     wait: acquire.wait,
                 }),
-                Ask::Hint { ticket, names, mode } => P::Hint(proto::Hint {
+                LockOp::Hint { ticket, names, mode } => P::Hint(proto::Hint {
                     ticket: ticket.0,
                     steps: steps_to(names),
                     mode: mode_to(Some(*mode)),
                 }),
-                Ask::Cancel(ticket) => P::Cancel(ticket.0),
-                Ask::Release(held) => P::Release(held_to(held)),
-                Ask::Downgrade(held) => P::Downgrade(held_to(held)),
-                Ask::Able => P::Able(proto::Done {}),
-                Ask::Seen(grant) => P::Seen(grant.0),
-                Ask::At(group, by) => P::At(groups::at_to(*group, *by)),
-                Ask::Claim { ticket, claim, patience } => {
+                LockOp::Cancel(ticket) => P::Cancel(ticket.0),
+                LockOp::Release(held) => P::Release(held_to(held)),
+                LockOp::Downgrade(held) => P::Downgrade(held_to(held)),
+                LockOp::Able => P::Able(proto::Done {}),
+                LockOp::Seen(grant) => P::Seen(grant.0),
+                LockOp::At(group, by) => P::At(groups::at_to(*group, *by)),
+                LockOp::Claim { ticket, claim, patience } => {
                     P::Claim(claim_to(*ticket, claim, *patience))
                 }
             }),
@@ -198,32 +198,32 @@ impl From<&Ask> for proto::Ask {
     }
 }
 
-fn ask_of(ask: proto::Ask) -> Read<Ask> {
+fn ask_of(ask: proto::Ask) -> Read<LockOp> {
     use proto::ask::Ask as P;
     Ok(match option_of(ask.ask)? {
-        P::Acquire(acquire) => Ask::Acquire(acquire_of(acquire)?),
-        P::Hint(hint) => Ask::Hint {
+        P::Acquire(acquire) => LockOp::Acquire(acquire_of(acquire)?),
+        P::Hint(hint) => LockOp::Hint {
             ticket: Ticket(hint.ticket),
             names: steps_of(&hint.steps),
             mode: some_mode_of(hint.mode)?,
         },
-        P::Cancel(ticket) => Ask::Cancel(Ticket(ticket)),
-        P::Release(held) => Ask::Release(held_of(&held)?),
-        P::Downgrade(held) => Ask::Downgrade(held_of(&held)?),
-        P::Able(_) => Ask::Able,
-        P::Seen(grant) => Ask::Seen(Grant(grant)),
+        P::Cancel(ticket) => LockOp::Cancel(Ticket(ticket)),
+        P::Release(held) => LockOp::Release(held_of(&held)?),
+        P::Downgrade(held) => LockOp::Downgrade(held_of(&held)?),
+        P::Able(_) => LockOp::Able,
+        P::Seen(grant) => LockOp::Seen(Grant(grant)),
         P::At(at) => {
             let (group, by) = groups::at_of(Some(at))?;
-            Ask::At(group, by)
+            LockOp::At(group, by)
         }
         P::Claim(claim) => {
             let (ticket, claim, patience) = claim_of(claim)?;
-            Ask::Claim { ticket, claim, patience }
+            LockOp::Claim { ticket, claim, patience }
         }
     })
 }
 
-pub(crate) fn asks_of(asks: Vec<proto::Ask>) -> Read<Vec<Ask>> {
+pub(crate) fn asks_of(asks: Vec<proto::Ask>) -> Read<Vec<LockOp>> {
     asks.into_iter().map(ask_of).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use crate::protocol::{
     group::{LockGroup, MoveId},
-    message::registry::Refusal,
+    message::registry::NodeError,
     path::{BadPath, NodePath},
 };
 
@@ -27,7 +27,7 @@ pub enum Error {
         /// Which.
         path: NodePath,
         /// Why.
-        why: Refusal,
+        why: NodeError,
     },
     /// No path of the registry.
     #[error(transparent)]

@@ -25,7 +25,7 @@ impl Shard {
     /// Where the sessions, the registry and the assignment of groups live; also all groups at first.
     pub const HOME: Self = Self(0);
     /// The most shards of a cluster: more than one for each group would have nothing to do.
-    pub const MOST: u32 = LockGroup::COUNT as u32;
+    pub const MAX_COUNT: u32 = LockGroup::COUNT as u32;
 }
 
 /// Segments of a span that are looked at one by one; of a longer one every group is taken to be part.

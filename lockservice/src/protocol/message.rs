@@ -4,9 +4,9 @@
 use std::{fmt, time::Duration};
 
 use crate::protocol::{
-    advisory::{Claim, ClaimRow, Claimed, Patience},
+    advisory::{LockRequest, AdvisoryLockRow, LockOutcome, WaitMode},
     group::{LockGroup, MoveId},
-    message::registry::{Changed, Op},
+    message::registry::{OpResults, Op},
     name::{Grant, Held, Mode, Name, SessionId, Span},
 };
 
@@ -14,8 +14,11 @@ mod groups;
 pub(crate) mod registry;
 
 pub use groups::{
-    Assignment, Estate, GroupCommand, GroupReply, GroupRow, LoadRow, News, Part, View,
+    Assignment, LocksToRecover, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart, ShardView,
 };
+
+#[doc(hidden)]
+pub use crate::compat::message::*;
 
 /// Names a question of a clerk, so that the answer can be matched to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -42,7 +45,7 @@ pub struct Acquire {
 
 /// One thing that a clerk asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum LockOp {
     /// A lock.
     Acquire(Acquire),
     /// Those of many names that are free.
@@ -73,9 +76,9 @@ pub enum Ask {
         /// Names the request.
         ticket: Ticket,
         /// What.
-        claim: Claim,
+        claim: LockRequest,
         /// What to do if others are in the way.
-        patience: Patience,
+        patience: WaitMode,
     },
 }
 
@@ -89,7 +92,7 @@ pub enum Event {
         /// The highest number of an exclusive grant that the session was given.
         newest: Grant,
         /// Which groups it tells of; `None`: there is but one shard, and it tells of all.
-        view: Option<View>,
+        view: Option<ShardView>,
         /// All that it holds of them.
         held: Vec<Held>,
         /// The tickets that wait.
@@ -135,7 +138,7 @@ pub enum Event {
         held: Vec<Held>,
     },
     /// The answer to a claim.
-    Claimed(Ticket, Claimed),
+    Claimed(Ticket, LockOutcome),
     /// Somebody asks for fresh numbers: renew now.
     Report,
     /// The session is over.
@@ -172,7 +175,7 @@ pub struct Client {
     pub host: String,
     /// What it is.
     pub kind: Kind,
-    /// Whether it can recover dead sessions now. A clerk says so by [`Ask::Able`] when a recoverer
+    /// Whether it can recover dead sessions now. A clerk says so by [`LockOp::Able`] when a recoverer
     /// was attached, not before: whoever is chosen and cannot yet would hold up what others wait for.
     pub able: bool,
     /// A random number: an opening that is asked for twice with it happens once.
@@ -201,7 +204,7 @@ pub enum Command {
         /// Each number is applied once.
         seq: Seq,
         /// What.
-        asks: Vec<Ask>,
+        asks: Vec<LockOp>,
     },
     /// The session's lease ran out.
     Expire(SessionId),
@@ -244,7 +247,7 @@ pub enum Reply {
     /// The command could not be read.
     Malformed,
     /// What became of changes of the registry.
-    Tree(Changed),
+    Tree(OpResults),
     /// The whole batch was refused: a group of it is not served here. See the move with this number.
     Moved {
         /// Which group.
@@ -347,7 +350,7 @@ pub struct LockRows {
     /// Who waits, in order.
     pub waiters: Vec<WaiterRow>,
     /// Advisory locks.
-    pub claims: Vec<ClaimRow>,
+    pub claims: Vec<AdvisoryLockRow>,
     /// Whether there was more than is shown.
     pub cut: bool,
 }

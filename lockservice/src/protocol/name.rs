@@ -21,8 +21,6 @@ pub struct Name(pub u64);
 impl Name {
     /// Bits of the index part.
     pub const INDEX_BITS: u32 = 24;
-    /// Bits of the segment part.
-    pub const SEGMENT_BITS: u32 = 32;
 
     /// The name of item `index` of `segment` of `kind`.
     ///

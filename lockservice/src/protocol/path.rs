@@ -26,9 +26,9 @@ pub enum BadPath {
 
 impl NodePath {
     /// The most bytes of a path.
-    pub const MOST_BYTES: usize = 1024;
+    pub const MAX_LEN: usize = 1024;
     /// The most bytes of one part.
-    pub const MOST_PART: usize = 255;
+    pub const MAX_COMPONENT_LEN: usize = 255;
 
     /// The path that `text` says.
     ///
@@ -37,7 +37,7 @@ impl NodePath {
     pub fn new(text: impl Into<String>) -> Result<Self, BadPath> {
         let text = text.into();
         let Some(rest) = text.strip_prefix('/') else { return Err(BadPath::Relative) };
-        if text.len() > Self::MOST_BYTES {
+        if text.len() > Self::MAX_LEN {
             return Err(BadPath::TooLong);
         }
         if !rest.is_empty() {
@@ -45,7 +45,7 @@ impl NodePath {
                 if part.is_empty() || part == "." || part == ".." {
                     return Err(BadPath::Part);
                 }
-                if part.len() > Self::MOST_PART {
+                if part.len() > Self::MAX_COMPONENT_LEN {
                     return Err(BadPath::TooLong);
                 }
                 if part.chars().any(char::is_control) {
@@ -98,7 +98,7 @@ impl NodePath {
 
     /// Whether `other` is this node or below it.
     #[must_use]
-    pub fn holds(&self, other: &Self) -> bool {
+    pub fn contains(&self, other: &Self) -> bool {
         self.0 == "/"
             || other.0.strip_prefix(&self.0).is_some_and(|r| r.is_empty() || r.starts_with('/'))
     }
@@ -147,9 +147,9 @@ mod tests {
         assert_eq!(NodePath::root().parent(), None);
         assert_eq!(NodePath::root().child("a").unwrap().child("b").unwrap(), path);
         assert_eq!(path.name(), "b");
-        assert!(NodePath::new("/a").unwrap().holds(&path));
-        assert!(!NodePath::new("/a/bc").unwrap().holds(&path));
-        assert!(!path.holds(&NodePath::new("/a/bc").unwrap()));
+        assert!(NodePath::new("/a").unwrap().contains(&path));
+        assert!(!NodePath::new("/a/bc").unwrap().contains(&path));
+        assert!(!path.contains(&NodePath::new("/a/bc").unwrap()));
         assert!(path.child("x/y").is_err());
     }
 }

@@ -22,7 +22,7 @@ use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        Ask, Assignment, Client, Estate, GroupCommand, GroupReply, LoadRow, LockRows, Opened, Part,
+        LockOp, Assignment, Client, LocksToRecover, GroupCommand, GroupReply, LoadRow, LockRows, Opened, GroupPart,
         Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
@@ -191,7 +191,7 @@ impl Service for Remote {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
         let asks = asks.iter().map(Into::into).collect();
@@ -288,7 +288,7 @@ impl Service for Remote {
         loads_of(loads).map_err(odd)
     }
 
-    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<Estate, Error> {
+    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.tell_estate(request).await
         };
@@ -310,7 +310,7 @@ impl Service for Remote {
         by: MoveId,
         from: Name,
         deadline: Time,
-    ) -> Result<Part, Error> {
+    ) -> Result<GroupPart, Error> {
         let group = Some(at_to(group, by));
         let message = proto::ExportGroup { group, from: from.0, shard: self.shard.0 };
         let call =
@@ -368,11 +368,11 @@ pub(crate) fn bad(odd: Odd) -> Status {
     status_of(&Error::Protocol(odd.to_string()))
 }
 
-type Answer<R> = Result<Response<R>, Status>;
+type RpcResult<R> = Result<Response<R>, Status>;
 
 #[async_trait]
 impl LockService for Adapter {
-    async fn open_session(&self, request: Request<proto::Open>) -> Answer<proto::Opened> {
+    async fn open_session(&self, request: Request<proto::Open>) -> RpcResult<proto::Opened> {
         let open = request.into_inner();
         let client = option_of(open.client).and_then(client_of).map_err(bad)?;
         let opened = self.service.open(client, open.replace, self.deadline()).await;
@@ -381,7 +381,7 @@ impl LockService for Adapter {
         Ok(Response::new(proto::Opened { session: opened.session.0, lease_ms }))
     }
 
-    async fn request(&self, request: Request<proto::Batch>) -> Answer<proto::Done> {
+    async fn request(&self, request: Request<proto::Batch>) -> RpcResult<proto::Done> {
         let batch = request.into_inner();
         let session = id_of(batch.session).map_err(bad)?;
         let asks = asks_of(batch.asks).map_err(bad)?;
@@ -391,7 +391,7 @@ impl LockService for Adapter {
 
     type ListenStream = BoxStream<'static, Result<proto::Events, Status>>;
 
-    async fn listen(&self, request: Request<proto::Session>) -> Answer<Self::ListenStream> {
+    async fn listen(&self, request: Request<proto::Session>) -> RpcResult<Self::ListenStream> {
         let request = request.into_inner();
         let session = id_of(request.session).map_err(bad)?;
         let events = self.shard(request.shard)?.listen(session, self.deadline()).await;
@@ -401,49 +401,49 @@ impl LockService for Adapter {
         Ok(Response::new(stream.boxed()))
     }
 
-    async fn renew(&self, request: Request<proto::Renewal>) -> Answer<proto::Done> {
+    async fn renew(&self, request: Request<proto::Renewal>) -> RpcResult<proto::Done> {
         let renewal = request.into_inner();
         let session = id_of(renewal.session).map_err(bad)?;
         let renewal = Renewal { report: renewal.report, flushing: renewal.flushing };
         done(self.service.renew(session, renewal, self.deadline()).await)
     }
 
-    async fn close_session(&self, request: Request<proto::Session>) -> Answer<proto::Done> {
+    async fn close_session(&self, request: Request<proto::Session>) -> RpcResult<proto::Done> {
         let session = id_of(request.into_inner().session).map_err(bad)?;
         done(self.service.close(session, self.deadline()).await)
     }
 
-    async fn tell_recovered(&self, request: Request<proto::Recovered>) -> Answer<proto::Done> {
+    async fn tell_recovered(&self, request: Request<proto::Recovered>) -> RpcResult<proto::Done> {
         let told = request.into_inner();
         let (dead, by) = (id_of(told.dead).map_err(bad)?, id_of(told.by).map_err(bad)?);
         done(self.service.recovered(dead, by, Grant(told.seen), self.deadline()).await)
     }
 
-    async fn list_sessions(&self, asked: Request<proto::Question>) -> Answer<proto::SessionRows> {
+    async fn list_sessions(&self, asked: Request<proto::Question>) -> RpcResult<proto::SessionRows> {
         let rows = self.shard(asked.into_inner().shard)?.sessions(self.deadline()).await;
         let rows = rows.map_err(|error| status_of(&error))?;
         Ok(Response::new(proto::SessionRows { rows: rows.iter().map(Into::into).collect() }))
     }
 
-    async fn list_locks(&self, asked: Request<proto::Question>) -> Answer<proto::LockRows> {
+    async fn list_locks(&self, asked: Request<proto::Question>) -> RpcResult<proto::LockRows> {
         let rows = self.shard(asked.into_inner().shard)?.locks(self.deadline()).await;
         let rows = rows.map_err(|error| status_of(&error))?;
         Ok(Response::new((&rows).into()))
     }
 
-    async fn list_groups(&self, _: Request<proto::Question>) -> Answer<proto::Assignment> {
+    async fn list_groups(&self, _: Request<proto::Question>) -> RpcResult<proto::Assignment> {
         let assignment = self.service.groups(self.deadline()).await;
         let assignment = assignment.map_err(|error| status_of(&error))?;
         Ok(Response::new((&assignment).into()))
     }
 
-    async fn list_load(&self, asked: Request<proto::Question>) -> Answer<proto::Loads> {
+    async fn list_load(&self, asked: Request<proto::Question>) -> RpcResult<proto::Loads> {
         let loads = self.shard(asked.into_inner().shard)?.load(self.deadline()).await;
         let loads = loads.map_err(|error| status_of(&error))?;
         Ok(Response::new(proto::Loads { rows: loads.iter().map(Into::into).collect() }))
     }
 
-    async fn tell_estate(&self, asked: Request<proto::Session>) -> Answer<proto::Estate> {
+    async fn tell_estate(&self, asked: Request<proto::Session>) -> RpcResult<proto::Estate> {
         let asked = asked.into_inner();
         let dead = id_of(asked.session).map_err(bad)?;
         let estate = self.shard(asked.shard)?.estate(dead, self.deadline()).await;
@@ -451,14 +451,14 @@ impl LockService for Adapter {
         Ok(Response::new(estate_to(&estate)))
     }
 
-    async fn direct(&self, asked: Request<proto::Directed>) -> Answer<proto::GroupReply> {
+    async fn direct(&self, asked: Request<proto::Directed>) -> RpcResult<proto::GroupReply> {
         let asked = asked.into_inner();
         let command = option_of(asked.command).and_then(command_of).map_err(bad)?;
         let reply = self.shard(asked.shard)?.direct(command, self.deadline()).await;
         Ok(Response::new(reply.map_err(|error| status_of(&error))?.into()))
     }
 
-    async fn export(&self, asked: Request<proto::ExportGroup>) -> Answer<proto::GroupPart> {
+    async fn export(&self, asked: Request<proto::ExportGroup>) -> RpcResult<proto::GroupPart> {
         let asked = asked.into_inner();
         let (group, by) = at_of(asked.group).map_err(bad)?;
         let service = self.shard(asked.shard)?;
@@ -467,7 +467,7 @@ impl LockService for Adapter {
         Ok(Response::new((&part).into()))
     }
 
-    async fn accuse(&self, asked: Request<proto::Accused>) -> Answer<proto::Done> {
+    async fn accuse(&self, asked: Request<proto::Accused>) -> RpcResult<proto::Done> {
         let asked = asked.into_inner();
         let session = id_of(asked.session).map_err(bad)?;
         done(self.service.accuse(session, asked.hopeless, self.deadline()).await)

@@ -12,13 +12,13 @@ use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        Ask, Assignment, Client, Estate, GroupCommand, GroupReply, LoadRow, LockRows, Opened, Part,
+        LockOp, Assignment, Client, LocksToRecover, GroupCommand, GroupReply, LoadRow, LockRows, Opened, GroupPart,
         Renewal, Seq, SessionRow,
-        registry::{Answers, Changed, Op, Question, Revision, Watching},
+        registry::{QueryResults, OpResults, Op, Query, Revision, WatchSpec},
     },
     name::{Grant, Name, SessionId},
     service::{Events, Service},
-    store::{Store, TidingsStream},
+    store::{Store, WatchBatches},
 };
 
 /// A coordinator: its node id and its service, local or remote.
@@ -62,7 +62,7 @@ impl Router {
     /// # Panics
     /// If they are not as many.
     #[must_use]
-    pub fn apart(&self, world: World, members: Vec<Member>) -> Arc<Self> {
+    pub fn with_shared_leader(&self, world: World, members: Vec<Member>) -> Arc<Self> {
         assert_eq!(members.len(), self.members.len(), "they are the same coordinators");
         Arc::new(Self { world, members, leader: Arc::clone(&self.leader) })
     }
@@ -144,10 +144,10 @@ impl Service for Router {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        let asks: Arc<[Ask]> = asks.into();
+        let asks: Arc<[LockOp]> = asks.into();
         self.ask(deadline, |member, until| request(member, session, seq, Arc::clone(&asks), until))
             .await
     }
@@ -203,7 +203,7 @@ impl Service for Router {
         self.ask(deadline, |member, until| member.load(until)).await
     }
 
-    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<Estate, Error> {
+    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         self.ask(deadline, |member, until| member.estate(dead, until)).await
     }
 
@@ -217,7 +217,7 @@ impl Service for Router {
         by: MoveId,
         from: Name,
         deadline: Time,
-    ) -> Result<Part, Error> {
+    ) -> Result<GroupPart, Error> {
         self.ask(deadline, |member, until| member.export(group, by, from, until)).await
     }
 
@@ -239,7 +239,7 @@ impl Store for Router {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         let ops: Arc<[Op]> = ops.into();
         self.ask(deadline, |member, until| {
             let ops = Arc::clone(&ops);
@@ -250,11 +250,11 @@ impl Store for Router {
 
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error> {
-        let questions: Arc<[Question]> = questions.into();
+    ) -> Result<QueryResults, Error> {
+        let questions: Arc<[Query]> = questions.into();
         self.ask(deadline, |member, until| {
             let questions = Arc::clone(&questions);
             async move { member.read(&questions, seen, until).await }
@@ -268,10 +268,10 @@ impl Store for Router {
 
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error> {
+    ) -> Result<WatchBatches, Error> {
         let (at, tidings) = self
             .ask_whom(deadline, |member, until| member.watch(watching.clone(), seen, until))
             .await?;
@@ -283,7 +283,7 @@ async fn request(
     member: &dyn Service,
     session: SessionId,
     seq: Seq,
-    asks: Arc<[Ask]>,
+    asks: Arc<[LockOp]>,
     until: Time,
 ) -> Result<(), Error> {
     member.request(session, seq, &asks, until).await
@@ -304,13 +304,13 @@ mod tests {
         protocol::{message::Command, service::Service as _},
         server::{
             self,
-            engine::{Direct, Engine},
+            engine::{InMemory, Engine},
         },
     };
 
     /// A leader that is frozen: it hears what it is asked, and never answers.
     #[derive(Default)]
-    struct Frozen(Direct);
+    struct Frozen(InMemory);
 
     #[async_trait]
     impl Engine for Frozen {
@@ -336,10 +336,10 @@ mod tests {
         let world = World::real();
         let config = server::Config::default();
         let frozen = Server::start(world.clone(), Arc::new(Frozen::default()), config);
-        let next = Server::start(world.clone(), Arc::new(Direct::default()), config);
+        let next = Server::start(world.clone(), Arc::new(InMemory::default()), config);
         let members = || -> Vec<Member> { vec![(1, frozen.clone() as _), (2, next.clone() as _)] };
         let streams = Router::new(world.clone(), members());
-        let renewals = streams.apart(world.clone(), members());
+        let renewals = streams.with_shared_leader(world.clone(), members());
         let mut moved = Box::pin(streams.moved(0));
         assert!((&mut moved).now_or_never().is_none());
         let deadline = world.clock.now() + Duration::from_secs(5);
@@ -351,7 +351,7 @@ mod tests {
     fn a_frozen_leader_leaves_a_renewal_the_time_that_an_election_takes() {
         let lease = Duration::from_secs(2);
         // What a mount has when a renewal is due: its part of the lease, less the third after which it renews.
-        let mut left = crate::clerk::usable(lease) - lease / 3;
+        let mut left = crate::clerk::usable_lease(lease) - lease / 3;
         let first = silence(left);
         assert!(first < Duration::from_millis(400), "{first:?}");
         let elected = Duration::from_millis(600);

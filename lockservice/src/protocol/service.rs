@@ -11,8 +11,8 @@ use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        Ask, Assignment, Client, Estate, Event, GroupCommand, GroupReply, LoadRow, LockRows,
-        Opened, Part, Renewal, Seq, SessionRow,
+        LockOp, Assignment, Client, LocksToRecover, Event, GroupCommand, GroupReply, LoadRow, LockRows,
+        Opened, GroupPart, Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
     store::Store,
@@ -34,7 +34,7 @@ pub trait Service: Store {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error>;
 
@@ -87,7 +87,7 @@ pub trait Service: Store {
     }
 
     /// All that a session holds here that is dead here; [`Error::Unmet`] while it is not.
-    async fn estate(&self, _dead: SessionId, _: Time) -> Result<Estate, Error> {
+    async fn estate(&self, _dead: SessionId, _: Time) -> Result<LocksToRecover, Error> {
         Err(one())
     }
 
@@ -97,7 +97,7 @@ pub trait Service: Store {
     }
 
     /// The state of a frozen group from a name on; part of it, if it is long.
-    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<Part, Error> {
+    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error> {
         Err(one())
     }
 

@@ -9,14 +9,14 @@ use crate::protocol::{
     error::Error,
     message::{
         Seq,
-        registry::{Answers, Changed, Op, Question, Revision, Tidings, Watching},
+        registry::{QueryResults, OpResults, Op, Query, Revision, WatchBatch, WatchSpec},
     },
     name::SessionId,
 };
 
 /// What a watch is told, in order. It ends when the server goes or cannot tell without a gap: then
 /// watch again.
-pub type TidingsStream = BoxStream<'static, Tidings>;
+pub type WatchBatches = BoxStream<'static, WatchBatch>;
 
 /// The most changes or questions of one call.
 pub(crate) const MOST_ASKED: usize = 256;
@@ -33,15 +33,15 @@ pub trait Store: Send + Sync {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error>;
+    ) -> Result<OpResults, Error>;
 
     /// Answers questions from this server's state, when that is at `seen` or later.
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error>;
+    ) -> Result<QueryResults, Error>;
 
     /// Where the registry was at some time after the call began. Only the leader can.
     async fn sync(&self, deadline: Time) -> Result<Revision, Error>;
@@ -50,8 +50,8 @@ pub trait Store: Send + Sync {
     /// server answers with a change, the change is on its way here.
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error>;
+    ) -> Result<WatchBatches, Error>;
 }

@@ -17,7 +17,7 @@ use crate::protocol::{
     message::{
         Seq,
         registry::{
-            Done, Make, Node, Op, Question, Refusal, Revision, Scope, Stat, Watching, What,
+            OpOutput, CreateOptions, Node, Op, Query, NodeError, Revision, Scope, Stat, WatchSpec, QueryKind,
         },
     },
     name::SessionId,
@@ -63,8 +63,8 @@ struct State {
 type Tell<T> = oneshot::Sender<Result<T, Error>>;
 
 enum Job {
-    Change(Op, Tell<Done>),
-    Read(Question, Tell<Node>),
+    Change(Op, Tell<OpOutput>),
+    Read(Query, Tell<Node>),
     Sync(Tell<()>),
 }
 
@@ -112,7 +112,7 @@ impl Registry {
 
     /// How long a call takes at the most.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         self.core.patience
     }
 
@@ -123,14 +123,14 @@ impl Registry {
     }
 
     /// Makes a change. It is in order when this returns, not when the future is awaited.
-    pub fn change(&self, op: Op) -> impl Future<Output = Result<Done, Error>> + Send + 'static {
+    pub fn change(&self, op: Op) -> impl Future<Output = Result<OpOutput, Error>> + Send + 'static {
         self.ask(|tell| Job::Change(op, tell))
     }
 
     /// Asks a question, in order as [`Registry::change`].
     pub fn read(
         &self,
-        question: Question,
+        question: Query,
     ) -> impl Future<Output = Result<Node, Error>> + Send + 'static {
         self.ask(|tell| Job::Read(question, tell))
     }
@@ -145,7 +145,7 @@ impl Registry {
         &self,
         path: &NodePath,
         data: impl Into<Bytes>,
-        make: Make,
+        make: CreateOptions,
     ) -> impl Future<Output = Result<NodePath, Error>> + Send + 'static {
         let op = Op::Create { path: path.clone(), data: data.into(), make, version: None };
         let done = self.change(op);
@@ -164,8 +164,8 @@ impl Registry {
             missing.push(path);
         }
         while let Some(path) = missing.pop() {
-            match self.create(&path, Bytes::new(), Make::default()).await {
-                Ok(_) | Err(Error::Node { why: Refusal::Exists, .. }) => {}
+            match self.create(&path, Bytes::new(), CreateOptions::default()).await {
+                Ok(_) | Err(Error::Node { why: NodeError::Exists, .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -198,7 +198,7 @@ impl Registry {
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Option<Node>, Error>> + Send + 'static {
-        let question = Question { path: path.clone(), what: What::Data, version: None };
+        let question = Query { path: path.clone(), what: QueryKind::Data, version: None };
         let node = self.read(question);
         async move { there(node.await) }
     }
@@ -208,7 +208,7 @@ impl Registry {
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Option<Stat>, Error>> + Send + 'static {
-        let question = Question { path: path.clone(), what: What::Stat, version: None };
+        let question = Query { path: path.clone(), what: QueryKind::Stat, version: None };
         let node = self.read(question);
         async move { Ok(there(node.await)?.map(|node| node.stat)) }
     }
@@ -218,7 +218,7 @@ impl Registry {
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Vec<String>, Error>> + Send + 'static {
-        let question = Question { path: path.clone(), what: What::Children, version: None };
+        let question = Query { path: path.clone(), what: QueryKind::Children, version: None };
         let node = self.read(question);
         async move { Ok(there(node.await)?.map(|node| node.children).unwrap_or_default()) }
     }
@@ -250,7 +250,7 @@ impl Registry {
 fn there(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
     match node {
         Ok(node) => Ok(Some(node)),
-        Err(Error::Node { why: Refusal::NoNode, .. }) => Ok(None),
+        Err(Error::Node { why: NodeError::NoNode, .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -317,7 +317,7 @@ fn weight(op: &Op) -> usize {
 }
 
 fn answer<T>(
-    results: Result<Vec<Result<T, Refusal>>, Error>,
+    results: Result<Vec<Result<T, NodeError>>, Error>,
     paths: Vec<NodePath>,
     tells: Vec<Tell<T>>,
 ) {
@@ -366,7 +366,7 @@ impl Core {
         }
     }
 
-    async fn change(&self, ops: &[Op]) -> Result<Vec<Result<Done, Refusal>>, Error> {
+    async fn change(&self, ops: &[Op]) -> Result<Vec<Result<OpOutput, NodeError>>, Error> {
         let deadline = self.deadline();
         let seq = {
             let mut state = self.state.lock();
@@ -379,7 +379,7 @@ impl Core {
         Ok(changed.results)
     }
 
-    async fn read(&self, questions: &[Question]) -> Result<Vec<Result<Node, Refusal>>, Error> {
+    async fn read(&self, questions: &[Query]) -> Result<Vec<Result<Node, NodeError>>, Error> {
         let deadline = self.deadline();
         let seen = self.state.lock().seen;
         let call = || {
@@ -447,7 +447,7 @@ impl Core {
     }
 
     /// What a watch is opened with.
-    pub(super) fn watching(path: &NodePath, scope: Scope, since: Option<Revision>) -> Watching {
-        Watching { path: path.clone(), scope, since }
+    pub(super) fn watching(path: &NodePath, scope: Scope, since: Option<Revision>) -> WatchSpec {
+        WatchSpec { path: path.clone(), scope, since }
     }
 }

@@ -23,5 +23,8 @@ pub use counter::Counter;
 pub use election::{Candidate, Election};
 pub use members::Members;
 pub use mutex::Mutex;
-pub use queue::Place;
+pub use queue::QueueEntry;
 pub use read_write::ReadWriteLock;
+
+#[doc(hidden)]
+pub use crate::compat::recipes::*;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use world::{Time, World};
 
 use super::{
-    Happened, Make, NodePath, Op, Question, Refusal, Registry, Revision, Scope, Store, Tree,
-    Watching, What,
+    ChangeKind, CreateOptions, NodePath, Op, Query, NodeError, Registry, Revision, Scope, Store, Tree,
+    WatchSpec, QueryKind,
 };
 use crate::{
     Clerk, Error, Locks, SessionId, Table,
@@ -18,15 +18,15 @@ use crate::{
 };
 
 const ONE: SessionId = SessionId(1);
-const PLAIN: Make = Make { ephemeral: false, sequential: false };
-const EPHEMERAL: Make = Make { ephemeral: true, sequential: false };
-const NUMBERED: Make = Make { ephemeral: false, sequential: true };
+const PLAIN: CreateOptions = CreateOptions { ephemeral: false, sequential: false };
+const EPHEMERAL: CreateOptions = CreateOptions { ephemeral: true, sequential: false };
+const NUMBERED: CreateOptions = CreateOptions { ephemeral: false, sequential: true };
 
 fn path(text: &str) -> NodePath {
     NodePath::new(text).unwrap()
 }
 
-fn create(text: &str, make: Make) -> Op {
+fn create(text: &str, make: CreateOptions) -> Op {
     Op::Create { path: path(text), data: Bytes::from_static(b"x"), make, version: None }
 }
 
@@ -35,7 +35,7 @@ fn soon() -> Time {
 }
 
 fn names(tree: &Tree, text: &str) -> Vec<String> {
-    let question = Question { path: path(text), what: What::Children, version: None };
+    let question = Query { path: path(text), what: QueryKind::Children, version: None };
     tree.read(&question).unwrap().children
 }
 
@@ -45,22 +45,22 @@ fn each_change_is_refused_for_its_own_reason() {
     let mut change = |op| tree.change(ONE, &op).map(|done| done.stat.version);
     let delete = |text: &str, version| Op::Delete { path: path(text), version };
     let set = |text: &str, version| Op::Set { path: path(text), data: Bytes::new(), version };
-    assert_eq!(change(create("/a/b", PLAIN)), Err(Refusal::NoParent));
+    assert_eq!(change(create("/a/b", PLAIN)), Err(NodeError::NoParent));
     assert_eq!(change(create("/a", PLAIN)), Ok(0));
-    assert_eq!(change(create("/a", PLAIN)), Err(Refusal::Exists));
-    assert_eq!(change(create("/", PLAIN)), Err(Refusal::Exists));
+    assert_eq!(change(create("/a", PLAIN)), Err(NodeError::Exists));
+    assert_eq!(change(create("/", PLAIN)), Err(NodeError::Exists));
     assert_eq!(change(create("/a/b", EPHEMERAL)), Ok(0));
-    assert_eq!(change(create("/a/b/c", PLAIN)), Err(Refusal::Forbidden));
-    assert_eq!(change(delete("/a", None)), Err(Refusal::NotEmpty));
-    assert_eq!(change(delete("/", None)), Err(Refusal::Forbidden));
-    assert_eq!(change(set("/a", Some(3))), Err(Refusal::Version(0)));
+    assert_eq!(change(create("/a/b/c", PLAIN)), Err(NodeError::Forbidden));
+    assert_eq!(change(delete("/a", None)), Err(NodeError::NotEmpty));
+    assert_eq!(change(delete("/", None)), Err(NodeError::Forbidden));
+    assert_eq!(change(set("/a", Some(3))), Err(NodeError::Version(0)));
     assert_eq!(change(set("/a", Some(0))), Ok(1));
-    assert_eq!(change(delete("/a/b", Some(1))), Err(Refusal::Version(0)));
+    assert_eq!(change(delete("/a/b", Some(1))), Err(NodeError::Version(0)));
     assert_eq!(change(delete("/a/b", Some(0))), Ok(0));
-    assert_eq!(change(set("/a/b", None)), Err(Refusal::NoNode));
+    assert_eq!(change(set("/a/b", None)), Err(NodeError::NoNode));
     let stale =
         Op::Create { path: path("/a/d"), data: Bytes::new(), make: PLAIN, version: Some(1) };
-    assert_eq!(change(stale), Err(Refusal::Version(2)), "its children changed twice");
+    assert_eq!(change(stale), Err(NodeError::Version(2)), "its children changed twice");
     tree.check(|_| true).unwrap();
 }
 
@@ -81,9 +81,9 @@ fn sequential_names_only_grow_and_sort_in_the_order_of_their_making() {
 #[test]
 fn a_node_too_large_is_refused_and_changes_nothing() {
     let mut tree = Tree::default();
-    let data = Bytes::from(vec![0; Tree::MOST_DATA + 1]);
+    let data = Bytes::from(vec![0; Tree::MAX_DATA_LEN + 1]);
     let large = Op::Create { path: path("/a"), data, make: PLAIN, version: None };
-    assert_eq!(tree.change(ONE, &large), Err(Refusal::TooLarge));
+    assert_eq!(tree.change(ONE, &large), Err(NodeError::TooLarge));
     assert_eq!((tree.revision(), names(&tree, "/").len()), (Revision(0), 0));
 }
 
@@ -134,7 +134,7 @@ fn ephemeral_nodes_end_with_their_session_however_that_ends() {
 
 async fn join(locals: &LocalLocks, owner: &str) -> (Arc<Clerk>, Registry) {
     let clerk = locals.open(owner).await.unwrap();
-    clerk.attach(Arc::new(crate::clerk::Nothing), None);
+    clerk.attach(Arc::new(crate::clerk::NoopHolder), None);
     let registry = clerk.registry();
     (clerk, registry)
 }
@@ -173,11 +173,11 @@ async fn a_watch_has_told_of_a_change_before_a_later_call_answers_with_it() {
         while two.get(&node).await.unwrap().unwrap().stat.version < round {
             assert!(round > 0);
         }
-        let change = watch.ready().expect("it was told before it was read");
-        assert_eq!(change.happened, Happened::Set);
+        let change = watch.try_next().expect("it was told before it was read");
+        assert_eq!(change.happened, ChangeKind::Set);
         set.await.unwrap();
     }
-    assert!(watch.ready().is_none(), "and once each");
+    assert!(watch.try_next().is_none(), "and once each");
 }
 
 #[tokio::test]
@@ -196,12 +196,12 @@ async fn watches_tell_what_their_scope_says_and_nothing_else() {
     registry.delete(&path("/d"), None).await.unwrap();
     let told = |watch: &super::Watch| {
         let mut told = Vec::new();
-        while let Some(change) = watch.ready() {
+        while let Some(change) = watch.try_next() {
             told.push((change.path.to_string(), change.happened));
         }
         told
     };
-    use Happened::{Created, Deleted, Set};
+    use ChangeKind::{Created, Deleted, Set};
     let (d, x) = (|| "/d".to_owned(), || "/d/x".to_owned());
     assert_eq!(told(&node), [(d(), Set), (d(), Deleted)]);
     assert_eq!(told(&children), [(x(), Created), (x(), Deleted), (d(), Deleted)]);
@@ -217,9 +217,9 @@ async fn a_dead_client_is_seen_to_leave() {
     two.ensure(&path("/members")).await.unwrap();
     let watch = two.watch(&path("/members"), Scope::Children).await.unwrap();
     one.create(&path("/members/a"), "", EPHEMERAL).await.unwrap();
-    assert_eq!(watch.next(soon()).await.unwrap().happened, Happened::Created);
+    assert_eq!(watch.next(soon()).await.unwrap().happened, ChangeKind::Created);
     locals.kill(a.session()).await.unwrap();
-    assert_eq!(watch.next(soon()).await.unwrap().happened, Happened::Deleted);
+    assert_eq!(watch.next(soon()).await.unwrap().happened, ChangeKind::Deleted);
     assert!(two.children(&path("/members")).await.unwrap().is_empty());
     assert_eq!(one.create(&path("/x"), "", PLAIN).await.err(), Some(Error::Expired));
 }
@@ -231,14 +231,14 @@ async fn a_watch_that_is_opened_again_says_if_something_was_missed() {
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
     let server = locals.server();
     let open = async |since: Revision| {
-        let watching = Watching { path: path("/n"), scope: Scope::Node, since: Some(since) };
+        let watching = WatchSpec { path: path("/n"), scope: Scope::Node, since: Some(since) };
         let mut stream = server.watch(watching, Revision(0), soon()).await.unwrap();
         futures_util::StreamExt::next(&mut stream).await.unwrap()
     };
     let now = registry.seen();
     assert!(open(now).await.changes.is_empty());
     let missed = open(Revision(now.0 - 1)).await;
-    assert_eq!(missed.changes[0].happened, Happened::Resumed);
+    assert_eq!(missed.changes[0].happened, ChangeKind::Resumed);
     assert_eq!(missed.tide, now);
 }
 
@@ -247,7 +247,7 @@ async fn nobody_is_shown_less_than_what_it_has_seen() {
     let locals = LocalLocks::new(World::real());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
-    let question = [Question { path: path("/n"), what: What::Stat, version: None }];
+    let question = [Query { path: path("/n"), what: QueryKind::Stat, version: None }];
     let later = Revision(registry.seen().0 + 1);
     let soon = World::real().clock.now() + Duration::from_millis(50);
     let early = locals.server().read(&question, later, soon).await.err();

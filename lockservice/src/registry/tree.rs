@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use crate::protocol::{
     message::registry::{
-        Change, Done, Happened, MAX_NODE_DATA_LEN, Make, Node, Op, Question, Refusal, Revision,
-        Stat, What,
+        Change, OpOutput, ChangeKind, MAX_NODE_DATA_LEN, CreateOptions, Node, Op, Query, NodeError, Revision,
+        Stat, QueryKind,
     },
     name::SessionId,
     path::NodePath,
@@ -53,20 +53,20 @@ impl Default for Tree {
     }
 }
 
-fn checked(version: Option<u64>, found: u64) -> Result<(), Refusal> {
+fn checked(version: Option<u64>, found: u64) -> Result<(), NodeError> {
     match version {
-        Some(version) if version != found => Err(Refusal::Version(found)),
+        Some(version) if version != found => Err(NodeError::Version(found)),
         Some(_) | None => Ok(()),
     }
 }
 
 impl Tree {
     /// The most bytes of one node's data.
-    pub const MOST_DATA: usize = MAX_NODE_DATA_LEN;
+    pub const MAX_DATA_LEN: usize = MAX_NODE_DATA_LEN;
     /// The most nodes.
-    pub const MOST_NODES: usize = 1_000_000;
+    pub const MAX_NODES: usize = 1_000_000;
     /// The most bytes of all paths and data.
-    pub const MOST_BYTES: usize = 256 << 20;
+    pub const MAX_TOTAL_BYTES: usize = 256 << 20;
 
     /// How many changes there were.
     #[must_use]
@@ -78,7 +78,7 @@ impl Tree {
     ///
     /// # Errors
     /// Why it was not made.
-    pub fn change(&mut self, session: SessionId, op: &Op) -> Result<Done, Refusal> {
+    pub fn change(&mut self, session: SessionId, op: &Op) -> Result<OpOutput, NodeError> {
         match op {
             Op::Create { path, data, make, version } => {
                 self.create(session, path, data, *make, *version)
@@ -92,40 +92,40 @@ impl Tree {
     ///
     /// # Errors
     /// Why there is no answer.
-    pub fn read(&self, question: &Question) -> Result<Node, Refusal> {
-        let row = self.rows.get(&question.path).ok_or(Refusal::NoNode)?;
+    pub fn read(&self, question: &Query) -> Result<Node, NodeError> {
+        let row = self.rows.get(&question.path).ok_or(NodeError::NoNode)?;
         checked(question.version, row.stat.version)?;
         Ok(Node {
             stat: row.stat,
-            data: if question.what == What::Data { row.data.clone() } else { Bytes::new() },
+            data: if question.what == QueryKind::Data { row.data.clone() } else { Bytes::new() },
             children: match question.what {
-                What::Children => row.children.iter().cloned().collect(),
-                What::Stat | What::Data => Vec::new(),
+                QueryKind::Children => row.children.iter().cloned().collect(),
+                QueryKind::Stat | QueryKind::Data => Vec::new(),
             },
         })
     }
 
     /// The nodes of `session` go.
-    pub fn end(&mut self, session: SessionId) {
+    pub fn remove_ephemeral_nodes(&mut self, session: SessionId) {
         for path in self.owned.remove(&session).unwrap_or_default() {
             self.take_out(&path);
         }
     }
 
     /// From now on changes are kept for [`Tree::drain`].
-    pub fn hear(&mut self) {
+    pub fn start_recording(&mut self) {
         self.heard = true;
     }
 
     /// Nobody listens any more.
-    pub fn deafen(&mut self) {
+    pub fn stop_recording(&mut self) {
         self.heard = false;
         self.told.clear();
     }
 
     /// Whether changes have been kept without a gap since [`Tree::hear`].
     #[must_use]
-    pub fn heard(&self) -> bool {
+    pub fn is_recording(&self) -> bool {
         self.heard
     }
 
@@ -134,7 +134,7 @@ impl Tree {
         std::mem::take(&mut self.told)
     }
 
-    fn tell(&mut self, path: &NodePath, happened: Happened) {
+    fn tell(&mut self, path: &NodePath, happened: ChangeKind) {
         if self.heard {
             let change = Change { revision: self.revision, path: path.clone(), happened };
             self.told.push(change);
@@ -146,30 +146,30 @@ impl Tree {
         session: SessionId,
         path: &NodePath,
         data: &Bytes,
-        make: Make,
+        make: CreateOptions,
         version: Option<u64>,
-    ) -> Result<Done, Refusal> {
-        let Some(above) = path.parent() else { return Err(Refusal::Exists) };
-        let parent = self.rows.get(&above).ok_or(Refusal::NoParent)?;
+    ) -> Result<OpOutput, NodeError> {
+        let Some(above) = path.parent() else { return Err(NodeError::Exists) };
+        let parent = self.rows.get(&above).ok_or(NodeError::NoParent)?;
         checked(version, parent.stat.children_version)?;
         if parent.stat.owner.is_some() {
-            return Err(Refusal::Forbidden);
+            return Err(NodeError::Forbidden);
         }
         let path = if make.sequential {
             let numbered = format!("{}{:010}", path.name(), parent.next);
-            above.child(&numbered).map_err(|_| Refusal::TooLarge)?
+            above.child(&numbered).map_err(|_| NodeError::TooLarge)?
         } else {
             path.clone()
         };
         if self.rows.contains_key(&path) {
-            return Err(Refusal::Exists);
+            return Err(NodeError::Exists);
         }
         let size = path.as_str().len() + data.len();
-        if data.len() > Self::MOST_DATA
-            || self.rows.len() >= Self::MOST_NODES
-            || self.bytes + size > Self::MOST_BYTES
+        if data.len() > Self::MAX_DATA_LEN
+            || self.rows.len() >= Self::MAX_NODES
+            || self.bytes + size > Self::MAX_TOTAL_BYTES
         {
-            return Err(Refusal::TooLarge);
+            return Err(NodeError::TooLarge);
         }
         self.revision.0 += 1;
         let owner = make.ephemeral.then_some(session);
@@ -181,25 +181,25 @@ impl Tree {
             parent.stat.children_version += 1;
             parent.next += u64::from(make.sequential);
         }
-        self.tell(&path, Happened::Created);
-        Ok(Done { path, stat })
+        self.tell(&path, ChangeKind::Created);
+        Ok(OpOutput { path, stat })
     }
 
-    fn delete(&mut self, path: &NodePath, version: Option<u64>) -> Result<Done, Refusal> {
-        let row = self.rows.get(path).ok_or(Refusal::NoNode)?;
+    fn delete(&mut self, path: &NodePath, version: Option<u64>) -> Result<OpOutput, NodeError> {
+        let row = self.rows.get(path).ok_or(NodeError::NoNode)?;
         checked(version, row.stat.version)?;
         if path.parent().is_none() {
-            return Err(Refusal::Forbidden);
+            return Err(NodeError::Forbidden);
         }
         if !row.children.is_empty() {
-            return Err(Refusal::NotEmpty);
+            return Err(NodeError::NotEmpty);
         }
         let stat = row.stat;
         if let Some(owned) = stat.owner.and_then(|owner| self.owned.get_mut(&owner)) {
             owned.remove(path);
         }
         self.take_out(path);
-        Ok(Done { path: path.clone(), stat })
+        Ok(OpOutput { path: path.clone(), stat })
     }
 
     fn set(
@@ -207,12 +207,12 @@ impl Tree {
         path: &NodePath,
         data: &Bytes,
         version: Option<u64>,
-    ) -> Result<Done, Refusal> {
-        let row = self.rows.get_mut(path).ok_or(Refusal::NoNode)?;
+    ) -> Result<OpOutput, NodeError> {
+        let row = self.rows.get_mut(path).ok_or(NodeError::NoNode)?;
         checked(version, row.stat.version)?;
         let bytes = self.bytes - row.data.len() + data.len();
-        if data.len() > Self::MOST_DATA || bytes > Self::MOST_BYTES {
-            return Err(Refusal::TooLarge);
+        if data.len() > Self::MAX_DATA_LEN || bytes > Self::MAX_TOTAL_BYTES {
+            return Err(NodeError::TooLarge);
         }
         self.bytes = bytes;
         self.revision.0 += 1;
@@ -220,8 +220,8 @@ impl Tree {
         row.stat.version += 1;
         row.stat.changed = self.revision;
         let stat = row.stat;
-        self.tell(path, Happened::Set);
-        Ok(Done { path: path.clone(), stat })
+        self.tell(path, ChangeKind::Set);
+        Ok(OpOutput { path: path.clone(), stat })
     }
 
     /// Puts a row where none is; its parent is there.
@@ -246,7 +246,7 @@ impl Tree {
             parent.stat.children = parent.children.len() as u64;
             parent.stat.children_version += 1;
         }
-        self.tell(path, Happened::Deleted);
+        self.tell(path, ChangeKind::Deleted);
     }
 
     /// What must be true between any two changes.

@@ -10,12 +10,12 @@ use world::{Task, Time};
 use super::client::{BACK_OFF, Core};
 use crate::protocol::{
     error::Error,
-    message::registry::{Change, Happened, Revision, Scope, Tidings},
+    message::registry::{Change, ChangeKind, Revision, Scope, WatchBatch},
     path::NodePath,
-    store::{Store, TidingsStream},
+    store::{Store, WatchBatches},
 };
 
-/// How many changes wait to be taken before they are summed up as one [`Happened::Resumed`].
+/// How many changes wait to be taken before they are summed up as one [`ChangeKind::Resumed`].
 const MOST_WAITING: usize = 1024;
 
 /// Tells of changes of the registry. It ends when it is dropped.
@@ -33,7 +33,7 @@ struct Inbox {
 }
 
 impl Inbox {
-    fn put(&self, tidings: Tidings) {
+    fn put(&self, tidings: WatchBatch) {
         if tidings.changes.is_empty() {
             return;
         }
@@ -42,7 +42,7 @@ impl Inbox {
         if changes.len() > MOST_WAITING {
             changes.clear();
             let (revision, path) = (tidings.tide, self.path.clone());
-            changes.push_back(Change { revision, path, happened: Happened::Resumed });
+            changes.push_back(Change { revision, path, happened: ChangeKind::Resumed });
         }
         drop(changes);
         self.arrived.notify_one();
@@ -79,7 +79,7 @@ impl Watch {
     pub async fn next(&self, deadline: Time) -> Result<Change, Error> {
         loop {
             let arrived = self.inbox.arrived.notified();
-            if let Some(change) = self.ready() {
+            if let Some(change) = self.try_next() {
                 return Ok(change);
             }
             if self.core.world.until(deadline, arrived).await.is_err() {
@@ -90,7 +90,7 @@ impl Watch {
 
     /// The next change, if it was told already.
     #[must_use]
-    pub fn ready(&self) -> Option<Change> {
+    pub fn try_next(&self) -> Option<Change> {
         self.inbox.changes.lock().pop_front()
     }
 }
@@ -107,7 +107,7 @@ async fn listen(
     store: &Arc<dyn Store>,
     (path, scope, since): (&NodePath, Scope, Option<Revision>),
     deadline: Time,
-) -> Result<TidingsStream, Error> {
+) -> Result<WatchBatches, Error> {
     let watching = Core::watching(path, scope, since);
     store.watch(watching, core.floor().max(since.unwrap_or_default()), deadline).await
 }
@@ -117,7 +117,7 @@ async fn follow(
     core: Arc<Core>,
     inbox: Arc<Inbox>,
     (number, scope): (u64, Scope),
-    (mut stream, mut tide): (TidingsStream, Revision),
+    (mut stream, mut tide): (WatchBatches, Revision),
 ) {
     let mut reads = core.reads.subscribe();
     loop {

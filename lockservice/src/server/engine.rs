@@ -1,5 +1,5 @@
 //! What the server needs of whatever replicates the table: propose, barrier, look. It knows
-//! neither raft nor disk. [`Replicated`] is a hosted table; [`Direct`] is one in memory, for tests.
+//! neither raft nor disk. [`Replicated`] is a hosted table; [`InMemory`] is one in memory, for tests.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,6 +15,9 @@ use crate::{
     protocol::{error::Error, message::Command},
     table::Table,
 };
+
+#[doc(hidden)]
+pub use crate::compat::engine::*;
 
 /// A replicated table.
 #[async_trait]
@@ -32,19 +35,19 @@ pub trait Engine: Send + Sync + 'static {
 }
 
 /// A table in memory that is always the leader.
-pub struct Direct {
+pub struct InMemory {
     table: Mutex<Table>,
     applied: watch::Sender<u64>,
 }
 
-impl Default for Direct {
+impl Default for InMemory {
     fn default() -> Self {
         Self { table: Mutex::new(Table::new()), applied: watch::Sender::new(0) }
     }
 }
 
 #[async_trait]
-impl Engine for Direct {
+impl Engine for InMemory {
     async fn propose(&self, command: Command, _: Time) -> Result<Bytes, Error> {
         let reply = self.table.lock().handle(command);
         self.applied.send_modify(|applied| *applied += 1);

@@ -15,7 +15,7 @@ use super::{Inner, Server};
 use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
-    message::{Ask, Command, GroupCommand, GroupReply, GroupRow, LoadRow, News, Part},
+    message::{LockOp, Command, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart},
     name::SessionId,
     service::Service,
 };
@@ -53,7 +53,7 @@ struct Told {
 
 impl Told {
     /// What is new of all that might be told.
-    fn new_of(&self, mut news: News) -> Option<News> {
+    fn new_of(&self, mut news: SessionUpdate) -> Option<SessionUpdate> {
         news.died.retain(|session| !self.died.contains(session));
         news.ended.retain(|session| !self.ended.contains(session));
         let nothing = news.died.is_empty() && news.ended.is_empty() && news.until == self.met;
@@ -82,19 +82,19 @@ impl Server {
     }
 
     /// Counts what is asked for each group. What is asked for at home only is refused elsewhere.
-    pub(super) fn count(&self, asks: &[Ask]) -> Result<(), Error> {
+    pub(super) fn count(&self, asks: &[LockOp]) -> Result<(), Error> {
         for ask in asks {
             let name = match ask {
-                Ask::Acquire(acquire) => acquire.need.start(),
-                Ask::Release(held) | Ask::Downgrade(held) => held.span.start(),
-                Ask::Hint { names, .. } => match names.first() {
+                LockOp::Acquire(acquire) => acquire.need.start(),
+                LockOp::Release(held) | LockOp::Downgrade(held) => held.span.start(),
+                LockOp::Hint { names, .. } => match names.first() {
                     Some(name) => *name,
                     None => continue,
                 },
-                Ask::Claim { .. } | Ask::Able if self.shard != Shard::HOME => {
+                LockOp::Claim { .. } | LockOp::Able if self.shard != Shard::HOME => {
                     return Err(Error::Protocol(format!("{ask:?} is for home")));
                 }
-                Ask::Claim { .. } | Ask::Able | Ask::Cancel(_) | Ask::Seen(_) | Ask::At(..) => {
+                LockOp::Claim { .. } | LockOp::Able | LockOp::Cancel(_) | LockOp::Seen(_) | LockOp::At(..) => {
                     continue;
                 }
             };
@@ -122,7 +122,7 @@ impl Server {
         now: Time,
     ) {
         if self.shard == Shard::HOME {
-            return inner.leases.doom(session, now);
+            return inner.leases.stop_renewing(session, now);
         }
         let Some(home) = self.peers.lock().shards.first().cloned() else { return };
         let deadline = now + self.config.lease;
@@ -135,7 +135,7 @@ impl Server {
     /// Tells one shard what it has not been told.
     async fn inform(&self, peer: &dyn Service, told: &mut Told) -> Result<(), Error> {
         loop {
-            let news = self.look(|table| table.news_for(told.met));
+            let news = self.look(|table| table.session_update(told.met));
             let Some(news) = told.new_of(news) else { return Ok(()) };
             let deadline = self.world.clock.now() + CALL;
             let command = GroupCommand::News(news.clone());
@@ -154,7 +154,7 @@ impl Server {
 
     /// The sessions of which all shards know that they have come to their end go for good.
     async fn retire(&self, told: &BTreeMap<Shard, Told>) -> Result<(), Error> {
-        let mut over = self.look(|table| table.news_for(SessionId(0))).ended;
+        let mut over = self.look(|table| table.session_update(SessionId(0))).ended;
         over.retain(|session| told.values().all(|told| told.ended.contains(session)));
         if over.is_empty() {
             return Ok(());
@@ -179,7 +179,7 @@ impl Server {
         };
         let (loser, gainer) = (at(row.shard)?, at(to)?);
         let deadline = || self.world.clock.now() + CALL;
-        let mut part = Part::nothing();
+        let mut part = GroupPart::probe();
         let mut frozen = false;
         loop {
             let adopt = GroupCommand::Adopt { group, by, part };
@@ -222,7 +222,7 @@ async fn tell_news(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Servic
             (term, seen) = (leading, None);
             told.clear();
         }
-        let (shards, stirred) = server.look(|table| (table.shards(), table.stirred()));
+        let (shards, stirred) = server.look(|table| (table.shards(), table.control_version()));
         let mut pause = server.config.lease / 20;
         if term.is_some() && shards > 1 && seen != Some(stirred) {
             for shard in 1..shards {
@@ -265,7 +265,7 @@ async fn carry_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Serv
         if server.engine.leading().is_some() {
             let deadline = world.clock.now() + CALL;
             if grown < peers.len() {
-                let shards = u32::try_from(peers.len()).unwrap_or(Shard::MOST);
+                let shards = u32::try_from(peers.len()).unwrap_or(Shard::MAX_COUNT);
                 let command = Command::Group(GroupCommand::Shards(shards));
                 if let Err(error) = server.propose(command, deadline).await {
                     tracing::debug!(%error, "the number of shards could not be recorded yet");

@@ -80,7 +80,7 @@ impl Leases {
 
     /// Decides that `session` is to expire although it renews: when the lease is over that it has, because until
     /// then it may use what it holds.
-    pub fn doom(&mut self, session: SessionId, now: Time) {
+    pub fn stop_renewing(&mut self, session: SessionId, now: Time) {
         if let Some(lease) = self.0.get_mut(&session).filter(|lease| !lease.expiring) {
             lease.expiring = true;
             if bug::is_enabled(Bug::DoomedAtOnce) {
@@ -90,7 +90,7 @@ impl Leases {
     }
 
     /// Whether `session` renewed after `since` without knowing of any revocation.
-    pub fn deaf(&self, session: SessionId, since: Time) -> bool {
+    pub fn reports_no_revocation(&self, session: SessionId, since: Time) -> bool {
         self.0.get(&session).is_some_and(|lease| lease.renewed > since && lease.said.flushing == 0)
     }
 
@@ -100,7 +100,7 @@ impl Leases {
     }
 
     /// Adds what is known here to the rows of a list.
-    pub fn show(&self, rows: &mut [SessionRow], now: Time) {
+    pub fn fill_rows(&self, rows: &mut [SessionRow], now: Time) {
         for row in rows {
             if let Some(lease) = self.0.get(&row.session).filter(|lease| !lease.expiring) {
                 row.lease_left = lease.until.since(now);
@@ -136,7 +136,7 @@ mod tests {
         let mut leases = Leases::default();
         let start = Time(1_000_000_000_000);
         assert!(leases.renew(ONE, start, LEASE, Renewal::default()));
-        leases.doom(ONE, start);
+        leases.stop_renewing(ONE, start);
         assert!(!leases.renew(ONE, start + LEASE / 2, LEASE, Renewal::default()));
         assert!(leases.sweep(start + LEASE, LEASE, &[ONE]).is_empty());
         let after = start + LEASE + Duration::from_nanos(1);

@@ -12,7 +12,7 @@ use crate::{
         message::{Command, Reply, Seq},
         name::SessionId,
     },
-    registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
+    registry::{QueryResults, OpResults, Op, Query, Revision, Store, WatchBatches, WatchSpec},
 };
 
 impl Server {
@@ -38,7 +38,7 @@ impl Store for Server {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         let command = Command::Tree { session, seq, ops: ops.to_vec() };
         match self.propose(command, deadline).await? {
             Reply::Tree(changed) => Ok(changed),
@@ -48,15 +48,15 @@ impl Store for Server {
 
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error> {
+    ) -> Result<QueryResults, Error> {
         self.catch_up(seen, deadline).await?;
         Ok(self.look(|table| {
             let tree = table.tree();
             let results = questions.iter().map(|question| tree.read(question)).collect();
-            Answers { revision: tree.revision(), results }
+            QueryResults { revision: tree.revision(), results }
         }))
     }
 
@@ -67,10 +67,10 @@ impl Store for Server {
 
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error> {
+    ) -> Result<WatchBatches, Error> {
         self.catch_up(seen, deadline).await?;
         let mut inner = self.inner.lock();
         let mut stream = None;

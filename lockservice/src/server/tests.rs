@@ -9,10 +9,10 @@ use super::{Config, Server};
 use crate::{
     Error, Mode, Name, Service, SessionId, Span,
     protocol::{
-        message::{Acquire, Ask, Client, Event, Kind, Renewal, Seq, Ticket},
+        message::{Acquire, LockOp, Client, Event, Kind, Renewal, Seq, Ticket},
         service::Events,
     },
-    server::engine::Direct,
+    server::engine::InMemory,
     testing::clock::Manual,
 };
 
@@ -36,7 +36,7 @@ fn later(clock: &Manual) -> Time {
 async fn bench() -> Bench {
     let clock = Manual::new(Time(1_000_000_000_000));
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
-    let engine = Arc::new(Direct::default());
+    let engine = Arc::new(InMemory::default());
     let server = Server::start(world, engine, Config { lease: LEASE });
     let open = async |owner: &str| {
         let (owner, host) = (owner.to_owned(), "h".to_owned());
@@ -56,7 +56,7 @@ async fn bench() -> Bench {
         let need = Span::one(Name(7));
         let ticket = Ticket(1);
         let acquire =
-            Ask::Acquire(Acquire { ticket, need, wish: need, mode: Mode::Exclusive, wait: true });
+            LockOp::Acquire(Acquire { ticket, need, wish: need, mode: Mode::Exclusive, wait: true });
         server.request(session, Seq(seq), &[acquire], later(&clock)).await.unwrap();
     }
     let mut bench = Bench { clock, server, holder, waiter, events };
@@ -101,7 +101,7 @@ impl Bench {
 #[tokio::test]
 async fn a_holder_that_is_at_it_has_the_whole_patience_and_is_fenced_after_it() {
     let mut bench = bench().await;
-    let patience = Config { lease: LEASE }.patience();
+    let patience = Config { lease: LEASE }.revocation_timeout();
     bench.pass(patience - Duration::from_secs(5), 1).await.unwrap();
     assert_eq!(bench.hear().await, [], "it was told once and knows");
     // It is not renewed any more, and what it holds it may use until its lease is over.
@@ -135,9 +135,9 @@ async fn a_holder_that_never_hears_is_fenced_two_leases_later() {
 #[tokio::test]
 async fn nobody_is_fenced_for_holding_what_nobody_waits_for() {
     let mut bench = bench().await;
-    let cancel = [Ask::Cancel(Ticket(1))];
+    let cancel = [LockOp::Cancel(Ticket(1))];
     bench.server.request(bench.waiter, Seq(2), &cancel, later(&bench.clock)).await.unwrap();
-    bench.pass(Config { lease: LEASE }.patience() * 2, 0).await.unwrap();
+    bench.pass(Config { lease: LEASE }.revocation_timeout() * 2, 0).await.unwrap();
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use tokio::sync::mpsc;
 
 use crate::{
-    protocol::message::registry::{Change, Happened, Revision, Tidings, Watching},
+    protocol::message::registry::{Change, ChangeKind, Revision, WatchBatch, WatchSpec},
     registry::Tree,
 };
 
@@ -14,8 +14,8 @@ const LAG: usize = 256;
 const MOST_WATCHES: usize = 100_000;
 
 struct Watcher {
-    watching: Watching,
-    sender: mpsc::Sender<Tidings>,
+    watching: WatchSpec,
+    sender: mpsc::Sender<WatchBatch>,
 }
 
 /// The watches of one coordinator.
@@ -30,20 +30,20 @@ impl Watchers {
     pub(crate) fn add(
         &mut self,
         tree: &mut Tree,
-        watching: Watching,
-    ) -> Option<mpsc::Receiver<Tidings>> {
+        watching: WatchSpec,
+    ) -> Option<mpsc::Receiver<WatchBatch>> {
         if self.watchers.len() >= MOST_WATCHES {
             return None;
         }
         self.pass_on(tree);
-        tree.hear();
+        tree.start_recording();
         self.tide = tree.revision();
         let (sender, receiver) = mpsc::channel(LAG);
         let missed = watching.since.is_some_and(|since| since < self.tide);
         let (revision, path) = (self.tide, watching.path.clone());
-        let resumed = Change { revision, path, happened: Happened::Resumed };
+        let resumed = Change { revision, path, happened: ChangeKind::Resumed };
         let changes = if missed { vec![resumed] } else { Vec::new() };
-        sender.try_send(Tidings { changes, tide: self.tide }).ok()?;
+        sender.try_send(WatchBatch { changes, tide: self.tide }).ok()?;
         self.watchers.push(Watcher { watching, sender });
         Some(receiver)
     }
@@ -51,16 +51,16 @@ impl Watchers {
     /// Ends all watches; their clients watch again.
     pub(crate) fn clear(&mut self, tree: &mut Tree) {
         self.watchers.clear();
-        tree.deafen();
+        tree.stop_recording();
     }
 
     /// Tells everybody what has changed.
     pub(crate) fn pass_on(&mut self, tree: &mut Tree) {
         if self.watchers.is_empty() {
-            tree.deafen();
+            tree.stop_recording();
             return;
         }
-        if !tree.heard() {
+        if !tree.is_recording() {
             // The state was replaced by a checkpoint: what happened between is not known here.
             self.watchers.clear();
             return;
@@ -71,9 +71,9 @@ impl Watchers {
         let changes = tree.drain();
         self.tide = tree.revision();
         self.watchers.retain(|watcher| {
-            let wanted = |change: &&Change| watcher.watching.wants(change);
+            let wanted = |change: &&Change| watcher.watching.matches(change);
             let changes = changes.iter().filter(wanted).cloned().collect();
-            watcher.sender.try_send(Tidings { changes, tide: self.tide }).is_ok()
+            watcher.sender.try_send(WatchBatch { changes, tide: self.tide }).is_ok()
         });
     }
 }

@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Table;
 use crate::protocol::{
-    advisory::{Claim, ClaimRow, Claimant, Claimed, Holdings, InTheWay, Patience},
+    advisory::{LockRequest, AdvisoryLockRow, LockOwner, LockOutcome, FileLocks, Conflict, WaitMode},
     message::{Event, Ticket},
     name::SessionId,
 };
 
 /// A claimant of a session.
-type Who = (SessionId, Claimant);
+type Who = (SessionId, LockOwner);
 
 /// Who holds and who waits for parts of one file.
 #[derive(Default)]
 struct File {
-    held: Holdings<Who>,
+    held: FileLocks<Who>,
     waits: BTreeSet<u64>,
 }
 
@@ -30,7 +30,7 @@ struct File {
 pub(crate) struct Wait {
     pub(crate) session: SessionId,
     pub(crate) ticket: Ticket,
-    pub(crate) claim: Claim,
+    pub(crate) claim: LockRequest,
 }
 
 impl Wait {
@@ -40,7 +40,7 @@ impl Wait {
 }
 
 /// Answers, in the order in which they came about.
-pub(crate) type Answers = Vec<(SessionId, Ticket, Claimed)>;
+pub(crate) type Outcomes = Vec<(SessionId, Ticket, LockOutcome)>;
 
 /// The advisory locks of one lock group.
 #[derive(Default)]
@@ -59,30 +59,30 @@ impl Advisory {
     pub(crate) const MOST: usize = 1 << 16;
 
     /// Somebody claims something. Answers it, and whoever profits, unless it waits.
-    pub(crate) fn claim(&mut self, wait: Wait, patience: Patience, answers: &mut Answers) {
+    pub(crate) fn claim(&mut self, wait: Wait, patience: WaitMode, answers: &mut Outcomes) {
         let Wait { session, ticket, claim } = wait;
         let full = self.count(session) >= Self::MOST;
         let file = self.files.entry(claim.file).or_default();
-        let hit = file.held.in_the_way(wait.who(), &claim).next();
+        let hit = file.held.conflicts(wait.who(), &claim).next();
         let answer = match hit {
-            None if patience == Patience::Test => Claimed::Done,
+            None if patience == WaitMode::Test => LockOutcome::Done,
             // Giving up may split a part in two; that is let pass.
-            None if claim.mode.is_some() && full => Claimed::Full,
+            None if claim.mode.is_some() && full => LockOutcome::Full,
             None => {
                 file.held.set(wait.who(), &claim);
-                answers.push((session, ticket, Claimed::Done));
+                answers.push((session, ticket, LockOutcome::Done));
                 self.recount(session, claim.file);
                 // Also when nothing became free: those who wait may wait for somebody new now.
                 self.serve(claim.file, answers);
                 self.tidy(claim.file);
                 return;
             }
-            Some((holder, held)) if patience != Patience::Wait => {
+            Some((holder, held)) if patience != WaitMode::Wait => {
                 let process = if holder.0 == session { held.process } else { 0 };
-                Claimed::Busy(InTheWay { process, ..held })
+                LockOutcome::Busy(Conflict { process, ..held })
             }
-            Some(_) if full => Claimed::Full,
-            Some(_) if self.waits_for_itself(&wait) => Claimed::Deadlock,
+            Some(_) if full => LockOutcome::Full,
+            Some(_) if self.waits_for_itself(&wait) => LockOutcome::Deadlock,
             Some(_) => {
                 let place = self.next;
                 self.insert(place, wait);
@@ -119,16 +119,16 @@ impl Advisory {
     }
 
     /// Takes a claim back, if it waits.
-    pub(crate) fn cancel(&mut self, session: SessionId, ticket: Ticket, answers: &mut Answers) {
+    pub(crate) fn cancel(&mut self, session: SessionId, ticket: Ticket, answers: &mut Outcomes) {
         let place =
             self.of(session).find(|(_, wait)| wait.ticket == ticket).map(|(place, _)| place);
         if place.and_then(|place| self.remove(place)).is_some() {
-            answers.push((session, ticket, Claimed::Cancelled));
+            answers.push((session, ticket, LockOutcome::Cancelled));
         }
     }
 
     /// The session is over: all that it holds is free.
-    pub(crate) fn end(&mut self, session: SessionId, answers: &mut Answers) {
+    pub(crate) fn end(&mut self, session: SessionId, answers: &mut Outcomes) {
         let places: Vec<u64> = self.of(session).map(|(place, _)| place).collect();
         for place in places {
             self.remove(place);
@@ -145,7 +145,7 @@ impl Advisory {
 
     /// Serves those of a file whom nothing stands in the way of any more; and tells those who now wait
     /// for themselves.
-    fn serve(&mut self, number: u64, answers: &mut Answers) {
+    fn serve(&mut self, number: u64, answers: &mut Outcomes) {
         let mut again = true;
         while std::mem::take(&mut again) {
             let places: Vec<u64> = self
@@ -156,11 +156,11 @@ impl Advisory {
             for place in places {
                 let Some(wait) = self.waits.get(&place).copied() else { continue };
                 let Some(file) = self.files.get_mut(&number) else { return };
-                if file.held.in_the_way(wait.who(), &wait.claim).next().is_none() {
+                if file.held.conflicts(wait.who(), &wait.claim).next().is_none() {
                     again |= file.held.set(wait.who(), &wait.claim);
                     self.remove(place);
                     self.recount(wait.session, number);
-                    answers.push((wait.session, wait.ticket, Claimed::Done));
+                    answers.push((wait.session, wait.ticket, LockOutcome::Done));
                 }
             }
         }
@@ -171,7 +171,7 @@ impl Advisory {
                 && self.waits_for_itself(&wait)
             {
                 self.remove(place);
-                answers.push((wait.session, wait.ticket, Claimed::Deadlock));
+                answers.push((wait.session, wait.ticket, LockOutcome::Deadlock));
             }
         }
     }
@@ -181,7 +181,7 @@ impl Advisory {
         let ahead = |wait: &Wait| -> Vec<Who> {
             let file = self.files.get(&wait.claim.file);
             file.into_iter()
-                .flat_map(|file| file.held.in_the_way(wait.who(), &wait.claim))
+                .flat_map(|file| file.held.conflicts(wait.who(), &wait.claim))
                 .map(|(who, _)| who)
                 .collect()
         };
@@ -205,7 +205,7 @@ impl Advisory {
 
     /// The waits of a session, by arrival.
     pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Wait)> {
-        let (from, to) = ((session, Claimant(0)), (session, Claimant(u64::MAX)));
+        let (from, to) = ((session, LockOwner(0)), (session, LockOwner(u64::MAX)));
         let places = self.waiting.range(from..=to).flat_map(|(_, places)| places);
         places.filter_map(|place| self.waits.get(place).map(|wait| (*place, wait)))
     }
@@ -237,11 +237,11 @@ impl Advisory {
     }
 
     /// All that is held, by file and holder.
-    pub(crate) fn held(&self) -> impl Iterator<Item = (SessionId, Claim)> {
+    pub(crate) fn held(&self) -> impl Iterator<Item = (SessionId, LockRequest)> {
         self.files.iter().flat_map(|(&number, file)| {
             file.held.iter().map(move |((session, by), held)| {
-                let InTheWay { stretch, mode, process } = held;
-                (session, Claim { file: number, by, process, stretch, mode: Some(mode) })
+                let Conflict { stretch, mode, process } = held;
+                (session, LockRequest { file: number, by, process, stretch, mode: Some(mode) })
             })
         })
     }
@@ -257,10 +257,10 @@ impl Advisory {
     }
 
     /// One of a checkpoint: whether it fits to the others.
-    pub(crate) fn restore(&mut self, session: SessionId, claim: Claim) -> bool {
+    pub(crate) fn restore(&mut self, session: SessionId, claim: LockRequest) -> bool {
         let file = self.files.entry(claim.file).or_default();
         let fits = claim.mode.is_some()
-            && file.held.in_the_way((session, claim.by), &claim).next().is_none();
+            && file.held.conflicts((session, claim.by), &claim).next().is_none();
         if fits {
             file.held.set((session, claim.by), &claim);
             self.recount(session, claim.file);
@@ -274,9 +274,9 @@ impl Advisory {
     }
 
     /// As `plumeria locks` shows them.
-    pub(crate) fn list(&self) -> impl Iterator<Item = ClaimRow> {
-        let held = self.held().map(|(session, claim)| ClaimRow { session, claim, waits: false });
-        let waits = self.waits.values().map(|wait| ClaimRow {
+    pub(crate) fn list(&self) -> impl Iterator<Item = AdvisoryLockRow> {
+        let held = self.held().map(|(session, claim)| AdvisoryLockRow { session, claim, waits: false });
+        let waits = self.waits.values().map(|wait| AdvisoryLockRow {
             session: wait.session,
             claim: wait.claim,
             waits: true,
@@ -293,7 +293,7 @@ impl Advisory {
             }
             let clash = self.files.get(&claim.file);
             let clash =
-                clash.and_then(|file| file.held.in_the_way((session, claim.by), &claim).next());
+                clash.and_then(|file| file.held.conflicts((session, claim.by), &claim).next());
             if let Some(clash) = clash {
                 return Err(format!("{claim:?} of {session:?} conflicts with {clash:?}"));
             }
@@ -301,7 +301,7 @@ impl Advisory {
         for wait in self.waits.values() {
             let file = self.files.get(&wait.claim.file);
             let waits =
-                file.is_some_and(|f| f.held.in_the_way(wait.who(), &wait.claim).next().is_some());
+                file.is_some_and(|f| f.held.conflicts(wait.who(), &wait.claim).next().is_some());
             if !lives(wait.session) || !waits || self.waits_for_itself(wait) {
                 return Err(format!("{wait:?} waits for nothing, or for itself, or is dead"));
             }
@@ -311,26 +311,26 @@ impl Advisory {
 }
 
 impl Table {
-    pub(super) fn claim(&mut self, wait: Wait, patience: Patience) {
-        let mut answers = Answers::new();
+    pub(super) fn claim(&mut self, wait: Wait, patience: WaitMode) {
+        let mut answers = Outcomes::new();
         self.advisory.claim(wait, patience, &mut answers);
         self.tell_claims(answers);
     }
 
     pub(super) fn cancel_claim(&mut self, session: SessionId, ticket: Ticket) {
-        let mut answers = Answers::new();
+        let mut answers = Outcomes::new();
         self.advisory.cancel(session, ticket, &mut answers);
         self.tell_claims(answers);
     }
 
     /// They end with the session, and wait for no recovery: they protect nothing that is cached.
     pub(super) fn end_claims(&mut self, session: SessionId) {
-        let mut answers = Answers::new();
+        let mut answers = Outcomes::new();
         self.advisory.end(session, &mut answers);
         self.tell_claims(answers);
     }
 
-    fn tell_claims(&mut self, answers: Answers) {
+    fn tell_claims(&mut self, answers: Outcomes) {
         for (session, ticket, claimed) in answers {
             self.tell(session, || Event::Claimed(ticket, claimed));
         }

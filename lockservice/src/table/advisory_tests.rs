@@ -9,8 +9,8 @@ use super::Table;
 use crate::{
     SessionId,
     protocol::{
-        advisory::{Claim, Claimant, Claimed, Patience, Stretch},
-        message::{Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
+        advisory::{LockRequest, LockOwner, LockOutcome, WaitMode, ByteRange},
+        message::{LockOp, Client, Command, Event, Kind, Reply, Seq, Ticket},
         name::Mode,
     },
 };
@@ -26,7 +26,7 @@ enum Step {
         first: u64,
         len: u64,
         mode: Option<Mode>,
-        patience: Patience,
+        patience: WaitMode,
     },
     Cancel {
         who: usize,
@@ -42,7 +42,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let mode =
         prop_oneof![Just(None), Just(Some(Mode::Shared)), Just(Some(Mode::Exclusive))].boxed();
     let patience =
-        prop_oneof![3 => Just(Patience::Wait), 2 => Just(Patience::Try), 1 => Just(Patience::Test)];
+        prop_oneof![3 => Just(WaitMode::Wait), 2 => Just(WaitMode::Try), 1 => Just(WaitMode::Test)];
     let claim = (who.clone(), 0..2u64, 0..2u64, 0..BYTES, 1..6u64, mode, patience).prop_map(
         |(who, by, file, first, len, mode, patience)| Step::Claim {
             who,
@@ -63,14 +63,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-type Who = (SessionId, Claimant);
+type Who = (SessionId, LockOwner);
 
 /// Who has which byte of which file.
 #[derive(Default, PartialEq, Debug)]
 struct Bytes(BTreeMap<(u64, u64), BTreeMap<Who, Mode>>);
 
 impl Bytes {
-    fn clashes(&self, who: Who, claim: &Claim) -> bool {
+    fn clashes(&self, who: Who, claim: &LockRequest) -> bool {
         let Some(mode) = claim.mode else { return false };
         (claim.stretch.first()..=claim.stretch.last()).any(|byte| {
             let holders = self.0.get(&(claim.file, byte)).into_iter().flatten();
@@ -79,7 +79,7 @@ impl Bytes {
         })
     }
 
-    fn set(&mut self, who: Who, claim: &Claim) {
+    fn set(&mut self, who: Who, claim: &LockRequest) {
         for byte in claim.stretch.first()..=claim.stretch.last() {
             let holders = self.0.entry((claim.file, byte)).or_default();
             match claim.mode {
@@ -104,7 +104,7 @@ struct Run {
     table: Table,
     sessions: Vec<SessionId>,
     model: Bytes,
-    open: BTreeMap<(SessionId, Ticket), Claim>,
+    open: BTreeMap<(SessionId, Ticket), LockRequest>,
     next: u64,
 }
 
@@ -141,18 +141,18 @@ impl Run {
         session
     }
 
-    fn ask(&mut self, session: SessionId, ask: Ask) {
+    fn ask(&mut self, session: SessionId, ask: LockOp) {
         let seq = Seq(self.fresh());
         self.table.handle(Command::Batch { session, seq, asks: vec![ask] });
     }
 
     /// What the table said, in order: each thing that was done could be done.
-    fn hear(&mut self) -> BTreeMap<(SessionId, Ticket), Claimed> {
+    fn hear(&mut self) -> BTreeMap<(SessionId, Ticket), LockOutcome> {
         let mut heard = BTreeMap::new();
         for (session, event) in self.table.drain() {
             let Event::Claimed(ticket, claimed) = event else { continue };
             let claim = self.open.remove(&(session, ticket)).expect("it was asked, and only once");
-            if claimed == Claimed::Done {
+            if claimed == LockOutcome::Done {
                 let who = (session, claim.by);
                 assert!(!self.model.clashes(who, &claim), "{claim:?} of {who:?} is in conflict");
                 self.model.set(who, &claim);
@@ -162,42 +162,42 @@ impl Run {
         heard
     }
 
-    fn claim(&mut self, session: SessionId, claim: Claim, patience: Patience) {
+    fn claim(&mut self, session: SessionId, claim: LockRequest, patience: WaitMode) {
         let ticket = Ticket(self.fresh());
         let clashes = self.model.clashes((session, claim.by), &claim);
         // A test changes nothing, so the model must not follow it.
-        let said = if patience == Patience::Test {
-            Claim { mode: None, stretch: Stretch::new(BYTES * 9, BYTES * 9).unwrap(), ..claim }
+        let said = if patience == WaitMode::Test {
+            LockRequest { mode: None, stretch: ByteRange::new(BYTES * 9, BYTES * 9).unwrap(), ..claim }
         } else {
             claim
         };
         self.open.insert((session, ticket), said);
-        self.ask(session, Ask::Claim { ticket, claim, patience });
+        self.ask(session, LockOp::Claim { ticket, claim, patience });
         let heard = self.hear();
         let answer = heard.get(&(session, ticket));
         match (clashes, patience) {
-            (false, _) => assert_eq!(answer, Some(&Claimed::Done), "nothing is in the way"),
-            (true, Patience::Wait) => {
-                assert!(matches!(answer, None | Some(Claimed::Deadlock)), "{answer:?}");
+            (false, _) => assert_eq!(answer, Some(&LockOutcome::Done), "nothing is in the way"),
+            (true, WaitMode::Wait) => {
+                assert!(matches!(answer, None | Some(LockOutcome::Deadlock)), "{answer:?}");
             }
-            (true, _) => assert!(matches!(answer, Some(Claimed::Busy(_))), "{answer:?}"),
+            (true, _) => assert!(matches!(answer, Some(LockOutcome::Busy(_))), "{answer:?}"),
         }
     }
 
     fn step(&mut self, step: Step) {
         match step {
             Step::Claim { who, by, file, first, len, mode, patience } => {
-                let stretch = Stretch::new(first, first + len - 1).unwrap();
-                let claim = Claim { file, by: Claimant(by), process: 1, stretch, mode };
+                let stretch = ByteRange::new(first, first + len - 1).unwrap();
+                let claim = LockRequest { file, by: LockOwner(by), process: 1, stretch, mode };
                 self.claim(self.sessions[who], claim, patience);
             }
             Step::Cancel { who } => {
                 let session = self.sessions[who];
                 let first = self.open.keys().find(|(of, _)| *of == session).copied();
                 if let Some((_, ticket)) = first {
-                    self.ask(session, Ask::Cancel(ticket));
+                    self.ask(session, LockOp::Cancel(ticket));
                     let heard = self.hear();
-                    assert_eq!(heard.get(&(session, ticket)), Some(&Claimed::Cancelled));
+                    assert_eq!(heard.get(&(session, ticket)), Some(&LockOutcome::Cancelled));
                 }
             }
             Step::Expire { who } => {
@@ -243,12 +243,12 @@ fn what_lies_side_by_side_and_is_held_alike_is_one_part() {
     let mut run = Run::new();
     let session = run.sessions[0];
     for first in [0, 2, 1, 4, 3] {
-        let stretch = Stretch::new(first, first).unwrap();
+        let stretch = ByteRange::new(first, first).unwrap();
         let mode = Some(Mode::Exclusive);
-        let claim = Claim { file: 1, by: Claimant(1), process: 1, stretch, mode };
-        run.claim(session, claim, Patience::Try);
+        let claim = LockRequest { file: 1, by: LockOwner(1), process: 1, stretch, mode };
+        run.claim(session, claim, WaitMode::Try);
     }
-    let parts: Vec<Claim> = run.table.advisory.held().map(|(_, claim)| claim).collect();
+    let parts: Vec<LockRequest> = run.table.advisory.held().map(|(_, claim)| claim).collect();
     assert_eq!(parts.len(), 1);
-    assert_eq!(parts[0].stretch, Stretch::new(0, 4).unwrap());
+    assert_eq!(parts[0].stretch, ByteRange::new(0, 4).unwrap());
 }

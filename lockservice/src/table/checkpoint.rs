@@ -9,13 +9,13 @@ use super::{
     Session, State, Table,
     advisory::Wait,
     chunks::Chunks,
-    directory::Place,
+    directory::Placement,
     pieces::Hold,
     queue::Waiter,
     slots::{Slot, Standing},
 };
 use crate::protocol::{
-    advisory::Patience,
+    advisory::WaitMode,
     convert::{
         claim_of, claim_to, client_of,
         groups::{assignment_of, at_of, at_to, waiter_of, waiter_to},
@@ -33,7 +33,7 @@ use crate::registry::checkpoint::tree_of;
 /// The bytes are no checkpoint of this format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the checkpoint of the lock table cannot be read: {0}")]
-pub struct Damaged(pub String);
+pub struct CorruptCheckpoint(pub String);
 
 const FORMAT: u32 = 4;
 
@@ -93,13 +93,13 @@ impl Table {
             self.queue.iter().map(|(place, waiter)| waiter_to(place, waiter.session, &waiter.ask));
         let claims = self.advisory.held().map(|(session, claim)| proto::ClaimRow {
             session: session.0,
-            claim: Some(claim_to(Ticket(0), &claim, Patience::Try)),
+            claim: Some(claim_to(Ticket(0), &claim, WaitMode::Try)),
             waits: false,
         });
         let claim_waits = self.advisory.waits().map(|(number, wait)| proto::ClaimWait {
             number,
             session: wait.session.0,
-            claim: Some(claim_to(wait.ticket, &wait.claim, Patience::Wait)),
+            claim: Some(claim_to(wait.ticket, &wait.claim, WaitMode::Wait)),
         });
         let rest = proto::Checkpoint {
             format: FORMAT,
@@ -124,19 +124,19 @@ impl Table {
     ///
     /// # Errors
     /// If they are not, or if what they say breaks a rule of the table.
-    pub fn load(bytes: &[u8]) -> Result<Self, Damaged> {
-        let saved = proto::Checkpoint::decode(bytes).map_err(|e| Damaged(e.to_string()))?;
+    pub fn load(bytes: &[u8]) -> Result<Self, CorruptCheckpoint> {
+        let saved = proto::Checkpoint::decode(bytes).map_err(|e| CorruptCheckpoint(e.to_string()))?;
         if saved.format != FORMAT {
-            return Err(Damaged(format!("format {}, this program reads {FORMAT}", saved.format)));
+            return Err(CorruptCheckpoint(format!("format {}, this program reads {FORMAT}", saved.format)));
         }
         let mut table = Self {
             next_session: saved.next_session,
             newest: Grant(saved.newest),
-            tree: option_of(saved.tree).and_then(tree_of).map_err(|e| Damaged(e.to_string()))?,
+            tree: option_of(saved.tree).and_then(tree_of).map_err(|e| CorruptCheckpoint(e.to_string()))?,
             ..Self::default()
         };
         table.queue.set_next(saved.next_waiter);
-        let odd = |e: crate::protocol::convert::Odd| Damaged(e.to_string());
+        let odd = |e: crate::protocol::convert::Odd| CorruptCheckpoint(e.to_string());
         for row in saved.sessions {
             let state = match (row.live, row.recoverer) {
                 _ if row.over => State::Over,
@@ -169,22 +169,22 @@ impl Table {
                 many if many.iter().all(|owner| owner.mode == Mode::Shared) => {
                     Hold::shared(many.iter().map(|owner| (owner.session, owner.grant)))
                 }
-                _ => return Err(Damaged(format!("conflicting owners of {span:?}"))),
+                _ => return Err(CorruptCheckpoint(format!("conflicting owners of {span:?}"))),
             };
             if !table.pieces.insert_raw(span, hold) {
-                return Err(Damaged(format!("{span:?} is there twice")));
+                return Err(CorruptCheckpoint(format!("{span:?} is there twice")));
             }
         }
         for waiter in saved.waiters {
             let (place, session, ask) = waiter_of(waiter).map_err(odd)?;
             if place >= saved.next_waiter || table.queue.get(place).is_some() {
-                return Err(Damaged(format!("a waiter at the place {place}")));
+                return Err(CorruptCheckpoint(format!("a waiter at the place {place}")));
             }
             table.queue.insert(place, Waiter { session, ask });
         }
         table.load_groups((saved.shard, saved.slots, saved.directory)).map_err(odd)?;
         table.load_claims((saved.claims, saved.claim_waits, saved.next_claim))?;
-        table.check_saved().map_err(|broken| Damaged(broken.to_string()))?;
+        table.check_saved().map_err(|broken| CorruptCheckpoint(broken.to_string()))?;
         Ok(table)
     }
 
@@ -201,8 +201,8 @@ impl Table {
         self.directory.shards = assignment.shards;
         self.directory.newest = assignment.newest;
         for GroupRow { group, shard, by, moving } in assignment.groups {
-            let place = Place { shard, by, moving };
-            if place != Place::default() {
+            let place = Placement { shard, by, moving };
+            if place != Placement::default() {
                 self.directory.places.insert(group, place);
             }
         }
@@ -212,19 +212,19 @@ impl Table {
     fn load_claims(
         &mut self,
         (claims, waits, next): (Vec<proto::ClaimRow>, Vec<proto::ClaimWait>, u64),
-    ) -> Result<(), Damaged> {
-        let odd = |e: crate::protocol::convert::Odd| Damaged(e.to_string());
+    ) -> Result<(), CorruptCheckpoint> {
+        let odd = |e: crate::protocol::convert::Odd| CorruptCheckpoint(e.to_string());
         for row in claims {
             let (_, claim, _) = claim_of(option_of(row.claim).map_err(odd)?).map_err(odd)?;
             if !self.advisory.restore(id_of(row.session).map_err(odd)?, claim) {
-                return Err(Damaged(format!("{claim:?} conflicts with another")));
+                return Err(CorruptCheckpoint(format!("{claim:?} conflicts with another")));
             }
         }
         for wait in waits {
             let (ticket, claim, _) = claim_of(option_of(wait.claim).map_err(odd)?).map_err(odd)?;
             let session = id_of(wait.session).map_err(odd)?;
             if wait.number >= next {
-                return Err(Damaged(format!("a claim at the place {}", wait.number)));
+                return Err(CorruptCheckpoint(format!("a claim at the place {}", wait.number)));
             }
             self.advisory.insert(wait.number, Wait { session, ticket, claim });
         }

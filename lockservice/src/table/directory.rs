@@ -10,7 +10,7 @@ use crate::protocol::{
 
 /// Where a group lies, and where it goes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Placement {
     pub(crate) shard: Shard,
     pub(crate) by: MoveId,
     pub(crate) moving: Option<(Shard, MoveId)>,
@@ -22,7 +22,7 @@ pub(crate) struct Directory {
     pub(crate) shards: u32,
     pub(crate) newest: MoveId,
     /// Those that were ever moved; all others are at home.
-    pub(crate) places: BTreeMap<LockGroup, Place>,
+    pub(crate) places: BTreeMap<LockGroup, Placement>,
 }
 
 impl Default for Directory {
@@ -34,7 +34,7 @@ impl Default for Directory {
 impl Directory {
     /// There are so many shards. When that is more than before, the groups spread over all of them.
     pub(crate) fn grow(&mut self, shards: u32) -> GroupReply {
-        if shards < self.shards || shards > Shard::MOST {
+        if shards < self.shards || shards > Shard::MAX_COUNT {
             return GroupReply::Refused;
         }
         if shards > self.shards {
@@ -56,7 +56,7 @@ impl Directory {
             None if to.0 < self.shards => {
                 self.newest.0 += 1;
                 let moving = Some((to, self.newest));
-                self.places.insert(group, Place { moving, ..place });
+                self.places.insert(group, Placement { moving, ..place });
                 GroupReply::Done
             }
             Some(_) | None => GroupReply::Refused,
@@ -66,8 +66,8 @@ impl Directory {
     /// A move is done.
     pub(crate) fn placed(&mut self, group: LockGroup, by: MoveId) -> GroupReply {
         match self.places.get(&group).copied() {
-            Some(Place { moving: Some((to, under_way)), .. }) if under_way == by => {
-                self.places.insert(group, Place { shard: to, by, moving: None });
+            Some(Placement { moving: Some((to, under_way)), .. }) if under_way == by => {
+                self.places.insert(group, Placement { shard: to, by, moving: None });
                 GroupReply::Done
             }
             Some(place) if place.by >= by => GroupReply::Done,

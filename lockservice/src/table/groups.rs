@@ -17,8 +17,8 @@ use crate::{
     protocol::{
         group::{LockGroup, MoveId, Shard},
         message::{
-            Assignment, Client, Estate, Event, GroupCommand, GroupReply, Kind, LoadRow, News, Part,
-            Seq, Ticket, View,
+            Assignment, Client, LocksToRecover, Event, GroupCommand, GroupReply, Kind, LoadRow, SessionUpdate, GroupPart,
+            Seq, Ticket, ShardView,
         },
         name::{Grant, Held, Name, SessionId, Span},
     },
@@ -34,7 +34,7 @@ fn everything() -> Span {
 impl Table {
     /// An empty table for a shard; that of home serves every group at first, others none.
     #[must_use]
-    pub fn of(shard: Shard) -> Self {
+    pub fn for_shard(shard: Shard) -> Self {
         let mut table = Self::default();
         table.slots.shard = shard;
         table
@@ -84,15 +84,15 @@ impl Table {
     }
 
     /// What a stream begins with, once there is more than one shard.
-    pub(crate) fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<ShardView> {
         let home = self.shard() == Shard::HOME;
         let shards = if home { self.directory.shards } else { 0 };
-        (shards != 1).then(|| View { shards, here: self.slots.here() })
+        (shards != 1).then(|| ShardView { shards, here: self.slots.here() })
     }
 
     /// Whether this table has not yet been told of a session that may live.
     #[must_use]
-    pub fn is_unmet(&self, session: SessionId) -> bool {
+    pub fn is_unannounced(&self, session: SessionId) -> bool {
         self.shard() != Shard::HOME && session.0 > self.next_session
     }
 
@@ -103,7 +103,7 @@ impl Table {
         }
     }
 
-    fn news(&mut self, news: News) -> GroupReply {
+    fn news(&mut self, news: SessionUpdate) -> GroupReply {
         self.newest = self.newest.max(news.newest);
         if news.after.0 == self.next_session || bug::is_enabled(Bug::LateNewsBelieved) {
             for (session, lives) in news.fresh {
@@ -149,7 +149,7 @@ impl Table {
 
     /// The state of a frozen group from a name on, at most so many pieces of it.
     #[must_use]
-    pub fn export(&self, group: LockGroup, by: MoveId, from: Name, most: usize) -> Option<Part> {
+    pub fn export(&self, group: LockGroup, by: MoveId, from: Name, most: usize) -> Option<GroupPart> {
         let slot = self.slots.get(group);
         if slot.by != by || slot.standing != Standing::Frozen {
             return None;
@@ -177,10 +177,10 @@ impl Table {
             })
             .map(|(place, waiter)| (place, waiter.session, waiter.ask))
             .collect();
-        Some(Part { from, to, pieces, waiters, newest: self.newest })
+        Some(GroupPart { from, to, pieces, waiters, newest: self.newest })
     }
 
-    fn adopt(&mut self, group: LockGroup, by: MoveId, part: Part) -> GroupReply {
+    fn adopt(&mut self, group: LockGroup, by: MoveId, part: GroupPart) -> GroupReply {
         let Slot { by: last, standing } = self.slots.get(group);
         let (next, mut waiters) = match standing {
             Standing::Arriving { next, waiters } if last == by => (next, waiters),
@@ -196,7 +196,7 @@ impl Table {
         }
         let named = part.pieces.iter().flat_map(|(_, owners)| owners.iter().map(|o| o.session));
         let mut named = named.chain(part.waiters.iter().map(|(_, session, _)| *session));
-        if named.any(|session| self.is_unmet(session)) {
+        if named.any(|session| self.is_unannounced(session)) {
             return GroupReply::Met(SessionId(self.next_session));
         }
         if !bug::is_enabled(Bug::NumbersFallOverAMove) {
@@ -229,7 +229,7 @@ impl Table {
     fn begin_to_serve(&mut self, group: LockGroup, by: MoveId, waiters: BTreeMap<u64, Waiter>) {
         let mut needs = Vec::new();
         for waiter in waiters.into_values() {
-            if self.lives(waiter.session) && !bug::is_enabled(Bug::WaitersLostInAMove) {
+            if self.is_live(waiter.session) && !bug::is_enabled(Bug::WaitersLostInAMove) {
                 needs.push(waiter.ask.need);
                 self.queue.push(waiter);
             }
@@ -279,14 +279,14 @@ impl Table {
 
     /// What a dead session holds here; `None` while it is not known to be dead.
     #[must_use]
-    pub fn estate(&self, session: SessionId) -> Option<Estate> {
-        if self.lives(session) || self.is_unmet(session) {
+    pub fn locks_to_recover(&self, session: SessionId) -> Option<LocksToRecover> {
+        if self.is_live(session) || self.is_unannounced(session) {
             return None;
         }
         let mut held = self.pieces.held_by(session);
         held.retain(|held| self.slots.serves(held.span));
         let here = self.slots.here().into_iter().map(|(group, _)| group).collect();
-        Some(Estate { held, here, newest: self.newest })
+        Some(LocksToRecover { held, here, newest: self.newest })
     }
 
     /// How much there is of each group that is served here.
@@ -313,12 +313,12 @@ impl Table {
 
     /// What home must tell a shard that has met all sessions up to `after`.
     #[must_use]
-    pub fn news_for(&self, after: SessionId) -> News {
-        let mut news = News {
+    pub fn session_update(&self, after: SessionId) -> SessionUpdate {
+        let mut news = SessionUpdate {
             after,
             until: SessionId(self.next_session),
             newest: self.newest,
-            ..News::default()
+            ..SessionUpdate::default()
         };
         for (&session, row) in &self.sessions {
             if row.state == State::Over {

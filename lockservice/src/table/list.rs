@@ -9,7 +9,7 @@ use std::time::Duration;
 
 impl Table {
     /// The most rows of each kind that [`Table::list_locks`] shows.
-    pub const MOST_ROWS: usize = 10_000;
+    pub const MAX_LISTED_ROWS: usize = 10_000;
 
     /// The sessions, dead ones too; what only the leader knows is left empty.
     #[must_use]
@@ -48,7 +48,7 @@ impl Table {
     ) -> LockRows {
         let mut rows = LockRows::default();
         for (span, hold) in self.pieces.iter() {
-            if rows.locks.len() == Self::MOST_ROWS {
+            if rows.locks.len() == Self::MAX_LISTED_ROWS {
                 rows.cut = true;
                 break;
             }
@@ -62,7 +62,7 @@ impl Table {
             });
         }
         for (place, waiter) in self.queue.iter() {
-            if rows.waiters.len() == Self::MOST_ROWS {
+            if rows.waiters.len() == Self::MAX_LISTED_ROWS {
                 rows.cut = true;
                 break;
             }
@@ -74,7 +74,7 @@ impl Table {
                 waited: waited(place),
             });
         }
-        let most = Self::MOST_ROWS;
+        let most = Self::MAX_LISTED_ROWS;
         rows.claims = self.advisory.list().take(most + 1).collect();
         rows.cut |= rows.claims.len() > most;
         rows.claims.truncate(most);

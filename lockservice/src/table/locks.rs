@@ -18,7 +18,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     protocol::{
-        message::{Acquire, Ask, Event, Owner, Ticket},
+        message::{Acquire, LockOp, Event, Owner, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
@@ -45,11 +45,11 @@ fn keep(mode: Mode) -> Option<Mode> {
 
 impl Table {
     /// Does one ask. What it freed is added to `freed`: then [`Table::settle`].
-    pub(super) fn ask(&mut self, session: SessionId, ask: Ask, freed: &mut Vec<Span>) {
+    pub(super) fn ask(&mut self, session: SessionId, ask: LockOp, freed: &mut Vec<Span>) {
         match ask {
-            Ask::Acquire(acquire) => self.acquire(session, acquire),
-            Ask::Hint { ticket, names, mode } => self.hint(session, ticket, names, mode),
-            Ask::Cancel(ticket) => {
+            LockOp::Acquire(acquire) => self.acquire(session, acquire),
+            LockOp::Hint { ticket, names, mode } => self.hint(session, ticket, names, mode),
+            LockOp::Cancel(ticket) => {
                 // One that goes elsewhere with its group is taken back there.
                 let served = |place: &u64| {
                     self.queue.get(*place).is_some_and(|w| self.slots.serves(w.ask.need))
@@ -62,32 +62,32 @@ impl Table {
                     self.cancel_claim(session, ticket);
                 }
             }
-            Ask::Release(held) => {
+            LockOp::Release(held) => {
                 if self.pieces.take(&held, session) {
                     freed.push(held.span);
                 }
             }
-            Ask::Downgrade(held) => {
+            LockOp::Downgrade(held) => {
                 if self.pieces.downgrade(&held, session) {
                     freed.push(held.span);
                 }
             }
-            Ask::Able => self.able(session),
-            Ask::At(..) => {}
-            Ask::Seen(grant) => {
+            LockOp::Able => self.able(session),
+            LockOp::At(..) => {}
+            LockOp::Seen(grant) => {
                 if !bug::is_enabled(Bug::SeenIgnored) {
                     self.newest = self.newest.max(grant);
                 }
             }
-            Ask::Claim { ticket, claim, patience } => {
+            LockOp::Claim { ticket, claim, patience } => {
                 self.claim(Wait { session, ticket, claim }, patience);
             }
         }
     }
 
     fn acquire(&mut self, session: SessionId, ask: Acquire) {
-        let full = self.pieces.count(session).0 >= Self::MOST_SPANS
-            || (ask.wait && self.queue.count(session) >= Self::MOST_WAITS);
+        let full = self.pieces.count(session).0 >= Self::MAX_SPANS_PER_SESSION
+            || (ask.wait && self.queue.count(session) >= Self::MAX_WAITERS_PER_SESSION);
         if full {
             self.tell(session, || Event::Full(ask.ticket));
         } else if self.could_go(u64::MAX, &Waiter { session, ask }) {
@@ -143,7 +143,7 @@ impl Table {
 
     /// Whether `session` may hold so many spans more.
     fn has_room(&self, session: SessionId, more: usize) -> bool {
-        self.pieces.count(session).0 + more as u64 <= Self::MOST_SPANS
+        self.pieces.count(session).0 + more as u64 <= Self::MAX_SPANS_PER_SESSION
     }
 
     fn grant(&mut self, session: SessionId, ask: &Acquire) {
@@ -383,7 +383,7 @@ impl Table {
     /// The live sessions that have been in a waiter's way since the table was at `mark`: they
     /// held what they hold now, and were asked for it. Looks at `most` waiters at the most.
     #[must_use]
-    pub fn unanswered(&self, mark: Mark, most: usize) -> BTreeSet<SessionId> {
+    pub fn unresponsive_holders(&self, mark: Mark, most: usize) -> BTreeSet<SessionId> {
         let mut found = BTreeSet::new();
         for waiter in self.queue.before(mark.waiter).take(most) {
             // Of a group that is on its way elsewhere nothing can be given back.
@@ -397,7 +397,7 @@ impl Table {
                 let old =
                     |owner: &Owner| owner.session != waiter.session && owner.grant <= mark.newest;
                 let owners = hold.owners().into_iter().filter(old).map(|owner| owner.session);
-                found.extend(owners.filter(|session| self.lives(*session)));
+                found.extend(owners.filter(|session| self.is_live(*session)));
             }
         }
         found

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{Table, pieces::Pieces};
 use crate::{
     Grant, Held, Mode, Name, SessionId, Span,
-    protocol::message::{Acquire, Ask, Client, Command, Event, Kind, Owner, Reply, Seq, Ticket},
+    protocol::message::{Acquire, LockOp, Client, Command, Event, Kind, Owner, Reply, Seq, Ticket},
 };
 
 const NAMES: u64 = 12;
@@ -108,7 +108,7 @@ impl Run {
         self.sessions.get(who % self.sessions.len().max(1)).copied()
     }
 
-    fn batch(&mut self, who: usize, ask: impl FnOnce(u64) -> Ask) -> Option<(SessionId, Command)> {
+    fn batch(&mut self, who: usize, ask: impl FnOnce(u64) -> LockOp) -> Option<(SessionId, Command)> {
         let session = self.who(who)?;
         self.next += 1;
         let asks = vec![ask(self.next)];
@@ -116,7 +116,7 @@ impl Run {
     }
 
     /// One ask for each part of what `session` holds in `span`.
-    fn parts(&mut self, session: SessionId, span: Span, ask: fn(Held) -> Ask) -> Command {
+    fn parts(&mut self, session: SessionId, span: Span, ask: fn(Held) -> LockOp) -> Command {
         self.next += 1;
         let cut = |held: Held| held.span.intersection(span).map(|span| ask(Held { span, ..held }));
         let asks = self.table.held_by(session).into_iter().filter_map(cut).collect();
@@ -139,26 +139,26 @@ impl Run {
                 let wish = span(start.saturating_sub(room), len + room + start.min(room));
                 let mode = mode(exclusive);
                 let ask =
-                    |next| Ask::Acquire(Acquire { ticket: Ticket(next), need, wish, mode, wait });
+                    |next| LockOp::Acquire(Acquire { ticket: Ticket(next), need, wish, mode, wait });
                 self.batch(who, ask)?.1
             }
             Step::Hint { who, names, exclusive } => {
                 let names = names.into_iter().map(Name).collect();
-                let ask = |next| Ask::Hint { ticket: Ticket(next), names, mode: mode(exclusive) };
+                let ask = |next| LockOp::Hint { ticket: Ticket(next), names, mode: mode(exclusive) };
                 self.batch(who, ask)?.1
             }
             Step::Cancel { who } => {
-                self.batch(who, |next| Ask::Cancel(Ticket(next.saturating_sub(3))))?.1
+                self.batch(who, |next| LockOp::Cancel(Ticket(next.saturating_sub(3))))?.1
             }
             Step::Release { who, start, len } => {
                 let session = self.who(who)?;
                 self.believed.release(session, span(start, len));
-                self.parts(session, span(start, len), Ask::Release)
+                self.parts(session, span(start, len), LockOp::Release)
             }
             Step::Downgrade { who, start, len } => {
                 let session = self.who(who)?;
                 self.believed.downgrade(session, span(start, len));
-                self.parts(session, span(start, len), Ask::Downgrade)
+                self.parts(session, span(start, len), LockOp::Downgrade)
             }
             Step::Expire { who } => Command::Expire(self.who(who)?),
             Step::Recover => self.recovery()?,

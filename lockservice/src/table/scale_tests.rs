@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Table;
 use crate::{
     Held, Mode, Name, SessionId, Span,
-    protocol::message::{Acquire, Ask, Client, Command, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, LockOp, Client, Command, Kind, Reply, Seq, Ticket},
 };
 
 struct Bench {
@@ -18,8 +18,8 @@ fn span(start: u64, len: u64) -> Span {
     Span::new(Name(start), Name(start + len)).unwrap()
 }
 
-fn acquire(ticket: u64, need: Span, mode: Mode) -> Ask {
-    Ask::Acquire(Acquire { ticket: Ticket(ticket), need, wish: need, mode, wait: true })
+fn acquire(ticket: u64, need: Span, mode: Mode) -> LockOp {
+    LockOp::Acquire(Acquire { ticket: Ticket(ticket), need, wish: need, mode, wait: true })
 }
 
 impl Bench {
@@ -33,7 +33,7 @@ impl Bench {
         Self { table, seq: 0 }
     }
 
-    fn ask(&mut self, session: u64, asks: Vec<Ask>) {
+    fn ask(&mut self, session: u64, asks: Vec<LockOp>) {
         self.seq += 1;
         let (session, seq) = (SessionId(session), Seq(self.seq));
         assert_eq!(self.table.handle(Command::Batch { session, seq, asks }), Reply::Done);
@@ -42,7 +42,7 @@ impl Bench {
     fn release(&mut self, session: u64, within: Span) {
         let held = self.table.held_by(SessionId(session));
         let part = |held: Held| held.span.intersection(within).map(|span| Held { span, ..held });
-        self.ask(session, held.into_iter().filter_map(part).map(Ask::Release).collect());
+        self.ask(session, held.into_iter().filter_map(part).map(LockOp::Release).collect());
     }
 }
 

@@ -99,7 +99,7 @@ impl Table {
         }
         row.state = State::Dead { recoverer: None };
         row.tree_last = None;
-        self.tree.end(session);
+        self.tree.remove_ephemeral_nodes(session);
         self.end_claims(session);
         self.tell(session, || Event::Ended);
         self.unwait(session);
@@ -124,7 +124,7 @@ impl Table {
         } else {
             self.sessions.remove(&session);
         }
-        self.tree.end(session);
+        self.tree.remove_ephemeral_nodes(session);
         self.end_claims(session);
         let freed = self.pieces.take_all(session);
         self.assign();
@@ -142,7 +142,7 @@ impl Table {
                 State::Dead { recoverer: None } => true,
                 State::Dead { recoverer: Some(by) } => {
                     !self.is_known(by)
-                        || (bug::is_enabled(Bug::RecoveryReassigned) && !self.lives(by))
+                        || (bug::is_enabled(Bug::RecoveryReassigned) && !self.is_live(by))
                 }
             })
             .map(|(&session, _)| session)

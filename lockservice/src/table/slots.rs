@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::queue::Waiter;
 use crate::protocol::{
     group::{self, LockGroup, MoveId, Shard},
-    message::Ask,
+    message::LockOp,
     name::{Name, Span},
 };
 
@@ -89,11 +89,11 @@ impl Slots {
 
     /// A group that these asks are about and that is not served here; or that is, but by another move
     /// than whoever asks has heard of.
-    pub(crate) fn missing_for(&self, asks: &[Ask]) -> Option<Missing> {
+    pub(crate) fn missing_for(&self, asks: &[LockOp]) -> Option<Missing> {
         if self.is_plain() {
             return None;
         }
-        let at = |ask: &Ask| if let Ask::At(group, by) = ask { Some((*group, *by)) } else { None };
+        let at = |ask: &LockOp| if let LockOp::At(group, by) = ask { Some((*group, *by)) } else { None };
         let heard: BTreeMap<LockGroup, MoveId> = asks.iter().filter_map(at).collect();
         let missing = |group: LockGroup| {
             let slot = self.get(group);
@@ -105,10 +105,10 @@ impl Slots {
             None => LockGroup::touched(span).into_iter().find_map(missing),
         };
         asks.iter().find_map(|ask| match ask {
-            Ask::Acquire(acquire) => missing_of(acquire.need),
-            Ask::Release(held) | Ask::Downgrade(held) => missing_of(held.span),
-            Ask::Hint { names, .. } => names.iter().find_map(|name| missing(LockGroup::of(*name))),
-            Ask::Cancel(_) | Ask::Able | Ask::Claim { .. } | Ask::Seen(_) | Ask::At(..) => None,
+            LockOp::Acquire(acquire) => missing_of(acquire.need),
+            LockOp::Release(held) | LockOp::Downgrade(held) => missing_of(held.span),
+            LockOp::Hint { names, .. } => names.iter().find_map(|name| missing(LockGroup::of(*name))),
+            LockOp::Cancel(_) | LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => None,
         })
     }
 

@@ -3,7 +3,7 @@
 use super::Table;
 use crate::{
     Grant, Held, Mode, Name, SessionId, Span,
-    protocol::message::{Acquire, Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, LockOp, Client, Command, Event, Kind, Reply, Seq, Ticket},
 };
 use Mode::{Exclusive, Shared};
 
@@ -56,7 +56,7 @@ impl Bench {
         (reply, self.table.drain())
     }
 
-    fn ask(&mut self, session: SessionId, asks: Vec<Ask>) -> Vec<(SessionId, Event)> {
+    fn ask(&mut self, session: SessionId, asks: Vec<LockOp>) -> Vec<(SessionId, Event)> {
         self.next += 1;
         let (reply, events) = self.run(Command::Batch { session, seq: Seq(self.next), asks });
         assert_eq!(reply, Reply::Done);
@@ -70,12 +70,12 @@ impl Bench {
     }
 
     fn release(&mut self, session: SessionId, span: Span) -> Vec<(SessionId, Event)> {
-        let asks = self.parts(session, span).into_iter().map(Ask::Release).collect();
+        let asks = self.parts(session, span).into_iter().map(LockOp::Release).collect();
         self.ask(session, asks)
     }
 
     fn downgrade(&mut self, session: SessionId, span: Span) -> Vec<(SessionId, Event)> {
-        let asks = self.parts(session, span).into_iter().map(Ask::Downgrade).collect();
+        let asks = self.parts(session, span).into_iter().map(LockOp::Downgrade).collect();
         self.ask(session, asks)
     }
 
@@ -93,7 +93,7 @@ impl Bench {
         wait: bool,
     ) -> Vec<(SessionId, Event)> {
         let ticket = Ticket(need.start().0);
-        self.ask(session, vec![Ask::Acquire(Acquire { ticket, need, wish, mode, wait })])
+        self.ask(session, vec![LockOp::Acquire(Acquire { ticket, need, wish, mode, wait })])
     }
 }
 
@@ -209,7 +209,7 @@ fn a_hint_takes_what_is_free_under_one_number_and_never_waits() {
     let mut bench = Bench::new(2);
     bench.get(A, span(2, 3), Exclusive);
     let names = vec![Name(1), Name(2), Name(3), Name(4), Name(9)];
-    let events = bench.ask(B, vec![Ask::Hint { ticket: Ticket(7), names, mode: Exclusive }]);
+    let events = bench.ask(B, vec![LockOp::Hint { ticket: Ticket(7), names, mode: Exclusive }]);
     let got = vec![held(1, 2, Exclusive, 2), held(3, 5, Exclusive, 2), held(9, 10, Exclusive, 2)];
     assert_eq!(events, [(B, granted(7, got))]);
 }
@@ -220,7 +220,7 @@ fn a_hint_does_not_pass_a_waiter() {
     bench.get(A, span(1, 2), Shared);
     bench.get(B, span(1, 2), Exclusive);
     let names = vec![Name(1)];
-    let events = bench.ask(C, vec![Ask::Hint { ticket: Ticket(7), names, mode: Shared }]);
+    let events = bench.ask(C, vec![LockOp::Hint { ticket: Ticket(7), names, mode: Shared }]);
     assert_eq!(events, [(C, granted(7, vec![]))]);
 }
 
@@ -230,7 +230,7 @@ fn a_batch_is_applied_once_and_in_order() {
     bench.get(A, span(1, 2), Exclusive);
     let seq = Seq(bench.next);
     let again =
-        Command::Batch { session: A, seq, asks: vec![Ask::Release(held(1, 2, Exclusive, 1))] };
+        Command::Batch { session: A, seq, asks: vec![LockOp::Release(held(1, 2, Exclusive, 1))] };
     assert_eq!(bench.run(again), (Reply::Done, vec![]));
     assert_eq!(bench.table.held_by(A).len(), 1, "a number that was seen changes nothing");
 }
@@ -240,9 +240,9 @@ fn a_release_takes_only_the_grant_that_it_names() {
     let mut bench = Bench::new(1);
     bench.get(A, span(1, 2), Exclusive);
     let old = held(1, 2, Exclusive, 1);
-    bench.ask(A, vec![Ask::Downgrade(old)]);
+    bench.ask(A, vec![LockOp::Downgrade(old)]);
     bench.get(A, span(1, 2), Exclusive);
-    let late = vec![Ask::Release(old), Ask::Release(held(1, 2, Shared, 1)), Ask::Downgrade(old)];
+    let late = vec![LockOp::Release(old), LockOp::Release(held(1, 2, Shared, 1)), LockOp::Downgrade(old)];
     bench.ask(A, late);
     assert_eq!(bench.table.held_by(A), [held(1, 2, Exclusive, 2)]);
 }
@@ -253,7 +253,7 @@ fn a_cancelled_waiter_no_longer_bars_others() {
     bench.get(A, span(1, 2), Shared);
     bench.get(B, span(1, 2), Exclusive);
     bench.get(C, span(1, 2), Shared);
-    let events = bench.ask(B, vec![Ask::Cancel(Ticket(1))]);
+    let events = bench.ask(B, vec![LockOp::Cancel(Ticket(1))]);
     let refused = (B, Event::Refused(Ticket(1)));
     assert_eq!(events, [refused, (C, granted(1, vec![held(1, 2, Shared, 1)]))]);
 }
@@ -281,7 +281,7 @@ fn an_expired_session_keeps_its_locks_until_its_recoverer_is_done() {
 fn an_expired_session_can_do_nothing_any_more() {
     let mut bench = Bench::new(2);
     bench.run(Command::Expire(A));
-    let asks = vec![Ask::Release(held(1, 2, Exclusive, 1))];
+    let asks = vec![LockOp::Release(held(1, 2, Exclusive, 1))];
     let batch = Command::Batch { session: A, seq: Seq(99), asks };
     assert_eq!(bench.run(batch).0, Reply::Expired);
     assert_eq!(bench.run(Command::Close(A)).0, Reply::Expired);
@@ -325,7 +325,7 @@ fn replace_ends_the_older_sessions_of_the_owner_at_once() {
     bench.get(A, span(1, 2), Exclusive);
     bench.run(Command::Close(B));
     let new = bench.open("owner1", true, true);
-    assert!(!bench.table.lives(A));
+    assert!(!bench.table.is_live(A));
     let events = bench.table.listen(new);
     assert!(matches!(&events[1], Event::Recover { dead, .. } if *dead == A), "{events:?}");
 }

@@ -15,9 +15,9 @@ use crate::{
     },
     server::{
         self, Server,
-        engine::{Direct, Engine},
+        engine::{InMemory, Engine},
     },
-    table::{Broken, Table},
+    table::{InvariantViolation, Table},
 };
 
 const LEASE: Duration = Duration::from_secs(24 * 3600);
@@ -25,7 +25,7 @@ const LEASE: Duration = Duration::from_secs(24 * 3600);
 /// The service; it ends when it is dropped.
 pub struct LocalLocks {
     world: World,
-    engine: Arc<Direct>,
+    engine: Arc<InMemory>,
     server: Arc<Server>,
 }
 
@@ -33,7 +33,7 @@ impl LocalLocks {
     /// An empty table. Must be called inside the runtime of `world`.
     #[must_use]
     pub fn new(world: World) -> Self {
-        let engine = Arc::new(Direct::default());
+        let engine = Arc::new(InMemory::default());
         let config = server::Config { lease: LEASE };
         let server = Server::start(world.clone(), Arc::clone(&engine) as _, config);
         Self { world, engine, server }
@@ -75,7 +75,7 @@ impl LocalLocks {
     ///
     /// # Errors
     /// The first that does not hold.
-    pub fn check(&self) -> Result<(), Broken> {
+    pub fn check(&self) -> Result<(), InvariantViolation> {
         let mut result = Ok(());
         self.engine.look(&mut |table: &mut Table| result = table.check());
         result

@@ -52,7 +52,7 @@ impl Cluster {
                 let home = home.join(format!("shard{}", shard.0));
                 let config = GroupConfig::new(ClusterId(7), group, *id, ids.clone(), home);
                 let transport = mesh.transport(*id);
-                let host = Host::open(&world, config, Table::of(shard), transport).await.unwrap();
+                let host = Host::open(&world, config, Table::for_shard(shard), transport).await.unwrap();
                 let engine = Arc::new(Replicated::new(host.clone()));
                 let server = Server::start(world.clone(), engine, server::Config { lease });
                 all.push((host, server));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lockservice::{
     Clerk, Locks, clerk,
-    registry::{Happened, Make, NodePath, Scope},
+    registry::{ChangeKind, CreateOptions, NodePath, Scope},
 };
 use world::World;
 
@@ -21,7 +21,7 @@ async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
     let (b, _) = cluster.join(cluster.router(), "b").await;
     let (writer, reader) = (a.registry(), b.registry());
     let node = path("/n");
-    writer.create(&node, "0", Make::default()).await.unwrap();
+    writer.create(&node, "0", CreateOptions::default()).await.unwrap();
     reader.sync().await.unwrap();
     let watch = reader.watch(&node, Scope::Node).await.unwrap();
     let (mut seen, mut told) = (0, 0);
@@ -34,8 +34,8 @@ async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
         reader.sync().await.unwrap();
         seen = reader.get(&node).await.unwrap().unwrap().stat.version;
         assert_eq!(seen, round, "a sync shows what was written before it");
-        while let Some(change) = watch.ready() {
-            told += u64::from(matches!(change.happened, Happened::Set | Happened::Resumed));
+        while let Some(change) = watch.try_next() {
+            told += u64::from(matches!(change.happened, ChangeKind::Set | ChangeKind::Resumed));
         }
         assert!(told >= 1, "the watch moved along");
     }
@@ -51,17 +51,17 @@ async fn the_registry_works_the_same_over_a_socket() {
     let apart = Arc::clone(&far);
     let (world, near) = (cluster.world.clone(), far.reach(&cluster.world));
     let reach = move |world: &World| apart.reach(world);
-    let clerk = Clerk::open_apart(world, near, config("far"), reach).await.unwrap();
-    clerk.attach(Arc::new(clerk::Nothing), None);
+    let clerk = Clerk::open_with_renewal_service(world, near, config("far"), reach).await.unwrap();
+    clerk.attach(Arc::new(clerk::NoopHolder), None);
     let registry = clerk.registry();
-    let make = Make { ephemeral: true, sequential: true };
+    let make = CreateOptions { ephemeral: true, sequential: true };
     registry.ensure(&path("/a/b")).await.unwrap();
     let watch = registry.watch(&path("/a/b"), Scope::Children).await.unwrap();
     let made = registry.create(&path("/a/b/n-"), "data", make).await.unwrap();
     assert_eq!(made, path("/a/b/n-0000000000"));
     let node = registry.get(&made).await.unwrap().unwrap();
     assert_eq!((&node.data[..], node.stat.owner), (&b"data"[..], Some(registry.session())));
-    assert_eq!(watch.ready().map(|change| change.happened), Some(Happened::Created));
+    assert_eq!(watch.try_next().map(|change| change.happened), Some(ChangeKind::Created));
     let refused = registry.delete(&path("/a"), None).await.unwrap_err();
     assert!(refused.to_string().contains("has children"), "{refused}");
     let late = registry.set(&made, "x", Some(9)).await.unwrap_err();

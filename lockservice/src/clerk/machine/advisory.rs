@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use super::{Effect, Machine};
 use crate::protocol::{
-    advisory::{Claim, Claimed, Patience},
+    advisory::{LockRequest, LockOutcome, WaitMode},
     error::Error,
-    message::{Ask, Ticket},
+    message::{LockOp, Ticket},
 };
 
 /// A claim that was not answered yet.
 struct Open {
-    claim: Claim,
-    patience: Patience,
+    claim: LockRequest,
+    patience: WaitMode,
     /// It is no longer waited for; the answer says whether it came first.
     back: bool,
     /// Nobody is there to hear the answer.
@@ -29,47 +29,47 @@ impl Machine {
     ///
     /// # Errors
     /// If the session is over, or about to be.
-    pub fn claim(
+    pub fn request_advisory(
         &mut self,
-        claim: Claim,
-        patience: Patience,
+        claim: LockRequest,
+        patience: WaitMode,
     ) -> Result<(Ticket, Vec<Effect>), Error> {
         if let Some(error) = self.over.clone().or(self.closing.then_some(Error::Closed)) {
             return Err(error);
         }
         let ticket = Ticket(self.fresh());
         self.claims.0.insert(ticket, Open { claim, patience, back: false, left: false });
-        self.queue.push(Ask::Claim { ticket, claim, patience });
+        self.queue.push(LockOp::Claim { ticket, claim, patience });
         Ok((ticket, vec![Effect::Send]))
     }
 
     /// A claim is not waited for any longer. It is answered all the same: it may have come first.
-    pub fn take_back(&mut self, ticket: Ticket) -> Vec<Effect> {
+    pub fn cancel_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
         let Some(open) = self.claims.0.get_mut(&ticket) else { return Vec::new() };
-        if !std::mem::replace(&mut open.back, true) && open.patience == Patience::Wait {
-            self.queue.push(Ask::Cancel(ticket));
+        if !std::mem::replace(&mut open.back, true) && open.patience == WaitMode::Wait {
+            self.queue.push(LockOp::Cancel(ticket));
         }
         vec![Effect::Send]
     }
 
     /// Nobody waits for the answer to a claim any more: what it gets is given up.
-    pub fn leave(&mut self, ticket: Ticket) -> Vec<Effect> {
-        let effects = self.take_back(ticket);
+    pub fn abandon_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
+        let effects = self.cancel_advisory(ticket);
         if let Some(open) = self.claims.0.get_mut(&ticket) {
             open.left = true;
         }
         effects
     }
 
-    pub(super) fn claimed(&mut self, ticket: Ticket, claimed: Claimed) -> Vec<Effect> {
+    pub(super) fn claimed(&mut self, ticket: Ticket, claimed: LockOutcome) -> Vec<Effect> {
         let Some(Open { claim, patience, left, .. }) = self.claims.0.remove(&ticket) else {
             return Vec::new();
         };
         if !left {
             return vec![Effect::Claimed(ticket, Ok(claimed))];
         }
-        let got = claimed == Claimed::Done && claim.mode.is_some() && patience != Patience::Test;
-        if got && let Ok((ticket, effects)) = self.claim(Claim { mode: None, ..claim }, patience) {
+        let got = claimed == LockOutcome::Done && claim.mode.is_some() && patience != WaitMode::Test;
+        if got && let Ok((ticket, effects)) = self.request_advisory(LockRequest { mode: None, ..claim }, patience) {
             if let Some(open) = self.claims.0.get_mut(&ticket) {
                 open.left = true;
             }
@@ -85,8 +85,8 @@ impl Machine {
             self.claims.0.iter().filter(|(t, _)| !unasked.contains(t) && !waiting.contains(t));
         let mut effects = Vec::new();
         for (&ticket, open) in lost {
-            let patience = if open.back { Patience::Try } else { open.patience };
-            self.queue.push(Ask::Claim { ticket, claim: open.claim, patience });
+            let patience = if open.back { WaitMode::Try } else { open.patience };
+            self.queue.push(LockOp::Claim { ticket, claim: open.claim, patience });
             effects = vec![Effect::Send];
         }
         effects

@@ -11,13 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, BATCH, Batch, Effect, Machine, Question};
+use super::{Completion, BATCH, Batch, Effect, Machine, PendingAcquire};
 use crate::{
     bug::{self, Bug},
-    clerk::held::Holdings,
+    clerk::held::HeldLocks,
     protocol::{
         group::{LockGroup, MoveId, Shard},
-        message::{Acquire, Ask, Event, Seq, Ticket, View},
+        message::{Acquire, LockOp, Event, Seq, Ticket, ShardView},
         name::{Grant, Held, Mode, Name, Span},
     },
 };
@@ -88,17 +88,17 @@ pub(super) struct Told<'a> {
     pub(super) waiting: &'a [Ticket],
 }
 
-fn about(ask: &Ask, group: LockGroup) -> bool {
+fn about(ask: &LockOp, group: LockGroup) -> bool {
     groups_of(ask).contains(&group)
 }
 
 /// The groups that an ask is about.
-fn groups_of(ask: &Ask) -> BTreeSet<LockGroup> {
+fn groups_of(ask: &LockOp) -> BTreeSet<LockGroup> {
     match ask {
-        Ask::Acquire(acquire) => LockGroup::touched(acquire.need),
-        Ask::Release(held) | Ask::Downgrade(held) => LockGroup::touched(held.span),
-        Ask::Hint { names, .. } => names.iter().map(|name| LockGroup::of(*name)).collect(),
-        Ask::Cancel(_) | Ask::Able | Ask::Claim { .. } | Ask::Seen(_) | Ask::At(..) => {
+        LockOp::Acquire(acquire) => LockGroup::touched(acquire.need),
+        LockOp::Release(held) | LockOp::Downgrade(held) => LockGroup::touched(held.span),
+        LockOp::Hint { names, .. } => names.iter().map(|name| LockGroup::of(*name)).collect(),
+        LockOp::Cancel(_) | LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => {
             BTreeSet::new()
         }
     }
@@ -106,21 +106,21 @@ fn groups_of(ask: &Ask) -> BTreeSet<LockGroup> {
 
 impl Machine {
     /// Where an ask goes; nowhere for now if its group is on its way.
-    fn route(&self, ask: &Ask) -> Option<Shard> {
+    fn route(&self, ask: &LockOp) -> Option<Shard> {
         if self.atlas.is_plain() {
             return Some(Shard::HOME);
         }
         match ask {
-            Ask::Acquire(acquire) => self.atlas.route_span(acquire.need),
-            Ask::Release(held) | Ask::Downgrade(held) => self.atlas.route_span(held.span),
-            Ask::Hint { names, .. } => {
+            LockOp::Acquire(acquire) => self.atlas.route_span(acquire.need),
+            LockOp::Release(held) | LockOp::Downgrade(held) => self.atlas.route_span(held.span),
+            LockOp::Hint { names, .. } => {
                 names.first().and_then(|name| self.atlas.route(LockGroup::of(*name)))
             }
-            Ask::Cancel(ticket) => match self.questions.get(ticket).and_then(|q| q.need) {
+            LockOp::Cancel(ticket) => match self.questions.get(ticket).and_then(|q| q.need) {
                 Some(need) => self.atlas.route_span(need),
                 None => Some(Shard::HOME),
             },
-            Ask::Able | Ask::Claim { .. } | Ask::Seen(_) | Ask::At(..) => Some(Shard::HOME),
+            LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => Some(Shard::HOME),
         }
     }
 
@@ -145,8 +145,8 @@ impl Machine {
                     let groups: BTreeSet<LockGroup> = asks.iter().flat_map(groups_of).collect();
                     let at = groups.into_iter().map(|group| (group, self.atlas.view(group).0));
                     let at = at.filter(|(_, by)| *by > MoveId(0));
-                    let mut first = vec![Ask::Seen(self.newest)];
-                    first.extend(at.map(|(group, by)| Ask::At(group, by)));
+                    let mut first = vec![LockOp::Seen(self.newest)];
+                    first.extend(at.map(|(group, by)| LockOp::At(group, by)));
                     asks.splice(0..0, first);
                 }
                 let lane = self.lanes.entry(shard).or_default();
@@ -157,7 +157,7 @@ impl Machine {
         self.lanes.get(&shard).and_then(|lane| lane.in_flight.clone())
     }
 
-    fn take_asks(&mut self, shard: Shard) -> Vec<Ask> {
+    fn take_asks(&mut self, shard: Shard) -> Vec<LockOp> {
         if self.atlas.is_plain() {
             let rest = self.queue.split_off(self.queue.len().min(BATCH));
             return std::mem::replace(&mut self.queue, rest);
@@ -186,7 +186,7 @@ impl Machine {
     }
 
     /// The batch was refused as a whole: a group of it is not served there, since move `by`.
-    pub fn refused_batch(
+    pub fn batch_rejected(
         &mut self,
         shard: Shard,
         seq: Seq,
@@ -195,8 +195,8 @@ impl Machine {
         let lane = self.lanes.get_mut(&shard);
         let batch = lane.and_then(|lane| lane.in_flight.take_if(|(sent, _)| *sent == seq));
         let Some((_, asks)) = batch else { return Vec::new() };
-        let asks = asks.iter().filter(|ask| !matches!(ask, Ask::Seen(_) | Ask::At(..))).cloned();
-        self.queue.splice(0..0, asks.collect::<Vec<Ask>>());
+        let asks = asks.iter().filter(|ask| !matches!(ask, LockOp::Seen(_) | LockOp::At(..))).cloned();
+        self.queue.splice(0..0, asks.collect::<Vec<LockOp>>());
         if self.atlas.view(group).0 < by {
             let blocked = self.atlas.blocked.entry(group).or_default();
             *blocked = by.max(*blocked);
@@ -207,7 +207,7 @@ impl Machine {
     }
 
     /// A stream is about to be opened: its snapshot shows all that is known to be applied now.
-    pub fn listening(&mut self, shard: Shard) {
+    pub fn begin_listen(&mut self, shard: Shard) {
         let lane = self.lanes.entry(shard).or_default();
         lane.floor = lane.applied;
         lane.recent = Some(Vec::new());
@@ -222,7 +222,7 @@ impl Machine {
 
     /// There are so many shards.
     pub(super) fn grown(&mut self, shards: u32) -> Vec<Effect> {
-        if shards <= self.atlas.shards.max(1) || shards > Shard::MOST {
+        if shards <= self.atlas.shards.max(1) || shards > Shard::MAX_COUNT {
             return Vec::new();
         }
         self.atlas.shards = shards;
@@ -234,7 +234,7 @@ impl Machine {
         let mut effects = Vec::new();
         let mut gone = Vec::new();
         self.queue.retain(|ask| match ask {
-            Ask::Hint { ticket, .. } if about(ask, group) => {
+            LockOp::Hint { ticket, .. } if about(ask, group) => {
                 gone.push(*ticket);
                 false
             }
@@ -267,7 +267,7 @@ impl Machine {
         &mut self,
         shard: Shard,
         (seq, newest): (Seq, Grant),
-        view: Option<View>,
+        view: Option<ShardView>,
         told: &Told<'_>,
     ) -> Vec<Effect> {
         let lane = self.lanes.entry(shard).or_default();
@@ -297,7 +297,7 @@ impl Machine {
         self.newest = self.newest.max(newest);
         let lane = self.lanes.entry(shard).or_default();
         let unseen = lane.recent.take().into_iter().flatten().chain(lane.in_flight.clone());
-        let mut pending: Vec<Ask> =
+        let mut pending: Vec<LockOp> =
             unseen.filter(|(sent, _)| *sent > seq).flat_map(|(_, asks)| asks.to_vec()).collect();
         pending.extend(self.queue.iter().cloned());
         effects.extend(self.replace((shard, covered), &pending, told, true));
@@ -329,11 +329,11 @@ impl Machine {
     fn replace(
         &mut self,
         (shard, covered): (Shard, Covered),
-        pending: &[Ask],
+        pending: &[LockOp],
         told: &Told<'_>,
         whole: bool,
     ) -> Vec<Effect> {
-        let mut now = Holdings::default();
+        let mut now = HeldLocks::default();
         for held in told.held.iter().filter(|held| covers(&covered, held.span)) {
             now.set(*held, self.now);
             if held.mode == Mode::Exclusive {
@@ -344,13 +344,13 @@ impl Machine {
         let (mut unasked, mut cancelled) = (Vec::new(), Vec::new());
         for ask in pending {
             match ask {
-                Ask::Release(gone) => now.change(gone, None, self.now),
-                Ask::Downgrade(less) => now.change(less, Some(Mode::Shared), self.now),
-                Ask::Acquire(Acquire { ticket, .. })
-                | Ask::Hint { ticket, .. }
-                | Ask::Claim { ticket, .. } => unasked.push(*ticket),
-                Ask::Cancel(ticket) => cancelled.push(*ticket),
-                Ask::Able | Ask::Seen(_) | Ask::At(..) => {}
+                LockOp::Release(gone) => now.change(gone, None, self.now),
+                LockOp::Downgrade(less) => now.change(less, Some(Mode::Shared), self.now),
+                LockOp::Acquire(Acquire { ticket, .. })
+                | LockOp::Hint { ticket, .. }
+                | LockOp::Claim { ticket, .. } => unasked.push(*ticket),
+                LockOp::Cancel(ticket) => cancelled.push(*ticket),
+                LockOp::Able | LockOp::Seen(_) | LockOp::At(..) => {}
             }
         }
         let known: Vec<Held> =
@@ -396,7 +396,7 @@ impl Machine {
         let open = |ticket: &&Ticket| {
             !cancelled.contains(ticket) && self.questions.get(ticket).is_some_and(|q| q.cancelled)
         };
-        let again: Vec<Ask> = waiting.iter().filter(open).map(|t| Ask::Cancel(*t)).collect();
+        let again: Vec<LockOp> = waiting.iter().filter(open).map(|t| LockOp::Cancel(*t)).collect();
         let sends = if again.is_empty() { Vec::new() } else { vec![Effect::Send] };
         self.queue.extend(again);
         sends
@@ -404,16 +404,16 @@ impl Machine {
 
     /// The answer that follows from what is held. The pin is made here, before any later revoke
     /// can be looked at: it is the least time that a fresh grant is held.
-    pub(super) fn answer(&mut self, ticket: Ticket, question: &Question) -> Vec<Effect> {
+    pub(super) fn answer(&mut self, ticket: Ticket, question: &PendingAcquire) -> Vec<Effect> {
         if question.cancelled {
             return vec![Effect::Changed];
         }
         let answer = match question.need {
-            None => Answer::Hinted,
+            None => Completion::Hinted,
             // A part that was held before may be on its way out: a pin comes too late for it.
             Some(need) => match self.held.covers(need, question.mode) {
-                Some(held) if !self.is_going(need) => Answer::Granted(self.pin(need), held),
-                Some(_) | None => Answer::Refused,
+                Some(held) if !self.is_going(need) => Completion::Granted(self.pin(need), held),
+                Some(_) | None => Completion::Refused,
             },
         };
         vec![Effect::Answer(ticket, answer), Effect::Changed]

@@ -3,31 +3,31 @@
 
 use std::collections::BTreeMap;
 
-use super::{Claim, InTheWay, Stretch};
+use super::{LockRequest, Conflict, ByteRange};
 use crate::protocol::name::Mode;
 
 /// What one claimant holds from a byte on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Part {
+struct Entry {
     last: u64,
     mode: Mode,
     process: u32,
 }
 
 /// What each of `W` holds of a file. Nobody's exclusive bytes are another's, too, if every claim was asked for with
-/// [`Holdings::in_the_way`] before.
+/// [`FileLocks::in_the_way`] before.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Holdings<W>(BTreeMap<(W, u64), Part>);
+pub struct FileLocks<W>(BTreeMap<(W, u64), Entry>);
 
-impl<W> Default for Holdings<W> {
+impl<W> Default for FileLocks<W> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<W: Copy + Ord> Holdings<W> {
+impl<W: Copy + Ord> FileLocks<W> {
     /// What of others keeps `who` from having a claim.
-    pub fn in_the_way(&self, who: W, claim: &Claim) -> impl Iterator<Item = (W, InTheWay)> {
+    pub fn conflicts(&self, who: W, claim: &LockRequest) -> impl Iterator<Item = (W, Conflict)> {
         let (stretch, mode) = (claim.stretch, claim.mode);
         self.iter().filter(move |(holder, held)| {
             let conflict = |mode| mode == Mode::Exclusive || held.mode == Mode::Exclusive;
@@ -36,9 +36,9 @@ impl<W: Copy + Ord> Holdings<W> {
     }
 
     /// Makes what `who` holds of the claim's bytes what it says. Whether others may profit.
-    pub fn set(&mut self, who: W, claim: &Claim) -> bool {
+    pub fn set(&mut self, who: W, claim: &LockRequest) -> bool {
         let (first, last) = (claim.stretch.first(), claim.stretch.last());
-        let own: Vec<(u64, Part)> = self
+        let own: Vec<(u64, Entry)> = self
             .0
             .range((who, 0)..=(who, last))
             .filter(|(_, part)| part.last >= first)
@@ -48,7 +48,7 @@ impl<W: Copy + Ord> Holdings<W> {
         for (from, part) in own {
             self.0.remove(&(who, from));
             if from < first {
-                self.0.insert((who, from), Part { last: first - 1, ..part });
+                self.0.insert((who, from), Entry { last: first - 1, ..part });
             }
             if part.last > last {
                 self.0.insert((who, last + 1), part);
@@ -56,7 +56,7 @@ impl<W: Copy + Ord> Holdings<W> {
             freed |= claim.mode.is_none_or(|mode| mode < part.mode);
         }
         if let Some(mode) = claim.mode {
-            self.0.insert((who, first), Part { last, mode, process: claim.process });
+            self.0.insert((who, first), Entry { last, mode, process: claim.process });
             self.join(who, first, last);
         }
         freed
@@ -91,10 +91,10 @@ impl<W: Copy + Ord> Holdings<W> {
     }
 
     /// All that is held, by holder.
-    pub fn iter(&self) -> impl Iterator<Item = (W, InTheWay)> {
+    pub fn iter(&self) -> impl Iterator<Item = (W, Conflict)> {
         self.0.iter().filter_map(|(&(who, first), part)| {
-            let stretch = Stretch::new(first, part.last)?;
-            Some((who, InTheWay { stretch, mode: part.mode, process: part.process }))
+            let stretch = ByteRange::new(first, part.last)?;
+            Some((who, Conflict { stretch, mode: part.mode, process: part.process }))
         })
     }
 

@@ -7,8 +7,8 @@ use super::{
 use crate::protocol::{
     group::{LockGroup, MoveId, Shard},
     message::{
-        Acquire, Ask, Assignment, Estate, GroupCommand, GroupReply, GroupRow, LoadRow, News, Part,
-        View,
+        Acquire, LockOp, Assignment, LocksToRecover, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart,
+        ShardView,
     },
     name::{Grant, Name, SessionId},
     proto,
@@ -27,21 +27,21 @@ pub(crate) fn at_of(at: Option<proto::GroupAt>) -> Read<(LockGroup, MoveId)> {
     Ok((group_of(at.group)?, MoveId(at.by)))
 }
 
-pub(crate) fn view_to(view: &View) -> proto::View {
+pub(crate) fn view_to(view: &ShardView) -> proto::View {
     let here = view.here.iter().map(|(group, by)| at_to(*group, *by)).collect();
     proto::View { shards: view.shards, here }
 }
 
-pub(crate) fn view_of(view: proto::View) -> Read<View> {
+pub(crate) fn view_of(view: proto::View) -> Read<ShardView> {
     let here = view.here.into_iter().map(|at| at_of(Some(at))).collect::<Read<_>>()?;
-    if view.shards > Shard::MOST {
+    if view.shards > Shard::MAX_COUNT {
         return Err(Odd("too many shards"));
     }
-    Ok(View { shards: view.shards, here })
+    Ok(ShardView { shards: view.shards, here })
 }
 
 pub(crate) fn waiter_to(number: u64, session: SessionId, ask: &Acquire) -> proto::Waiter {
-    let acquire = match (&Ask::Acquire(*ask)).into() {
+    let acquire = match (&LockOp::Acquire(*ask)).into() {
         proto::Ask { ask: Some(proto::ask::Ask::Acquire(acquire)) } => Some(acquire),
         proto::Ask { .. } => None,
     };
@@ -53,8 +53,8 @@ pub(crate) fn waiter_of(waiter: proto::Waiter) -> Read<(u64, SessionId, Acquire)
     Ok((waiter.number, id_of(waiter.session)?, ask))
 }
 
-impl From<&Part> for proto::GroupPart {
-    fn from(part: &Part) -> Self {
+impl From<&GroupPart> for proto::GroupPart {
+    fn from(part: &GroupPart) -> Self {
         let piece = |(span, owners): &(
             crate::protocol::name::Span,
             Vec<crate::protocol::message::Owner>,
@@ -74,7 +74,7 @@ impl From<&Part> for proto::GroupPart {
     }
 }
 
-pub(crate) fn part_of(part: proto::GroupPart) -> Read<Part> {
+pub(crate) fn part_of(part: proto::GroupPart) -> Read<GroupPart> {
     let piece = |piece: proto::GroupPiece| {
         let owners = piece.owners.into_iter().map(owner_of).collect::<Read<Vec<_>>>()?;
         let exclusive =
@@ -84,7 +84,7 @@ pub(crate) fn part_of(part: proto::GroupPart) -> Read<Part> {
         }
         Ok((span_of(piece.span)?, owners))
     };
-    Ok(Part {
+    Ok(GroupPart {
         from: Name(part.from),
         to: Name(part.to),
         pieces: part.pieces.into_iter().map(piece).collect::<Read<_>>()?,
@@ -101,7 +101,7 @@ fn ids_of(sessions: Vec<u64>) -> Read<Vec<SessionId>> {
     sessions.into_iter().map(id_of).collect()
 }
 
-fn news_to(news: &News) -> proto::News {
+fn news_to(news: &SessionUpdate) -> proto::News {
     let fresh = news
         .fresh
         .iter()
@@ -116,9 +116,9 @@ fn news_to(news: &News) -> proto::News {
     }
 }
 
-fn news_of(news: proto::News) -> Read<News> {
+fn news_of(news: proto::News) -> Read<SessionUpdate> {
     let fresh = news.fresh.into_iter().map(|fresh| Ok((id_of(fresh.session)?, fresh.live)));
-    Ok(News {
+    Ok(SessionUpdate {
         after: SessionId(news.after),
         until: SessionId(news.until),
         fresh: fresh.collect::<Read<_>>()?,
@@ -231,7 +231,7 @@ pub(crate) fn assignment_of(assignment: proto::Assignment) -> Read<Assignment> {
             moving: row.moving.then_some((Shard(row.to), MoveId(row.r#move))),
         })
     };
-    if assignment.shards == 0 || assignment.shards > Shard::MOST {
+    if assignment.shards == 0 || assignment.shards > Shard::MAX_COUNT {
         return Err(Odd("no shards, or too many"));
     }
     Ok(Assignment {
@@ -256,13 +256,13 @@ pub(crate) fn loads_of(loads: proto::Loads) -> Read<Vec<LoadRow>> {
     loads.rows.into_iter().map(row).collect()
 }
 
-pub(crate) fn estate_to(estate: &Estate) -> proto::Estate {
+pub(crate) fn estate_to(estate: &LocksToRecover) -> proto::Estate {
     let held = estate.held.iter().map(held_to).collect();
     let here = estate.here.iter().map(|group| u32::from(group.number())).collect();
     proto::Estate { held, newest: estate.newest.0, here }
 }
 
-pub(crate) fn estate_of(estate: &proto::Estate) -> Read<Estate> {
+pub(crate) fn estate_of(estate: &proto::Estate) -> Read<LocksToRecover> {
     let here = estate.here.iter().map(|group| group_of(*group)).collect::<Read<_>>()?;
-    Ok(Estate { held: helds_of(&estate.held)?, here, newest: Grant(estate.newest) })
+    Ok(LocksToRecover { held: helds_of(&estate.held)?, here, newest: Grant(estate.newest) })
 }

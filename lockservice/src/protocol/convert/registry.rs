@@ -3,8 +3,8 @@
 use crate::protocol::{
     convert::{Odd, Read, option_of},
     message::registry::{
-        Answers, Change, Changed, Done, Happened, MAX_NODE_DATA_LEN, Make, Node, Op, Question,
-        Refusal, Revision, Scope, Stat, Tidings, Watching, What,
+        QueryResults, Change, OpResults, OpOutput, ChangeKind, MAX_NODE_DATA_LEN, CreateOptions, Node, Op, Query,
+        NodeError, Revision, Scope, Stat, WatchBatch, WatchSpec, QueryKind,
     },
     name::SessionId,
     path::NodePath,
@@ -49,7 +49,7 @@ fn op_of(op: proto::NodeOp) -> Read<Op> {
         P::Create(create) => Op::Create {
             path: path_of(create.path)?,
             data: data(create.data)?,
-            make: Make { ephemeral: create.ephemeral, sequential: create.sequential },
+            make: CreateOptions { ephemeral: create.ephemeral, sequential: create.sequential },
             version: create.version,
         },
         P::Delete(delete) => Op::Delete { path: path_of(delete.path)?, version: delete.version },
@@ -89,38 +89,38 @@ pub(crate) fn stat_of(stat: Option<proto::NodeStat>) -> Read<Stat> {
     })
 }
 
-fn refusal_to(refusal: Refusal) -> proto::NodeRefusal {
+fn refusal_to(refusal: NodeError) -> proto::NodeRefusal {
     use proto::RefusalKind as K;
     let (kind, version) = match refusal {
-        Refusal::NoNode => (K::NoNode, 0),
-        Refusal::NoParent => (K::NoParent, 0),
-        Refusal::Exists => (K::Exists, 0),
-        Refusal::NotEmpty => (K::NotEmpty, 0),
-        Refusal::Version(version) => (K::Version, version),
-        Refusal::Forbidden => (K::Forbidden, 0),
-        Refusal::TooLarge => (K::TooLarge, 0),
+        NodeError::NoNode => (K::NoNode, 0),
+        NodeError::NoParent => (K::NoParent, 0),
+        NodeError::Exists => (K::Exists, 0),
+        NodeError::NotEmpty => (K::NotEmpty, 0),
+        NodeError::Version(version) => (K::Version, version),
+        NodeError::Forbidden => (K::Forbidden, 0),
+        NodeError::TooLarge => (K::TooLarge, 0),
     };
     proto::NodeRefusal { kind: kind as i32, version }
 }
 
-fn refusal_of(refusal: proto::NodeRefusal) -> Read<Refusal> {
+fn refusal_of(refusal: proto::NodeRefusal) -> Read<NodeError> {
     use proto::RefusalKind as K;
     Ok(match K::try_from(refusal.kind) {
-        Ok(K::NoNode) => Refusal::NoNode,
-        Ok(K::NoParent) => Refusal::NoParent,
-        Ok(K::Exists) => Refusal::Exists,
-        Ok(K::NotEmpty) => Refusal::NotEmpty,
-        Ok(K::Version) => Refusal::Version(refusal.version),
-        Ok(K::Forbidden) => Refusal::Forbidden,
-        Ok(K::TooLarge) => Refusal::TooLarge,
+        Ok(K::NoNode) => NodeError::NoNode,
+        Ok(K::NoParent) => NodeError::NoParent,
+        Ok(K::Exists) => NodeError::Exists,
+        Ok(K::NotEmpty) => NodeError::NotEmpty,
+        Ok(K::Version) => NodeError::Version(refusal.version),
+        Ok(K::Forbidden) => NodeError::Forbidden,
+        Ok(K::TooLarge) => NodeError::TooLarge,
         Ok(K::RefusalUnknown) | Err(_) => return Err(Odd("an unknown refusal")),
     })
 }
 
-impl From<&Changed> for proto::TreeChanged {
-    fn from(changed: &Changed) -> Self {
+impl From<&OpResults> for proto::TreeChanged {
+    fn from(changed: &OpResults) -> Self {
         use proto::node_result::Result as P;
-        let result = |result: &Result<Done, Refusal>| proto::NodeResult {
+        let result = |result: &Result<OpOutput, NodeError>| proto::NodeResult {
             result: Some(match result {
                 Ok(done) => P::Done(proto::NodeDone {
                     path: done.path.to_string(),
@@ -133,51 +133,51 @@ impl From<&Changed> for proto::TreeChanged {
     }
 }
 
-pub(crate) fn changed_of(changed: proto::TreeChanged) -> Read<Changed> {
+pub(crate) fn changed_of(changed: proto::TreeChanged) -> Read<OpResults> {
     use proto::node_result::Result as P;
     let result = |result: proto::NodeResult| {
         Ok(match option_of(result.result)? {
-            P::Done(done) => Ok(Done { path: path_of(done.path)?, stat: stat_of(done.stat)? }),
+            P::Done(done) => Ok(OpOutput { path: path_of(done.path)?, stat: stat_of(done.stat)? }),
             P::Refused(refusal) => Err(refusal_of(refusal)?),
         })
     };
-    Ok(Changed {
+    Ok(OpResults {
         revision: Revision(changed.revision),
         results: changed.results.into_iter().map(result).collect::<Read<_>>()?,
     })
 }
 
-impl From<&Question> for proto::NodeQuestion {
-    fn from(question: &Question) -> Self {
+impl From<&Query> for proto::NodeQuestion {
+    fn from(question: &Query) -> Self {
         let what = match question.what {
-            What::Stat => proto::NodeWhat::Stat,
-            What::Data => proto::NodeWhat::Data,
-            What::Children => proto::NodeWhat::Children,
+            QueryKind::Stat => proto::NodeWhat::Stat,
+            QueryKind::Data => proto::NodeWhat::Data,
+            QueryKind::Children => proto::NodeWhat::Children,
         };
         Self { path: question.path.to_string(), what: what as i32, version: question.version }
     }
 }
 
-pub(crate) fn questions_of(questions: Vec<proto::NodeQuestion>) -> Read<Vec<Question>> {
+pub(crate) fn questions_of(questions: Vec<proto::NodeQuestion>) -> Read<Vec<Query>> {
     if questions.len() > MOST_ASKED {
         return Err(Odd("more questions to the registry than one call may ask"));
     }
     let question = |question: proto::NodeQuestion| {
         let what = match proto::NodeWhat::try_from(question.what) {
-            Ok(proto::NodeWhat::Stat) => What::Stat,
-            Ok(proto::NodeWhat::Data) => What::Data,
-            Ok(proto::NodeWhat::Children) => What::Children,
+            Ok(proto::NodeWhat::Stat) => QueryKind::Stat,
+            Ok(proto::NodeWhat::Data) => QueryKind::Data,
+            Ok(proto::NodeWhat::Children) => QueryKind::Children,
             Err(_) => return Err(Odd("an unknown question")),
         };
-        Ok(Question { path: path_of(question.path)?, what, version: question.version })
+        Ok(Query { path: path_of(question.path)?, what, version: question.version })
     };
     questions.into_iter().map(question).collect()
 }
 
-impl From<Answers> for proto::TreeAnswers {
-    fn from(answers: Answers) -> Self {
+impl From<QueryResults> for proto::TreeAnswers {
+    fn from(answers: QueryResults) -> Self {
         use proto::node_answer::Answer as P;
-        let answer = |answer: Result<Node, Refusal>| proto::NodeAnswer {
+        let answer = |answer: Result<Node, NodeError>| proto::NodeAnswer {
             answer: Some(match answer {
                 Ok(node) => P::Node(proto::NodeFound {
                     stat: Some(stat_to(&node.stat)),
@@ -194,7 +194,7 @@ impl From<Answers> for proto::TreeAnswers {
     }
 }
 
-pub(crate) fn answers_of(answers: proto::TreeAnswers) -> Read<Answers> {
+pub(crate) fn answers_of(answers: proto::TreeAnswers) -> Read<QueryResults> {
     use proto::node_answer::Answer as P;
     let answer = |answer: proto::NodeAnswer| {
         Ok(match option_of(answer.answer)? {
@@ -206,14 +206,14 @@ pub(crate) fn answers_of(answers: proto::TreeAnswers) -> Read<Answers> {
             P::Refused(refusal) => Err(refusal_of(refusal)?),
         })
     };
-    Ok(Answers {
+    Ok(QueryResults {
         revision: Revision(answers.revision),
         results: answers.answers.into_iter().map(answer).collect::<Read<_>>()?,
     })
 }
 
-impl From<&Watching> for proto::WatchTree {
-    fn from(watching: &Watching) -> Self {
+impl From<&WatchSpec> for proto::WatchTree {
+    fn from(watching: &WatchSpec) -> Self {
         let scope = match watching.scope {
             Scope::Node => proto::WatchScope::OneNode,
             Scope::Children => proto::WatchScope::ItsChildren,
@@ -228,45 +228,45 @@ impl From<&Watching> for proto::WatchTree {
     }
 }
 
-pub(crate) fn watching_of(watch: proto::WatchTree) -> Read<Watching> {
+pub(crate) fn watching_of(watch: proto::WatchTree) -> Read<WatchSpec> {
     let scope = match proto::WatchScope::try_from(watch.scope) {
         Ok(proto::WatchScope::OneNode) => Scope::Node,
         Ok(proto::WatchScope::ItsChildren) => Scope::Children,
         Ok(proto::WatchScope::AllBelow) => Scope::Below,
         Err(_) => return Err(Odd("an unknown scope of a watch")),
     };
-    Ok(Watching { path: path_of(watch.path)?, scope, since: watch.since.map(Revision) })
+    Ok(WatchSpec { path: path_of(watch.path)?, scope, since: watch.since.map(Revision) })
 }
 
-impl From<&Tidings> for proto::TreeTidings {
-    fn from(tidings: &Tidings) -> Self {
+impl From<&WatchBatch> for proto::TreeTidings {
+    fn from(tidings: &WatchBatch) -> Self {
         let change = |change: &Change| proto::NodeChange {
             revision: change.revision.0,
             path: change.path.to_string(),
             happened: match change.happened {
-                Happened::Created => proto::NodeHappened::Created,
-                Happened::Set => proto::NodeHappened::WasSet,
-                Happened::Deleted => proto::NodeHappened::Deleted,
-                Happened::Resumed => proto::NodeHappened::Resumed,
+                ChangeKind::Created => proto::NodeHappened::Created,
+                ChangeKind::Set => proto::NodeHappened::WasSet,
+                ChangeKind::Deleted => proto::NodeHappened::Deleted,
+                ChangeKind::Resumed => proto::NodeHappened::Resumed,
             } as i32,
         };
         Self { tide: tidings.tide.0, changes: tidings.changes.iter().map(change).collect() }
     }
 }
 
-pub(crate) fn tidings_of(tidings: proto::TreeTidings) -> Read<Tidings> {
+pub(crate) fn tidings_of(tidings: proto::TreeTidings) -> Read<WatchBatch> {
     let change = |change: proto::NodeChange| {
         let happened = match proto::NodeHappened::try_from(change.happened) {
-            Ok(proto::NodeHappened::Created) => Happened::Created,
-            Ok(proto::NodeHappened::WasSet) => Happened::Set,
-            Ok(proto::NodeHappened::Deleted) => Happened::Deleted,
-            Ok(proto::NodeHappened::Resumed) => Happened::Resumed,
+            Ok(proto::NodeHappened::Created) => ChangeKind::Created,
+            Ok(proto::NodeHappened::WasSet) => ChangeKind::Set,
+            Ok(proto::NodeHappened::Deleted) => ChangeKind::Deleted,
+            Ok(proto::NodeHappened::Resumed) => ChangeKind::Resumed,
             Err(_) => return Err(Odd("an unknown change of a node")),
         };
         let (revision, path) = (Revision(change.revision), path_of(change.path)?);
         Ok(Change { revision, path, happened })
     };
-    Ok(Tidings {
+    Ok(WatchBatch {
         tide: Revision(tidings.tide),
         changes: tidings.changes.into_iter().map(change).collect::<Read<_>>()?,
     })

@@ -9,7 +9,7 @@ use crate::protocol::{
 
 /// What a shard serves, as the first event of a stream says it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct View {
+pub struct ShardView {
     /// How many shards there are; 0 if this shard does not know.
     pub shards: u32,
     /// The groups that are served here, each with the move that brought it.
@@ -18,7 +18,7 @@ pub struct View {
 
 /// A part of the state of a group on its way to another shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Part {
+pub struct GroupPart {
     /// The first name that it tells of.
     pub from: Name,
     /// The name behind the last; [`Name`] `u64::MAX` at the end.
@@ -31,10 +31,10 @@ pub struct Part {
     pub newest: Grant,
 }
 
-impl Part {
+impl GroupPart {
     /// One that says nothing: it asks how far the gaining shard is.
     #[must_use]
-    pub const fn nothing() -> Self {
+    pub const fn probe() -> Self {
         let (from, to) = (Name(0), Name(0));
         Self { from, to, pieces: Vec::new(), waiters: Vec::new(), newest: Grant(0) }
     }
@@ -42,7 +42,7 @@ impl Part {
 
 /// What home tells another shard of sessions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct News {
+pub struct SessionUpdate {
     /// The newest session that the shard has met, as home believes.
     pub after: SessionId,
     /// The newest session that there is.
@@ -80,7 +80,7 @@ pub enum GroupCommand {
     /// Home: all shards know that these sessions have come to their end.
     Ended(Vec<SessionId>),
     /// Another shard: what became of sessions.
-    News(News),
+    News(SessionUpdate),
     /// The losing shard: the group is served no more.
     Freeze {
         /// Which.
@@ -95,7 +95,7 @@ pub enum GroupCommand {
         /// By which move.
         by: MoveId,
         /// The part.
-        part: Part,
+        part: GroupPart,
     },
     /// The losing shard: what is left of the group is forgotten.
     Forget {
@@ -158,7 +158,7 @@ pub struct LoadRow {
 
 /// What a dead session holds at a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Estate {
+pub struct LocksToRecover {
     /// All that it holds there of groups that are served there.
     pub held: Vec<Held>,
     /// Those groups.

@@ -15,7 +15,7 @@ pub struct Revision(pub u64);
 
 /// How a node is made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Make {
+pub struct CreateOptions {
     /// It goes when the session that made it ends. It has no children.
     pub ephemeral: bool,
     /// Ten digits that only grow are put behind its name.
@@ -32,7 +32,7 @@ pub enum Op {
         /// What it says; at most [`super::Tree::MOST_DATA`] bytes.
         data: Bytes,
         /// How.
-        make: Make,
+        make: CreateOptions,
         /// The children version that the parent must have.
         version: Option<u64>,
     },
@@ -73,7 +73,7 @@ pub struct Stat {
 
 /// What is asked of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum What {
+pub enum QueryKind {
     /// Whether it is there, and its [`Stat`].
     Stat,
     /// Its data too.
@@ -84,11 +84,11 @@ pub enum What {
 
 /// A question.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Question {
+pub struct Query {
     /// Of which node.
     pub path: NodePath,
     /// What.
-    pub what: What,
+    pub what: QueryKind,
     /// The version that it must have.
     pub version: Option<u64>,
 }
@@ -106,7 +106,7 @@ pub struct Node {
 
 /// A change that was made.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Done {
+pub struct OpOutput {
     /// The node; of a sequential one with its number.
     pub path: NodePath,
     /// As it is now; of a deleted one as it was.
@@ -115,7 +115,7 @@ pub struct Done {
 
 /// Why a change was not made or a question has no answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum NodeError {
     /// There is no such node.
     #[error("there is no such node")]
     NoNode,
@@ -152,7 +152,7 @@ pub enum Scope {
 
 /// What happened to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Happened {
+pub enum ChangeKind {
     /// It is there now.
     Created,
     /// It says something else.
@@ -171,12 +171,12 @@ pub struct Change {
     /// To which node.
     pub path: NodePath,
     /// What.
-    pub happened: Happened,
+    pub happened: ChangeKind,
 }
 
 /// What a watch is opened with.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Watching {
+pub struct WatchSpec {
     /// Where.
     pub path: NodePath,
     /// Of what it is told.
@@ -185,16 +185,16 @@ pub struct Watching {
     pub since: Option<Revision>,
 }
 
-impl Watching {
+impl WatchSpec {
     /// Whether it is told of `change`.
     #[must_use]
-    pub fn wants(&self, change: &Change) -> bool {
+    pub fn matches(&self, change: &Change) -> bool {
         match self.scope {
             Scope::Node => change.path == self.path,
-            Scope::Below => self.path.holds(&change.path),
+            Scope::Below => self.path.contains(&change.path),
             Scope::Children => match change.happened {
-                Happened::Set => false,
-                Happened::Deleted | Happened::Created | Happened::Resumed => {
+                ChangeKind::Set => false,
+                ChangeKind::Deleted | ChangeKind::Created | ChangeKind::Resumed => {
                     change.path == self.path || change.path.parent().as_ref() == Some(&self.path)
                 }
             },
@@ -204,7 +204,7 @@ impl Watching {
 
 /// What a watch is told at a time: all that happened up to `tide`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Tidings {
+pub struct WatchBatch {
     /// What happened, in order.
     pub changes: Vec<Change>,
     /// Everything until here was told.
@@ -213,18 +213,18 @@ pub struct Tidings {
 
 /// The answers to a batch of changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Changed {
+pub struct OpResults {
     /// Where the registry was after the batch.
     pub revision: Revision,
     /// One for each.
-    pub results: Vec<Result<Done, Refusal>>,
+    pub results: Vec<Result<OpOutput, NodeError>>,
 }
 
 /// The answers to questions.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answers {
+pub struct QueryResults {
     /// Where the registry was.
     pub revision: Revision,
     /// One for each.
-    pub results: Vec<Result<Node, Refusal>>,
+    pub results: Vec<Result<Node, NodeError>>,
 }

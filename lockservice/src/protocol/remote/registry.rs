@@ -16,7 +16,7 @@ use crate::protocol::{
     error::Error,
     message::{
         Seq,
-        registry::{Answers, Changed, Op, Question, Revision, Watching},
+        registry::{QueryResults, OpResults, Op, Query, Revision, WatchSpec},
     },
     name::SessionId,
     proto::{
@@ -25,7 +25,7 @@ use crate::protocol::{
         registry_server::{Registry, RegistryServer},
     },
     remote::{LONGEST, Remote, bad, error_of, odd, status_of},
-    store::{Store, TidingsStream},
+    store::{Store, WatchBatches},
 };
 
 #[async_trait]
@@ -36,7 +36,7 @@ impl Store for Remote {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         let ops = ops.iter().map(Into::into).collect();
         let message = proto::ChangeTree { session: session.0, seq: seq.0, ops };
         let mut client = self.registry();
@@ -46,10 +46,10 @@ impl Store for Remote {
 
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error> {
+    ) -> Result<QueryResults, Error> {
         let questions = questions.iter().map(Into::into).collect();
         let message = proto::ReadTree { questions, seen: seen.0 };
         let mut client = self.registry();
@@ -67,10 +67,10 @@ impl Store for Remote {
 
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error> {
+    ) -> Result<WatchBatches, Error> {
         let message = proto::WatchTree { seen: seen.0, ..(&watching).into() };
         let mut client = self.registry();
         let watch = client.watch(Request::new(message));
@@ -109,11 +109,11 @@ impl Adapter {
     }
 }
 
-type Answer<R> = Result<Response<R>, Status>;
+type RpcResult<R> = Result<Response<R>, Status>;
 
 #[async_trait]
 impl Registry for Adapter {
-    async fn change(&self, request: Request<proto::ChangeTree>) -> Answer<proto::TreeChanged> {
+    async fn change(&self, request: Request<proto::ChangeTree>) -> RpcResult<proto::TreeChanged> {
         let change = request.into_inner();
         let session = id_of(change.session).map_err(bad)?;
         let ops = ops_of(change.ops).map_err(bad)?;
@@ -121,14 +121,14 @@ impl Registry for Adapter {
         changed.map(|changed| Response::new((&changed).into())).map_err(|e| status_of(&e))
     }
 
-    async fn read(&self, request: Request<proto::ReadTree>) -> Answer<proto::TreeAnswers> {
+    async fn read(&self, request: Request<proto::ReadTree>) -> RpcResult<proto::TreeAnswers> {
         let read = request.into_inner();
         let questions = questions_of(read.questions).map_err(bad)?;
         let answers = self.store.read(&questions, Revision(read.seen), self.deadline()).await;
         answers.map(|answers| Response::new(answers.into())).map_err(|e| status_of(&e))
     }
 
-    async fn sync(&self, _: Request<proto::Question>) -> Answer<proto::TreeRevision> {
+    async fn sync(&self, _: Request<proto::Question>) -> RpcResult<proto::TreeRevision> {
         let revision = self.store.sync(self.deadline()).await;
         let revision = revision.map_err(|error| status_of(&error))?.0;
         Ok(Response::new(proto::TreeRevision { revision }))
@@ -136,7 +136,7 @@ impl Registry for Adapter {
 
     type WatchStream = BoxStream<'static, Result<proto::TreeTidings, Status>>;
 
-    async fn watch(&self, request: Request<proto::WatchTree>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<proto::WatchTree>) -> RpcResult<Self::WatchStream> {
         let watch = request.into_inner();
         let seen = Revision(watch.seen);
         let watching = watching_of(watch).map_err(bad)?;

@@ -5,7 +5,7 @@ use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{Make, NodePath, Refusal, Registry, Scope},
+    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
 };
 
 /// A barrier for a number of clients at a node. It serves one round; take another node for the next.
@@ -34,11 +34,11 @@ impl DoubleBarrier {
         let (members, ready) = (self.members()?, self.node.child("ready")?);
         self.registry.ensure(&members).await?;
         let watch = self.registry.watch(&ready, Scope::Node).await?;
-        let make = Make { ephemeral: true, sequential: false };
+        let make = CreateOptions { ephemeral: true, sequential: false };
         self.registry.create(&members.child(name)?, Bytes::new(), make).await?;
         if self.registry.children(&members).await?.len() >= self.size {
-            match self.registry.create(&ready, Bytes::new(), Make::default()).await {
-                Err(Error::Node { why: Refusal::Exists, .. }) | Ok(_) => return Ok(()),
+            match self.registry.create(&ready, Bytes::new(), CreateOptions::default()).await {
+                Err(Error::Node { why: NodeError::Exists, .. }) | Ok(_) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }

@@ -5,7 +5,7 @@ use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{Make, NodePath, Refusal, Registry, Scope},
+    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
 };
 
 /// Settings at a node, by name. One client writes them at a time (let it be elected).
@@ -31,7 +31,7 @@ impl Configuration {
         let ready = self.node.child("ready")?;
         self.registry.ensure(&values).await?;
         match self.registry.delete(&ready, None).await {
-            Err(Error::Node { why: Refusal::NoNode, .. }) | Ok(()) => {}
+            Err(Error::Node { why: NodeError::NoNode, .. }) | Ok(()) => {}
             Err(error) => return Err(error),
         }
         let mut calls = Vec::new();
@@ -42,17 +42,17 @@ impl Configuration {
         }
         for (name, value) in settings {
             let path = values.child(name)?;
-            let made = self.registry.create(&path, value.clone(), Make::default());
+            let made = self.registry.create(&path, value.clone(), CreateOptions::default());
             calls.push((made, self.registry.set(&path, value.clone(), None)));
         }
         for (made, set) in calls {
             match made.await {
-                Ok(_) | Err(Error::Node { why: Refusal::Exists, .. }) => {}
+                Ok(_) | Err(Error::Node { why: NodeError::Exists, .. }) => {}
                 Err(error) => return Err(error),
             }
             set.await?;
         }
-        self.registry.create(&ready, Bytes::new(), Make::default()).await.map(|_| ())
+        self.registry.create(&ready, Bytes::new(), CreateOptions::default()).await.map(|_| ())
     }
 
     /// Waits until there are settings that are whole, and reads them.
@@ -64,7 +64,7 @@ impl Configuration {
         let ready = self.node.child("ready")?;
         let watch = self.registry.watch(&ready, Scope::Node).await?;
         loop {
-            while watch.ready().is_some() {}
+            while watch.try_next().is_some() {}
             let Some(begun) = self.registry.exists(&ready).await? else {
                 watch.next(deadline).await?;
                 continue;

@@ -7,7 +7,7 @@ use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{Make, NodePath, Refusal, Registry},
+    registry::{CreateOptions, NodePath, NodeError, Registry},
 };
 
 /// A number at a node.
@@ -61,12 +61,12 @@ impl Counter {
                 Some(version) => {
                     self.registry.set(&self.node, data, Some(version)).await.map(|_| ())
                 }
-                None => self.registry.create(&self.node, data, Make::default()).await.map(|_| ()),
+                None => self.registry.create(&self.node, data, CreateOptions::default()).await.map(|_| ()),
             };
             match written {
                 Ok(()) => return Ok(next),
                 Err(Error::Node {
-                    why: Refusal::Version(_) | Refusal::Exists | Refusal::NoNode,
+                    why: NodeError::Version(_) | NodeError::Exists | NodeError::NoNode,
                     ..
                 }) => {}
                 Err(error) => return Err(error),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use world::Time;
 
-use super::queue::Place;
+use super::queue::QueueEntry;
 use crate::{
     protocol::error::Error,
     registry::{NodePath, Registry},
@@ -19,7 +19,7 @@ pub struct Election {
 }
 
 /// A candidacy.
-pub struct Candidate(Place);
+pub struct Candidate(QueueEntry);
 
 impl Election {
     /// The election at `node`.
@@ -32,8 +32,8 @@ impl Election {
     ///
     /// # Errors
     /// As any call.
-    pub async fn stand(&self, data: impl Into<Bytes>) -> Result<Candidate, Error> {
-        Place::join(&self.registry, &self.node, "candidate-", data.into()).await.map(Candidate)
+    pub async fn campaign(&self, data: impl Into<Bytes>) -> Result<Candidate, Error> {
+        QueueEntry::join(&self.registry, &self.node, "candidate-", data.into()).await.map(Candidate)
     }
 
     /// What the present leader said of itself; `None` if there is none.

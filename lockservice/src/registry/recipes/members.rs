@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     protocol::error::Error,
-    registry::{Make, NodePath, Refusal, Registry, Scope, Watch},
+    registry::{CreateOptions, NodePath, NodeError, Registry, Scope, Watch},
 };
 
 /// The members of a group at a node.
@@ -28,9 +28,9 @@ impl Members {
     pub async fn join(&self, name: &str, data: impl Into<Bytes>) -> Result<(), Error> {
         self.registry.ensure(&self.node).await?;
         let (path, data) = (self.node.child(name)?, data.into());
-        let make = Make { ephemeral: true, sequential: false };
+        let make = CreateOptions { ephemeral: true, sequential: false };
         let older = match self.registry.create(&path, data.clone(), make).await {
-            Err(error @ Error::Node { why: Refusal::Exists, .. }) => error,
+            Err(error @ Error::Node { why: NodeError::Exists, .. }) => error,
             result => return result.map(|_| ()),
         };
         match self.registry.exists(&path).await? {
@@ -49,7 +49,7 @@ impl Members {
     /// As any call.
     pub async fn leave(&self, name: &str) -> Result<(), Error> {
         match self.registry.delete(&self.node.child(name)?, None).await {
-            Err(Error::Node { why: Refusal::NoNode, .. }) => Ok(()),
+            Err(Error::Node { why: NodeError::NoNode, .. }) => Ok(()),
             result => result,
         }
     }
@@ -58,7 +58,7 @@ impl Members {
     ///
     /// # Errors
     /// As any call.
-    pub async fn now(&self) -> Result<Vec<(String, Bytes)>, Error> {
+    pub async fn list(&self) -> Result<Vec<(String, Bytes)>, Error> {
         let mut members = Vec::new();
         for name in self.registry.children(&self.node).await? {
             if let Some(node) = self.registry.get(&self.node.child(&name)?).await? {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use world::Time;
 
-use super::queue::Place;
+use super::queue::QueueEntry;
 use crate::{
     protocol::error::Error,
     registry::{NodePath, Registry},
@@ -22,12 +22,12 @@ impl Mutex {
         Self { registry: registry.clone(), node }
     }
 
-    /// Waits for the lock; it is held until [`Place::leave`] or the end of the session.
+    /// Waits for the lock; it is held until [`QueueEntry::leave`] or the end of the session.
     ///
     /// # Errors
     /// [`Error::Deadline`] if others had it until then.
-    pub async fn lock(&self, deadline: Time) -> Result<Place, Error> {
-        let place = Place::join(&self.registry, &self.node, "lock-", Bytes::new()).await?;
+    pub async fn lock(&self, deadline: Time) -> Result<QueueEntry, Error> {
+        let place = QueueEntry::join(&self.registry, &self.node, "lock-", Bytes::new()).await?;
         match place.first(deadline, |_| true).await {
             Ok(()) => Ok(place),
             Err(error) => {

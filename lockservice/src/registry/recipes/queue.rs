@@ -6,11 +6,11 @@ use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{Make, NodePath, Refusal, Registry, Scope},
+    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
 };
 
-/// A place in a line; it is given up by [`Place::leave`], or with the session.
-pub struct Place {
+/// A place in a line; it is given up by [`QueueEntry::leave`], or with the session.
+pub struct QueueEntry {
     registry: Registry,
     path: NodePath,
 }
@@ -20,7 +20,7 @@ fn number(name: &str) -> &str {
     name.get(name.len().saturating_sub(10)..).unwrap_or(name)
 }
 
-impl Place {
+impl QueueEntry {
     /// Joins the line at `node`, which is made if need be, under a name that begins with `prefix`.
     pub(super) async fn join(
         registry: &Registry,
@@ -29,7 +29,7 @@ impl Place {
         data: Bytes,
     ) -> Result<Self, Error> {
         registry.ensure(node).await?;
-        let make = Make { ephemeral: true, sequential: true };
+        let make = CreateOptions { ephemeral: true, sequential: true };
         let path = registry.create(&node.child(prefix)?, data, make).await?;
         Ok(Self { registry: registry.clone(), path })
     }
@@ -51,7 +51,7 @@ impl Place {
             let names = self.registry.children(&node).await?;
             let mine = self.path.name();
             if !names.iter().any(|name| name == mine) {
-                return Err(Error::Node { path: self.path.clone(), why: Refusal::NoNode });
+                return Err(Error::Node { path: self.path.clone(), why: NodeError::NoNode });
             }
             let before = names
                 .iter()
@@ -73,7 +73,7 @@ impl Place {
     /// As any call; then the place stays until the session ends.
     pub async fn leave(self) -> Result<(), Error> {
         match self.registry.delete(&self.path, None).await {
-            Err(Error::Node { why: Refusal::NoNode, .. }) | Ok(()) => Ok(()),
+            Err(Error::Node { why: NodeError::NoNode, .. }) | Ok(()) => Ok(()),
             Err(error) => Err(error),
         }
     }

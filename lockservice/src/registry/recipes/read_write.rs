@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use world::Time;
 
-use super::queue::Place;
+use super::queue::QueueEntry;
 use crate::{
     protocol::error::Error,
     registry::{NodePath, Registry},
@@ -26,7 +26,7 @@ impl ReadWriteLock {
     ///
     /// # Errors
     /// [`Error::Deadline`] if a writer had it, or waited before, until then.
-    pub async fn read(&self, deadline: Time) -> Result<Place, Error> {
+    pub async fn read(&self, deadline: Time) -> Result<QueueEntry, Error> {
         self.lock("read-", deadline, |name| name.starts_with("write-")).await
     }
 
@@ -34,7 +34,7 @@ impl ReadWriteLock {
     ///
     /// # Errors
     /// [`Error::Deadline`] if others had it until then.
-    pub async fn write(&self, deadline: Time) -> Result<Place, Error> {
+    pub async fn write(&self, deadline: Time) -> Result<QueueEntry, Error> {
         self.lock("write-", deadline, |_| true).await
     }
 
@@ -43,8 +43,8 @@ impl ReadWriteLock {
         prefix: &str,
         deadline: Time,
         waits_for: impl Fn(&str) -> bool,
-    ) -> Result<Place, Error> {
-        let place = Place::join(&self.registry, &self.node, prefix, Bytes::new()).await?;
+    ) -> Result<QueueEntry, Error> {
+        let place = QueueEntry::join(&self.registry, &self.node, prefix, Bytes::new()).await?;
         match place.first(deadline, waits_for).await {
             Ok(()) => Ok(place),
             Err(error) => {

@@ -10,7 +10,7 @@ use world::{Time, World};
 use super::{Configuration, Counter, DoubleBarrier, Election, Members, Mutex, ReadWriteLock};
 use crate::{
     Clerk, Error, Locks,
-    registry::{Happened, NodePath, Registry},
+    registry::{ChangeKind, NodePath, Registry},
     testing::LocalLocks,
 };
 
@@ -42,7 +42,7 @@ impl Bench {
         let mut clerks = Vec::new();
         for number in 0..clients {
             let clerk = locals.open(&number.to_string()).await.unwrap();
-            clerk.attach(Arc::new(crate::clerk::Nothing), None);
+            clerk.attach(Arc::new(crate::clerk::NoopHolder), None);
             clerks.push(clerk);
         }
         Self { locals, clerks }
@@ -64,26 +64,26 @@ async fn members_come_go_and_are_seen_to_die() {
     members(0).join("zero", "at 0").await.unwrap();
     let watch = members(2).watch().await.unwrap();
     members(1).join("one", "at 1").await.unwrap();
-    assert_eq!(watch.next(soon()).await.unwrap().happened, Happened::Created);
+    assert_eq!(watch.next(soon()).await.unwrap().happened, ChangeKind::Created);
     let names = |found: Vec<(String, Bytes)>| found.into_iter().map(|(n, _)| n).collect::<Vec<_>>();
-    assert_eq!(names(members(2).now().await.unwrap()), ["one", "zero"]);
+    assert_eq!(names(members(2).list().await.unwrap()), ["one", "zero"]);
     bench.kill(0).await;
-    assert_eq!(watch.next(soon()).await.unwrap().happened, Happened::Deleted);
-    assert_eq!(names(members(2).now().await.unwrap()), ["one"]);
+    assert_eq!(watch.next(soon()).await.unwrap().happened, ChangeKind::Deleted);
+    assert_eq!(names(members(2).list().await.unwrap()), ["one"]);
     // A client that comes back under its name takes the place of what it left.
     members(2).join("one", "at 2").await.unwrap();
-    assert_eq!(members(1).now().await.unwrap(), [("one".to_owned(), Bytes::from("at 2"))]);
+    assert_eq!(members(1).list().await.unwrap(), [("one".to_owned(), Bytes::from("at 2"))]);
     members(2).leave("one").await.unwrap();
-    assert!(members(1).now().await.unwrap().is_empty());
+    assert!(members(1).list().await.unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn the_first_candidate_leads_and_the_next_when_it_dies_under_a_larger_term() {
     let bench = Bench::new(3).await;
     let election = |number| Election::new(&bench.client(number), path("/mr/leader"));
-    let first = election(0).stand("0").await.unwrap();
-    let second = election(1).stand("1").await.unwrap();
-    let third = election(2).stand("2").await.unwrap();
+    let first = election(0).campaign("0").await.unwrap();
+    let second = election(1).campaign("1").await.unwrap();
+    let third = election(2).campaign("2").await.unwrap();
     first.lead(soon()).await.unwrap();
     assert_eq!(second.lead(shortly()).await, Err(Error::Deadline));
     assert_eq!(election(2).leader().await.unwrap().unwrap(), "0");

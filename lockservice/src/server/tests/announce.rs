@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     protocol::{
         group::Shard,
-        message::{Command, GroupCommand, News},
+        message::{Command, GroupCommand, SessionUpdate},
     },
     server::engine::Engine,
     table::Table,
@@ -33,7 +33,7 @@ impl Engine for Meeting {
     fn look(&self, look: &mut dyn FnMut(&mut Table)) {
         let (table, left) = &mut *self.0.lock();
         if *left == Some(0) {
-            let news = News { until: NEW, fresh: vec![(NEW, true)], ..News::default() };
+            let news = SessionUpdate { until: NEW, fresh: vec![(NEW, true)], ..SessionUpdate::default() };
             table.handle(Command::Group(GroupCommand::News(news)));
         }
         *left = left.and_then(|left| left.checked_sub(1));
@@ -56,7 +56,7 @@ async fn a_session_that_a_shard_meets_while_it_begins_to_listen_has_not_expired(
     for looks in 0..8 {
         let clock = Manual::new(Time(1_000_000_000_000));
         let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
-        let engine = Arc::new(Meeting(Mutex::new((Table::of(Shard(1)), None))));
+        let engine = Arc::new(Meeting(Mutex::new((Table::for_shard(Shard(1)), None))));
         let server = Server::start(world, Arc::clone(&engine) as _, Config { lease: LEASE });
         let listen = async || server.listen(NEW, later(&clock)).await.map(drop);
         while let Err(Error::NotLeader { .. }) = listen().await {

@@ -15,7 +15,7 @@ use world::Time;
 use super::{interpreter::Stage, syntax};
 use crate::{
     Error, Name, SessionId, Shard,
-    clerk::machine::{Effect, Machine, PinId, RevocationId, Want},
+    clerk::machine::{Effect, Machine, PinId, RevocationId, AcquireStatus},
     protocol::message::{Command, Event, Reply, Ticket},
 };
 
@@ -63,13 +63,13 @@ impl Stage {
             "forget" => self.act(session, |m| m.cancel(Ticket(number(words[2])))),
             "claiming" => {
                 let (claim, patience) = syntax::claim(words);
-                let (ticket, effects) = self.machine(session).claim(claim, patience).unwrap();
+                let (ticket, effects) = self.machine(session).request_advisory(claim, patience).unwrap();
                 let mut told = vec![format!("claims as t{}", ticket.0)];
                 told.extend(self.said(&effects));
                 told
             }
-            "back" => self.act(session, |m| m.take_back(Ticket(number(words[2])))),
-            "leave" => self.act(session, |m| m.leave(Ticket(number(words[2])))),
+            "back" => self.act(session, |m| m.cancel_advisory(Ticket(number(words[2])))),
+            "leave" => self.act(session, |m| m.abandon_advisory(Ticket(number(words[2])))),
             "closing" => self.act(session, Machine::close),
             "end" => self.act(session, |m| m.end(Error::Expired)),
             "reconnect" => {
@@ -84,7 +84,7 @@ impl Stage {
                 let within = syntax::span(words[2]);
                 let idle = Duration::from_secs(number(words[3]));
                 let most = words[4].parse().unwrap();
-                self.act(session, |m| m.tidy(within, idle, most))
+                self.act(session, |m| m.release_idle(within, idle, most))
             }
             "knows" => {
                 let machine = self.machine(session);
@@ -92,7 +92,7 @@ impl Stage {
                 vec![format!(
                     "{line} (newest #{}, flushing {})",
                     machine.newest.0,
-                    machine.flushing()
+                    machine.pending_revocations()
                 )]
             }
             other => panic!("no such command: {other}"),
@@ -122,14 +122,14 @@ impl Stage {
         let wish = wish.map_or(need, |at| syntax::span(words[at + 1]));
         let wait = !words.contains(&"try");
         let (want, effects) =
-            self.machine(session).want((need, wish, syntax::mode(words[3])), wait);
+            self.machine(session).acquire((need, wish, syntax::mode(words[3])), wait);
         let first = match want {
-            Want::Have(pin, held) => format!("has it, p{}, {}", pin.0, syntax::held(&held)),
-            Want::Asked(ticket) => format!("asks as t{}", ticket.0),
-            Want::Revoking => "waits: it must be given up first".to_owned(),
-            Want::Asking => "waits: an earlier question is open".to_owned(),
-            Want::Straddles => "cannot: it lies in several groups".to_owned(),
-            Want::Over(error) => format!("cannot: {error}"),
+            AcquireStatus::Have(pin, held) => format!("has it, p{}, {}", pin.0, syntax::held(&held)),
+            AcquireStatus::Asked(ticket) => format!("asks as t{}", ticket.0),
+            AcquireStatus::Revoking => "waits: it must be given up first".to_owned(),
+            AcquireStatus::Asking => "waits: an earlier question is open".to_owned(),
+            AcquireStatus::Straddles => "cannot: it lies in several groups".to_owned(),
+            AcquireStatus::Over(error) => format!("cannot: {error}"),
         };
         let mut told = vec![first];
         told.extend(self.said(&effects));
@@ -148,7 +148,7 @@ impl Stage {
         match reply.0 {
             _ if lost => {}
             Reply::Moved { group, by } => {
-                let effects = self.machine(session).refused_batch(shard, seq, (group, by));
+                let effects = self.machine(session).batch_rejected(shard, seq, (group, by));
                 told.extend(self.said(&effects));
             }
             _ => self.machine(session).acked(shard, seq),
@@ -158,7 +158,7 @@ impl Stage {
 
     fn reconnect(&mut self, session: SessionId) {
         let shard = self.shard;
-        self.machine(session).listening(shard);
+        self.machine(session).begin_listen(shard);
         let events = self.table.listen(session).into();
         self.clerks.get_mut(&session).unwrap().streams.insert(shard, events);
     }

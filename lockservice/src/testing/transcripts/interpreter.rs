@@ -11,8 +11,8 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{clerks::Clerk, syntax};
 use crate::{
     Grant, Held, SessionId, Shard, Span, Table,
-    protocol::message::{Acquire, Ask, Client, Command, Event, Kind, Reply, Seq, Ticket},
-    registry::{Make, NodePath, Op, Question, What},
+    protocol::message::{Acquire, LockOp, Client, Command, Event, Kind, Reply, Seq, Ticket},
+    registry::{CreateOptions, NodePath, Op, Query, QueryKind},
 };
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Stage {
             "create" | "set" | "delete" => self.node(&words),
             "read" => self.read(words[1]),
             "hear" => {
-                self.table.tree_mut().hear();
+                self.table.tree_mut().start_recording();
                 Vec::new()
             }
             "held" => self.held(),
@@ -54,7 +54,7 @@ impl Stage {
             "again" => self.last.clone().map(|last| self.run(last)).unwrap_or_default(),
             "listen" => self.listen(words[1]),
             "deafen" => {
-                self.table.deafen(self.session(words[1]));
+                self.table.unlisten(self.session(words[1]));
                 Vec::new()
             }
             "restart" => {
@@ -117,9 +117,9 @@ impl Stage {
                 able: !flag("unable"),
                 nonce: self.next,
             };
-            let before: Vec<SessionId> = self.table.living().collect();
+            let before: Vec<SessionId> = self.table.live_sessions().collect();
             let mut answer = self.run(Command::Open { client, replace: flag("replace") });
-            let session = self.table.living().find(|session| !before.contains(session)).unwrap();
+            let session = self.table.live_sessions().find(|session| !before.contains(session)).unwrap();
             self.names.insert((*name).to_owned(), session);
             answer.remove(0);
             told.extend(answer);
@@ -151,31 +151,31 @@ impl Stage {
                 let wish = wish.map_or(need, |at| syntax::span(words[at + 1]));
                 let wait = !words.contains(&"try");
                 let mode = syntax::mode(words[3]);
-                vec![Ask::Acquire(Acquire { ticket, need, wish, mode, wait })]
+                vec![LockOp::Acquire(Acquire { ticket, need, wish, mode, wait })]
             }
             "hint" => {
                 let names = words[2].split(',').map(syntax::name).collect();
-                vec![Ask::Hint { ticket, names, mode: syntax::mode(words[3]) }]
+                vec![LockOp::Hint { ticket, names, mode: syntax::mode(words[3]) }]
             }
             "release" => {
-                self.parts(session, syntax::span(words[2])).into_iter().map(Ask::Release).collect()
+                self.parts(session, syntax::span(words[2])).into_iter().map(LockOp::Release).collect()
             }
             "downgrade" => self
                 .parts(session, syntax::span(words[2]))
                 .into_iter()
-                .map(Ask::Downgrade)
+                .map(LockOp::Downgrade)
                 .collect(),
-            "able" => vec![Ask::Able],
+            "able" => vec![LockOp::Able],
             "claim" => {
                 let (claim, patience) = syntax::claim(words);
-                vec![Ask::Claim { ticket, claim, patience }]
+                vec![LockOp::Claim { ticket, claim, patience }]
             }
-            _ => vec![Ask::Cancel(Ticket(words[2].trim_start_matches('t').parse().unwrap()))],
+            _ => vec![LockOp::Cancel(Ticket(words[2].trim_start_matches('t').parse().unwrap()))],
         };
         let seq = Seq(self.next);
         // Whoever speaks here has heard of every move.
         let heard = self.table.view().into_iter().flat_map(|view| view.here);
-        let heard = heard.map(|(group, by)| Ask::At(group, by));
+        let heard = heard.map(|(group, by)| LockOp::At(group, by));
         let asks = heard.filter(|_| words[0] != "able").chain(asks).collect();
         self.run(Command::Batch { session, seq, asks })
     }
@@ -188,7 +188,7 @@ impl Stage {
         let data = || words[3].trim_matches('"').to_owned().into();
         let op = match words[0] {
             "create" => {
-                let make = Make {
+                let make = CreateOptions {
                     ephemeral: words.contains(&"ephemeral"),
                     sequential: words.contains(&"sequential"),
                 };
@@ -204,8 +204,8 @@ impl Stage {
     fn read(&self, path: &str) -> Vec<String> {
         let path = NodePath::new(path).unwrap();
         let ask =
-            |what| self.table.tree().read(&Question { path: path.clone(), what, version: None });
-        match (ask(What::Data), ask(What::Children)) {
+            |what| self.table.tree().read(&Query { path: path.clone(), what, version: None });
+        match (ask(QueryKind::Data), ask(QueryKind::Children)) {
             (Ok(mut node), Ok(with)) => {
                 node.children = with.children;
                 vec![syntax::node(&node, |session| self.name(session))]
@@ -230,7 +230,7 @@ impl Stage {
 
     fn claims(&self) -> Vec<String> {
         let rows = self.table.list_locks(&|_| Duration::ZERO, &|_| Duration::ZERO).claims;
-        let row = |row: &crate::protocol::advisory::ClaimRow| {
+        let row = |row: &crate::protocol::advisory::AdvisoryLockRow| {
             let claim = &row.claim;
             let verb = if row.waits { "waits for" } else { "has" };
             let (what, file) = (syntax::said_stretch(claim.stretch), claim.file);

@@ -7,7 +7,7 @@
 use super::interpreter::Stage;
 use crate::{
     Grant, LockGroup, MoveId, Name, SessionId, Shard, Table,
-    protocol::message::{Ask, Command, GroupCommand, GroupReply, GroupRow, Part, Reply, Seq},
+    protocol::message::{LockOp, Command, GroupCommand, GroupReply, GroupRow, GroupPart, Reply, Seq},
 };
 
 impl Stage {
@@ -30,11 +30,11 @@ impl Stage {
             }
             "news" => self.news(Shard(words[1].parse().unwrap())),
             "retire" => {
-                let over = self.table.news_for(SessionId(0)).ended;
+                let over = self.table.session_update(SessionId(0)).ended;
                 self.group(Shard::HOME, GroupCommand::Ended(over)).1
             }
             "estate" => {
-                let estate = self.table.estate(self.session(words[1]));
+                let estate = self.table.locks_to_recover(self.session(words[1]));
                 vec![estate.map_or("it is not known to be dead".to_owned(), |estate| {
                     let held = super::syntax::all(&estate.held);
                     format!("{held} (newest #{})", estate.newest.0)
@@ -42,7 +42,7 @@ impl Stage {
             }
             "seen" => {
                 let session = self.session(words[1]);
-                let asks = vec![Ask::Seen(Grant(words[2].parse().unwrap()))];
+                let asks = vec![LockOp::Seen(Grant(words[2].parse().unwrap()))];
                 self.run(Command::Batch { session, seq: Seq(1_000), asks })
             }
             _ => self.step(words),
@@ -80,7 +80,7 @@ impl Stage {
 
     fn grow(&mut self, shards: u32, later: bool) -> Vec<String> {
         for shard in (1..shards).map(Shard) {
-            self.others.entry(shard).or_insert_with(|| Table::of(shard));
+            self.others.entry(shard).or_insert_with(|| Table::for_shard(shard));
         }
         let told = self.group(Shard::HOME, GroupCommand::Shards(shards)).1;
         for shard in (1..shards).map(Shard) {
@@ -97,7 +97,7 @@ impl Stage {
     fn news(&mut self, shard: Shard) -> Vec<String> {
         let mut after = SessionId(0);
         loop {
-            let news = self.table.news_for(after);
+            let news = self.table.session_update(after);
             let until = news.until;
             let (reply, told) = self.group(shard, GroupCommand::News(news));
             let GroupReply::Met(met) = reply else { panic!("{reply:?}") };
@@ -112,7 +112,7 @@ impl Stage {
     fn place(&mut self, row: &GroupRow) -> Vec<String> {
         let Some((to, by)) = row.moving else { return Vec::new() };
         let group = row.group;
-        let mut part = Part::nothing();
+        let mut part = GroupPart::probe();
         let mut told = Vec::new();
         loop {
             let (reply, mut said) = self.group(to, GroupCommand::Adopt { group, by, part });
@@ -136,7 +136,7 @@ impl Stage {
         (group, by): (LockGroup, MoveId),
         name: Name,
         most: usize,
-    ) -> Part {
+    ) -> GroupPart {
         self.at(from, |stage| stage.table.export(group, by, name, most)).expect("it is frozen")
     }
 
@@ -148,10 +148,10 @@ impl Stage {
         let (to, by) = row.moving.unwrap_or((row.shard, row.by));
         match words[0] {
             "place" => self.place(&row),
-            "probe" => self.group(to, GroupCommand::Adopt { group, by, part: Part::nothing() }).1,
+            "probe" => self.group(to, GroupCommand::Adopt { group, by, part: GroupPart::probe() }).1,
             "freeze" => self.group(row.shard, GroupCommand::Freeze { group, by }).1,
             "bring" => {
-                let part = Part::nothing();
+                let part = GroupPart::probe();
                 let (reply, told) = self.group(to, GroupCommand::Adopt { group, by, part });
                 let GroupReply::Needs(name) = reply else { return told };
                 let part = self.export(row.shard, (group, by), name, words[2].parse().unwrap());

@@ -2,12 +2,12 @@
 
 use crate::{
     Held, Mode, Name, SessionId, Span,
-    clerk::machine::{Answer, Effect},
+    clerk::machine::{Completion, Effect},
     protocol::{
-        advisory::{Claim, Claimant, Claimed, InTheWay, Patience, Stretch},
+        advisory::{LockRequest, LockOwner, LockOutcome, Conflict, WaitMode, ByteRange},
         message::{Event, GroupReply, Reply},
     },
-    registry::{Change, Changed, Happened, Node, Refusal},
+    registry::{Change, OpResults, ChangeKind, Node, NodeError},
 };
 
 /// `5`, or `2/5` for the fifth of segment 2.
@@ -102,16 +102,16 @@ pub(super) fn event(event: &Event, name: impl Fn(SessionId) -> String) -> String
 }
 
 /// `5`, `5..8`, `all`: bytes, the last one included.
-pub(super) fn stretch(text: &str) -> Stretch {
+pub(super) fn stretch(text: &str) -> ByteRange {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     if text == "all" {
-        Stretch::WHOLE
+        ByteRange::WHOLE
     } else {
-        Stretch::new(first.parse().unwrap(), last.parse().unwrap()).unwrap()
+        ByteRange::new(first.parse().unwrap(), last.parse().unwrap()).unwrap()
     }
 }
 
-pub(super) fn said_stretch(stretch: Stretch) -> String {
+pub(super) fn said_stretch(stretch: ByteRange) -> String {
     match (stretch.first(), stretch.last()) {
         (0, u64::MAX) => "all".to_owned(),
         (first, last) if first == last => first.to_string(),
@@ -119,16 +119,16 @@ pub(super) fn said_stretch(stretch: Stretch) -> String {
     }
 }
 
-fn claimed(claimed: &Claimed) -> String {
+fn claimed(claimed: &LockOutcome) -> String {
     match claimed {
-        Claimed::Done => "done".to_owned(),
-        Claimed::Busy(InTheWay { stretch, mode, process }) => {
+        LockOutcome::Done => "done".to_owned(),
+        LockOutcome::Busy(Conflict { stretch, mode, process }) => {
             let who = if *process == 0 { "another's".to_owned() } else { format!("{process}'s") };
             format!("busy: {} is {who}, {}", said_stretch(*stretch), said_mode(*mode))
         }
-        Claimed::Deadlock => "would wait for itself".to_owned(),
-        Claimed::Cancelled => "cancelled".to_owned(),
-        Claimed::Full => "full".to_owned(),
+        LockOutcome::Deadlock => "would wait for itself".to_owned(),
+        LockOutcome::Cancelled => "cancelled".to_owned(),
+        LockOutcome::Full => "full".to_owned(),
     }
 }
 
@@ -136,11 +136,11 @@ pub(super) fn effect(effect: &Effect, name: impl Fn(SessionId) -> String) -> Opt
     Some(match effect {
         Effect::Answer(ticket, answer) => {
             let answer = match answer {
-                Answer::Granted(pin, lock) => format!("granted p{}, {}", pin.0, held(lock)),
-                Answer::Refused => "refused".to_owned(),
-                Answer::Full => "full".to_owned(),
-                Answer::Hinted => "hinted".to_owned(),
-                Answer::Over(error) => format!("over: {error}"),
+                Completion::Granted(pin, lock) => format!("granted p{}, {}", pin.0, held(lock)),
+                Completion::Refused => "refused".to_owned(),
+                Completion::Full => "full".to_owned(),
+                Completion::Hinted => "hinted".to_owned(),
+                Completion::Over(error) => format!("over: {error}"),
             };
             format!("answers t{}: {answer}", ticket.0)
         }
@@ -176,8 +176,8 @@ pub(super) fn reply(reply: &Reply, name: impl Fn(SessionId) -> String) -> Option
     })
 }
 
-fn changes(changed: &Changed) -> String {
-    let one = |result: &Result<crate::registry::Done, Refusal>| match result {
+fn changes(changed: &OpResults) -> String {
+    let one = |result: &Result<crate::registry::OpOutput, NodeError>| match result {
         Ok(done) => format!("{} version {}", done.path, done.stat.version),
         Err(refusal) => refusal.to_string(),
     };
@@ -204,28 +204,28 @@ pub(super) fn node(node: &Node, name: impl Fn(SessionId) -> String) -> String {
 
 pub(super) fn change(change: &Change) -> String {
     let happened = match change.happened {
-        Happened::Created => "created",
-        Happened::Set => "set",
-        Happened::Deleted => "deleted",
-        Happened::Resumed => "resumed",
+        ChangeKind::Created => "created",
+        ChangeKind::Set => "set",
+        ChangeKind::Deleted => "deleted",
+        ChangeKind::Resumed => "resumed",
     };
     format!("told: {} {happened} ({})", change.path, change.revision.0)
 }
 
 /// `claim S FILE BYTES MODE by N [try|test]`.
-pub(super) fn claim(words: &[&str]) -> (Claim, Patience) {
+pub(super) fn claim(words: &[&str]) -> (LockRequest, WaitMode) {
     let by: u64 = words[6].parse().unwrap();
-    let claim = Claim {
+    let claim = LockRequest {
         file: words[2].parse().unwrap(),
-        by: Claimant(by),
+        by: LockOwner(by),
         process: by as u32,
         stretch: stretch(words[3]),
         mode: (words[4] != "none").then(|| mode(words[4])),
     };
     let patience = match words.get(7) {
-        Some(&"try") => Patience::Try,
-        Some(&"test") => Patience::Test,
-        _ => Patience::Wait,
+        Some(&"try") => WaitMode::Try,
+        Some(&"test") => WaitMode::Test,
+        _ => WaitMode::Wait,
     };
     (claim, patience)
 }
