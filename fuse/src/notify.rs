@@ -179,10 +179,10 @@ impl Notifier {
 
     /// Raises the kernel's cached size of a file to at least `size`, waiting about `timeout`.
     ///
-    /// Call this before [`Notifier::invalidate`]. The kernel discards replies to GETATTR requests that
-    /// predate an invalidation, and a read would then use a size that may be very old. The size
-    /// takes effect at once. The notification may then block on a locked page, which is not worth
-    /// waiting for.
+    /// Call this before [`Notifier::invalidate`]. The kernel discards replies to GETATTR requests
+    /// that predate an invalidation, and a read would then use a size that may be very old. The
+    /// size takes effect at once. The notification may then block on a locked page, which is not
+    /// worth waiting for.
     pub async fn send_size_hint(&self, ino: Ino, size: SizeHint, timeout: Duration) {
         let started = Arc::new(AtomicBool::new(false));
         // The newer size wins. If the queue is full, skip the hint and accept the race.

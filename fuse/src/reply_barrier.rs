@@ -2,8 +2,8 @@
 //!
 //! A reply that was computed before a lock was released must not reach the kernel after the
 //! invalidation for that lock, or the kernel would cache stale data. Each poll of an operation,
-//! together with sending its reply, therefore holds a [`ReplyGuard`]. An invalidation first waits for
-//! the guards that existed when it started, like an RCU grace period.
+//! together with sending its reply, therefore holds a [`ReplyGuard`]. An invalidation first waits
+//! for the guards that existed when it started, like an RCU grace period.
 //!
 //! Two other layers also track requests in flight, each for a fact that only it can see. The
 //! revocation gate in `fs` records which reads and writes used a lock while it was being revoked.

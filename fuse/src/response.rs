@@ -283,7 +283,7 @@ impl Response for IoctlOutput {
     }
 }
 
-/// The result of DESTROY, which fuser answers itself once the handler returns.
+/// The result of DESTROY, to which fuser replies itself once the handler returns.
 pub(crate) struct Destroyed;
 
 impl Reply for SyncSender<crate::Result<()>> {

@@ -134,7 +134,7 @@ pub async fn serve_with<F: FileSystem>(
 ///
 /// If the daemon is the last process of the namespace, as in a container that is killed, its exit
 /// unmounts the file system. The kernel would do that before it releases the FUSE descriptors, and
-/// the dying process would wait forever for its own answer to DESTROY. A namespace that is held
+/// the dying process would wait forever for its own reply to DESTROY. A namespace that is held
 /// by a descriptor is released only together with the other descriptors.
 fn pin_mount_namespace() {
     static NAMESPACE: OnceLock<Option<File>> = OnceLock::new();

@@ -51,8 +51,8 @@ impl HeartbeatSender {
         Ok(Self(pipe.into()))
     }
 
-    /// Sends a heartbeat. The watchdog aborts the connection unless another one arrives by `deadline`,
-    /// measured on [`clock`].
+    /// Sends a heartbeat. The watchdog aborts the connection unless another one arrives by
+    /// `deadline`, measured on [`clock`].
     ///
     /// # Errors
     /// If the watchdog has exited. A full pipe is not an error: the watchdog is only slow.

@@ -1,6 +1,6 @@
 //! Virtual extended attributes through which tools reach the daemon of a mount.
 //!
-//! The kernel forwards `getxattr` of a `mounted.` name without a permission check, so a request on
+//! The kernel forwards `getxattr` of a `system.` name without a permission check, so a request on
 //! the mount point needs no cluster lock and works across network and PID namespaces. The
 //! attributes exist on every file and are never listed.
 

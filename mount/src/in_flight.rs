@@ -123,8 +123,8 @@ impl InFlightIo {
         }
     }
 
-    /// Defers the invalidation for all requests on `ino` that started at or before `cutoff`. Returns
-    /// whether there are any.
+    /// Defers the invalidation for all requests on `ino` that started at or before `cutoff`.
+    /// Returns whether there are any.
     pub(crate) fn defer_older_than(&self, ino: Ino, cutoff: Time) -> bool {
         let mut any = false;
         let mut requests = self.requests.lock();

@@ -136,8 +136,9 @@ impl fs::KernelCache for Invalidator {
         self.invalidate_inode(ino_out(ino), size).await;
     }
 
-    /// Only marks the directory. Removing a name needs the directory's kernel lock, whose holder may
-    /// be waiting for this very revocation; the next path walk removes the changed names instead.
+    /// Only marks the directory. Removing a name needs the directory's kernel lock, whose holder
+    /// may be waiting for this very revocation; the next path walk removes the changed names
+    /// instead.
     async fn drop_names(&self, directory: fs::InodeNo) {
         self.names.lock().revoked(ino_out(directory), self.world.clock.now());
     }

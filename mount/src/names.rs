@@ -117,7 +117,8 @@ impl Names {
             *known = record;
             return lifetime;
         }
-        // Every path walk needs the names of directories, so a scan of files must not displace them.
+        // Every path walk needs the names of directories, so a scan of files must not displace
+        // them.
         let limit = if reply.target.is_directory() { 2 * MAX_RECORDS } else { MAX_RECORDS };
         if lifetime.is_zero() || self.records >= limit {
             return Duration::ZERO;
@@ -242,8 +243,8 @@ impl Names {
 }
 
 impl Directory {
-    /// Only a call that modifies the directory can block a removal for long, so names in a directory
-    /// that is being modified get a short lifetime.
+    /// Only a call that modifies the directory can block a removal for long, so names in a
+    /// directory that is being modified get a short lifetime.
     fn lifetime(&self, now: Time) -> Duration {
         if now < self.contended_until {
             return Duration::ZERO;

@@ -77,8 +77,8 @@ impl Cluster {
         Mount { fs, clerk }
     }
 
-    /// Crashes all `mounts`. With a `power_loss` seed, the disk also loses power and keeps a random part
-    /// of its unflushed writes. Returns a new mount, which recovers the dead ones.
+    /// Crashes all `mounts`. With a `power_loss` seed, the disk also loses power and keeps a random
+    /// part of its unflushed writes. Returns a new mount, which recovers the dead ones.
     pub(crate) async fn crash(&self, mounts: Vec<Mount>, power_loss: Option<u64>) -> Mount {
         for mount in &mounts {
             // Fence the session, so that tasks of the crashed mount have no further effect.

@@ -57,8 +57,8 @@ fn write_store(
         libc::iovec { iov_base: header.as_ptr().cast_mut().cast(), iov_len: HEADER_BYTES },
         libc::iovec { iov_base: unmapped, iov_len: data_length },
     ];
-    // SAFETY: the call only reads from the two ranges. The first is `header`. The kernel detects that
-    // the second is unreadable and returns an error.
+    // SAFETY: the call only reads from the two ranges. The first is `header`. The kernel detects
+    // that the second is unreadable and returns an error.
     let sent = unsafe { libc::writev(device.as_raw_fd(), parts.as_ptr(), 2) };
     if sent >= 0 {
         return Ok(());

@@ -148,7 +148,7 @@ impl MountedFs {
         self.fs().claim_lock(request, Patience::Wait, signalled).await.map_err(error_out)
     }
 
-    /// Linux reports `EDEADLK` for POSIX locks only. An OFD request goes on waiting, because
+    /// Linux reports `EDEADLK` for POSIX locks only. An OFD request keeps waiting, because
     /// another thread that shares the open file may break the cycle.
     async fn wait_for_record_lock(&self, request: Claim, signal: &Interrupted) -> Result<Claimed> {
         loop {
