@@ -1,6 +1,6 @@
 //! Some schedules of the virtual disk, and proof that they show what they are for.
 
-use sim::blockstore::{Blockstore, Fault, INVARIANTS, Options};
+use sim::targets::blocks::{Blockstore, Fault, INVARIANTS, Options};
 use sim::{Report, Simulation};
 
 #[test]

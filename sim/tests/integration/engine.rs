@@ -20,10 +20,10 @@ use blockstore::{
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use sim::{
-    dice::Dice,
-    disk::SimDisk,
-    executor::{Executor, Pace},
-    pages::{BLOCKS, Pages, page_of},
+    runtime::disk::SimDisk,
+    runtime::executor::{Executor, Pace},
+    runtime::rng::Dice,
+    targets::blocks::page_workload::{BLOCKS, Pages, page_of},
 };
 use world::{Clock, Time, Wall, World};
 

@@ -1,7 +1,7 @@
 //! Some dozen schedules of the lock service, and proof that they show what they are for.
 
-use sim::lockservice::Lockservice;
-use sim::raft::Options;
+use sim::targets::locks::Lockservice;
+use sim::targets::raft::Options;
 use sim::{Report, Simulation};
 
 #[test]

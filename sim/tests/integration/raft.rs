@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sim::check;
-use sim::raft::timing::{ELECTION_MAX, flap, kill};
-use sim::raft::{Fault, Options, Raft};
+use sim::targets::raft::check;
+use sim::targets::raft::timing::{ELECTION_MAX, flap, kill};
+use sim::targets::raft::{Fault, Options, Raft};
 use sim::{Report, Simulation};
 
 #[test]

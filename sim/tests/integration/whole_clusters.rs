@@ -1,7 +1,7 @@
 //! Some schedules of whole clusters, and proof that they show what they are for. Many more are run by `cargo xtask sim fs` and
 //! `cargo xtask sim cluster`.
 
-use sim::cluster::{Cluster, Fault, INVARIANTS, Options};
+use sim::targets::cluster::{Cluster, Fault, INVARIANTS, Options};
 use sim::{Report, Simulation};
 
 #[test]

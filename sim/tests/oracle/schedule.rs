@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sim::dice::Dice;
+use sim::runtime::rng::Dice;
 
 use crate::group::{Group, Op};
 use crate::member::{Change, View};

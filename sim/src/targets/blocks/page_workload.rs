@@ -1,0 +1,157 @@
+//! A fixed workload for the storage engine of a block server, and what each page may be afterwards, wherever it was cut off.
+//! On which disk the engine runs, and how it is cut off, is not known here.
+
+use std::collections::BTreeMap;
+
+use blockstore::{
+    BLOCK, PAGE,
+    engine::Engine,
+    map::MAIN,
+    message::{Change, Discard, Write, page_sums},
+    place::{BlockVersion, ChainVersion, Order},
+    store::{Hashes, Store, StoreError},
+};
+
+use crate::runtime::rng::Dice;
+
+/// The workload touches the first blocks.
+pub const BLOCKS: u64 = 6;
+/// Operations of the workload.
+pub const OPERATIONS: u64 = 500;
+
+/// What each page was since the last commit; first, what it was then.
+#[derive(Default)]
+pub struct Pages(BTreeMap<u64, Vec<Vec<u8>>>);
+
+impl Pages {
+    fn change(&mut self, page: u64, change: impl FnOnce(&mut Vec<u8>)) {
+        let states = self.0.entry(page).or_insert_with(|| vec![vec![0; PAGE as usize]]);
+        let mut next = states.last().cloned().unwrap_or_default();
+        change(&mut next);
+        states.push(next);
+    }
+
+    fn apply(&mut self, change: &Change) {
+        match change {
+            Change::Write(write) => {
+                let mut at = write.offset;
+                let mut rest = &write.body[..];
+                while !rest.is_empty() {
+                    let within = (at % PAGE) as usize;
+                    let (part, later) = rest.split_at(rest.len().min(PAGE as usize - within));
+                    self.change(at - at % PAGE, |page| {
+                        page[within..within + part.len()].copy_from_slice(part);
+                    });
+                    at += part.len() as u64;
+                    rest = later;
+                }
+            }
+            Change::Discard(discard) => {
+                let last = discard.offset + (discard.length - 1);
+                for page in (0..BLOCKS * BLOCK / PAGE).map(|page| page * PAGE) {
+                    if discard.offset <= page && page <= last {
+                        self.change(page, |page| page.fill(0));
+                    }
+                }
+            }
+        }
+    }
+
+    fn committed(&mut self) {
+        for states in self.0.values_mut() {
+            states.drain(..states.len() - 1);
+        }
+    }
+
+    /// Does the workload until its end, or until the engine stops. `commit` commits everything.
+    ///
+    /// # Errors
+    /// Those of the engine.
+    pub fn work(
+        &mut self,
+        engine: &Engine,
+        commit: impl Fn(&Engine) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut dice = Dice::new(77);
+        for number in 1..=OPERATIONS {
+            match change(&mut dice, number) {
+                Some(change) => {
+                    // It may reach the disk even if that fails in the middle.
+                    self.apply(&change);
+                    engine.apply(Hashes::ALL, &change, version(number))?;
+                }
+                None => {
+                    commit(engine)?;
+                    self.committed();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Every page is one that it was since it was last committed, and the engine goes on from there.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub fn check(
+        &self,
+        engine: &Engine,
+        commit: impl Fn(&Engine) -> Result<(), StoreError>,
+    ) -> Result<(), String> {
+        for (at, states) in &self.0 {
+            let found = page_of(engine, *at).map_err(|error| error.to_string())?;
+            if !states.contains(&found) {
+                return Err(format!("the page at {at} is none that it was"));
+            }
+        }
+        let again = change(&mut Dice::new(4), 9).ok_or("the dice changed")?;
+        let goes_on = engine.apply(Hashes::ALL, &again, version(1 << 20));
+        goes_on.and_then(|()| commit(engine)).map_err(|error| format!("it does not go on: {error}"))
+    }
+}
+
+/// A change of the workload; none is a commit.
+fn change(dice: &mut Dice, number: u64) -> Option<Change> {
+    let kind = dice.between(0, 100);
+    let page = dice.between(0, BLOCKS * 16) * PAGE;
+    let (offset, length) = match kind {
+        0..35 => {
+            let sector = dice.between(0, 8);
+            (page + sector * 512, dice.between(1, 9 - sector) * 512)
+        }
+        35..50 => (page, PAGE),
+        50..60 => (page / BLOCK * BLOCK, dice.between(5, 17) * PAGE),
+        60..66 => {
+            let discard =
+                Discard { volume: MAIN, offset: page, length: dice.between(1, 20) * PAGE };
+            return Some(Change::Discard(discard));
+        }
+        66..68 => {
+            let discard = Discard { volume: MAIN, offset: page, length: 100 * BLOCK };
+            return Some(Change::Discard(discard));
+        }
+        _ => return None,
+    };
+    let body: Vec<u8> = (0..length).map(|at| (number as u8) ^ (at / 512) as u8).collect();
+    Some(Change::Write(Write {
+        volume: MAIN,
+        offset,
+        durable: false,
+        condition: None,
+        sums: page_sums(offset, &body),
+        body: body.into(),
+    }))
+}
+
+fn version(order: u64) -> BlockVersion {
+    BlockVersion { chain: ChainVersion(1), order: Order(order) }
+}
+
+/// A page of the volume, as the engine has it.
+///
+/// # Errors
+/// Those of the engine.
+pub fn page_of(engine: &Engine, at: u64) -> Result<Vec<u8>, StoreError> {
+    let found = engine.read(MAIN, at, PAGE as u32)?;
+    Ok(if found.body.is_empty() { vec![0; PAGE as usize] } else { found.body.to_vec() })
+}
