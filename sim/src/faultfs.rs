@@ -1,14 +1,15 @@
-//! A faulty disk for real processes: a FUSE layer that passes files through to a backing directory and
-//! knows, at every moment, what a power cut would leave of them.
+//! A FUSE file system that injects disk faults into real processes.
 //!
-//! What is promised is what POSIX promises and no more: the content and length of a file are durable by
-//! `fsync` or `fdatasync` of it, a name by `fsync` of its directory (which, as in a journal, takes all
-//! older changes of names along). A *cut* undoes everything else in the backing directory; a *torn* cut
-//! lets a random choice of the unsynced sectors survive, in no order. While the power is off every
-//! request fails with `EIO`, also after it is on again for files that were open.
+//! It passes files through to a backing directory and tracks what a power cut would leave of them.
+//! It guarantees only what POSIX does. A file's content and length are durable after `fsync` or
+//! `fdatasync` of the file. A name is durable after `fsync` of its directory, which, as in a
+//! journal, also commits all earlier namespace changes.
 //!
-//! It is commanded through the file [`CONTROL`] in the root of the mount: see [`Command`]. Who runs on it,
-//! and what they were promised, is not known here.
+//! A *cut* reverts everything else in the backing directory. A *torn* cut keeps a random subset of
+//! the unsynced sectors, regardless of write order. While the power is off, every request fails
+//! with `EIO`. Files that were open at the cut keep failing after the power returns.
+//!
+//! Tests send each [`Command`] through the file [`CONTROL`] in the root of the mount.
 
 mod adapter;
 mod control;
@@ -21,10 +22,10 @@ pub use disk::Disk;
 
 use std::{io, path::Path};
 
-/// Mounts the faulty disk over `backing` on `mountpoint`; returns when it is unmounted.
+/// Serves `backing` at `mountpoint` until it is unmounted.
 ///
 /// # Errors
-/// Whatever opening the directory or mounting ran into.
+/// If the directory cannot be opened or the mount fails.
 pub fn serve(backing: &Path, mountpoint: &Path) -> io::Result<()> {
     let disk = Disk::open(backing)?;
     let mut config = fuser::Config::default();

@@ -23,5 +23,7 @@ pub mod targets;
 
 #[doc(hidden)]
 pub use compat::*;
-pub use runtime::error::Error;
-pub use runtime::simulation::{Options, Report, Simulation, Tally};
+pub use runtime::{
+    error::Error,
+    simulation::{Counters, Options, Report, Simulation},
+};

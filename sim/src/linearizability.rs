@@ -1,39 +1,45 @@
-//! A checker of linearizability: is there an order of the operations, each at one moment between its call and its
-//! return, in which a sequential object would have answered the same?
+//! A linearizability checker.
 //!
-//! A search in the manner of Wing and Gong (*Testing and Verifying Concurrent Objects*, 1993), one operation placed after the
-//! other, with the memory of Lowe (*Testing for linearizability*, 2017): a pair of "what is placed" and "state" is never
-//! entered twice. Histories fall apart into one for each key, since linearizability is local. What makes it long are
-//! operations without an answer: each may have happened at any later time, or not at all. So
-//! - an answer that shows a state and changes none is placed as soon as it fits, and nothing else is tried there;
-//! - the memory also refuses a place that differs from a known one only in that more unanswered operations are spent;
-//! - places where few are spent come first, which is why the known ones are mostly those.
+//! A history is linearizable if each operation can be placed at one instant between its call and
+//! its return so that a sequential [`Model`] gives the same outputs.
 //!
-//! The object is a [`Model`]; this file knows nothing of where a history comes from.
+//! The search follows Wing and Gong (*Testing and Verifying Concurrent Objects*, 1993) and places
+//! one operation at a time. It uses Lowe's memoization (*Testing for linearizability*, 2017): no
+//! pair of placed operations and state is visited twice. Linearizability is local, so each key is
+//! checked separately.
+//!
+//! Operations with an unknown outcome dominate the cost, because each may take effect at any later
+//! time or never. Three rules prune the search:
+//! - A read-only operation is placed as soon as it fits, and no alternative is tried.
+//! - A node is skipped if a visited node differs only in having used fewer unknown operations.
+//! - Nodes that use few unknown operations are expanded first, which makes the previous rule
+//!   effective.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::fmt;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    fmt,
+};
 
-/// A sequential object: what the operations should have done, had they come one after the other.
+/// The sequential specification of an object.
 pub trait Model {
-    /// Operations on different keys do not touch each other.
+    /// Operations on different keys are independent.
     type Key: Clone + Ord + fmt::Debug;
     /// The state of one key.
     type State: Clone + Ord + fmt::Debug;
-    /// What is asked.
+    /// The request of an operation.
     type Input: fmt::Debug;
-    /// What is answered.
+    /// The result of an operation.
     type Output: fmt::Debug;
 
-    /// Which key an operation is about.
+    /// Returns the key that an operation accesses.
     fn key(&self, input: &Self::Input) -> Self::Key;
 
-    /// The state of a key before any operation.
+    /// Returns the state of a key before any operation.
     fn initial(&self, key: &Self::Key) -> Self::State;
 
-    /// The state after this operation, or `None` if the object would not have answered so. Without an `output` the
-    /// answer is not known, and any is right.
+    /// Returns the state after the operation, or `None` if the object cannot produce `output`.
+    /// Without an `output`, any result is accepted.
     fn step(
         &self,
         state: &Self::State,
@@ -41,23 +47,24 @@ pub trait Model {
         output: Option<&Self::Output>,
     ) -> Option<Self::State>;
 
-    /// Whether this operation with this answer leaves every state in which it is possible as it is: a read, a refused swap.
+    /// Returns whether the operation, with this output, never changes the state. Reads and failed
+    /// compare-and-swaps do not.
     fn observes(&self, input: &Self::Input, output: &Self::Output) -> bool;
 }
 
-/// How an operation ended. Moments are numbers that grow; their unit is the caller's.
+/// How an operation ended. Times are increasing numbers in a unit of the caller's choice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<O> {
-    /// Answered: it happened between its call and this moment.
+    /// The operation returned, so it took effect between its call and `at`.
     Returned {
-        /// When the answer was seen.
+        /// The time of the return.
         at: u64,
-        /// The answer.
+        /// The result.
         output: O,
     },
-    /// Never answered: it happened after its call, or not at all.
+    /// The operation never returned. It took effect after its call, or not at all.
     Unknown {
-        /// It cannot happen after this moment; `None` if it can at any time.
+        /// The latest time at which it can take effect; `None` if there is no limit.
         until: Option<u64>,
     },
 }
@@ -65,37 +72,37 @@ pub enum Outcome<O> {
 /// One operation of a history.
 #[derive(Clone, Debug)]
 pub struct Operation<I, O> {
-    /// Who asked; for the reader of a report.
+    /// The caller. Used only in reports.
     pub client: u64,
-    /// When it was asked.
+    /// The time of the call.
     pub called: u64,
-    /// What was asked.
+    /// The request.
     pub input: I,
-    /// What became of it.
+    /// The result, if known.
     pub outcome: Outcome<O>,
 }
 
-/// What a search found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
+    /// A valid order exists.
     Linearizable {
-        /// Placements that were tried, over all keys.
+        /// The number of placements tried, over all keys.
         tried: u64,
     },
-    /// There is none.
+    /// No valid order exists.
     Violated {
-        /// The history of the key, with the longest order that was found; for a human.
+        /// The key's history and the longest valid prefix, formatted for reading.
         report: String,
     },
-    /// The search was given up: nothing was shown.
+    /// The search ran out of budget and proved nothing.
     Exhausted {
-        /// The key at which that happened.
+        /// The key on which the budget ran out.
         key: String,
     },
 }
 
-/// Looks for an order. After `budget` placements on one key the search is given up.
+/// Checks `history` for linearizability. Gives up after `budget` placements on one key.
 pub fn check<M: Model>(
     model: &M,
     history: &[Operation<M::Input, M::Output>],
@@ -117,11 +124,11 @@ pub fn check<M: Model>(
     Verdict::Linearizable { tried }
 }
 
-/// A set of operations, by number.
+/// A bitset of operation indexes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Set(Vec<u64>);
+struct BitSet(Vec<u64>);
 
-impl Set {
+impl BitSet {
     fn add(&mut self, operation: usize) {
         self.0[operation / 64] |= 1 << (operation % 64);
     }
@@ -134,39 +141,42 @@ impl Set {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    fn is_within(&self, other: &Self) -> bool {
+    fn is_subset(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).all(|(mine, others)| mine & !others == 0)
     }
 }
 
-/// A place in the search: what is placed, and the state after it.
+/// A search node: the operations placed so far and the resulting state.
 struct Node<S> {
-    /// What was placed last, and the node before that; the root has none.
+    /// The operation placed last and the index of the parent node; `None` for the root.
     from: Option<(usize, usize)>,
-    /// The answered operations that are placed.
-    placed: Set,
-    /// How many are not.
-    left: usize,
-    /// The unanswered operations that are placed.
-    spent: Set,
-    /// The latest call of what is placed: whatever ended before it can be placed no more.
+    /// The returned operations that are placed.
+    placed: BitSet,
+    /// The number of returned operations that are not placed.
+    remaining: usize,
+    /// The unknown operations that are placed.
+    used_unknown: BitSet,
+    /// The latest call time of any placed operation. An operation that ended earlier can no longer
+    /// be placed.
     latest: u64,
     state: S,
 }
 
-/// What is looked at first: few unanswered operations spent, then few answered ones left, then what was found last.
-type Rank = (Reverse<u32>, Reverse<usize>, usize);
+/// Expansion priority: fewest unknown operations used, then fewest returned operations remaining,
+/// then the newest node.
+type Priority = (Reverse<u32>, Reverse<usize>, usize);
 
 /// The search on one key.
 struct Search<'a, M: Model> {
     model: &'a M,
-    /// In the order of their calls.
+    /// Sorted by call time.
     operations: Vec<&'a Operation<M::Input, M::Output>>,
     nodes: Vec<Node<M::State>>,
-    /// Nodes to go on from.
-    open: BinaryHeap<Rank>,
-    /// By the answered operations placed and the state: the sets of unanswered ones that were spent on the way there.
-    seen: BTreeMap<(Set, M::State), Vec<Set>>,
+    /// Nodes that have not been expanded.
+    frontier: BinaryHeap<Priority>,
+    /// For each pair of placed operations and state, the sets of unknown operations with which it
+    /// was reached.
+    visited: BTreeMap<(BitSet, M::State), Vec<BitSet>>,
     tried: u64,
 }
 
@@ -177,30 +187,30 @@ impl<'a, M: Model> Search<'a, M> {
         mut operations: Vec<&'a Operation<M::Input, M::Output>>,
     ) -> Self {
         operations.sort_by_key(|operation| operation.called);
-        let answered = |o: &&&Operation<_, _>| matches!(o.outcome, Outcome::Returned { .. });
-        let none = Set(vec![0; operations.len().div_ceil(64)]);
+        let returned = |o: &&&Operation<_, _>| matches!(o.outcome, Outcome::Returned { .. });
+        let none = BitSet(vec![0; operations.len().div_ceil(64)]);
         let root = Node {
             from: None,
             placed: none.clone(),
-            left: operations.iter().filter(answered).count(),
-            spent: none,
+            remaining: operations.iter().filter(returned).count(),
+            used_unknown: none,
             latest: 0,
             state: model.initial(key),
         };
         Self {
             model,
             operations,
-            open: BinaryHeap::from([(Reverse(0), Reverse(root.left), 0)]),
+            frontier: BinaryHeap::from([(Reverse(0), Reverse(root.remaining), 0)]),
             nodes: vec![root],
-            seen: BTreeMap::new(),
+            visited: BTreeMap::new(),
             tried: 0,
         }
     }
 
-    /// Whether an order exists; `None` if the budget was too small.
+    /// Returns whether a valid order exists, or `None` if the budget runs out.
     fn run(&mut self, budget: u64) -> Option<bool> {
-        while let Some((_, Reverse(left), node)) = self.open.pop() {
-            if left == 0 {
+        while let Some((_, Reverse(remaining), node)) = self.frontier.pop() {
+            if remaining == 0 {
                 return Some(true);
             }
             for (operation, next) in self.candidates(&self.nodes[node]) {
@@ -213,14 +223,15 @@ impl<'a, M: Model> Search<'a, M> {
         Some(false)
     }
 
-    /// The first end of what must still be placed after a node, and of what can be.
+    /// Returns the earliest end among the operations that must still be placed after `node`, and
+    /// among those that can be.
     fn ends(&self, node: &Node<M::State>) -> (u64, u64) {
         let (mut must, mut can) = (u64::MAX, u64::MAX);
         for (number, operation) in self.operations.iter().enumerate() {
             match operation.outcome {
                 Outcome::Returned { at, .. } if !node.placed.has(number) => must = must.min(at),
                 Outcome::Unknown { until: Some(until) }
-                    if until >= node.latest && !node.spent.has(number) =>
+                    if until >= node.latest && !node.used_unknown.has(number) =>
                 {
                     can = can.min(until);
                 }
@@ -230,7 +241,7 @@ impl<'a, M: Model> Search<'a, M> {
         (must, can.min(must))
     }
 
-    /// What may be placed after a node, and the state after it.
+    /// Returns the operations that can follow `node`, each with the resulting state.
     fn candidates(&self, node: &Node<M::State>) -> Vec<(usize, M::State)> {
         let (must, can) = self.ends(node);
         let mut candidates = Vec::new();
@@ -238,7 +249,7 @@ impl<'a, M: Model> Search<'a, M> {
             let Operation { called, input, outcome, .. } = operation;
             if *called > must {
                 break;
-            } else if node.placed.has(number) || node.spent.has(number) {
+            } else if node.placed.has(number) || node.used_unknown.has(number) {
                 continue;
             }
             match outcome {
@@ -246,52 +257,54 @@ impl<'a, M: Model> Search<'a, M> {
                     let next = self.model.step(&node.state, input, Some(output));
                     let Some(next) = next else { continue };
                     if *called <= can && self.model.observes(input, output) {
-                        // It fits here and changes nothing, so whatever order there is, it may as well come first.
+                        // The operation fits here and changes nothing, so any valid order can start
+                        // with it.
                         return vec![(number, next)];
                     }
                     candidates.push((number, next));
                 }
                 Outcome::Unknown { until } => {
                     let next = self.model.step(&node.state, input, None);
-                    // What changes nothing and answers nobody can be left out.
+                    // An unknown operation without an effect can be omitted.
                     let next = next.filter(|next| *next != node.state);
-                    let runs = until.is_none_or(|until| until >= node.latest);
-                    candidates.extend(next.filter(|_| runs).map(|next| (number, next)));
+                    let in_time = until.is_none_or(|until| until >= node.latest);
+                    candidates.extend(next.filter(|_| in_time).map(|next| (number, next)));
                 }
             }
         }
         candidates
     }
 
-    /// Places an operation after a node, unless that leads where the search has been.
+    /// Adds the node that follows `after` with `operation`, unless a visited node subsumes it.
     fn place(&mut self, after: usize, operation: usize, state: M::State) {
         self.tried += 1;
         let before = &self.nodes[after];
-        let (mut placed, mut spent, mut left) =
-            (before.placed.clone(), before.spent.clone(), before.left);
+        let (mut placed, mut used_unknown, mut remaining) =
+            (before.placed.clone(), before.used_unknown.clone(), before.remaining);
         match self.operations[operation].outcome {
             Outcome::Returned { .. } => {
                 placed.add(operation);
-                left -= 1;
+                remaining -= 1;
             }
-            Outcome::Unknown { .. } => spent.add(operation),
+            Outcome::Unknown { .. } => used_unknown.add(operation),
         }
         let latest = before.latest.max(self.operations[operation].called);
-        // Whatever can be done from here could be done from a node that differs only in having spent less.
-        let known = self.seen.entry((placed.clone(), state.clone())).or_default();
-        if known.iter().any(|known| known.is_within(&spent)) {
+        // A node that used a subset of these unknown operations can reach everything that this one
+        // can.
+        let known = self.visited.entry((placed.clone(), state.clone())).or_default();
+        if known.iter().any(|known| known.is_subset(&used_unknown)) {
             return;
         }
-        known.retain(|known| !spent.is_within(known));
-        known.push(spent.clone());
-        self.open.push((Reverse(spent.count()), Reverse(left), self.nodes.len()));
+        known.retain(|known| !used_unknown.is_subset(known));
+        known.push(used_unknown.clone());
+        self.frontier.push((Reverse(used_unknown.count()), Reverse(remaining), self.nodes.len()));
         let from = Some((operation, after));
-        self.nodes.push(Node { from, placed, left, spent, latest, state });
+        self.nodes.push(Node { from, placed, remaining, used_unknown, latest, state });
     }
 
-    /// The longest order that was found.
+    /// Returns the longest valid order that the search found.
     fn longest(&self) -> Vec<usize> {
-        let last = self.nodes.iter().min_by_key(|node| node.left);
+        let last = self.nodes.iter().min_by_key(|node| node.remaining);
         let before = |node: &&Node<M::State>| Some(&self.nodes[node.from?.1]);
         let nodes = std::iter::successors(last, before);
         let mut order: Vec<usize> = nodes.filter_map(|node| Some(node.from?.0)).collect();
@@ -300,9 +313,9 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn report(&self, key: &M::Key) -> String {
-        let mut lines = vec![format!("no order of the operations on {key:?} explains all answers")];
+        let mut lines = vec![format!("the operations on {key:?} are not linearizable")];
         let mut state = self.model.initial(key);
-        lines.push(format!("  the longest that was found, from {state:?}:"));
+        lines.push(format!("  longest valid order, starting from {state:?}:"));
         let longest = self.longest();
         for number in &longest {
             let operation = self.operations[*number];
@@ -315,7 +328,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             lines.push(format!("    {operation:?} -> {state:?}"));
         }
-        lines.push("  what could not follow:".to_owned());
+        lines.push("  operations that could not follow:".to_owned());
         for (number, operation) in self.operations.iter().enumerate() {
             if !longest.contains(&number) {
                 lines.push(format!("    {operation:?}"));

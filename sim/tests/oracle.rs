@@ -1,12 +1,12 @@
-//! Our core beside the oracle, tikv's `raft` crate: the same schedules drive both, and they must agree.
+//! Differential test of our Raft against an oracle, TiKV's `raft` crate.
 //!
-//! A schedule says who stands when, what is proposed where, which links are cut, who restarts, to whom leadership is
-//! handed on and how the group changes. After each happening all messages are delivered, in rounds. Then both groups must
-//! have the same leaders, terms, logs (index, term, content), commit indexes, applied commands and configurations,
-//! member by member. Where the two differ rightly, a test in `differences` shows both and says why. It knows nothing
-//! of clocks and slow disks, by which the cores differ in design; those are the simulator's.
+//! One schedule drives both: elections, proposals, cut links, restarts, leadership transfers and
+//! membership changes. After each step all messages are delivered in rounds. Every member must then
+//! have the same leader, term, log, commit index, applied commands and configuration in both
+//! implementations. `differences` documents the intended differences. Clocks and slow disks, which
+//! the two handle differently by design, are left to the simulator.
 
-#![expect(clippy::unwrap_used, reason = "all of this is a test; a panic names the place")]
+#![expect(clippy::unwrap_used, reason = "this is a test, and a panic shows the location")]
 
 #[path = "oracle/differences.rs"]
 mod differences;
@@ -21,25 +21,25 @@ mod schedule;
 #[path = "oracle/theirs.rs"]
 mod theirs;
 
-use schedule::{Tally, run};
+use schedule::{Coverage, run};
 
 #[test]
-fn six_hundred_schedules_end_in_the_same_state_in_both_cores_after_every_step() {
-    let mut total = Tally::default();
+fn both_implementations_agree_at_every_step() {
+    let mut total = Coverage::default();
     for seed in 0..600 {
         match run(seed) {
-            Ok(tally) => total.add(&tally),
+            Ok(coverage) => total.add(&coverage),
             Err(why) => panic!("seed {seed}: {why}"),
         }
     }
-    // That they agree must mean something: what the schedules are for did happen.
+    // Agreement is meaningful only if the schedules exercised these cases.
     assert!(total.steps > 600 * 50, "{total:?}");
     assert!(total.terms > 600 * 5 && total.committed > 600 * 20, "{total:?}");
-    assert!(total.replaced > 200, "logs hardly ever diverged: {total:?}");
-    assert!(total.lonely > 100, "leaders hardly ever lost their majority: {total:?}");
-    assert!(total.refused > 1000, "candidates were hardly ever refused: {total:?}");
+    assert!(total.replaced > 200, "logs diverged too rarely: {total:?}");
+    assert!(total.lost_quorum > 100, "leaders lost their majority too rarely: {total:?}");
+    assert!(total.refused > 1000, "candidates were refused too rarely: {total:?}");
     assert!(total.transferred > 500 && total.changed > 500, "{total:?}");
     assert!(total.checkpoints > 200 && total.restored > 50, "{total:?}");
-    assert!(total.read.iter().all(|reads| *reads > 100), "hardly any read was answered: {total:?}");
+    assert!(total.read.iter().all(|reads| *reads > 100), "too few reads were answered: {total:?}");
     assert!(total.delivered > 1_000_000, "{total:?}");
 }

@@ -1,6 +1,6 @@
-//! `plumeria-faulty BACKING MOUNTPOINT`: mounts a faulty disk over a directory, and stays in front until it
-//! is unmounted. What it can do is said in `sim::faultfs`.
-#![expect(clippy::print_stderr, reason = "a program for tests says what went wrong")]
+//! `plumeria-faulty BACKING MOUNTPOINT`: mounts `sim::faultfs` and runs in the foreground until it
+//! is unmounted.
+#![expect(clippy::print_stderr, reason = "a test program reports errors on stderr")]
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -8,9 +8,9 @@ fn main() -> ExitCode {
     let paths: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
     let [backing, mountpoint] = paths.as_slice() else {
         eprintln!(
-            "usage: plumeria-faulty BACKING MOUNTPOINT\n\nMounts a disk that can lose power over the directory \
-             BACKING. Command it through MOUNTPOINT/{}: cut, on, torn SEED PERCENT, cut sync N before, \
-             fail write N ENOSPC, ...",
+            "usage: plumeria-faulty BACKING MOUNTPOINT\n\nMounts a fault-injecting file \
+             system that stores its data in BACKING.\nWrite commands to MOUNTPOINT/{}: cut, \
+             on, torn SEED PERCENT, cut sync N before, fail write N ENOSPC, ...",
             sim::faultfs::CONTROL
         );
         return ExitCode::from(2);

@@ -1,5 +1,6 @@
-//! FUSE requests to calls of the faulty disk, one after the other. Nothing is cached by the kernel, so that
-//! every write and sync of a process arrives here when it is made.
+//! Translates FUSE requests into [`Disk`] calls, one at a time.
+//!
+//! Kernel caching is disabled, so that each write and sync of a process arrives immediately.
 
 use std::{
     ffi::OsStr,
@@ -22,7 +23,7 @@ use super::{
 };
 
 const CONTROL_INO: u64 = u64::MAX;
-const NEVER: Duration = Duration::ZERO;
+const NO_CACHING: Duration = Duration::ZERO;
 const KEEP_SIZE: i32 = 1;
 
 pub(super) struct Adapter(Mutex<Disk>);
@@ -32,32 +33,32 @@ impl Adapter {
         Self(Mutex::new(disk))
     }
 
-    fn obey(&self, bytes: &[u8]) -> io::Result<()> {
+    fn execute(&self, bytes: &[u8]) -> io::Result<()> {
         let text = std::str::from_utf8(bytes).map_err(|_| io::ErrorKind::InvalidInput)?;
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
             let command =
                 line.parse().map_err(|()| io::Error::from(io::ErrorKind::InvalidInput))?;
-            self.0.lock().obey(command)?;
+            self.0.lock().execute(command)?;
         }
         Ok(())
     }
 
     fn control(&self) -> FileAttr {
-        let size = self.0.lock().tell().len() as u64;
-        FileAttr { size, ..blank(CONTROL_INO, FileType::RegularFile, 0o600) }
+        let size = self.0.lock().status_line().len() as u64;
+        FileAttr { size, ..default_attributes(CONTROL_INO, FileType::RegularFile, 0o600) }
     }
 }
 
-fn blank(ino: u64, kind: FileType, perm: u16) -> FileAttr {
-    let then = SystemTime::UNIX_EPOCH;
+fn default_attributes(ino: u64, kind: FileType, perm: u16) -> FileAttr {
+    let epoch = SystemTime::UNIX_EPOCH;
     FileAttr {
         ino: INodeNo(ino),
         size: 0,
         blocks: 0,
-        atime: then,
-        mtime: then,
-        ctime: then,
-        crtime: then,
+        atime: epoch,
+        mtime: epoch,
+        ctime: epoch,
+        crtime: epoch,
         kind,
         perm,
         nlink: 1,
@@ -83,21 +84,21 @@ fn kind(metadata: &Metadata) -> FileType {
 }
 
 fn attributes(ino: u64, metadata: &Metadata) -> FileAttr {
-    let or_then = |time: io::Result<SystemTime>| time.unwrap_or(SystemTime::UNIX_EPOCH);
+    let or_epoch = |time: io::Result<SystemTime>| time.unwrap_or(SystemTime::UNIX_EPOCH);
     FileAttr {
         size: metadata.len(),
         blocks: metadata.blocks(),
-        atime: or_then(metadata.accessed()),
-        mtime: or_then(metadata.modified()),
-        ctime: or_then(metadata.modified()),
+        atime: or_epoch(metadata.accessed()),
+        mtime: or_epoch(metadata.modified()),
+        ctime: or_epoch(metadata.modified()),
         nlink: metadata.nlink() as u32,
         uid: metadata.uid(),
         gid: metadata.gid(),
-        ..blank(ino, kind(metadata), (metadata.permissions().mode() & 0o7777) as u16)
+        ..default_attributes(ino, kind(metadata), (metadata.permissions().mode() & 0o7777) as u16)
     }
 }
 
-/// What a number of a failed call means to the kernel.
+/// Converts an I/O error to the errno for the reply.
 fn errno(error: &io::Error) -> Errno {
     Errno::from_i32(error.raw_os_error().unwrap_or(match error.kind() {
         io::ErrorKind::DirectoryNotEmpty => 39,
@@ -108,17 +109,17 @@ fn errno(error: &io::Error) -> Errno {
     }))
 }
 
-fn entry(reply: ReplyEntry, answer: io::Result<(u64, Metadata)>) {
-    match answer {
+fn entry(reply: ReplyEntry, result: io::Result<(u64, Metadata)>) {
+    match result {
         Ok((ino, metadata)) => {
-            reply.entry(&NEVER, &attributes(ino, &metadata), Generation(0));
+            reply.entry(&NO_CACHING, &attributes(ino, &metadata), Generation(0));
         }
         Err(error) => reply.error(errno(&error)),
     }
 }
 
-fn empty(reply: ReplyEmpty, answer: io::Result<()>) {
-    match answer {
+fn empty(reply: ReplyEmpty, result: io::Result<()>) {
+    match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(&error)),
     }
@@ -127,20 +128,22 @@ fn empty(reply: ReplyEmpty, answer: io::Result<()>) {
 impl fuser::Filesystem for Adapter {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if parent.0 == ROOT && name == CONTROL {
-            return reply.entry(&NEVER, &self.control(), Generation(0));
+            return reply.entry(&NO_CACHING, &self.control(), Generation(0));
         }
         entry(reply, self.0.lock().lookup(parent.0, name));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if ino.0 == CONTROL_INO {
-            return reply.attr(&NEVER, &self.control());
+            return reply.attr(&NO_CACHING, &self.control());
         }
-        let answer = self.0.lock().look(ino.0);
-        match answer {
-            Ok((ino, metadata)) => reply.attr(&NEVER, &attributes(ino, &metadata)),
-            // The root stays, or the power could not be switched on again.
-            Err(_) if ino.0 == ROOT => reply.attr(&NEVER, &blank(ROOT, FileType::Directory, 0o755)),
+        let result = self.0.lock().stat(ino.0);
+        match result {
+            Ok((ino, metadata)) => reply.attr(&NO_CACHING, &attributes(ino, &metadata)),
+            // The root must stay accessible, or the control file could not restore the power.
+            Err(_) if ino.0 == ROOT => {
+                reply.attr(&NO_CACHING, &default_attributes(ROOT, FileType::Directory, 0o755));
+            }
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -167,8 +170,9 @@ impl fuser::Filesystem for Adapter {
         if ino.0 != CONTROL_INO {
             let mut disk = self.0.lock();
             let resized = size.map_or(Ok(()), |size| disk.set_length(ino.0, size));
-            let moded = resized.and_then(|()| mode.map_or(Ok(()), |mode| disk.chmod(ino.0, mode)));
-            if let Err(error) = moded {
+            let changed =
+                resized.and_then(|()| mode.map_or(Ok(()), |mode| disk.chmod(ino.0, mode)));
+            if let Err(error) = changed {
                 return reply.error(errno(&error));
             }
         }
@@ -238,13 +242,13 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let mut disk = self.0.lock();
-        let made = disk.create(parent.0, name).and_then(|(ino, _, handle)| {
+        let created_file = disk.create(parent.0, name).and_then(|(ino, _, handle)| {
             disk.chmod(ino, mode & !umask & 0o7777)?;
-            disk.look(ino).map(|(ino, metadata)| (ino, metadata, handle))
+            disk.stat(ino).map(|(ino, metadata)| (ino, metadata, handle))
         });
-        match made {
+        match created_file {
             Ok((ino, metadata, handle)) => reply.created(
-                &NEVER,
+                &NO_CACHING,
                 &attributes(ino, &metadata),
                 Generation(0),
                 FileHandle(handle),
@@ -266,7 +270,7 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyData,
     ) {
         if ino.0 == CONTROL_INO {
-            let text = self.0.lock().tell();
+            let text = self.0.lock().status_line();
             let from = text.len().min(offset as usize);
             return reply.data(&text.as_bytes()[from..]);
         }
@@ -288,12 +292,12 @@ impl fuser::Filesystem for Adapter {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let answer = if ino.0 == CONTROL_INO {
-            self.obey(data)
+        let result = if ino.0 == CONTROL_INO {
+            self.execute(data)
         } else {
             self.0.lock().write(handle.0, offset, data)
         };
-        match answer {
+        match result {
             Ok(()) => reply.written(data.len() as u32),
             Err(error) => reply.error(errno(&error)),
         }
@@ -333,13 +337,13 @@ impl fuser::Filesystem for Adapter {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let lines = match self.0.lock().list(ino.0) {
-            Ok(lines) => lines,
+        let entries = match self.0.lock().list(ino.0) {
+            Ok(entries) => entries,
             Err(error) => return reply.error(errno(&error)),
         };
-        for (place, (name, metadata)) in lines.iter().enumerate().skip(offset as usize) {
+        for (position, (name, metadata)) in entries.iter().enumerate().skip(offset as usize) {
             let ino = INodeNo(metadata.ino());
-            if reply.add(ino, place as u64 + 1, kind(metadata), name) {
+            if reply.add(ino, position as u64 + 1, kind(metadata), name) {
                 break;
             }
         }
@@ -347,8 +351,8 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        let answer = self.0.lock().backing().and_then(|dir| Ok(rustix::fs::fstatvfs(&dir)?));
-        match answer {
+        let result = self.0.lock().backing().and_then(|dir| Ok(rustix::fs::fstatvfs(&dir)?));
+        match result {
             Ok(s) => reply.statfs(
                 s.f_blocks,
                 s.f_bfree,
@@ -374,15 +378,15 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let mut disk = self.0.lock();
-        let answer = match mode {
-            // Space is not what this disk is faulty about.
+        let result = match mode {
+            // Preallocation is ignored: this disk does not model space.
             KEEP_SIZE => Ok(()),
-            0 => disk.look(ino.0).and_then(|(_, metadata)| {
+            0 => disk.stat(ino.0).and_then(|(_, metadata)| {
                 let end = offset.saturating_add(length);
                 if end > metadata.len() { disk.set_length(ino.0, end) } else { Ok(()) }
             }),
             _ => return reply.error(Errno::EOPNOTSUPP),
         };
-        empty(reply, answer);
+        empty(reply, result);
     }
 }

@@ -1,54 +1,55 @@
-//! The words by which a test commands the faulty disk, and what it answers. Nothing is done here.
+//! The commands of the control file, and their parser.
 
 use std::str::FromStr;
 
-/// The file in the root of the mount that takes commands, one a line, and tells the counters.
+/// The control file in the root of the mount. Each written line is a command; a read returns the
+/// status and counters.
 pub const CONTROL: &str = ".faulty";
 
-/// Which calls are counted.
+/// A class of calls that is counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `fsync`, `fdatasync`, and `fsync` of directories.
     Sync,
-    /// `write` and everything else that changes the content or length of a file.
+    /// `write`, and any other change to a file's content or length.
     Write,
 }
 
-/// Whether a cut hits before or after the call did its work. Either way the call fails.
+/// When the power fails relative to a call. The call returns an error in both cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Nothing of the call has happened.
+    /// Before the call has any effect.
     Before,
-    /// It was done, and nobody hears of it.
+    /// After the call has taken effect.
     After,
 }
 
-/// A command.
+/// A command for the control file.
 ///
-/// | line | what happens |
+/// | Line | Effect |
 /// |---|---|
-/// | `cut` | the power is off from now on |
-/// | `cut sync 17 before`, `cut write 3 after` | the power goes off at the 17th sync from now, the 3rd write |
-/// | `fail sync 5 EIO`, `fail write 9 ENOSPC` | that one call fails so and does nothing |
-/// | `torn 7 40` | later cuts let unsynced sectors survive with a chance of 40 in 100, by seed 7 |
-/// | `clean` | later cuts forget all that is not synced; so it begins |
-/// | `lie` | syncs answer and do nothing: what relies on them must be seen to break |
-/// | `on` | the power is on, with what the cut left; the counters are zero |
+/// | `cut` | Cuts the power now. |
+/// | `cut sync 17 before`, `cut write 3 after` | Cuts it at the 17th sync or 3rd write from now. |
+/// | `fail sync 5 EIO`, `fail write 9 ENOSPC` | Fails that one call, which has no effect. |
+/// | `torn 7 40` | Later cuts keep 40% of the unsynced sectors, chosen with seed 7. |
+/// | `clean` | Later cuts drop all unsynced data. This is the default. |
+/// | `lie` | Syncs succeed without effect, to show that a test detects data loss. |
+/// | `on` | Restores the power and resets the counters. |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Power off.
+    /// Cuts the power now.
     Cut,
-    /// Power off at a call.
+    /// Cuts the power at the nth call from now.
     CutAt(Kind, u64, Moment),
-    /// One call fails with this error number.
+    /// Fails the nth call from now with this errno.
     FailAt(Kind, u64, i32),
-    /// Seed, and survivors in a hundred.
+    /// Makes cuts torn: the seed, and the percentage of unsynced sectors that survive.
     Torn(u64, u8),
-    /// Nothing unsynced survives.
+    /// Makes cuts drop all unsynced data.
     Clean,
-    /// Syncs make nothing durable from now on.
+    /// Makes later syncs succeed without making anything durable.
     Lie,
-    /// Power on.
+    /// Restores the power.
     On,
 }
 
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_of_the_table_is_understood_and_nothing_else() {
+    fn parses_only_documented_commands() {
         let known = [
             ("cut", Command::Cut),
             ("cut sync 17 before", Command::CutAt(Kind::Sync, 17, Moment::Before)),

@@ -1,5 +1,6 @@
-//! The disk itself: files of the backing directory, what of them is durable, and the plan of faults. It
-//! knows no FUSE; inode numbers are those of the backing directory, but for the root.
+//! The state of the file system: backing files, their durability, and the pending faults.
+//!
+//! Inode numbers are those of the backing directory, except for the root.
 #![expect(clippy::disallowed_methods, reason = "a disk for real processes works on real files")]
 
 use std::{
@@ -16,11 +17,11 @@ use super::{
     names::{Change, Names},
     unsynced::Unsynced,
 };
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// The root of the mount.
+/// The inode number of the mount's root.
 pub(super) const ROOT: u64 = 1;
-/// The kernel is to look the name up again.
+/// Makes the kernel repeat the lookup.
 const ESTALE: i32 = 116;
 
 enum Fault {
@@ -28,61 +29,67 @@ enum Fault {
     Fail(i32),
 }
 
-/// A file that was changed since its last sync.
+/// A file with changes since its last sync.
 struct Dirty {
     file: File,
     unsynced: Unsynced,
 }
 
-/// A faulty disk over a backing directory.
+/// A fault-injecting disk on top of a backing directory.
 pub struct Disk {
+    /// The directory whose content is visible in the mount.
     live: PathBuf,
-    graves: PathBuf,
-    buried: u64,
+    /// Holds removed and replaced files until their removal is durable.
+    trash: PathBuf,
+    trashed: u64,
     paths: BTreeMap<u64, PathBuf>,
+    /// Maps each open handle to its inode number and file.
     open: BTreeMap<u64, (u64, File)>,
-    opened: u64,
+    last_handle: u64,
     dirty: BTreeMap<u64, Dirty>,
     names: Names,
     powered: bool,
     calls: BTreeMap<Kind, u64>,
+    /// Pending faults, by call class and call number.
     faults: BTreeMap<(Kind, u64), Fault>,
-    torn: Option<(Dice, u8)>,
-    lies: bool,
+    /// For torn cuts: the RNG and the percentage of unsynced sectors that survive.
+    torn: Option<(Rng, u8)>,
+    /// Whether syncs succeed without effect.
+    ignore_syncs: bool,
 }
 
 impl Disk {
-    /// The disk over `backing`, in which it makes two directories.
+    /// Opens a disk in `backing`, and creates two subdirectories there.
     ///
     /// # Errors
-    /// If they cannot be made.
+    /// If the subdirectories cannot be created.
     pub fn open(backing: &Path) -> io::Result<Self> {
-        let (live, graves) = (backing.join("live"), backing.join("graves"));
-        for dir in [&live, &graves] {
+        let (live, trash) = (backing.join("live"), backing.join("graves"));
+        for dir in [&live, &trash] {
             fs::create_dir_all(dir)?;
         }
         Ok(Self {
             paths: BTreeMap::from([(ROOT, live.clone())]),
             live,
-            graves,
-            buried: 0,
+            trash,
+            trashed: 0,
             open: BTreeMap::new(),
-            opened: 0,
+            last_handle: 0,
             dirty: BTreeMap::new(),
             names: Names::default(),
             powered: true,
             calls: BTreeMap::new(),
             faults: BTreeMap::new(),
             torn: None,
-            lies: false,
+            ignore_syncs: false,
         })
     }
 
-    /// Obeys a command.
+    /// Executes a control command.
     ///
     /// # Errors
-    /// If the backing directory does not do as it is told; it is useless then.
-    pub fn obey(&mut self, command: Command) -> io::Result<()> {
+    /// If an operation on the backing directory fails. The disk is unusable afterwards.
+    pub fn execute(&mut self, command: Command) -> io::Result<()> {
         let from_now = |calls: &BTreeMap<Kind, u64>, kind, n| calls.get(&kind).unwrap_or(&0) + n;
         match command {
             Command::Cut => self.cut()?,
@@ -92,9 +99,9 @@ impl Disk {
             Command::FailAt(kind, n, error) => {
                 self.faults.insert((kind, from_now(&self.calls, kind, n)), Fault::Fail(error));
             }
-            Command::Torn(seed, percent) => self.torn = Some((Dice::new(seed), percent)),
+            Command::Torn(seed, percent) => self.torn = Some((Rng::new(seed), percent)),
             Command::Clean => self.torn = None,
-            Command::Lie => self.lies = true,
+            Command::Lie => self.ignore_syncs = true,
             Command::On => {
                 self.powered = true;
                 self.calls.clear();
@@ -104,8 +111,8 @@ impl Disk {
         Ok(())
     }
 
-    /// One line for tests: the state, and how many calls there were.
-    pub fn tell(&self) -> String {
+    /// Returns the content of the control file: the power state and the counters.
+    pub fn status_line(&self) -> String {
         let count = |kind| self.calls.get(&kind).unwrap_or(&0);
         format!(
             "power={} syncs={} writes={} unsynced_files={} unsynced_names={}\n",
@@ -121,14 +128,14 @@ impl Disk {
         self.powered = false;
         self.open.clear();
         let surviving = match &mut self.torn {
-            Some((dice, _)) => dice.pick(self.names.len() + 1),
+            Some((rng, _)) => rng.pick(self.names.len() + 1),
             None => 0,
         };
         self.names.undo(surviving)?;
         for Dirty { file, unsynced } in std::mem::take(&mut self.dirty).into_values() {
             unsynced.undo(&file)?;
-            if let Some((dice, percent)) = &mut self.torn {
-                unsynced.tear(&file, dice, *percent)?;
+            if let Some((rng, percent)) = &mut self.torn {
+                unsynced.tear(&file, rng, *percent)?;
             }
         }
         self.paths = BTreeMap::from([(ROOT, self.live.clone())]);
@@ -139,7 +146,7 @@ impl Disk {
         if self.powered { Ok(()) } else { Err(io::Error::from_raw_os_error(EIO)) }
     }
 
-    /// Does `work` as one call of `kind`, unless it is this call's turn to fail.
+    /// Counts a call of class `kind` and runs `work`, applying any fault scheduled for this call.
     fn call<T>(
         &mut self,
         kind: Kind,
@@ -165,23 +172,23 @@ impl Disk {
         self.paths.get(&ino).map(PathBuf::as_path).ok_or_else(stale)
     }
 
-    fn known(&mut self, path: PathBuf) -> io::Result<(u64, Metadata)> {
+    fn register(&mut self, path: PathBuf) -> io::Result<(u64, Metadata)> {
         let metadata = fs::symlink_metadata(&path)?;
         let ino = if path == self.live { ROOT } else { metadata.ino() };
         self.paths.insert(ino, path);
         Ok((ino, metadata))
     }
 
-    fn bury(&mut self, path: &Path) -> io::Result<PathBuf> {
-        self.buried += 1;
-        let grave = self.graves.join(self.buried.to_string());
-        fs::rename(path, &grave)?;
-        self.moved(path, &grave);
-        Ok(grave)
+    fn move_to_trash(&mut self, path: &Path) -> io::Result<PathBuf> {
+        self.trashed += 1;
+        let trash_path = self.trash.join(self.trashed.to_string());
+        fs::rename(path, &trash_path)?;
+        self.rename_paths(path, &trash_path);
+        Ok(trash_path)
     }
 
-    /// Whatever was known below `from` is below `to` now.
-    fn moved(&mut self, from: &Path, to: &Path) {
+    /// Updates the recorded paths below `from` after a rename to `to`.
+    fn rename_paths(&mut self, from: &Path, to: &Path) {
         for path in self.paths.values_mut() {
             if let Ok(rest) = path.strip_prefix(from) {
                 *path = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
@@ -191,29 +198,29 @@ impl Disk {
 
     pub(super) fn lookup(&mut self, parent: u64, name: &OsStr) -> io::Result<(u64, Metadata)> {
         let path = self.path(parent)?.join(name);
-        self.known(path)
+        self.register(path)
     }
 
-    pub(super) fn look(&mut self, ino: u64) -> io::Result<(u64, Metadata)> {
+    pub(super) fn stat(&mut self, ino: u64) -> io::Result<(u64, Metadata)> {
         let path = self.path(ino)?.to_owned();
-        self.known(path)
+        self.register(path)
     }
 
-    /// Name, inode number and kind of all that is in a directory.
+    /// Returns the entries of a directory, sorted by name.
     pub(super) fn list(&self, ino: u64) -> io::Result<Vec<(std::ffi::OsString, Metadata)>> {
-        let lines = fs::read_dir(self.path(ino)?)?;
-        let mut lines = lines
-            .map(|line| line.and_then(|line| Ok((line.file_name(), line.metadata()?))))
+        let entries = fs::read_dir(self.path(ino)?)?;
+        let mut entries = entries
+            .map(|entry| entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?))))
             .collect::<io::Result<Vec<_>>>()?;
-        lines.sort_by(|one, other| one.0.cmp(&other.0));
-        Ok(lines)
+        entries.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(entries)
     }
 
     pub(super) fn mkdir(&mut self, parent: u64, name: &OsStr) -> io::Result<(u64, Metadata)> {
         let path = self.path(parent)?.join(name);
         fs::create_dir(&path)?;
-        self.names.note(Change::Made(path.clone()));
-        self.known(path)
+        self.names.record(Change::Created(path.clone()));
+        self.register(path)
     }
 
     pub(super) fn remove(&mut self, parent: u64, name: &OsStr, dir: bool) -> io::Result<()> {
@@ -222,8 +229,8 @@ impl Disk {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         fs::symlink_metadata(&path)?;
-        let grave = self.bury(&path)?;
-        self.names.note(Change::Gone { path, grave });
+        let trash_path = self.move_to_trash(&path)?;
+        self.names.record(Change::Removed { path, trash_path });
         Ok(())
     }
 
@@ -237,34 +244,34 @@ impl Disk {
         fs::symlink_metadata(&from)?;
         let replaced = match fs::symlink_metadata(&to) {
             Ok(_) if !replace => return Err(io::ErrorKind::AlreadyExists.into()),
-            Ok(_) => Some(self.bury(&to)?),
+            Ok(_) => Some(self.move_to_trash(&to)?),
             Err(_) => None,
         };
         fs::rename(&from, &to)?;
-        self.moved(&from, &to);
-        self.names.note(Change::Moved { from, to, replaced });
+        self.rename_paths(&from, &to);
+        self.names.record(Change::Renamed { from, to, replaced });
         Ok(())
     }
 
-    fn keep_open(&mut self, ino: u64, file: File) -> u64 {
-        self.opened += 1;
-        self.open.insert(self.opened, (ino, file));
-        self.opened
+    fn new_handle(&mut self, ino: u64, file: File) -> u64 {
+        self.last_handle += 1;
+        self.open.insert(self.last_handle, (ino, file));
+        self.last_handle
     }
 
     pub(super) fn open_file(&mut self, ino: u64) -> io::Result<u64> {
         let file = File::options().read(true).write(true).open(self.path(ino)?)?;
-        Ok(self.keep_open(ino, file))
+        Ok(self.new_handle(ino, file))
     }
 
     pub(super) fn create(&mut self, parent: u64, name: &OsStr) -> io::Result<(u64, Metadata, u64)> {
         let path = self.path(parent)?.join(name);
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        self.names.note(Change::Made(path.clone()));
-        let (ino, metadata) = self.known(path)?;
-        let unsynced = Unsynced::of_nothing();
+        self.names.record(Change::Created(path.clone()));
+        let (ino, metadata) = self.register(path)?;
+        let unsynced = Unsynced::for_new_file();
         self.dirty.insert(ino, Dirty { file: file.try_clone()?, unsynced });
-        Ok((ino, metadata, self.keep_open(ino, file)))
+        Ok((ino, metadata, self.new_handle(ino, file)))
     }
 
     pub(super) fn close(&mut self, handle: u64) {
@@ -273,7 +280,7 @@ impl Disk {
 
     fn handle(&self, handle: u64) -> io::Result<&(u64, File)> {
         self.powered()?;
-        // Files that were open at a cut do not come back with the power.
+        // A cut closes all handles, so they stay invalid after the power returns.
         self.open.get(&handle).ok_or_else(|| io::Error::from_raw_os_error(EIO))
     }
 
@@ -291,11 +298,11 @@ impl Disk {
         Ok(bytes)
     }
 
-    fn dirtied(&mut self, ino: u64, file: &File) -> io::Result<&mut Dirty> {
+    fn mark_dirty(&mut self, ino: u64, file: &File) -> io::Result<&mut Dirty> {
         match self.dirty.entry(ino) {
             Entry::Occupied(dirty) => Ok(dirty.into_mut()),
             Entry::Vacant(clean) => {
-                let (file, unsynced) = (file.try_clone()?, Unsynced::begin(file)?);
+                let (file, unsynced) = (file.try_clone()?, Unsynced::new(file)?);
                 Ok(clean.insert(Dirty { file, unsynced }))
             }
         }
@@ -305,7 +312,7 @@ impl Disk {
         self.call(Kind::Write, |disk| {
             let (ino, file) = disk.handle(handle)?;
             let (ino, file) = (*ino, file.try_clone()?);
-            disk.dirtied(ino, &file)?.unsynced.write(&file, offset, bytes)?;
+            disk.mark_dirty(ino, &file)?.unsynced.write(&file, offset, bytes)?;
             file.write_all_at(bytes, offset)
         })
     }
@@ -313,14 +320,14 @@ impl Disk {
     pub(super) fn set_length(&mut self, ino: u64, length: u64) -> io::Result<()> {
         self.call(Kind::Write, |disk| {
             let file = File::options().read(true).write(true).open(disk.path(ino)?)?;
-            disk.dirtied(ino, &file)?.unsynced.set_length(&file, length)?;
+            disk.mark_dirty(ino, &file)?.unsynced.set_length(&file, length)?;
             file.set_len(length)
         })
     }
 
     pub(super) fn sync(&mut self, ino: u64) -> io::Result<()> {
         self.call(Kind::Sync, |disk| {
-            if !disk.lies {
+            if !disk.ignore_syncs {
                 disk.dirty.remove(&ino);
             }
             Ok(())
@@ -330,11 +337,11 @@ impl Disk {
     pub(super) fn sync_directory(&mut self, ino: u64) -> io::Result<()> {
         self.call(Kind::Sync, |disk| {
             let path = disk.path(ino)?.to_owned();
-            if disk.lies { Ok(()) } else { disk.names.sync(&path) }
+            if disk.ignore_syncs { Ok(()) } else { disk.names.sync(&path) }
         })
     }
 
-    /// The backing directory, for questions about its space.
+    /// Opens the backing directory for `statfs`.
     pub(super) fn backing(&self) -> io::Result<File> {
         self.powered()?;
         File::open(&self.live)

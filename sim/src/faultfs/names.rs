@@ -1,77 +1,78 @@
-//! The changes of names that no `fsync` of a directory has made durable yet, oldest first, and how to go
-//! back. They behave like a journal: a sync of one directory takes along all that is older.
+//! An undo log of the namespace changes that are not durable yet, oldest first.
+//!
+//! As in a journal, syncing one directory also commits all earlier changes.
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-/// A change of names. Paths are those of the backing directory. What is replaced or removed is only
-/// moved to a place of its own, the *grave*, until that is durable.
+/// A namespace change, with paths in the backing directory. A removed or replaced file stays in the
+/// trash directory until the change is durable.
 pub(super) enum Change {
-    /// A file or directory got its first name.
-    Made(PathBuf),
-    /// A name was taken away.
-    Gone { path: PathBuf, grave: PathBuf },
-    /// A name was moved, perhaps over another.
-    Moved { from: PathBuf, to: PathBuf, replaced: Option<PathBuf> },
+    /// A file or directory was created.
+    Created(PathBuf),
+    /// A name was removed.
+    Removed { path: PathBuf, trash_path: PathBuf },
+    /// A name was renamed, possibly replacing another.
+    Renamed { from: PathBuf, to: PathBuf, replaced: Option<PathBuf> },
 }
 
 impl Change {
     fn touches(&self, directory: &Path) -> bool {
         let within = |path: &Path| path.parent() == Some(directory);
         match self {
-            Self::Made(path) | Self::Gone { path, .. } => within(path),
-            Self::Moved { from, to, .. } => within(from) || within(to),
+            Self::Created(path) | Self::Removed { path, .. } => within(path),
+            Self::Renamed { from, to, .. } => within(from) || within(to),
         }
     }
 
-    fn grave(&self) -> Option<&Path> {
+    fn trash_path(&self) -> Option<&Path> {
         match self {
-            Self::Made(_) => None,
-            Self::Gone { grave, .. } => Some(grave),
-            Self::Moved { replaced, .. } => replaced.as_deref(),
+            Self::Created(_) => None,
+            Self::Removed { trash_path, .. } => Some(trash_path),
+            Self::Renamed { replaced, .. } => replaced.as_deref(),
         }
     }
 
     fn undo(&self) -> io::Result<()> {
         match self {
-            Self::Made(path) => remove(path),
-            Self::Gone { path, grave } => fs::rename(grave, path),
-            Self::Moved { from, to, replaced } => {
+            Self::Created(path) => remove(path),
+            Self::Removed { path, trash_path } => fs::rename(trash_path, path),
+            Self::Renamed { from, to, replaced } => {
                 fs::rename(to, from)?;
-                replaced.as_ref().map_or(Ok(()), |grave| fs::rename(grave, to))
+                replaced.as_ref().map_or(Ok(()), |trash_path| fs::rename(trash_path, to))
             }
         }
     }
 }
 
-/// All changes since the last sync of a directory.
+/// The changes that no directory sync has committed.
 #[derive(Default)]
 pub(super) struct Names(Vec<Change>);
 
 impl Names {
-    pub(super) fn note(&mut self, change: Change) {
+    pub(super) fn record(&mut self, change: Change) {
         self.0.push(change);
     }
 
-    /// What was done in `directory` is durable, and everything before.
+    /// Commits the changes in `directory` and all earlier changes.
     pub(super) fn sync(&mut self, directory: &Path) -> io::Result<()> {
         let Some(last) = self.0.iter().rposition(|change| change.touches(directory)) else {
             return Ok(());
         };
         for change in self.0.drain(..=last) {
-            change.grave().map_or(Ok(()), remove)?;
+            change.trash_path().map_or(Ok(()), remove)?;
         }
         Ok(())
     }
 
-    /// How many changes are not durable.
+    /// Returns the number of uncommitted changes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Goes back to the last sync, but for the oldest `surviving` changes, which become durable.
+    /// Commits the oldest `surviving` changes and reverts the others.
     pub(super) fn undo(&mut self, surviving: usize) -> io::Result<()> {
         while self.0.len() > surviving {
             if let Some(change) = self.0.pop() {
@@ -79,7 +80,7 @@ impl Names {
             }
         }
         for change in self.0.drain(..) {
-            change.grave().map_or(Ok(()), remove)?;
+            change.trash_path().map_or(Ok(()), remove)?;
         }
         Ok(())
     }
@@ -95,33 +96,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_synced_is_undone_in_the_opposite_order() {
+    fn undo_reverts_in_reverse_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         fs::create_dir(path("grave")).unwrap();
         fs::write(path("old"), "old").unwrap();
         let mut names = Names::default();
         fs::write(path("new"), "new").unwrap();
-        names.note(Change::Made(path("new")));
+        names.record(Change::Created(path("new")));
         fs::rename(path("old"), path("grave/1")).unwrap();
         fs::rename(path("new"), path("old")).unwrap();
         let replaced = Some(path("grave/1"));
-        names.note(Change::Moved { from: path("new"), to: path("old"), replaced });
+        names.record(Change::Renamed { from: path("new"), to: path("old"), replaced });
         fs::rename(path("old"), path("grave/2")).unwrap();
-        names.note(Change::Gone { path: path("old"), grave: path("grave/2") });
+        names.record(Change::Removed { path: path("old"), trash_path: path("grave/2") });
         names.undo(0).unwrap();
         assert_eq!(fs::read(path("old")).unwrap(), b"old");
         assert!(!path("new").exists());
     }
 
     #[test]
-    fn the_oldest_changes_may_survive() {
+    fn oldest_changes_can_survive() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         let mut names = Names::default();
         for name in ["first", "second", "third"] {
             fs::write(path(name), name).unwrap();
-            names.note(Change::Made(path(name)));
+            names.record(Change::Created(path(name)));
         }
         names.undo(2).unwrap();
         assert!(path("first").exists() && path("second").exists() && !path("third").exists());
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_of_a_directory_takes_older_changes_along_and_no_younger_ones() {
+    fn sync_commits_only_earlier_changes() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         for name in ["a", "b"] {
@@ -138,7 +139,7 @@ mod tests {
         let mut names = Names::default();
         for name in ["b/first", "a/second", "b/third"] {
             fs::write(path(name), name).unwrap();
-            names.note(Change::Made(path(name)));
+            names.record(Change::Created(path(name)));
         }
         names.sync(&path("a")).unwrap();
         names.undo(0).unwrap();

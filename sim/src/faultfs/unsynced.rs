@@ -1,12 +1,13 @@
-//! What a file was at its last sync, and what was done to it since: enough to go back, and to let any
-//! choice of the changes survive. Names are not known here.
+//! The undo and redo records of one file since its last sync.
+//!
+//! They can restore the synced content and then reapply any subset of the changes.
 
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
 const PAGE: u64 = 4096;
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;
 
 enum Change {
@@ -16,44 +17,45 @@ enum Change {
 
 /// The changes of one file since its last sync.
 pub(super) struct Unsynced {
+    /// The length at the last sync.
     length: u64,
-    /// The pages below `length` that were changed, as they were.
+    /// The synced content of each modified page below `length`.
     before: BTreeMap<u64, Vec<u8>>,
     changes: Vec<Change>,
 }
 
 impl Unsynced {
-    /// Begins at what `file` is now, which is on the disk.
-    pub(super) fn begin(file: &File) -> io::Result<Self> {
+    /// Starts tracking `file`, whose current content is durable.
+    pub(super) fn new(file: &File) -> io::Result<Self> {
         let length = file.metadata()?.len();
         Ok(Self { length, before: BTreeMap::new(), changes: Vec::new() })
     }
 
-    /// Begins at nothing: the file was made just now.
-    pub(super) fn of_nothing() -> Self {
+    /// Starts tracking a newly created file.
+    pub(super) fn for_new_file() -> Self {
         Self { length: 0, before: BTreeMap::new(), changes: Vec::new() }
     }
 
-    /// Notes a write that is about to be done.
+    /// Records a write. Must be called before the write.
     pub(super) fn write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.keep(file, offset, offset + bytes.len() as u64)?;
+        self.save_pages(file, offset, offset + bytes.len() as u64)?;
         self.changes.push(Change::Write { offset, bytes: bytes.to_vec() });
         Ok(())
     }
 
-    /// Notes a change of the length that is about to be done.
+    /// Records a change of length. Must be called before the change.
     pub(super) fn set_length(&mut self, file: &File, length: u64) -> io::Result<()> {
-        self.keep(file, length, self.length)?;
+        self.save_pages(file, length, self.length)?;
         self.changes.push(Change::Length(length));
         Ok(())
     }
 
-    fn keep(&mut self, file: &File, from: u64, to: u64) -> io::Result<()> {
+    fn save_pages(&mut self, file: &File, from: u64, to: u64) -> io::Result<()> {
         for page in from / PAGE..to.min(self.length).div_ceil(PAGE) {
             if !self.before.contains_key(&page) {
                 let length = PAGE.min(self.length - page * PAGE) as usize;
                 let mut bytes = vec![0; length];
-                // Shorter by now only if what is missing was kept before.
+                // The file can be shorter only after a truncation, which saved the missing pages.
                 read_up_to(file, &mut bytes, page * PAGE)?;
                 self.before.insert(page, bytes);
             }
@@ -61,7 +63,7 @@ impl Unsynced {
         Ok(())
     }
 
-    /// Brings the file back to its last sync.
+    /// Restores the file's content at the last sync.
     pub(super) fn undo(&self, file: &File) -> io::Result<()> {
         file.set_len(self.length)?;
         for (page, bytes) in &self.before {
@@ -70,12 +72,13 @@ impl Unsynced {
         Ok(())
     }
 
-    /// After [`Unsynced::undo`]: lets sectors and lengths survive with a chance of `percent` in 100.
-    pub(super) fn tear(&self, file: &File, dice: &mut Dice, percent: u8) -> io::Result<()> {
+    /// Reapplies each sector and length change with a probability of `percent` in 100. Must follow
+    /// [`Unsynced::undo`].
+    pub(super) fn tear(&self, file: &File, rng: &mut Rng, percent: u8) -> io::Result<()> {
         for change in &self.changes {
             match change {
                 Change::Length(length) => {
-                    if dice.chance(u64::from(percent)) {
+                    if rng.chance(u64::from(percent)) {
                         file.set_len(*length)?;
                     }
                 }
@@ -83,9 +86,9 @@ impl Unsynced {
                     let mut at = *offset;
                     let mut rest = bytes.as_slice();
                     while !rest.is_empty() {
-                        let whole = SECTOR - (at % SECTOR as u64) as usize;
-                        let (sector, later) = rest.split_at(whole.min(rest.len()));
-                        if dice.chance(u64::from(percent)) {
+                        let to_boundary = SECTOR - (at % SECTOR as u64) as usize;
+                        let (sector, later) = rest.split_at(to_boundary.min(rest.len()));
+                        if rng.chance(u64::from(percent)) {
                             file.write_all_at(sector, at)?;
                         }
                         at += sector.len() as u64;
@@ -131,18 +134,18 @@ mod tests {
         file.write_all_at(bytes, offset).unwrap();
     }
 
-    fn cut(file: &File, unsynced: &mut Unsynced, length: u64) {
+    fn truncate(file: &File, unsynced: &mut Unsynced, length: u64) {
         unsynced.set_length(file, length).unwrap();
         file.set_len(length).unwrap();
     }
 
     #[test]
-    fn undo_brings_back_what_was_overwritten_cut_and_grown() {
+    fn undo_restores_content_and_length() {
         let old: Vec<u8> = (0..10_000_u32).map(|i| (i % 251) as u8).collect();
         let file = file(&old);
-        let mut unsynced = Unsynced::begin(&file).unwrap();
+        let mut unsynced = Unsynced::new(&file).unwrap();
         write(&file, &mut unsynced, 4000, &[1; 200]);
-        cut(&file, &mut unsynced, 50);
+        truncate(&file, &mut unsynced, 50);
         write(&file, &mut unsynced, 20_000, &[2; 5000]);
         write(&file, &mut unsynced, 4000, &[3; 10]);
         unsynced.undo(&file).unwrap();
@@ -150,23 +153,23 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_is_empty_after_undo_and_whole_if_everything_survives() {
+    fn new_file_is_undone_and_reapplied() {
         let file = file(b"");
-        let mut unsynced = Unsynced::of_nothing();
+        let mut unsynced = Unsynced::for_new_file();
         write(&file, &mut unsynced, 0, &[7; 3000]);
         unsynced.undo(&file).unwrap();
         assert_eq!(content(&file), b"");
-        unsynced.tear(&file, &mut Dice::new(1), 100).unwrap();
+        unsynced.tear(&file, &mut Rng::new(1), 100).unwrap();
         assert!(content(&file) == [7; 3000]);
     }
 
     #[test]
-    fn a_torn_write_leaves_whole_sectors_of_old_and_new() {
+    fn torn_write_keeps_whole_sectors() {
         let file = file(&[0; 64 * SECTOR]);
-        let mut unsynced = Unsynced::begin(&file).unwrap();
+        let mut unsynced = Unsynced::new(&file).unwrap();
         write(&file, &mut unsynced, 0, &[1; 64 * SECTOR]);
         unsynced.undo(&file).unwrap();
-        unsynced.tear(&file, &mut Dice::new(3), 50).unwrap();
+        unsynced.tear(&file, &mut Rng::new(3), 50).unwrap();
         let sectors: Vec<Vec<u8>> = content(&file).chunks(SECTOR).map(<[u8]>::to_vec).collect();
         assert!(sectors.iter().all(|s| *s == [0; SECTOR] || *s == [1; SECTOR]));
         let new = sectors.iter().filter(|s| s[0] == 1).count();

@@ -1,8 +1,9 @@
-//! A disk with a will of its own: it forgets what was not synced, tears writes between sectors, loses power in the middle
-//! of any operation, fails a sync, is full, lets bits rot, and writes to the wrong place.
+//! A simulated disk with fault injection.
 //!
-//! It stands in for the operating system behind [`world::Disk`], and for the database behind the engine's index, whose
-//! batches are whole or not there. All chance comes from its dice. What the bytes mean is not known here.
+//! The disk can lose unsynced data, tear writes at sector boundaries, lose power during any
+//! operation, fail a sync, run out of space, flip bits and misdirect writes. It implements
+//! [`world::Disk`], and also replaces the database behind the storage engine's index, whose batches
+//! are atomic. All randomness comes from the disk's own RNG.
 
 mod content;
 
@@ -22,32 +23,32 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use world::{Disk, File, OpenMode, disk::Space};
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 use content::{Content, SECTOR};
 
-/// Ordered rows.
+/// The rows of the index, sorted by key.
 type Table = BTreeMap<Vec<u8>, Bytes>;
 
-/// What is to go wrong with an operation to come.
+/// A fault that affects a future operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Mishap {
-    /// The next sync fails, and what it was to save is kept or lost, sector by sector.
+pub enum DiskFault {
+    /// The next sync fails. Each unsynced sector is then kept or lost at random.
     FailedSync,
-    /// The next write of a page or more lands on other pages of the same file.
+    /// The next write of at least one page goes to other pages of the same file.
     Misdirected,
 }
 
-/// What a loss of power took.
+/// The effect of a power loss on unsynced data.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Loss {
-    /// Sectors that went back to what they were at the last sync.
+    /// Sectors that reverted to their content at the last sync.
     pub lost: u64,
-    /// Sectors that were kept though nobody had synced them.
+    /// Unsynced sectors that survived.
     pub kept: u64,
 }
 
 impl Loss {
-    /// Whether some of what was not synced was kept and some was lost.
+    /// Returns whether some unsynced sectors survived and others were lost.
     #[must_use]
     pub fn is_torn(self) -> bool {
         self.lost > 0 && self.kept > 0
@@ -55,64 +56,69 @@ impl Loss {
 }
 
 struct State {
-    dice: Dice,
-    /// What was opened before the last loss of power is dead.
+    rng: Rng,
+    /// Incremented by each crash or power loss. Handles from an earlier epoch fail.
     epoch: u64,
     files: Vec<Content>,
+    /// Maps each path to an index into `files`.
     names: BTreeMap<PathBuf, usize>,
-    stable: BTreeMap<PathBuf, usize>,
+    /// The part of `names` that a directory sync has made durable.
+    durable_names: BTreeMap<PathBuf, usize>,
     dirs: BTreeSet<PathBuf>,
     locked: BTreeSet<usize>,
     rows: Table,
-    /// Writes and syncs so far.
+    /// Number of writes and syncs so far.
     operations: u64,
-    /// Power goes in the middle of this one.
+    /// The number of the operation during which the power fails.
     cut: Option<u64>,
     dead: bool,
     capacity: u64,
-    mishaps: BTreeSet<Mishap>,
-    struck: Vec<Mishap>,
-    /// Only writes to files below this are misdirected.
-    astray: PathBuf,
+    /// Faults that will affect the next matching operation.
+    armed: BTreeSet<DiskFault>,
+    /// Faults that took effect and have not been reported yet.
+    triggered: Vec<DiskFault>,
+    /// Only writes to files below this directory are misdirected.
+    misdirect_dir: PathBuf,
 }
 
-/// A disk. Clones are the same one.
+/// A simulated disk. Clones share the same state.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
-fn power_is_gone() -> io::Error {
-    io::Error::other("the power went")
+fn power_lost() -> io::Error {
+    io::Error::other("the disk lost power")
 }
 
 impl State {
-    fn alive(&self, epoch: u64) -> io::Result<()> {
-        if self.dead || self.epoch != epoch { Err(power_is_gone()) } else { Ok(()) }
+    fn check_epoch(&self, epoch: u64) -> io::Result<()> {
+        if self.dead || self.epoch != epoch { Err(power_lost()) } else { Ok(()) }
     }
 
-    /// Counts an operation that changes something; whether power goes in the middle of it.
-    fn operate(&mut self, epoch: u64) -> io::Result<bool> {
-        self.alive(epoch)?;
+    /// Counts a mutating operation. Returns whether the power fails during it.
+    fn count_operation(&mut self, epoch: u64) -> io::Result<bool> {
+        self.check_epoch(epoch)?;
         self.operations += 1;
         self.dead = self.cut.is_some_and(|cut| cut <= self.operations);
         Ok(self.dead)
     }
 
-    /// Whether this mishap is due; it is then over.
-    fn befalls(&mut self, mishap: Mishap) -> bool {
-        let due = self.mishaps.remove(&mishap);
+    /// Consumes `fault` if it is armed, and returns whether it was.
+    fn trigger(&mut self, fault: DiskFault) -> bool {
+        let due = self.armed.remove(&fault);
         if due {
-            self.struck.push(mishap);
+            self.triggered.push(fault);
         }
         due
     }
 
-    /// Whether this write to a file is the one that is misdirected.
-    fn strays(&mut self, file: usize) -> bool {
-        let may =
-            |(name, named): (&PathBuf, &usize)| *named == file && name.starts_with(&self.astray);
-        self.mishaps.contains(&Mishap::Misdirected)
-            && self.names.iter().any(may)
-            && self.befalls(Mishap::Misdirected)
+    /// Returns whether the current write to `file` is misdirected.
+    fn is_misdirected(&mut self, file: usize) -> bool {
+        let eligible = |(name, named): (&PathBuf, &usize)| {
+            *named == file && name.starts_with(&self.misdirect_dir)
+        };
+        self.armed.contains(&DiskFault::Misdirected)
+            && self.names.iter().any(eligible)
+            && self.trigger(DiskFault::Misdirected)
     }
 
     fn used(&self) -> u64 {
@@ -121,15 +127,15 @@ impl State {
 }
 
 impl SimDisk {
-    /// An empty disk of `capacity` bytes.
+    /// Creates an empty disk of `capacity` bytes.
     #[must_use]
-    pub fn new(dice: Dice, capacity: u64) -> Self {
+    pub fn new(rng: Rng, capacity: u64) -> Self {
         let state = State {
-            dice,
+            rng,
             epoch: 0,
             files: Vec::new(),
             names: BTreeMap::new(),
-            stable: BTreeMap::new(),
+            durable_names: BTreeMap::new(),
             dirs: BTreeSet::new(),
             locked: BTreeSet::new(),
             rows: Table::new(),
@@ -137,98 +143,101 @@ impl SimDisk {
             cut: None,
             dead: false,
             capacity,
-            mishaps: BTreeSet::new(),
-            struck: Vec::new(),
-            astray: PathBuf::new(),
+            armed: BTreeSet::new(),
+            triggered: Vec::new(),
+            misdirect_dir: PathBuf::new(),
         };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// The database on this disk, until power goes.
+    /// Returns the index database. The handle fails after the next crash or power loss.
     #[must_use]
     pub fn index(&self) -> Arc<dyn Index> {
         let epoch = self.0.lock().epoch;
         Arc::new(SimIndex { disk: self.clone(), epoch })
     }
 
-    /// Writes and syncs so far.
+    /// Returns the number of writes and syncs so far.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.0.lock().operations
     }
 
-    /// Power goes in the middle of the operation after `more` others.
+    /// Lets `more` operations complete and cuts the power during the following one.
     pub fn cut_after(&self, more: u64) {
         let mut state = self.0.lock();
         state.cut = Some(state.operations + more + 1);
     }
 
-    /// Whether power is gone: nothing works any more.
+    /// Returns whether the power is off, so that every operation fails.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.0.lock().dead
     }
 
-    /// Whoever used the disk is gone, and with it what it had open. What it wrote is there.
-    pub fn let_go(&self) {
+    /// Simulates a process crash: invalidates open files and disarms all faults, but keeps all
+    /// written data.
+    pub fn crash(&self) {
         let mut state = self.0.lock();
         state.epoch += 1;
         state.locked.clear();
-        state.mishaps.clear();
+        state.armed.clear();
         (state.cut, state.dead) = (None, false);
     }
 
-    /// Nothing goes wrong any more, but for what has gone wrong.
+    /// Cancels the faults that have not taken effect yet.
     pub fn disarm(&self) {
         let mut state = self.0.lock();
-        state.mishaps.clear();
+        state.armed.clear();
         state.cut = None;
     }
 
-    /// Power goes, if it is not gone already, and comes back. Of what was not synced, `percent` of the sectors are kept.
+    /// Cuts and restores the power. Each unsynced sector survives with a probability of `percent`
+    /// in 100.
     pub fn lose_power(&self, percent: u64) -> Loss {
-        self.let_go();
+        self.crash();
         let mut guard = self.0.lock();
         let state = &mut *guard;
-        state.names = state.stable.clone();
+        state.names = state.durable_names.clone();
         let mut loss = Loss::default();
         for file in &mut state.files {
-            file.lose(&mut || state.dice.chance(percent), &mut loss);
+            file.lose(&mut || state.rng.chance(percent), &mut loss);
         }
         loss
     }
 
-    /// This goes wrong next.
-    pub fn arrange(&self, mishap: Mishap) {
-        self.0.lock().mishaps.insert(mishap);
+    /// Arms a fault for the next matching operation.
+    pub fn inject(&self, fault: DiskFault) {
+        self.0.lock().armed.insert(fault);
     }
 
-    /// The next write to a file below `dir` is misdirected.
+    /// Misdirects the next write to a file below `dir`.
     pub fn misdirect_below(&self, dir: &Path) {
-        dir.clone_into(&mut self.0.lock().astray);
-        self.arrange(Mishap::Misdirected);
+        dir.clone_into(&mut self.0.lock().misdirect_dir);
+        self.inject(DiskFault::Misdirected);
     }
 
-    /// Whether something is arranged that can end whoever uses the disk.
+    /// Returns whether an armed fault can stop the process that uses the disk.
     #[must_use]
     pub fn is_armed(&self) -> bool {
         let state = self.0.lock();
-        state.cut.is_some() || state.mishaps.contains(&Mishap::FailedSync)
+        state.cut.is_some() || state.armed.contains(&DiskFault::FailedSync)
     }
 
-    /// The mishaps that struck since this was asked last.
+    /// Returns the faults that took effect since the last call.
     #[must_use]
-    pub fn struck(&self) -> Vec<Mishap> {
-        std::mem::take(&mut self.0.lock().struck)
+    pub fn take_triggered(&self) -> Vec<DiskFault> {
+        std::mem::take(&mut self.0.lock().triggered)
     }
 
-    /// From now on the disk has so many bytes, however many are in use.
+    /// Sets the capacity in bytes, regardless of current usage.
     pub fn resize(&self, capacity: u64) {
         self.0.lock().capacity = capacity;
     }
 
-    /// Flips a bit of a stored sector, anywhere in the files below `dir`; whether there was one. Where: file and byte.
-    pub fn rot(&self, dir: &Path) -> Option<(PathBuf, u64)> {
+    /// Flips one stored bit in a file below `dir`. Returns the file and byte offset, or `None` if
+    /// no such file holds data.
+    pub fn flip_random_bit(&self, dir: &Path) -> Option<(PathBuf, u64)> {
         let mut guard = self.0.lock();
         let state = &mut *guard;
         let below = |(name, _): &(&PathBuf, &usize)| name.starts_with(dir);
@@ -239,7 +248,7 @@ impl SimDisk {
         if all == 0 {
             return None;
         }
-        let mut place = state.dice.pick(all);
+        let mut place = state.rng.pick(all);
         let mut found = None;
         for ((name, file), count) in names.into_iter().zip(counts) {
             if place < count {
@@ -249,14 +258,14 @@ impl SimDisk {
             place -= count;
         }
         let (name, file) = found?;
-        let (byte, bit) = (state.dice.pick(SECTOR), state.dice.pick(8));
+        let (byte, bit) = (state.rng.pick(SECTOR), state.rng.pick(8));
         let sector = state.files[file].flip(place, byte, bit)?;
         Some((name, sector * SECTOR as u64 + byte as u64))
     }
 
     fn with<R>(&self, epoch: u64, work: impl FnOnce(&mut State) -> io::Result<R>) -> io::Result<R> {
         let mut state = self.0.lock();
-        state.alive(epoch)?;
+        state.check_epoch(epoch)?;
         work(&mut state)
     }
 }
@@ -265,7 +274,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.0.lock();
         let epoch = state.epoch;
-        state.alive(epoch)?;
+        state.check_epoch(epoch)?;
         let file = match (state.names.get(path).copied(), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(file), _) => file,
@@ -278,7 +287,7 @@ impl Disk for SimDisk {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
         };
         drop(state);
-        Ok(Arc::new(Open { disk: self.clone(), epoch, file }))
+        Ok(Arc::new(OpenFile { disk: self.clone(), epoch, file }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -305,8 +314,8 @@ impl Disk for SimDisk {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.0.lock();
         let epoch = state.epoch;
-        if state.operate(epoch)? {
-            return Err(power_is_gone());
+        if state.count_operation(epoch)? {
+            return Err(power_lost());
         }
         let inside = |name: &PathBuf| name.parent() == Some(path);
         let now: Vec<(PathBuf, usize)> = state
@@ -315,8 +324,8 @@ impl Disk for SimDisk {
             .filter(|(name, _)| inside(name))
             .map(|(n, f)| (n.clone(), *f))
             .collect();
-        state.stable.retain(|name, _| !inside(name));
-        state.stable.extend(now);
+        state.durable_names.retain(|name, _| !inside(name));
+        state.durable_names.extend(now);
         Ok(())
     }
 
@@ -331,21 +340,21 @@ impl Disk for SimDisk {
     }
 }
 
-struct Open {
+struct OpenFile {
     disk: SimDisk,
     epoch: u64,
     file: usize,
 }
 
-impl File for Open {
+impl File for OpenFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.disk.with(self.epoch, |state| state.files[self.file].read(buffer, offset))
     }
 
-    /// Half of the time it is in memory.
+    /// Simulates a page cache with a hit rate of 50%.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.disk.with(self.epoch, |state| {
-            if state.dice.chance(50) {
+            if state.rng.chance(50) {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             state.files[self.file].read(buffer, offset)
@@ -354,27 +363,32 @@ impl File for Open {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.with(self.epoch, |state| {
-            let dies = state.operate(self.epoch)?;
+            let power_fails = state.count_operation(self.epoch)?;
             let pages = (bytes.len() / SECTOR) as u64;
             let size = state.files[self.file].size();
             let mut offset = offset;
-            if pages >= 8 && size > bytes.len() as u64 && state.strays(self.file) {
+            if pages >= 8 && size > bytes.len() as u64 && state.is_misdirected(self.file) {
                 let places = (size - bytes.len() as u64) / 4096;
-                offset = state.dice.between(0, places + 1) * 4096;
+                offset = state.rng.between(0, places + 1) * 4096;
             }
             state.files[self.file].write(bytes, offset);
-            if dies { Err(power_is_gone()) } else { Ok(()) }
+            if power_fails { Err(power_lost()) } else { Ok(()) }
         })
     }
 
     fn sync(&self) -> io::Result<()> {
         self.disk.with(self.epoch, |state| {
-            let dies = state.operate(self.epoch)?;
-            if dies || state.befalls(Mishap::FailedSync) {
-                // The disk was at it: some of what it was to save is safe, and the rest is gone from the cache too.
-                let State { files, dice, .. } = state;
-                files[self.file].lose(&mut || dice.chance(50), &mut Loss::default());
-                return Err(if dies { power_is_gone() } else { io::Error::other("a failed sync") });
+            let power_fails = state.count_operation(self.epoch)?;
+            if power_fails || state.trigger(DiskFault::FailedSync) {
+                // A failed sync saves some dirty sectors and drops the others from the cache as
+                // well.
+                let State { files, rng, .. } = state;
+                files[self.file].lose(&mut || rng.chance(50), &mut Loss::default());
+                return Err(if power_fails {
+                    power_lost()
+                } else {
+                    io::Error::other("a failed sync")
+                });
             }
             state.files[self.file].save();
             Ok(())
@@ -394,21 +408,21 @@ impl File for Open {
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         self.disk.with(self.epoch, |state| {
-            let dies = state.operate(self.epoch)?;
+            let power_fails = state.count_operation(self.epoch)?;
             let more = state.files[self.file].unallocated(offset, length);
             if more > 0 && state.used() + more > state.capacity {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             state.files[self.file].allocate(offset, length);
-            if dies { Err(power_is_gone()) } else { Ok(()) }
+            if power_fails { Err(power_lost()) } else { Ok(()) }
         })
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         self.disk.with(self.epoch, |state| {
-            let dies = state.operate(self.epoch)?;
+            let power_fails = state.count_operation(self.epoch)?;
             state.files[self.file].punch(offset, length);
-            if dies { Err(power_is_gone()) } else { Ok(()) }
+            if power_fails { Err(power_lost()) } else { Ok(()) }
         })
     }
 
@@ -427,7 +441,7 @@ impl File for Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenFile {
     fn drop(&mut self) {
         let mut state = self.disk.0.lock();
         if state.epoch == self.epoch {
@@ -436,26 +450,26 @@ impl Drop for Open {
     }
 }
 
-/// The database of the engine: batches are atomic and durable.
+/// The storage engine's index database. Batches are atomic and durable.
 struct SimIndex {
     disk: SimDisk,
     epoch: u64,
 }
 
-fn stop(error: &io::Error) -> StoreError {
+fn index_failed(error: &io::Error) -> StoreError {
     StoreError::Stopped(format!("the index failed: {error}"))
 }
 
 impl Rows for SimIndex {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let get = |state: &mut State| Ok(state.rows.get(key).cloned());
-        self.disk.with(self.epoch, get).map_err(|error| stop(&error))
+        self.disk.with(self.epoch, get).map_err(|error| index_failed(&error))
     }
 }
 
 impl Index for SimIndex {
     fn frozen(&self) -> Box<dyn Rows + '_> {
-        // Nothing is written while somebody reads: one thread does both, one after the other.
+        // The simulation has one thread, so no write can happen during a read.
         Box::new(Self { disk: self.disk.clone(), epoch: self.epoch })
     }
 
@@ -470,7 +484,7 @@ impl Index for SimIndex {
             let rows = state.rows.range(range);
             Ok(rows.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>())
         };
-        let rows = self.disk.with(self.epoch, copy).map_err(|error| stop(&error))?;
+        let rows = self.disk.with(self.epoch, copy).map_err(|error| index_failed(&error))?;
         for (key, value) in rows {
             if !each(&key, &value) {
                 break;
@@ -481,9 +495,9 @@ impl Index for SimIndex {
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         let write = |state: &mut State| {
-            let dies = state.operate(self.epoch)?;
-            let fails = dies || state.befalls(Mishap::FailedSync);
-            if !fails || state.dice.chance(50) {
+            let power_fails = state.count_operation(self.epoch)?;
+            let fails = power_fails || state.trigger(DiskFault::FailedSync);
+            if !fails || state.rng.chance(50) {
                 for (key, value) in batch.0 {
                     match value {
                         Some(value) => state.rows.insert(key, value),
@@ -493,6 +507,6 @@ impl Index for SimIndex {
             }
             if fails { Err(io::Error::other("a failed sync")) } else { Ok(()) }
         };
-        self.disk.with(self.epoch, write).map_err(|error| stop(&error))
+        self.disk.with(self.epoch, write).map_err(|error| index_failed(&error))
     }
 }

@@ -8,37 +8,37 @@ pub enum Error {
     Violated {
         /// The seed of the schedule.
         seed: u64,
-        /// The step after which it was seen.
+        /// The step after which the violation was detected.
         step: u64,
         /// The name of the invariant.
         invariant: &'static str,
-        /// What was seen.
+        /// The details of the violation.
         what: String,
     },
-    /// The group made no progress after everything was healed.
+    /// The system made no progress after all faults were healed.
     #[error("seed {seed}, step {step}: no progress after healing: {what}")]
     Stuck {
         /// The seed of the schedule.
         seed: u64,
         /// The last step.
         step: u64,
-        /// What was waited for.
+        /// The condition that was not reached.
         what: String,
     },
-    /// The schedule proved nothing: too few events or too few kinds of faults.
-    #[error("seed {seed}: a tame schedule: {events} events, {kinds} kinds of faults")]
+    /// The schedule had too few events or fault kinds to test anything.
+    #[error("seed {seed}: too little activity: {events} events, {kinds} fault kinds")]
     Tame {
         /// The seed of the schedule.
         seed: u64,
-        /// Events handled.
+        /// The number of events.
         events: u64,
-        /// Kinds of faults that struck.
+        /// The number of fault kinds that took effect.
         kinds: usize,
     },
 }
 
 impl Error {
-    /// The name of what was not kept.
+    /// Returns the name of the requirement that the schedule failed.
     #[must_use]
     pub fn invariant(&self) -> &'static str {
         match self {

@@ -1,51 +1,50 @@
-//! What is to be done when, in simulated time: earliest first, and what is due at one moment in the order in which it was
-//! put down. What it is, and who lets time pass, is not known here.
+//! A queue of events in simulated time. Events with equal times keep their insertion order.
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// Things to be done.
+/// Pending events, ordered by time and then by insertion.
 #[derive(Debug)]
-pub(crate) struct Agenda<T> {
+pub(crate) struct EventQueue<T> {
     entries: BTreeMap<(Duration, u64), T>,
-    put: u64,
+    inserted: u64,
 }
 
-impl<T> Default for Agenda<T> {
+impl<T> Default for EventQueue<T> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), put: 0 }
+        Self { entries: BTreeMap::new(), inserted: 0 }
     }
 }
 
-impl<T> Agenda<T> {
-    /// This is to be done then.
-    pub(crate) fn put(&mut self, at: Duration, what: T) {
-        self.put += 1;
-        self.entries.insert((at, self.put), what);
+impl<T> EventQueue<T> {
+    /// Schedules `event` for the time `at`.
+    pub(crate) fn push(&mut self, at: Duration, event: T) {
+        self.inserted += 1;
+        self.entries.insert((at, self.inserted), event);
     }
 
-    /// When the first thing is to be done.
-    pub(crate) fn next(&self) -> Option<Duration> {
+    /// Returns the time of the earliest event.
+    pub(crate) fn next_time(&self) -> Option<Duration> {
         self.entries.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Takes the first thing, and when it is to be done.
+    /// Removes the earliest event and returns it with its time.
     pub(crate) fn pop(&mut self) -> Option<(Duration, T)> {
-        self.entries.pop_first().map(|((at, _), what)| (at, what))
+        self.entries.pop_first().map(|((at, _), event)| (at, event))
     }
 
-    /// Takes the first thing that is to be done by `now`.
-    pub(crate) fn due(&mut self, now: Duration) -> Option<T> {
-        self.next().filter(|at| *at <= now)?;
-        self.pop().map(|(_, what)| what)
+    /// Removes the earliest event if it is due by `now`.
+    pub(crate) fn pop_due(&mut self, now: Duration) -> Option<T> {
+        self.next_time().filter(|at| *at <= now)?;
+        self.pop().map(|(_, event)| event)
     }
 
-    /// Forgets all but these.
+    /// Drops the events that `keep` rejects.
     pub(crate) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
-        self.entries.retain(|_, what| keep(what));
+        self.entries.retain(|_, event| keep(event));
     }
 
-    /// Takes everything, in order.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = T> + use<T> {
+    /// Removes all events, in order.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
         std::mem::take(&mut self.entries).into_values()
     }
 
@@ -56,21 +55,21 @@ impl<T> Agenda<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Agenda, Duration};
+    use super::{Duration, EventQueue};
 
     #[test]
-    fn what_is_due_at_one_moment_comes_in_the_order_in_which_it_was_put_down() {
+    fn equal_times_keep_insertion_order() {
         let (soon, later) = (Duration::from_millis(1), Duration::from_millis(2));
-        let mut agenda = Agenda::default();
-        agenda.put(later, 'c');
-        agenda.put(soon, 'a');
-        agenda.put(soon, 'b');
-        assert_eq!(agenda.next(), Some(soon));
+        let mut queue = EventQueue::default();
+        queue.push(later, 'c');
+        queue.push(soon, 'a');
+        queue.push(soon, 'b');
+        assert_eq!(queue.next_time(), Some(soon));
         assert_eq!(
-            (agenda.due(soon), agenda.due(soon), agenda.due(soon)),
+            (queue.pop_due(soon), queue.pop_due(soon), queue.pop_due(soon)),
             (Some('a'), Some('b'), None)
         );
-        assert_eq!(agenda.pop(), Some((later, 'c')));
-        assert!(agenda.is_empty());
+        assert_eq!(queue.pop(), Some((later, 'c')));
+        assert!(queue.is_empty());
     }
 }

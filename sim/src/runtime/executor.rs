@@ -1,9 +1,9 @@
-//! Machines without an operating system: their tasks, clocks and dice, on one thread, in an order that the seed decides.
+//! A single-threaded, deterministic executor for simulated machines.
 //!
-//! The code of a room runs here unchanged, shells and all, in a [`World`] whose time is simulated. A *machine* has a clock
-//! that drifts, can be frozen (none of its tasks is polled, while time goes on), and can be killed (all its tasks are
-//! dropped). Tasks are polled in rounds: all that were woken in one are polled in the next, oldest first. What machines say to each other, and what it is that
-//! they do, is not known here; there is no network and no disk.
+//! Production code runs unchanged in a [`World`] with simulated time. Each *machine* has its own
+//! tasks, RNG and drifting clock. A frozen machine's tasks are not polled while time advances; a
+//! killed machine's tasks are dropped. Tasks run in rounds: those woken in one round are polled in
+//! the next, oldest first. The executor provides no network and no disk.
 
 mod unsupported;
 
@@ -19,10 +19,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use world::{Clock, Task, Tasks, Time, Wall, World};
 
-use crate::runtime::rng::Dice;
-pub(crate) use unsupported::Nowhere;
+use crate::runtime::rng::Rng;
+pub(crate) use unsupported::Unsupported;
 
-/// A machine of an [`Executor`].
+/// Identifies a machine of an [`Executor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MachineId(usize);
 
@@ -32,32 +32,32 @@ impl std::fmt::Display for MachineId {
     }
 }
 
-/// How a machine's clock goes.
+/// How a machine's clock deviates from the true time.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
-    /// What it shows at the beginning.
+pub struct ClockSkew {
+    /// The clock's reading at the start of the simulation.
     pub offset: Duration,
-    /// How many millionths it runs fast; negative if slow.
+    /// Drift in parts per million; negative for a slow clock.
     pub fast: i64,
 }
 
-impl Pace {
-    /// What it shows at the true time `now`.
+impl ClockSkew {
+    /// Returns the clock's reading at the true time `now`.
     #[must_use]
-    pub fn shows(self, now: Duration) -> Time {
+    pub fn local_time(self, now: Duration) -> Time {
         let now = i128::try_from(now.as_nanos()).unwrap_or(i128::MAX);
         let offset = i128::try_from(self.offset.as_nanos()).unwrap_or(i128::MAX);
         let shown = offset + now + now * i128::from(self.fast) / 1_000_000;
         Time(u64::try_from(shown).unwrap_or_default())
     }
 
-    /// The first true time at which it shows `time` or later.
-    fn when(self, time: Time) -> Duration {
+    /// Returns the earliest true time at which the clock reads `time` or later.
+    fn true_time_of(self, time: Time) -> Duration {
         let offset = u64::try_from(self.offset.as_nanos()).unwrap_or(u64::MAX);
         let ahead = i128::from(time.0.saturating_sub(offset));
         let now = ahead * 1_000_000 / (1_000_000 + i128::from(self.fast));
         let mut now = Duration::from_nanos(u64::try_from(now).unwrap_or(u64::MAX));
-        while self.shows(now) < time {
+        while self.local_time(now) < time {
             now += Duration::from_nanos(1);
         }
         now
@@ -67,12 +67,12 @@ impl Pace {
 #[derive(Default)]
 struct Machine {
     frozen: bool,
-    /// Woken while it was frozen.
+    /// Tasks that were woken while the machine was frozen.
     stalled: Vec<u64>,
 }
 
-/// A task that is being polled has no future here.
-struct Slot {
+/// A task. `future` is `None` while the task is being polled.
+struct TaskSlot {
     machine: MachineId,
     future: Option<BoxFuture<'static, ()>>,
     woken: bool,
@@ -83,23 +83,26 @@ struct Slot {
 struct State {
     now: Duration,
     machines: Vec<Machine>,
-    tasks: BTreeMap<u64, Slot>,
+    tasks: BTreeMap<u64, TaskSlot>,
+    /// The tasks of the current round.
     ready: VecDeque<u64>,
-    /// To be polled when all that are ready were. Sorted then: who wakes several does so in no certain order
-    /// (tokio's watch channels ask a dice of their own).
+    /// The tasks of the next round. They are sorted before the round starts, because the order of
+    /// wake-ups is not deterministic: tokio's watch channels use their own RNG.
     woken: Vec<u64>,
     timers: BTreeMap<(Duration, u64), Waker>,
-    next: u64,
+    /// The last id given to a task or timer.
+    last_id: u64,
     running: Option<MachineId>,
-    /// In how many of a hundred cases a fault point of the code lets time pass, and how often each did.
-    holds_up: u64,
-    held_up: BTreeMap<&'static str, u64>,
+    /// Probability, in percent, that a fault point delays its task.
+    delay_percent: u64,
+    /// Number of delays injected at each fault point.
+    delays: BTreeMap<&'static str, u64>,
 }
 
 impl State {
-    fn fresh(&mut self) -> u64 {
-        self.next += 1;
-        self.next
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     fn wake(&mut self, task: u64) {
@@ -121,62 +124,63 @@ struct Shared(Mutex<State>);
 /// Runs the tasks of all machines.
 pub struct Executor {
     shared: Arc<Shared>,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Executor {
-    /// With no machine; `dice` seeds the dice of each.
+    /// Creates an executor without machines. `rng` seeds the RNG of each machine.
     #[must_use]
-    pub fn new(dice: Dice) -> Self {
-        Self { shared: Arc::new(Shared(Mutex::default())), dice }
+    pub fn new(rng: Rng) -> Self {
+        Self { shared: Arc::new(Shared(Mutex::default())), rng }
     }
 
-    /// One more machine, and its world.
-    pub fn machine(&mut self, pace: Pace) -> (MachineId, World) {
+    /// Adds a machine and returns its id and its `World`.
+    pub fn machine(&mut self, skew: ClockSkew) -> (MachineId, World) {
         let mut state = self.shared.0.lock();
         let id = MachineId(state.machines.len());
         state.machines.push(Machine::default());
         drop(state);
-        let dice = self.dice.fork();
+        let rng = self.rng.fork();
         let world = World {
-            clock: Arc::new(SimClock { pace, shared: Arc::clone(&self.shared) }),
-            net: Arc::new(Nowhere),
-            disk: Arc::new(Nowhere),
+            clock: Arc::new(SimClock { skew, shared: Arc::clone(&self.shared) }),
+            net: Arc::new(Unsupported),
+            disk: Arc::new(Unsupported),
             tasks: Arc::new(SimTasks { machine: id, shared: Arc::downgrade(&self.shared) }),
-            dice: Arc::new(SimDice {
-                // Of its own: whoever is never held up has the same chances as ever.
-                whims: Mutex::new(Dice::new(!dice.clone().roll())),
-                dice: Mutex::new(dice),
+            dice: Arc::new(SimRng {
+                // A separate stream, so that enabling delays does not change the machine's random
+                // numbers.
+                delay_rng: Mutex::new(Rng::new(!rng.clone().next_u64())),
+                rng: Mutex::new(rng),
                 shared: Arc::clone(&self.shared),
             }),
         };
         (id, world)
     }
 
-    /// From now on fault points let time pass in so many of a hundred cases.
-    pub fn hold_up(&self, percent: u64) {
-        self.shared.0.lock().holds_up = percent;
+    /// Makes each fault point delay its task with a probability of `percent` in 100.
+    pub fn set_delay_percent(&self, percent: u64) {
+        self.shared.0.lock().delay_percent = percent;
     }
 
-    /// Which fault points let time pass, and how often.
+    /// Returns the number of delays injected at each fault point.
     #[must_use]
-    pub fn held_up(&self) -> BTreeMap<&'static str, u64> {
-        self.shared.0.lock().held_up.clone()
+    pub fn injected_delays(&self) -> BTreeMap<&'static str, u64> {
+        self.shared.0.lock().delays.clone()
     }
 
-    /// The true time.
+    /// Returns the true time.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.shared.0.lock().now
     }
 
-    /// When the next timer is due.
+    /// Returns the time of the earliest timer.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
         self.shared.0.lock().timers.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Lets time go on to `now`, and wakes whoever waited for it.
+    /// Advances the time to `now` and fires the timers that are due.
     pub fn advance(&self, now: Duration) {
         let due = || {
             let mut state = self.shared.0.lock();
@@ -187,15 +191,16 @@ impl Executor {
         std::iter::from_fn(due).for_each(Waker::wake);
     }
 
-    /// Lets time go on to the next timer, or to `due` if that is earlier, but not beyond `until`. Whether there was either.
-    pub fn go_on(&self, due: Option<Duration>, until: Duration) -> bool {
+    /// Advances the time to the next timer or to `due`, whichever is earlier, but not past `until`.
+    /// Returns false if neither comes by `until`.
+    pub fn advance_to_next(&self, due: Option<Duration>, until: Duration) -> bool {
         let next = due.into_iter().chain(self.next_timer()).min().filter(|next| *next <= until);
         self.advance(next.unwrap_or(until));
         next.is_some()
     }
 
-    /// Polls the first task that is ready; whether there was one.
-    pub fn turn(&self) -> bool {
+    /// Polls one ready task. Returns false if no task was ready.
+    pub fn poll_one(&self) -> bool {
         let (task, mut future, waker) = {
             let mut guard = self.shared.0.lock();
             let state = &mut *guard;
@@ -223,17 +228,17 @@ impl Executor {
             return true;
         }
         drop(state);
-        // It may look at this state when it is dropped.
+        // Dropping a future can lock the executor's state.
         drop(future);
         true
     }
 
-    /// From now on no task of `machine` is polled.
+    /// Stops polling the tasks of `machine`.
     pub fn freeze(&self, machine: MachineId) {
         self.shared.0.lock().machines[machine.0].frozen = true;
     }
 
-    /// The machine goes on, and learns what time it is.
+    /// Resumes a frozen machine. Its clock has kept running.
     pub fn thaw(&self, machine: MachineId) {
         let mut state = self.shared.0.lock();
         state.machines[machine.0].frozen = false;
@@ -241,7 +246,7 @@ impl Executor {
         state.woken.extend(stalled);
     }
 
-    /// Drops all tasks of `machine`, and those that they begin while they are dropped.
+    /// Drops all tasks of `machine`, including tasks that their destructors spawn.
     pub fn kill(&self, machine: MachineId) {
         loop {
             let mut gone = Vec::new();
@@ -259,7 +264,7 @@ impl Executor {
         }
     }
 
-    /// What tells, at any time, which machine's task is being polled, or was last.
+    /// Returns a function that reports the machine whose task is being polled, or was polled last.
     pub fn running(&self) -> impl Fn() -> Option<MachineId> + Send + Sync + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || shared.upgrade()?.0.lock().running
@@ -268,7 +273,7 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        // Tasks own what owns them.
+        // Tasks and timers hold references to the shared state; break the cycle.
         let tasks = std::mem::take(&mut self.shared.0.lock().tasks);
         drop(tasks);
         let timers = std::mem::take(&mut self.shared.0.lock().timers);
@@ -276,12 +281,12 @@ impl Drop for Executor {
     }
 }
 
-struct Wakes {
+struct TaskWaker {
     task: u64,
     shared: Weak<Shared>,
 }
 
-impl Wake for Wakes {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         if let Some(shared) = self.shared.upgrade() {
             shared.0.lock().wake(self.task);
@@ -298,9 +303,9 @@ impl Tasks for SimTasks {
     fn spawn(&self, _: &'static str, future: BoxFuture<'static, ()>) -> Task {
         let Some(shared) = self.shared.upgrade() else { return Task::new(Box::new(|| {})) };
         let mut state = shared.0.lock();
-        let task = state.fresh();
-        let waker = Waker::from(Arc::new(Wakes { task, shared: self.shared.clone() }));
-        let slot = Slot { machine: self.machine, future: Some(future), woken: false, waker };
+        let task = state.next_id();
+        let waker = Waker::from(Arc::new(TaskWaker { task, shared: self.shared.clone() }));
+        let slot = TaskSlot { machine: self.machine, future: Some(future), woken: false, waker };
         state.tasks.insert(task, slot);
         state.wake(task);
         drop(state);
@@ -321,13 +326,13 @@ impl Tasks for SimTasks {
 }
 
 struct SimClock {
-    pace: Pace,
+    skew: ClockSkew,
     shared: Arc<Shared>,
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Time {
-        self.pace.shows(self.shared.0.lock().now)
+        self.skew.local_time(self.shared.0.lock().now)
     }
 
     fn wall(&self) -> Wall {
@@ -335,12 +340,12 @@ impl Clock for SimClock {
     }
 
     fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        let at = (deadline < Time::NEVER).then(|| self.pace.when(deadline));
+        let at = (deadline < Time::NEVER).then(|| self.skew.true_time_of(deadline));
         Box::pin(Sleep { at, timer: None, shared: Arc::clone(&self.shared) })
     }
 }
 
-/// Ready at a true time; never without one.
+/// A future that completes at the true time `at`, or never if `at` is `None`.
 struct Sleep {
     at: Option<Duration>,
     timer: Option<(Duration, u64)>,
@@ -354,11 +359,11 @@ impl Future for Sleep {
         let Self { at: Some(at), timer, shared } = &mut *self else { return Poll::Pending };
         let mut state = shared.0.lock();
         if state.now >= *at {
-            // Whoever let time go on has taken it away.
+            // `advance` has already removed the timer.
             *timer = None;
             return Poll::Ready(());
         }
-        let timer = *timer.get_or_insert_with(|| (*at, state.fresh()));
+        let timer = *timer.get_or_insert_with(|| (*at, state.next_id()));
         let waker = state.timers.entry(timer).or_insert_with(|| context.waker().clone());
         if !waker.will_wake(context.waker()) {
             let before = std::mem::replace(waker, context.waker().clone());
@@ -376,27 +381,27 @@ impl Drop for Sleep {
     }
 }
 
-struct SimDice {
-    dice: Mutex<Dice>,
-    whims: Mutex<Dice>,
+struct SimRng {
+    rng: Mutex<Rng>,
+    delay_rng: Mutex<Rng>,
     shared: Arc<Shared>,
 }
 
-impl world::Dice for SimDice {
+impl world::Dice for SimRng {
     fn fill(&self, bytes: &mut [u8]) {
-        self.dice.lock().fill(bytes);
+        self.rng.lock().fill(bytes);
     }
 
     fn hold_up(&self, point: &'static str) -> Option<Duration> {
         let mut state = self.shared.0.lock();
-        let mut whims = self.whims.lock();
-        if state.holds_up == 0 || !whims.chance(state.holds_up) {
+        let mut delay_rng = self.delay_rng.lock();
+        if state.delay_percent == 0 || !delay_rng.chance(state.delay_percent) {
             return None;
         }
-        *state.held_up.entry(point).or_default() += 1;
-        // Mostly for as long as a message takes, now and then for as long as a lease.
-        let most = if whims.chance(10) { 1500 } else { 20 };
-        Some(whims.millis(0, most))
+        *state.delays.entry(point).or_default() += 1;
+        // Most delays are as long as a message's latency; some are as long as a lease.
+        let max_millis = if delay_rng.chance(10) { 1500 } else { 20 };
+        Some(delay_rng.millis(0, max_millis))
     }
 }
 
@@ -404,12 +409,12 @@ impl world::Dice for SimDice {
 mod tests {
     use super::*;
 
-    const STILL: Pace = Pace { offset: Duration::from_secs(9), fast: 0 };
+    const NO_DRIFT: ClockSkew = ClockSkew { offset: Duration::from_secs(9), fast: 0 };
 
-    /// Runs until nothing is left to do or `until` has come.
+    /// Runs until the time `until`.
     fn run(executor: &Executor, until: Duration) {
         loop {
-            while executor.turn() {}
+            while executor.poll_one() {}
             match executor.next_timer().filter(|at| *at <= until) {
                 Some(at) => executor.advance(at),
                 None => return executor.advance(until),
@@ -417,58 +422,58 @@ mod tests {
         }
     }
 
-    fn told(
+    fn spawn_ticker(
         executor: &mut Executor,
-        pace: Pace,
+        skew: ClockSkew,
         pause: Duration,
     ) -> (MachineId, Arc<Mutex<Vec<Duration>>>) {
-        let (machine, world) = executor.machine(pace);
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let (own, clock) = (Arc::clone(&told), Arc::clone(&world.clock));
-        let begun = clock.now();
-        world.spawn("tell", async move {
+        let (machine, world) = executor.machine(skew);
+        let ticks = Arc::new(Mutex::new(Vec::new()));
+        let (own, clock) = (Arc::clone(&ticks), Arc::clone(&world.clock));
+        let start = clock.now();
+        world.spawn("ticker", async move {
             loop {
                 clock.sleep(pause).await;
-                own.lock().push(clock.now().since(begun));
+                own.lock().push(clock.now().since(start));
             }
         });
-        (machine, told)
+        (machine, ticks)
     }
 
     #[test]
-    fn clocks_run_at_their_own_pace() {
-        let mut executor = Executor::new(Dice::new(1));
+    fn clocks_drift_independently() {
+        let mut executor = Executor::new(Rng::new(1));
         let pause = Duration::from_millis(10);
-        let (_, right) = told(&mut executor, STILL, pause);
-        let (_, fast) = told(&mut executor, Pace { fast: 20_000, ..STILL }, pause);
+        let (_, exact) = spawn_ticker(&mut executor, NO_DRIFT, pause);
+        let (_, fast) = spawn_ticker(&mut executor, ClockSkew { fast: 20_000, ..NO_DRIFT }, pause);
         run(&executor, Duration::from_secs(10));
-        assert_eq!(right.lock().len(), 1000);
-        // Each sleep ends at the first nanosecond of the true time at which it is over.
+        assert_eq!(exact.lock().len(), 1000);
+        // Each sleep rounds up to a nanosecond of true time, which can cost a few ticks.
         assert!((1015..=1020).contains(&fast.lock().len()), "{}", fast.lock().len());
-        assert!(right.lock()[0] >= pause && right.lock()[0] < pause * 2, "{:?}", right.lock()[0]);
+        assert!(exact.lock()[0] >= pause && exact.lock()[0] < pause * 2, "{:?}", exact.lock()[0]);
     }
 
     #[test]
-    fn a_frozen_machine_does_nothing_and_then_learns_that_time_went_on() {
-        let mut executor = Executor::new(Dice::new(1));
-        let (machine, told) = told(&mut executor, STILL, Duration::from_millis(10));
+    fn frozen_machine_resumes_at_current_time() {
+        let mut executor = Executor::new(Rng::new(1));
+        let (machine, ticks) = spawn_ticker(&mut executor, NO_DRIFT, Duration::from_millis(10));
         run(&executor, Duration::from_millis(1));
         executor.freeze(machine);
         run(&executor, Duration::from_secs(1));
-        assert!(told.lock().is_empty());
+        assert!(ticks.lock().is_empty());
         executor.thaw(machine);
         run(&executor, Duration::from_millis(1005));
-        assert_eq!(*told.lock(), [Duration::from_secs(1)]);
+        assert_eq!(*ticks.lock(), [Duration::from_secs(1)]);
     }
 
     #[test]
-    fn the_tasks_of_a_killed_machine_are_gone() {
-        let mut executor = Executor::new(Dice::new(1));
-        let (machine, told) = told(&mut executor, STILL, Duration::from_millis(10));
+    fn kill_drops_all_tasks() {
+        let mut executor = Executor::new(Rng::new(1));
+        let (machine, ticks) = spawn_ticker(&mut executor, NO_DRIFT, Duration::from_millis(10));
         run(&executor, Duration::from_millis(25));
         executor.kill(machine);
         run(&executor, Duration::from_secs(1));
-        assert_eq!(told.lock().len(), 2);
-        assert_eq!(Arc::strong_count(&told), 1, "what they owned is dropped");
+        assert_eq!(ticks.lock().len(), 2);
+        assert_eq!(Arc::strong_count(&ticks), 1, "the tasks' captures are dropped");
     }
 }

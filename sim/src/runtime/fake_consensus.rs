@@ -1,8 +1,9 @@
-//! A simple stand-in for consensus, below servers that need one: every command reaches the replicas of all coordinators at
-//! once and in one order. What servers see of its troubles is there: leaders change, a deposed one goes on believing for a
-//! while, a proposal may be lost or its outcome unknown, nobody answers for a frozen or dead coordinator.
+//! A lightweight substitute for Raft below servers that need consensus.
 //!
-//! Consensus as it is, under faults of its own, is judged elsewhere ([`crate::targets::raft`]); what is replicated is not known here.
+//! Every command is applied to all replicas at once, in one order. Servers still see the effects of
+//! a real group: leaders change, a deposed leader keeps acting for a while, a proposal can be lost
+//! or have an unknown outcome, and a paused or dead coordinator does not reply.
+//! [`crate::targets::raft`] tests the real algorithm.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,218 +12,229 @@ use parking_lot::Mutex;
 use raft::Index;
 use world::{Time, World};
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// How long a deposed leader believes, at the most, in milliseconds.
-const BELIEF: u64 = 1_500;
-/// How long a majority takes to agree, at the most, in milliseconds.
-const ROUND: u64 = 12;
-/// How long nobody leads after a leader died or froze.
-const ELECTION: Duration = Duration::from_millis(250);
+/// Longest time for which a deposed leader still considers itself leader, in milliseconds.
+const MAX_STALE_LEADER_MILLIS: u64 = 1_500;
+/// Longest round trip to a majority, in milliseconds.
+const MAX_ROUND_MILLIS: u64 = 12;
+/// Time without a leader after the leader dies or pauses.
+const ELECTION_DELAY: Duration = Duration::from_millis(250);
 
-/// What a coordinator has of the machine, as its server sees it.
+/// One coordinator's copy of the state machine.
 pub(crate) trait Replica: Send + 'static {
     /// Applies a command.
-    fn run(&mut self, index: Index, body: &[u8]) -> Bytes;
-    /// Begins anew with what a process finds on its disk.
+    fn apply(&mut self, index: Index, body: &[u8]) -> Bytes;
+    /// Rebuilds the state from its serialized form, as a restart does.
     fn reload(&mut self);
-    /// The term, if it leads and is ready.
+    /// The current term if this replica is a ready leader.
     fn leading(&mut self) -> &mut Option<u64>;
-    /// Tells those who wait that something was applied, or that the role is another.
-    fn stir(&self);
+    /// Wakes the tasks that wait for an applied command or a role change.
+    fn notify(&self);
 }
 
-/// What a coordinator is to the group.
+/// The state of one coordinator process.
 #[derive(Clone, Copy, Default)]
-struct Seat {
+struct Process {
     up: bool,
     frozen: bool,
-    /// It was deposed and does not know it before this.
-    until: Option<Time>,
+    /// Set on a deposed leader: the time at which it learns of its successor.
+    stale_until: Option<Time>,
 }
 
-/// A group of coordinators that agree.
+/// A group of coordinators with identical replicas.
 pub(crate) struct Consensus<R> {
     replicas: Vec<Arc<Mutex<R>>>,
-    seats: Vec<Seat>,
+    processes: Vec<Process>,
     leader: usize,
     term: u64,
     index: Index,
-    dice: Dice,
-    trouble: bool,
-    /// Since when its leader is dead or frozen.
-    silent: Option<Time>,
+    rng: Rng,
+    /// Whether a committed proposal may still report an unknown outcome.
+    faults_enabled: bool,
+    /// Since when the leader has been dead or paused.
+    leader_silent_since: Option<Time>,
 }
 
 impl<R: Replica> Consensus<R> {
-    pub(crate) fn new(replicas: Vec<Arc<Mutex<R>>>, dice: Dice) -> Arc<Mutex<Self>> {
+    pub(crate) fn new(replicas: Vec<Arc<Mutex<R>>>, rng: Rng) -> Arc<Mutex<Self>> {
         let mut group = Self {
-            seats: vec![Seat::default(); replicas.len()],
+            processes: vec![Process::default(); replicas.len()],
             replicas,
             leader: 0,
             term: 1,
             index: Index::ZERO,
-            dice,
-            trouble: true,
-            silent: None,
+            rng,
+            faults_enabled: true,
+            leader_silent_since: None,
         };
-        group.leader = group.dice.pick(group.seats.len());
+        group.leader = group.rng.pick(group.processes.len());
         Arc::new(Mutex::new(group))
     }
 
-    /// What the server at a place needs of it.
-    pub(crate) fn member(group: &Arc<Mutex<Self>>, world: &World, place: usize) -> Member<R> {
-        let replica = Arc::clone(&group.lock().replicas[place]);
-        Member { group: Arc::clone(group), world: world.clone(), place, replica }
+    /// Returns the handle through which the server at `member_index` uses the group.
+    pub(crate) fn member(
+        group: &Arc<Mutex<Self>>,
+        world: &World,
+        member_index: usize,
+    ) -> Member<R> {
+        let replica = Arc::clone(&group.lock().replicas[member_index]);
+        Member { group: Arc::clone(group), world: world.clone(), member_index, replica }
     }
 
-    /// What has been agreed on: all replicas have it.
+    /// Returns the committed state, which is the same on every replica.
     pub(crate) fn replica(&self) -> &Mutex<R> {
         &self.replicas[0]
     }
 
-    /// The place of whoever leads, knowingly or not.
+    /// Returns the index of the actual leader, which may not know its role yet.
     pub(crate) fn leader(&self) -> usize {
         self.leader
     }
 
-    /// The process of a coordinator ends, or begins with what the others have.
-    pub(crate) fn restart(&mut self, place: usize, up: bool) {
-        self.seats[place] = Seat { up, ..Seat::default() };
-        let mut replica = self.replicas[place].lock();
+    /// Records that a coordinator stopped or, if `up`, started with the committed state.
+    pub(crate) fn restart(&mut self, member_index: usize, up: bool) {
+        self.processes[member_index] = Process { up, ..Process::default() };
+        let mut replica = self.replicas[member_index].lock();
         *replica.leading() = None;
         if up {
             replica.reload();
         }
     }
 
-    pub(crate) fn freeze(&mut self, place: usize, frozen: bool) {
-        self.seats[place].frozen = frozen;
+    pub(crate) fn freeze(&mut self, member_index: usize, frozen: bool) {
+        self.processes[member_index].frozen = frozen;
     }
 
-    /// Another coordinator comes to lead, if it can; the one before does not know it at once.
-    pub(crate) fn elect(&mut self, place: usize, now: Time) -> bool {
-        if place == self.leader || !self.seats[place].up || self.seats[place].frozen {
+    /// Makes `member_index` the leader if it is running. The old leader finds out after a delay.
+    pub(crate) fn elect(&mut self, member_index: usize, now: Time) -> bool {
+        if member_index == self.leader
+            || !self.processes[member_index].up
+            || self.processes[member_index].frozen
+        {
             return false;
         }
-        let belief = self.dice.millis(0, BELIEF);
-        self.seats[self.leader].until = Some(now + belief);
-        self.leader = place;
+        let delay = self.rng.millis(0, MAX_STALE_LEADER_MILLIS);
+        self.processes[self.leader].stale_until = Some(now + delay);
+        self.leader = member_index;
         self.term += 1;
-        self.seats[place].until = None;
+        self.processes[member_index].stale_until = None;
         true
     }
 
     pub(crate) fn heal(&mut self) {
-        self.trouble = false;
+        self.faults_enabled = false;
     }
 
-    /// Leaders that died or froze are replaced; whoever was deposed learns it at last. Whether anybody's role is another.
-    pub(crate) fn follow(&mut self, now: Time) -> bool {
-        let seat = self.seats[self.leader];
-        if seat.up && !seat.frozen {
-            self.silent = None;
+    /// Replaces a dead or paused leader and updates every replica's role. Returns whether any role
+    /// changed.
+    pub(crate) fn update_roles(&mut self, now: Time) -> bool {
+        let process = self.processes[self.leader];
+        if process.up && !process.frozen {
+            self.leader_silent_since = None;
         } else {
-            let since = *self.silent.get_or_insert(now);
-            let able = self.seats.iter().position(|seat| seat.up && !seat.frozen);
-            if now.since(since) >= ELECTION
-                && let Some(able) = able
+            let since = *self.leader_silent_since.get_or_insert(now);
+            let candidate = self.processes.iter().position(|process| process.up && !process.frozen);
+            if now.since(since) >= ELECTION_DELAY
+                && let Some(candidate) = candidate
             {
-                self.silent = None;
-                self.elect(able, now);
+                self.leader_silent_since = None;
+                self.elect(candidate, now);
             }
         }
-        let mut any = false;
-        for (place, seat) in self.seats.iter_mut().enumerate() {
-            if seat.until.is_some_and(|until| until <= now) {
-                seat.until = None;
+        let mut changed = false;
+        for (member_index, process) in self.processes.iter_mut().enumerate() {
+            if process.stale_until.is_some_and(|stale_until| stale_until <= now) {
+                process.stale_until = None;
             }
-            let mut replica = self.replicas[place].lock();
-            let leading = match seat {
-                Seat { up: false, .. } => None,
-                Seat { until: Some(_), .. } => *replica.leading(),
-                Seat { .. } => (place == self.leader).then_some(self.term),
+            let mut replica = self.replicas[member_index].lock();
+            let leading = match process {
+                Process { up: false, .. } => None,
+                Process { stale_until: Some(_), .. } => *replica.leading(),
+                Process { .. } => (member_index == self.leader).then_some(self.term),
             };
             if *replica.leading() != leading {
                 *replica.leading() = leading;
-                replica.stir();
-                any = true;
+                replica.notify();
+                changed = true;
             }
         }
-        any
+        changed
     }
 
-    fn leads(&self, place: usize, term: u64) -> bool {
-        self.leader == place && self.term == term
+    fn leads(&self, member_index: usize, term: u64) -> bool {
+        self.leader == member_index && self.term == term
     }
 
-    /// Every replica applies it.
+    /// Applies a command to every replica.
     fn apply(&mut self, body: &[u8]) -> Bytes {
         self.index.0 += 1;
         let mut reply = Bytes::new();
         for replica in &self.replicas {
             let mut replica = replica.lock();
-            reply = replica.run(self.index, body);
-            replica.stir();
+            reply = replica.apply(self.index, body);
+            replica.notify();
         }
         reply
     }
 }
 
-/// Why there is no answer.
+/// Why a request has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Missed {
-    /// Whoever is at this place leads.
-    Elsewhere(usize),
-    /// It may have happened or not.
+pub(crate) enum RequestError {
+    /// The coordinator with this index is the leader.
+    NotLeader(usize),
+    /// The request may or may not have taken effect.
     Unknown,
 }
 
-/// The group, as the server at one place has it.
+/// One server's handle to the group.
 pub(crate) struct Member<R> {
     group: Arc<Mutex<Consensus<R>>>,
     world: World,
-    place: usize,
-    /// This coordinator's.
+    member_index: usize,
+    /// This coordinator's replica.
     pub(crate) replica: Arc<Mutex<R>>,
 }
 
 impl<R: Replica> Member<R> {
-    /// Asks a majority. Returns the term in which this place believed to lead before it, and whether it did.
-    async fn round(&self) -> Result<(u64, bool), Missed> {
-        let (term, way) = {
+    /// Simulates a round trip to a majority. Returns the term in which this member considered
+    /// itself leader at the start, and whether that was true.
+    async fn round(&self) -> Result<(u64, bool), RequestError> {
+        let (term, latency) = {
             let mut group = self.group.lock();
-            let way = group.dice.millis(1, ROUND);
-            (*self.replica.lock().leading(), way)
+            let latency = group.rng.millis(1, MAX_ROUND_MILLIS);
+            (*self.replica.lock().leading(), latency)
         };
-        let term = term.ok_or_else(|| self.elsewhere())?;
-        let led = self.group.lock().leads(self.place, term);
-        self.world.clock.sleep(way).await;
-        Ok((term, led))
+        let term = term.ok_or_else(|| self.not_leader())?;
+        let was_leader = self.group.lock().leads(self.member_index, term);
+        self.world.clock.sleep(latency).await;
+        Ok((term, was_leader))
     }
 
-    fn elsewhere(&self) -> Missed {
-        Missed::Elsewhere(self.group.lock().leader)
+    fn not_leader(&self) -> RequestError {
+        RequestError::NotLeader(self.group.lock().leader)
     }
 
-    pub(crate) async fn propose(&self, body: &[u8]) -> Result<Bytes, Missed> {
-        let (term, led) = self.round().await?;
+    pub(crate) async fn propose(&self, body: &[u8]) -> Result<Bytes, RequestError> {
+        let (term, was_leader) = self.round().await?;
         let mut group = self.group.lock();
-        let leads = group.leads(self.place, term);
-        // What a leader proposed may have reached a majority before another was elected. Afterwards nothing does: whoever
-        // voted for the new one takes no entry of the old one.
-        let (lost, late) = (!leads && group.dice.chance(70), group.trouble && group.dice.chance(3));
-        if lost || !led {
-            return Err(Missed::Unknown);
+        let leads = group.leads(self.member_index, term);
+        // A proposal of a real leader may have reached a majority before the next election. A
+        // proposal made after the election cannot: the new leader's voters reject it.
+        let (lost, reply_lost) =
+            (!leads && group.rng.chance(70), group.faults_enabled && group.rng.chance(3));
+        if lost || !was_leader {
+            return Err(RequestError::Unknown);
         }
         let reply = group.apply(body);
-        if leads && !late { Ok(reply) } else { Err(Missed::Unknown) }
+        if leads && !reply_lost { Ok(reply) } else { Err(RequestError::Unknown) }
     }
 
-    /// Knows that this place leads, and has all that was agreed on before.
-    pub(crate) async fn barrier(&self) -> Result<(), Missed> {
+    /// Confirms that this member is the leader and has applied everything committed so far.
+    pub(crate) async fn barrier(&self) -> Result<(), RequestError> {
         let (term, _) = self.round().await?;
-        let leads = self.group.lock().leads(self.place, term);
-        if leads { Ok(()) } else { Err(self.elsewhere()) }
+        let leads = self.group.lock().leads(self.member_index, term);
+        if leads { Ok(()) } else { Err(self.not_leader()) }
     }
 }

@@ -1,25 +1,25 @@
-//! The one source of chance in a schedule.
+//! The only source of randomness in a schedule.
 //!
-//! SplitMix64: small, and the same everywhere. Whoever needs a stream of its own forks one, so that a change in one
-//! part of a schedule does not move all others.
+//! The generator is SplitMix64, which gives the same stream on every platform. Each component forks
+//! its own stream, so that an extra draw in one component does not change the others.
 
 use std::time::Duration;
 
-/// Seeded chance.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct Rng(u64);
 
-impl Dice {
-    /// A stream that depends on `seed` alone.
+impl Rng {
+    /// Creates a stream that depends only on `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut dice = Self(seed);
-        dice.roll();
-        dice
+        let mut rng = Self(seed);
+        rng.next_u64();
+        rng
     }
 
-    /// 64 random bits.
-    pub fn roll(&mut self) -> u64 {
+    /// Returns 64 random bits.
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -27,34 +27,34 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// Random bytes.
+    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for piece in bytes.chunks_mut(8) {
-            piece.copy_from_slice(&self.roll().to_le_bytes()[..piece.len()]);
+            piece.copy_from_slice(&self.next_u64().to_le_bytes()[..piece.len()]);
         }
     }
 
-    /// Another stream.
+    /// Derives an independent stream.
     pub fn fork(&mut self) -> Self {
-        Self::new(self.roll())
+        Self::new(self.next_u64())
     }
 
-    /// A number in `from..to`.
+    /// Returns a number in `from..to`, or `from` if the range is empty.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
-        from + self.roll() % (to - from).max(1)
+        from + self.next_u64() % (to - from).max(1)
     }
 
-    /// A place in a list of this length, which must not be empty.
+    /// Returns an index into a list of `length` elements. The list must not be empty.
     pub fn pick(&mut self, length: usize) -> usize {
         self.between(0, length as u64) as usize
     }
 
-    /// Milliseconds in `from..to`, to the microsecond.
+    /// Returns a duration of `from..to` milliseconds, with microsecond resolution.
     pub fn millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_micros(self.between(from * 1000, to * 1000))
     }
 
-    /// True in `percent` of all cases.
+    /// Returns true with a probability of `percent` in 100.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.between(0, 100) < percent
     }

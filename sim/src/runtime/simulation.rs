@@ -1,19 +1,21 @@
-//! What all simulations have in common: how a schedule is run, what it reports, how a failure is shortened.
+//! The interface that all simulation targets implement: options, reports and failure shrinking.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use crate::Error;
 
-/// How to run a schedule. The default runs it whole.
+/// Options for one schedule. The default runs it in full.
 #[derive(Clone, Debug)]
 pub struct Options<F> {
-    /// Keep so many of the last lines of what happened.
+    /// The number of most recent trace lines to keep.
     pub lines: Option<usize>,
-    /// Kinds of faults that do not strike.
+    /// Fault kinds to disable.
     pub without: Vec<F>,
-    /// Only the first so many faults are let loose.
+    /// The maximum number of faults to inject.
     pub strikes: Option<u64>,
 }
 
@@ -23,33 +25,33 @@ impl<F> Default for Options<F> {
     }
 }
 
-/// The last lines of what happened, where they are kept.
+/// A ring buffer of the most recent trace lines, with its capacity; `None` if tracing is off.
 #[derive(Debug, Default)]
-pub(crate) struct Lines(Option<(usize, VecDeque<String>)>);
+pub(crate) struct Trace(Option<(usize, VecDeque<String>)>);
 
-impl Lines {
-    /// At most so many, or none.
-    pub(crate) fn new(most: Option<usize>) -> Self {
-        Self(most.map(|most| (most, VecDeque::new())))
+impl Trace {
+    /// Creates a trace that keeps `capacity` lines, or a disabled one.
+    pub(crate) fn new(capacity: Option<usize>) -> Self {
+        Self(capacity.map(|capacity| (capacity, VecDeque::new())))
     }
 
-    pub(crate) fn are_kept(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// This happened.
-    pub(crate) fn say(&mut self, line: impl FnOnce() -> String) {
-        if let Some((most, lines)) = &mut self.0 {
+    /// Appends a line. `line` is called only if tracing is on.
+    pub(crate) fn log(&mut self, line: impl FnOnce() -> String) {
+        if let Some((capacity, lines)) = &mut self.0 {
             lines.push_back(line());
-            if lines.len() > *most {
+            if lines.len() > *capacity {
                 lines.pop_front();
             }
         }
     }
 
-    /// The same, with the true time.
-    pub(crate) fn say_at(&mut self, now: Duration, line: impl FnOnce() -> String) {
-        self.say(|| format!("{now:>12.6?} {}", line()));
+    /// Appends a line that starts with the true time.
+    pub(crate) fn log_at(&mut self, now: Duration, line: impl FnOnce() -> String) {
+        self.log(|| format!("{now:>12.6?} {}", line()));
     }
 
     pub(crate) fn take(&mut self) -> Vec<String> {
@@ -57,22 +59,22 @@ impl Lines {
     }
 }
 
-/// Numbers by name.
-pub type Tally = BTreeMap<&'static str, u64>;
+/// Named counters.
+pub type Counters = BTreeMap<&'static str, u64>;
 
-/// What schedules did, in numbers that add up.
+/// Counters from one or more schedules. The names are the keys of the JSON output.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Plain numbers.
-    pub counts: Tally,
-    /// How often each kind of fault struck.
-    pub faults: Tally,
-    /// How often each invariant had something to judge.
-    pub judged: Tally,
+    /// General counters.
+    pub counts: Counters,
+    /// How often each fault kind was injected.
+    pub faults: Counters,
+    /// How often each invariant had something to check.
+    pub judged: Counters,
 }
 
 impl Report {
-    /// Adds what other schedules did.
+    /// Adds the counters of `other`.
     pub fn add(&mut self, other: &Self) {
         for (own, more) in [
             (&mut self.counts, &other.counts),
@@ -85,59 +87,61 @@ impl Report {
         }
     }
 
-    /// A plain number; zero if it was never counted.
+    /// Returns a general counter, or zero if it does not exist.
     #[must_use]
     pub fn of(&self, what: &str) -> u64 {
         self.counts.get(what).copied().unwrap_or_default()
     }
 
-    /// Counts this.
+    /// Adds `times` to a general counter.
     pub(crate) fn count(&mut self, what: &'static str, times: u64) {
         *self.counts.entry(what).or_default() += times;
     }
 
-    /// An invariant had something to judge.
-    pub(crate) fn judge(&mut self, invariant: &'static str) {
+    /// Counts one check of `invariant`.
+    pub(crate) fn count_check(&mut self, invariant: &'static str) {
         *self.judged.entry(invariant).or_default() += 1;
     }
 }
 
-/// Schedules of one machine.
+/// A simulation target: maps a seed to a schedule and runs it.
 pub trait Simulation {
-    /// What it is called on the command line.
+    /// The target's name on the command line.
     const NAME: &'static str;
     /// A kind of fault.
     type Fault: Copy + Sync + Send + 'static;
 
-    /// Every kind of fault, by name.
+    /// Returns every fault kind with its name.
     fn faults() -> Vec<(&'static str, Self::Fault)>;
 
-    /// Runs the schedule of this seed and gives the last [`Options::lines`] of what happened.
+    /// Runs the schedule of `seed`. Also returns the last [`Options::lines`] trace lines.
     fn trace(seed: u64, options: &Options<Self::Fault>) -> (Result<Report, Error>, Vec<String>);
 
-    /// As [`Simulation::trace`]; a panic is a failure of the schedule like any other.
+    /// Like [`Simulation::trace`], but reports a panic as a failure of the schedule.
     fn traced(seed: u64, options: &Options<Self::Fault>) -> (Result<Report, Error>, Vec<String>) {
-        // Nothing outlives a schedule, so nothing that it broke is seen.
+        // No state outlives a schedule, so a panic leaves nothing inconsistent behind.
         let traced = catch_unwind(AssertUnwindSafe(|| Self::trace(seed, options)));
         traced.unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-            let what = text.unwrap_or("it does not say why").to_owned();
+            let what = text.unwrap_or("no panic message").to_owned();
             (Err(Error::Violated { seed, step: 0, invariant: "no panic", what }), Vec::new())
         })
     }
 
-    /// Runs the schedule of this seed.
+    /// Runs the schedule of `seed`.
     ///
     /// # Errors
-    /// The first invariant that was violated, or that there was no progress after healing, or that too little happened.
+    /// The first violated invariant, a lack of progress after healing, or too few events and
+    /// faults.
     fn run(seed: u64, options: &Options<Self::Fault>) -> Result<Report, Error> {
         Self::traced(seed, options).0
     }
 
-    /// The fewest faults with which the schedule of this seed still fails in the same way, if that is found quickly.
+    /// Searches for the smallest fault limit, up to 256, at which `seed` still violates the same
+    /// invariant.
     ///
-    /// What happens before the last of them is the same as in the whole schedule.
+    /// Up to the last injected fault, the shortened run equals the full run.
     fn shorten(seed: u64, options: &Options<Self::Fault>, error: &Error) -> Option<u64> {
         let fails = |strikes| {
             let options = Options { strikes: Some(strikes), lines: None, ..options.clone() };
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_that_panics_has_failed() {
+    fn panic_fails_the_schedule() {
         let error = Panics::run(7, &Options::default()).unwrap_err();
         assert_eq!(
             (error.invariant(), error.to_string().contains("schedule 7 is broken")),

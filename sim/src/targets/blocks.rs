@@ -1,9 +1,9 @@
-//! Schedules of the virtual disk: block servers, the volume map and clients, all of them the real code, in a simulated
-//! world.
+//! Simulates the block store: production block servers, volume map and disk clients.
 //!
-//! The code of `blockstore` reaches clock, tasks, chance, disks and peers through `world::World` and its own traits; here
-//! these are machines of an [`crate::runtime::executor::Executor`], a network of messages as bytes, and disks that lose power,
-//! fail, fill and rot ([`crate::runtime::disk`]) under the real engine. [`Blockstore`] makes a schedule from a seed.
+//! The `blockstore` crate reaches clocks, tasks, randomness, disks and peers through `world::World`
+//! and its own traits. Here those are the machines of an
+//! [`Executor`](crate::runtime::executor::Executor), a network that carries encoded messages, and a
+//! [`SimDisk`](crate::runtime::disk::SimDisk) below each storage engine.
 
 pub(crate) mod authority;
 pub(crate) mod cluster;
@@ -21,10 +21,10 @@ pub use faults::Fault;
 use crate::{Error, Report, Simulation, runtime::simulation};
 use schedule::Schedule;
 
-/// How to run a schedule.
+/// Options for one schedule.
 pub type Options = simulation::Options<Fault>;
 
-/// What must hold, by name; every one is judged in the course of some hundred schedules.
+/// The names of the invariants. A few hundred schedules exercise all of them.
 pub const INVARIANTS: [&str; 10] = [
     history::ACKNOWLEDGED,
     history::FLUSHED,
@@ -38,7 +38,7 @@ pub const INVARIANTS: [&str; 10] = [
     replicas::NAME,
 ];
 
-/// The simulation of the virtual disk.
+/// The block store simulation.
 pub struct Blockstore;
 
 impl Simulation for Blockstore {

@@ -1,13 +1,16 @@
-//! Schedules of whole clusters: block servers with their engines and disks, the volume map, the lock service and several
-//! file-system clients, all of them the real code, in a simulated world. The sockets are missing, and the kernel is one
-//! that only keeps and forgets.
+//! Simulates a whole cluster: block servers with their engines and disks, the volume map, the lock
+//! service and several mounts, all production code. There are no sockets, and the kernel is a model
+//! of its caches.
 //!
-//! Clients work on a handful of files while faults strike: clients, servers and the coordinator are killed, frozen and cut
-//! off, messages are lost, late and repeated, clocks drift, the power of all goes. Then everything is healed, every
-//! client must come to an end, and a new one must find every file. What must hold is judged by `check`, one invariant
-//! a file; of consensus, the lock table and the chains, what their own simulations judge. Three coordinators serve the
-//! locks, on a group of their own, and the volume map, on a stand-in for one. Fault points of the code
-//! ([`world::World::pass`]) hold machines up where they seldom are.
+//! Mounts work on a few files while faults are injected. Clients, servers and coordinators are
+//! killed, frozen and partitioned; messages are lost, delayed and duplicated; clocks drift; and
+//! everything can lose power at once. After healing, every operation must complete and a new mount
+//! must find every file.
+//!
+//! The `check` module has the invariants of the file system and the virtual disk. Those of Raft,
+//! the lock table and the chains come from their own targets. Three coordinators run the lock
+//! service on a Raft group and the volume map on a simplified substitute. Fault points
+//! ([`world::World::pass`]) add delays in places where they are otherwise rare.
 
 mod check;
 mod coordinators;
@@ -24,23 +27,27 @@ mod workload;
 
 pub use faults::Fault;
 
-use crate::runtime::simulation::{self, Simulation};
-use crate::targets::blocks::{authority, replicas};
-use crate::targets::locks;
-use crate::{Error, Report};
+use crate::{
+    Error, Report,
+    runtime::simulation::{self, Simulation},
+    targets::{
+        blocks::{authority, replicas},
+        locks,
+    },
+};
 use schedule::Schedule;
 
-/// How to run a schedule.
+/// Options for one schedule.
 pub type Options = simulation::Options<Fault>;
 
-/// What must hold, by name.
+/// The names of the invariants, apart from Raft's.
 pub const INVARIANTS: [&str; 17] = [
     locks::check::exclusion::NAME,
     check::lock_held::NAME,
     check::clean::NAME,
     locks::check::handover::NAME,
     locks::check::replaying::NAME,
-    locks::check::SOUND,
+    locks::check::TABLE_CONSISTENT,
     replicas::NAME,
     check::disk_read::NAME,
     authority::lease::NAME,
@@ -54,23 +61,23 @@ pub const INVARIANTS: [&str; 17] = [
     check::foreign::NAME,
 ];
 
-/// What schedules are about.
+/// Which components a schedule stresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
-    /// Everything.
+    /// All components.
     Cluster,
-    /// The file system: one block server that loses no more than power, so more happens in the same time.
+    /// The file system. There is one block server with few faults, which makes schedules faster.
     Files,
 }
 
-/// The simulation of whole clusters.
+/// The simulation of a whole cluster.
 pub struct Cluster;
 
-/// The simulation of file-system clients on one block server.
+/// The simulation of mounts on a single block server.
 pub struct Files;
 
 fn named_faults(scope: Scope) -> Vec<(&'static str, Fault)> {
-    let all = Fault::ALL.into_iter().filter(|fault| fault.is_of(scope));
+    let all = Fault::ALL.into_iter().filter(|fault| fault.applies_to(scope));
     all.map(|fault| (fault.name(), fault)).collect()
 }
 

@@ -1,22 +1,26 @@
-//! The lock service under faults: its real servers, clerks and registry clients on real consensus groups.
+//! Simulates the lock service: production servers, clerks and registry clients on a Raft group.
 //!
-//! A schedule has three or five coordinators and three to six clients on one [`executor`](crate::runtime::executor). Below each
-//! coordinator is a member of a simulated group ([`crate::targets::raft`]), which replicates the lock table; beside it runs
-//! [`lockservice::Server`] as it is. Each client runs a [`lockservice::Clerk`] as it is, and in its place of a file system a
-//! cache of values that it writes to a shared store, with a log that whoever recovers it replays. Clocks drift, messages
-//! are late, lost, repeated and cut off, members crash and are partitioned, clients are frozen and killed, and a deposed
-//! leader goes on believing. In half of the schedules there are two or three shards (`shards`), and lock groups move
-//! between them.
+//! A schedule has three or five coordinators and three to six clients on one
+//! [`executor`](crate::runtime::executor). Each coordinator runs a [`lockservice::Server`] on a
+//! member of a simulated [Raft group](crate::targets::raft) that replicates the lock table. Each
+//! client runs a [`lockservice::Clerk`]. In place of a file system, a client has a cache of values
+//! that it writes back to a shared store, and a journal that is replayed if it dies.
 //!
-//! After every step the invariants L1 to L5 of the locks are judged by name, and those of consensus; at the end everything
-//! is healed, and then every waiter must get its lock and every dead session be recovered. The histories of grants and of
-//! the registry are judged for linearizability.
+//! Clocks drift. Messages are delayed, lost, duplicated and blocked. Members crash and are
+//! partitioned, clients are frozen and killed, and deposed leaders keep acting for a while. Half of
+//! the schedules have two or three shards and move lock groups between them.
+//!
+//! The lock invariants L1 to L5 and Raft's invariants are checked after every step. After healing,
+//! every waiter must get its lock and every dead session must be recovered. The histories of grants
+//! and registry operations must be linearizable.
 
 mod advisory_locks;
+mod cache;
 pub(crate) mod check;
 mod client;
 mod engine;
 mod history;
+mod names;
 mod net;
 pub(crate) mod quorum;
 mod schedule;
@@ -30,7 +34,7 @@ use crate::{
     targets::raft::{Fault, Options},
 };
 
-/// The simulation of the lock service. Its faults are those of the group below it.
+/// The lock service simulation. Its configurable faults are those of the Raft group.
 pub struct Lockservice;
 
 impl Simulation for Lockservice {

@@ -1,8 +1,8 @@
-//! Schedules of a `raft` group: one to seven members, clients, an operator, and faults.
+//! Simulates a Raft group of one to seven members with clients, an operator and faults.
 //!
-//! [`Raft`] makes one from a seed. The driver in `member` keeps the contract
-//! of the room `raft` exactly as a host must, with a disk that forgets what was not synced. Clients use a small
-//! key-value machine through sessions; their histories are judged in the end.
+//! Each [`Member`] drives its node as the `raft` crate requires of a host, on a disk that loses
+//! unsynced data. Clients use a small key-value store through sessions. The invariants in [`check`]
+//! are checked after every step, and the client history at the end.
 
 pub mod check;
 mod command;
@@ -14,6 +14,7 @@ mod machine;
 pub(crate) mod member;
 mod model;
 pub(crate) mod net;
+mod output;
 mod schedule;
 pub mod timing;
 
@@ -28,10 +29,10 @@ use crate::{Error, Report, Simulation, runtime::simulation};
 use schedule::Schedule;
 pub(crate) use schedule::members;
 
-/// How to run a schedule.
+/// Options for one schedule.
 pub type Options = simulation::Options<Fault>;
 
-/// The simulation of a group.
+/// The Raft simulation.
 pub struct Raft;
 
 impl Simulation for Raft {

@@ -1,10 +1,11 @@
-//! The shell of the lock service under one seed: clerks and their server speak through the real `wire` and tonic, with all
-//! their timers, windows and reconnects, over sockets of a network that [`turmoil`] simulates. It cuts hosts off, one way or
-//! both, holds back what is on its way, is slow, and kills the server, whose table outlives it as if it were
-//! replicated.
+//! Simulates the lock service's RPC layer.
 //!
-//! What consensus, disks and file systems do is simulated elsewhere, without sockets. tokio and hyper keep some state of
-//! their own in a process, so each schedule deserves one to itself: the binary sees to that.
+//! Clerks and a server communicate through the production `wire` crate and tonic, including their
+//! timers, flow control and reconnects, over a network that [`turmoil`] simulates. Faults partition
+//! hosts in one or both directions, hold or slow messages, and kill the server. The lock table
+//! survives the server, as if it were replicated.
+//!
+//! tokio and hyper keep process-wide state, so the binary runs each schedule in its own process.
 
 mod client;
 mod host;
@@ -17,45 +18,49 @@ use wire::{ClusterId, Identity, NodeId, Role};
 use world::Address;
 
 use crate::{
-    Error, Report, Simulation, Tally,
-    runtime::event_queue::Agenda,
-    runtime::rng::Dice,
-    runtime::simulation::{self, Lines},
+    Counters, Error, Report, Simulation,
+    runtime::{
+        event_queue::EventQueue,
+        rng::Rng,
+        simulation::{self, Trace},
+    },
     targets::locks::check::exclusion::conflict,
 };
 
-/// How to run a schedule.
+/// Options for one schedule.
 pub type Options = simulation::Options<Fault>;
 
-/// What must hold while clients use their locks.
+/// The name of the only invariant that this target checks.
 pub const EXCLUSION: &str = "L1 no conflicting locks";
 
 const SERVER: &str = "coordinator";
 const PORT: u16 = 7000;
 const CLUSTER: ClusterId = ClusterId(7);
-/// The lease of sessions.
+/// The session lease.
 const LEASE: Duration = Duration::from_secs(4);
-/// Hosts run for so long in turn.
+/// The simulated time by which each step advances the hosts.
 const TICK: Duration = Duration::from_millis(2);
-/// How long a schedule has faults, and how long everybody may take when these are over.
-const TROUBLE: Duration = Duration::from_secs(40);
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The length of the fault phase.
+const FAULT_PHASE: Duration = Duration::from_secs(40);
+/// The time limit for progress after healing.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The simulation of the shell.
+/// The simulation of the RPC layer.
 pub struct Shell;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A client and the server do not hear each other. What was sent meanwhile is lost, and with it the connection.
+    /// A client and the server cannot reach each other. Messages are lost, which breaks the
+    /// connection.
     Partition,
-    /// One of them does not hear the other.
+    /// A link drops messages in one direction only.
     OneWay,
-    /// Nothing arrives for a while, and then everything.
+    /// Messages are held for a while and then all delivered.
     Hold,
-    /// Messages take long.
+    /// A link has high latency.
     Slow,
-    /// The server is killed, and begins again.
+    /// The server is killed and restarts deferred.
     Crash,
 }
 
@@ -84,20 +89,20 @@ impl Simulation for Shell {
     fn trace(seed: u64, options: &Options) -> (Result<Report, Error>, Vec<String>) {
         let mut schedule = Schedule::new(seed, options);
         let end = schedule.run();
-        let lines = schedule.shared.lock().lines.take();
+        let lines = schedule.shared.lock().trace.take();
         (end.map(|()| schedule.report()), lines)
     }
 }
 
-/// What hosts and the schedule share.
+/// The state that the hosts share with the schedule.
 #[derive(Default)]
 struct Shared {
-    /// The session of each client that has one.
+    /// The clerk of each client that has a session.
     clerks: BTreeMap<u64, Arc<Clerk>>,
-    /// No more faults: each client takes every lock once more, and ends.
+    /// Set when the faults end. Each client then acquires every lock once and exits.
     healed: bool,
-    counts: Tally,
-    lines: Lines,
+    counts: Counters,
+    trace: Trace,
 }
 
 impl Shared {
@@ -106,44 +111,45 @@ impl Shared {
     }
 }
 
-/// What ends a fault.
-enum Later {
-    Mend(String),
-    Begin,
+/// A deferred action that ends a fault.
+enum Deferred {
+    RepairLink(String),
+    RestartServer,
 }
 
 struct Schedule {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     sim: turmoil::Sim<'static>,
     clients: Vec<String>,
+    /// The fault kinds that this schedule injects.
     faults: Vec<Fault>,
-    strikes: u64,
-    later: Agenda<Later>,
+    faults_left: u64,
+    deferred: EventQueue<Deferred>,
     shared: Arc<Mutex<Shared>>,
-    struck: Tally,
-    judged: u64,
+    fault_counts: Counters,
+    checks: u64,
 }
 
 impl Schedule {
     fn new(seed: u64, options: &Options) -> Self {
-        let mut dice = Dice::new(seed ^ 0x5e11);
+        let mut rng = Rng::new(seed ^ 0x5e11);
         let mut sim = turmoil::Builder::new()
-            .rng_seed(dice.roll())
-            .simulation_duration(TROUBLE + PATIENCE * 2)
+            .rng_seed(rng.next_u64())
+            .simulation_duration(FAULT_PHASE + RECOVERY_TIMEOUT * 2)
             .tick_duration(TICK)
             .min_message_latency(Duration::from_millis(1))
-            .max_message_latency(dice.millis(4, 40))
+            .max_message_latency(rng.millis(4, 40))
             .tcp_capacity(1 << 16)
             .build();
         let shared = Arc::new(Mutex::new(Shared::default()));
-        shared.lock().lines = Lines::new(options.lines);
-        let (engine, chances) = (Arc::<Direct>::default(), Mutex::new(dice.fork()));
-        sim.host(SERVER, move || serve(Arc::clone(&engine), chances.lock().fork()));
+        shared.lock().trace = Trace::new(options.lines);
+        let (engine, server_rng) = (Arc::<Direct>::default(), Mutex::new(rng.fork()));
+        sim.host(SERVER, move || serve(Arc::clone(&engine), server_rng.lock().fork()));
         let mut clients = Vec::new();
-        for number in 1..=dice.between(2, 5) {
+        for number in 1..=rng.between(2, 5) {
             let name = format!("client-{number}");
-            sim.client(name.clone(), client::run(number, dice.fork(), Arc::clone(&shared)));
+            sim.client(name.clone(), client::run(number, rng.fork(), Arc::clone(&shared)));
             clients.push(name);
         }
         let mut faults = Fault::ALL.to_vec();
@@ -153,89 +159,89 @@ impl Schedule {
             sim,
             clients,
             faults,
-            strikes: options.strikes.unwrap_or(u64::MAX),
-            later: Agenda::default(),
+            faults_left: options.strikes.unwrap_or(u64::MAX),
+            deferred: EventQueue::default(),
             shared,
-            struck: Tally::new(),
-            judged: 0,
-            dice,
+            fault_counts: Counters::new(),
+            checks: 0,
+            rng,
         }
     }
 
     fn run(&mut self) -> Result<(), Error> {
-        let mut next = self.dice.millis(200, 2_000);
+        let mut next = self.rng.millis(200, 2_000);
         loop {
             let now = self.sim.elapsed();
-            while let Some(what) = self.later.due(now) {
-                self.end(&what);
+            while let Some(action) = self.deferred.pop_due(now) {
+                self.end(&action);
             }
-            if now >= TROUBLE && !self.shared.lock().healed {
-                self.say("all is healed");
-                self.later.take().for_each(|what| self.end(&what));
+            if now >= FAULT_PHASE && !self.shared.lock().healed {
+                self.log("all faults healed");
+                self.deferred.drain().for_each(|action| self.end(&action));
                 self.shared.lock().healed = true;
-            } else if now >= next && now < TROUBLE {
-                self.strike();
-                next = now + self.dice.millis(100, 4_000);
+            } else if now >= next && now < FAULT_PHASE {
+                self.inject_next_fault();
+                next = now + self.rng.millis(100, 4_000);
             }
             match self.sim.step() {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => return Err(self.stuck(error.to_string())),
             }
-            self.judge()?;
-            if now > TROUBLE + PATIENCE {
-                return Err(self.stuck("not every client has got every lock".to_owned()));
+            self.check_exclusion()?;
+            if now > FAULT_PHASE + RECOVERY_TIMEOUT {
+                return Err(self.stuck("not every client has acquired every lock".to_owned()));
             }
         }
     }
 
-    fn strike(&mut self) {
-        if self.strikes == 0 || self.faults.is_empty() {
+    fn inject_next_fault(&mut self) {
+        if self.faults_left == 0 || self.faults.is_empty() {
             return;
         }
-        self.strikes -= 1;
-        let fault = self.faults[self.dice.pick(self.faults.len())];
-        let client = self.clients[self.dice.pick(self.clients.len())].clone();
-        // Half of them longer than a lease may last.
-        let most = if self.dice.chance(50) { 10_000 } else { 900 };
-        let until = self.sim.elapsed() + self.dice.millis(20, most);
-        self.say(&format!("{}: {client}, until {until:?}", fault.name()));
-        *self.struck.entry(fault.name()).or_default() += 1;
+        self.faults_left -= 1;
+        let fault = self.faults[self.rng.pick(self.faults.len())];
+        let client = self.clients[self.rng.pick(self.clients.len())].clone();
+        // Half of the faults can outlast a lease.
+        let max_millis = if self.rng.chance(50) { 10_000 } else { 900 };
+        let until = self.sim.elapsed() + self.rng.millis(20, max_millis);
+        self.log(&format!("{}: {client}, until {until:?}", fault.name()));
+        *self.fault_counts.entry(fault.name()).or_default() += 1;
         match fault {
             Fault::Partition => self.sim.partition(client.as_str(), SERVER),
-            Fault::OneWay if self.dice.chance(50) => {
+            Fault::OneWay if self.rng.chance(50) => {
                 self.sim.partition_oneway(client.as_str(), SERVER);
             }
             Fault::OneWay => self.sim.partition_oneway(SERVER, client.as_str()),
             Fault::Hold => self.sim.hold(client.as_str(), SERVER),
             Fault::Slow => {
-                let takes = self.dice.millis(20, 700);
-                self.sim.set_link_latency(client.as_str(), SERVER, takes);
+                let latency = self.rng.millis(20, 700);
+                self.sim.set_link_latency(client.as_str(), SERVER, latency);
             }
             Fault::Crash => {
                 if self.sim.is_host_running(SERVER) {
                     self.sim.crash(SERVER);
-                    self.later.put(until, Later::Begin);
+                    self.deferred.push(until, Deferred::RestartServer);
                 }
                 return;
             }
         }
-        self.later.put(until, Later::Mend(client));
+        self.deferred.push(until, Deferred::RepairLink(client));
     }
 
-    fn end(&mut self, what: &Later) {
-        match what {
-            Later::Mend(client) => {
+    fn end(&mut self, action: &Deferred) {
+        match action {
+            Deferred::RepairLink(client) => {
                 self.sim.repair(client.as_str(), SERVER);
                 self.sim.release(client.as_str(), SERVER);
                 self.sim.set_link_latency(client.as_str(), SERVER, Duration::from_millis(5));
             }
-            Later::Begin => self.sim.bounce(SERVER),
+            Deferred::RestartServer => self.sim.bounce(SERVER),
         }
     }
 
-    /// L1, as far as clients may use what they hold.
-    fn judge(&mut self) -> Result<(), Error> {
+    /// Checks L1 for the clients whose leases are valid.
+    fn check_exclusion(&mut self) -> Result<(), Error> {
         let now = host::at(self.sim.elapsed());
         let clerks = self.shared.lock().clerks.clone();
         let valid = clerks.iter().filter(|(_, clerk)| now < clerk.valid_until());
@@ -244,15 +250,15 @@ impl Schedule {
                 clerk.all_held().into_iter().map(|held| (held.span, held.mode, *client))
             })
             .collect();
-        self.judged += u64::from(held.len() > 1);
+        self.checks += u64::from(held.len() > 1);
         let step = self.sim.elapsed().as_millis() as u64;
         conflict(held).map_or(Ok(()), |what| {
             Err(Error::Violated { seed: self.seed, step, invariant: EXCLUSION, what })
         })
     }
 
-    fn say(&self, what: &str) {
-        self.shared.lock().lines.say_at(self.sim.elapsed(), || what.to_owned());
+    fn log(&self, what: &str) {
+        self.shared.lock().trace.log_at(self.sim.elapsed(), || what.to_owned());
     }
 
     fn stuck(&self, what: String) -> Error {
@@ -260,8 +266,8 @@ impl Schedule {
     }
 
     fn report(&self) -> Report {
-        let (counts, faults) = (self.shared.lock().counts.clone(), self.struck.clone());
-        let judged = Tally::from([(EXCLUSION, self.judged)]);
+        let (counts, faults) = (self.shared.lock().counts.clone(), self.fault_counts.clone());
+        let judged = Counters::from([(EXCLUSION, self.checks)]);
         let mut report = Report { counts, faults, judged };
         report.count("schedules", 1);
         report.count("simulated milliseconds", self.sim.elapsed().as_millis() as u64);
@@ -269,9 +275,9 @@ impl Schedule {
     }
 }
 
-/// The lock server's process.
-async fn serve(engine: Arc<Direct>, dice: Dice) -> turmoil::Result {
-    let world = host::world(dice);
+/// The main function of the lock server's host.
+async fn serve(engine: Arc<Direct>, rng: Rng) -> turmoil::Result {
+    let world = host::world(rng);
     let server = Server::start(world.clone(), engine as _, server::Config { lease: LEASE });
     let me = Identity::new(CLUSTER, NodeId(1), Role::Coordinator);
     let address = Address::Tcp((Ipv4Addr::UNSPECIFIED, PORT).into());

@@ -1,13 +1,11 @@
-//! Strikes at each sync of what servers keep on their disks: the storage engine of a block server with its real index, and the
-//! replicated log of a coordinator with its checkpoints, both on real files over a disk of [`crate::faultfs`]. Whoever had
-//! a sync fail must stop, and must find everything that it had acknowledged when it starts again.
+//! Injects a fault at each sync of a server's on-disk state, using real files on
+//! [`crate::faultfs`].
 //!
-//! After a sync that fails the power goes too: what it was to make durable is lost, as it may be on a real disk. Who counts
-//! and prints is not known here.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a disk for real processes is commanded by a real file"
-)]
+//! The workloads are a block server's storage engine with its real index, and a coordinator's
+//! replicated log with its checkpoints. After a failed sync the server must stop, and after a
+//! restart it must have everything that it acknowledged. The power is also cut after a failed sync,
+//! so the unsynced data is lost, as it can be on a real disk.
+#![expect(clippy::disallowed_methods, reason = "faultfs is controlled through a real file")]
 
 use std::{
     fs,
@@ -29,35 +27,35 @@ use world::World;
 
 use crate::{faultfs::CONTROL, targets::blocks::page_workload::Pages};
 
-/// Commands that the coordinator's log is given, one after the other.
+/// The number of commands in the coordinator's workload.
 const COMMANDS: u64 = 500;
-/// Entries from one checkpoint to the next, so that some are struck.
-const CHECKPOINT: u64 = 60;
-/// How long a server may take to start.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Log entries per checkpoint; low enough that faults hit checkpoints too.
+const CHECKPOINT_INTERVAL: u64 = 60;
+/// The timeout for starting, for each command, and for removing a data directory.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whose disk is struck.
+/// The kind of server under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// A block server's engine.
+    /// A block server's storage engine.
     Block,
-    /// A coordinator's replica of a group.
+    /// A coordinator's replica of a Raft group.
     Coordinator,
 }
 
-/// What happens to a sync.
+/// A fault at one sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Strike {
-    /// The power goes before it has done anything.
+pub enum SyncFault {
+    /// The power fails before the sync has any effect.
     CutBefore,
-    /// The power goes when it is done, and nobody hears of it.
+    /// The power fails after the sync has taken effect but before it returns.
     CutAfter,
-    /// It fails with `EIO`.
+    /// The sync fails with `EIO`.
     Fail,
 }
 
-impl Strike {
-    /// All of them.
+impl SyncFault {
+    /// Every fault kind.
     pub const ALL: [Self; 3] = [Self::CutBefore, Self::CutAfter, Self::Fail];
 
     fn command(self, sync: u64) -> String {
@@ -69,42 +67,43 @@ impl Strike {
     }
 }
 
-/// A faulty disk, mounted, and what is to be known of its server.
-pub struct Struck {
+/// Runs server workloads on a mounted `faultfs`.
+pub struct SyncFaultRunner {
     disk: PathBuf,
     runtime: Runtime,
     runs: u64,
 }
 
-/// A workload that a server does, and what must be there afterwards.
+/// A server's workload and its check after a restart.
 trait Workload: Default {
-    /// Does it in `dir` until its end, or until the server stops; then it must stay stopped.
+    /// Runs the workload in `dir`. Returns an error only if the server stopped and stayed stopped,
+    /// or could not start.
     fn work(&mut self, world: &World, dir: &Path) -> Result<(), String>;
 
-    /// Starts the server again and looks.
+    /// Restarts the server and checks its state.
     fn check(&self, world: &World, dir: &Path) -> Result<(), String>;
 }
 
-impl Struck {
-    /// On the faulty disk that is mounted on `disk`.
+impl SyncFaultRunner {
+    /// Creates a runner for the `faultfs` that is mounted on `disk`.
     ///
     /// # Errors
-    /// If there is no runtime to be had.
+    /// If the tokio runtime cannot be created.
     pub fn new(disk: &Path) -> std::io::Result<Self> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         Ok(Self { disk: disk.to_owned(), runtime, runs: 0 })
     }
 
-    fn tell(&self, command: &str) -> Result<(), String> {
-        let told = fs::write(self.disk.join(CONTROL), command);
-        told.map_err(|error| format!("the disk does not obey {command:?}: {error}"))
+    fn send_command(&self, command: &str) -> Result<(), String> {
+        let result = fs::write(self.disk.join(CONTROL), command);
+        result.map_err(|error| format!("control command {command:?} failed: {error}"))
     }
 
-    /// The syncs of a workload that nothing strikes.
+    /// Runs a server's workload without faults and returns its number of syncs.
     ///
     /// # Errors
-    /// If it fails all the same.
+    /// If the workload fails.
     pub fn count(&mut self, server: Server) -> Result<u64, String> {
         match server {
             Server::Block => self.run::<Pages>(None),
@@ -112,58 +111,61 @@ impl Struck {
         }
     }
 
-    /// Runs the workload of a server and strikes at one of its syncs. Says whether it came so far.
+    /// Runs a server's workload with `fault` at sync number `sync`. Returns whether the workload
+    /// reached that sync.
     ///
     /// # Errors
-    /// What was lost, or who went on.
-    pub fn strike(&mut self, server: Server, strike: Strike, sync: u64) -> Result<bool, String> {
+    /// If acknowledged data was lost or the server ignored the fault.
+    pub fn inject(&mut self, server: Server, fault: SyncFault, sync: u64) -> Result<bool, String> {
         let syncs = match server {
-            Server::Block => self.run::<Pages>(Some((strike, sync))),
-            Server::Coordinator => self.run::<Commands>(Some((strike, sync))),
+            Server::Block => self.run::<Pages>(Some((fault, sync))),
+            Server::Coordinator => self.run::<Commands>(Some((fault, sync))),
         };
         syncs.map(|syncs| syncs >= sync)
     }
 
-    fn run<W: Workload>(&mut self, strike: Option<(Strike, u64)>) -> Result<u64, String> {
+    fn run<W: Workload>(&mut self, fault: Option<(SyncFault, u64)>) -> Result<u64, String> {
         self.runs += 1;
         let dir = self.disk.join(self.runs.to_string());
         let _inside = self.runtime.enter();
         let world = World::real();
-        self.tell("on")?;
-        if let Some((strike, sync)) = strike {
-            self.tell(&strike.command(sync))?;
+        self.send_command("on")?;
+        if let Some((fault, sync)) = fault {
+            self.send_command(&fault.command(sync))?;
         }
         let mut workload = W::default();
         let ended = workload.work(&world, &dir);
         let syncs = self.syncs()?;
-        match strike {
+        match fault {
             None => ended?,
             Some((_, sync)) if syncs >= sync => {
-                // After the last sync nobody asks for anything more.
+                // A fault at the very last sync has no later request that could fail.
                 if ended.is_ok() && syncs > sync {
-                    return Err("it went on as if nothing had happened".to_owned());
+                    return Err("the server kept running after the fault".to_owned());
                 }
             }
-            // Not every run syncs equally often: some share one.
+            // The number of syncs varies, because requests can share one.
             Some(_) => ended?,
         }
-        self.tell("cut\non")?;
+        self.send_command("cut\non")?;
         workload.check(&world, &dir)?;
         remove(&world, &dir)?;
-        self.tell("cut\non").map(|()| syncs)
+        self.send_command("cut\non").map(|()| syncs)
     }
 
-    /// How many there were since the power came on.
+    /// Returns the number of syncs since the power came on.
     fn syncs(&self) -> Result<u64, String> {
-        let told = fs::read_to_string(self.disk.join(CONTROL)).map_err(|e| e.to_string())?;
-        let word = told.split_whitespace().find_map(|word| word.strip_prefix("syncs="));
-        word.and_then(|word| word.parse().ok()).ok_or_else(|| format!("the disk says {told:?}"))
+        let result = fs::read_to_string(self.disk.join(CONTROL)).map_err(|e| e.to_string())?;
+        let word = result.split_whitespace().find_map(|word| word.strip_prefix("syncs="));
+        word.and_then(|word| word.parse().ok())
+            .ok_or_else(|| format!("unexpected status from the disk: {result:?}"))
     }
 }
 
-/// Removes what a server had. A checkpoint that was under way when it stopped may still be written there for a moment.
+/// Removes a server's directory, with retries: a checkpoint may still be being written for a
+/// moment.
 fn remove(world: &World, dir: &Path) -> Result<(), String> {
-    let end = world.clock.now() + PATIENCE;
+    let end = world.clock.now() + TIMEOUT;
     while let Err(error) = fs::remove_dir_all(dir) {
         if world.clock.now() >= end {
             return Err(format!("{} cannot be removed: {error}", dir.display()));
@@ -179,7 +181,7 @@ fn commit(engine: &Engine) -> Result<(), StoreError> {
 
 fn open(world: &World, dir: &Path) -> Result<Engine, String> {
     let config = EngineConfig {
-        // Emptying the journal, and commits by themselves are to be struck too.
+        // Small limits, so that faults also hit journal checkpoints and automatic commits.
         noted: 2,
         light: 32 << 10,
         dirty_limit: 256 << 10,
@@ -203,11 +205,11 @@ impl Workload for Pages {
     }
 }
 
-/// The numbers of the commands that were applied.
+/// A state machine that records the numbers of the applied commands.
 #[derive(Default)]
-struct Numbers(Vec<u64>);
+struct AppliedNumbers(Vec<u64>);
 
-impl StateMachine for Numbers {
+impl StateMachine for AppliedNumbers {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         self.0.extend(command.try_into().map(u64::from_le_bytes).ok());
         Bytes::new()
@@ -221,43 +223,47 @@ impl StateMachine for Numbers {
         let bytes = replica::read_whole(checkpoint)?;
         let (words, rest) = bytes.as_chunks();
         self.0 = words.iter().copied().map(u64::from_le_bytes).collect();
-        if rest.is_empty() { Ok(()) } else { Err(Damaged("a part of a number".to_owned())) }
+        if rest.is_empty() { Ok(()) } else { Err(Damaged("truncated checkpoint".to_owned())) }
     }
 }
 
-/// How many commands were given, and how many of them were answered.
+/// The coordinator's workload: the numbers of proposed and acknowledged commands.
 #[derive(Default)]
 struct Commands {
-    given: u64,
-    answered: u64,
+    proposed: u64,
+    acknowledged: u64,
 }
 
-/// Starts the one member of a group, and waits until it leads.
-async fn start(world: &World, dir: &Path) -> Result<Host<Numbers>, String> {
+/// Starts a single-member group and waits until the member is leader.
+async fn start(world: &World, dir: &Path) -> Result<Host<AppliedNumbers>, String> {
     let me = NodeId(1);
     let mut config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.to_owned());
-    config.checkpoint_every = CHECKPOINT;
+    config.checkpoint_every = CHECKPOINT_INTERVAL;
     let transport = LocalMesh::new(world).transport(me);
-    let host = Host::open(world, config, Numbers::default(), transport).await;
+    let host = Host::open(world, config, AppliedNumbers::default(), transport).await;
     let host = host.map_err(|error| error.to_string())?;
     let mut role = host.role();
-    let soon = world.clock.now() + PATIENCE;
+    let deadline = world.clock.now() + TIMEOUT;
     let settled = role.wait_for(|role| role.leads() || *role == replica::Role::Stopped);
-    match world.until(soon, settled).await {
+    match world.until(deadline, settled).await {
         Ok(Ok(role)) if role.leads() => {}
-        _ => return Err(format!("it does not lead: {:?}", host.status().stopped)),
+        _ => return Err(format!("the member did not become leader: {:?}", host.status().stopped)),
     }
     Ok(host)
 }
 
 impl Commands {
-    async fn give(&mut self, world: &World, host: &Host<Numbers>) -> Result<(), String> {
-        while self.given < COMMANDS {
-            let command = Bytes::copy_from_slice(&self.given.to_le_bytes());
-            self.given += 1;
-            let answer = host.propose(command, world.clock.now() + PATIENCE).await;
+    async fn propose_all(
+        &mut self,
+        world: &World,
+        host: &Host<AppliedNumbers>,
+    ) -> Result<(), String> {
+        while self.proposed < COMMANDS {
+            let command = Bytes::copy_from_slice(&self.proposed.to_le_bytes());
+            self.proposed += 1;
+            let answer = host.propose(command, world.clock.now() + TIMEOUT).await;
             answer.map_err(|error| error.to_string())?;
-            self.answered = self.given;
+            self.acknowledged = self.proposed;
         }
         Ok(())
     }
@@ -267,7 +273,7 @@ impl Workload for Commands {
     fn work(&mut self, world: &World, dir: &Path) -> Result<(), String> {
         Handle::current().block_on(async {
             let host = start(world, dir).await?;
-            let ended = self.give(world, &host).await;
+            let ended = self.propose_all(world, &host).await;
             let stopped = host.status().stopped.is_some();
             host.stop().await;
             if ended.is_err() && !stopped { Ok(()) } else { ended }
@@ -279,17 +285,17 @@ impl Workload for Commands {
             let host = start(world, dir).await?;
             let found = host.with(|numbers| numbers.0.clone());
             let count = found.len() as u64;
-            let whole = found.iter().copied().eq(0..count);
-            if !whole || count < self.answered || count > self.given {
+            let consecutive = found.iter().copied().eq(0..count);
+            if !consecutive || count < self.acknowledged || count > self.proposed {
                 return Err(format!(
-                    "{} commands were answered, {} given, and there are {found:?}",
-                    self.answered, self.given
+                    "{} commands were acknowledged and {} proposed, but the log holds {found:?}",
+                    self.acknowledged, self.proposed
                 ));
             }
             let more = host.propose(Bytes::copy_from_slice(&count.to_le_bytes()), {
-                world.clock.now() + PATIENCE
+                world.clock.now() + TIMEOUT
             });
-            more.await.map_err(|error| format!("it does not go on: {error}"))?;
+            more.await.map_err(|error| format!("the member rejects new commands: {error}"))?;
             host.stop().await;
             Ok(())
         })

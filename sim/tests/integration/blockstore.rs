@@ -1,12 +1,14 @@
-//! Some schedules of the virtual disk, and proof that they show what they are for.
+//! Runs block store schedules, and checks that they exercise every invariant and fault kind.
 
-use sim::targets::blocks::{Blockstore, Fault, INVARIANTS, Options};
-use sim::{Report, Simulation};
+use sim::{
+    Report, Simulation,
+    targets::blocks::{Blockstore, Fault, INVARIANTS, Options},
+};
 
 #[test]
-fn fifty_schedules_of_the_virtual_disk_hold_every_invariant_and_come_to_rest() {
+fn block_schedules_pass_with_full_coverage() {
     let mut total = Report::default();
-    // Among the first fifty there is none in which a power loss took an unsynced write.
+    // In seeds 0..50 no power loss drops an unsynced write.
     for seed in 50..100 {
         match Blockstore::run(seed, &Options::default()) {
             Ok(report) => total.add(&report),
@@ -18,12 +20,12 @@ fn fifty_schedules_of_the_virtual_disk_hold_every_invariant_and_come_to_rest() {
     assert!(total.of("events") >= 50 * 500);
     for invariant in INVARIANTS {
         let n = total.judged.get(invariant).copied().unwrap_or_default();
-        assert!(n > 20, "{invariant} was hardly judged: {n}");
+        assert!(n > 20, "{invariant} was checked only {n} times");
     }
-    // Hardly anything is unsynced outside of an operation: `engine.rs` tears those.
+    // Little is unsynced between operations, so `engine.rs` covers torn writes instead.
     for fault in Fault::ALL.into_iter().filter(|fault| *fault != Fault::TornWrites) {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();
-        assert!(n >= 1, "{} hardly ever struck: {n}", fault.name());
+        assert!(n >= 1, "{} was injected only {n} times", fault.name());
     }
     assert!(
         total.of("sectors written") > 50 * 50 && total.of("sectors read") > 50 * 50,
@@ -31,13 +33,13 @@ fn fifty_schedules_of_the_virtual_disk_hold_every_invariant_and_come_to_rest() {
     );
     assert!(
         total.of("with unknown outcome") > 50,
-        "hardly any outcome was unknown: {}",
+        "too few unknown outcomes: {}",
         total.of("with unknown outcome")
     );
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_of_the_virtual_disk() {
+fn block_schedules_are_deterministic() {
     let options = Options { lines: Some(100_000), ..Options::default() };
     for seed in [3, 11] {
         let (first, second) =
@@ -48,13 +50,13 @@ fn the_same_seed_gives_the_same_run_of_the_virtual_disk() {
 }
 
 #[test]
-fn without_faults_a_schedule_of_the_virtual_disk_is_tame_and_fails() {
+fn block_schedule_without_faults_fails() {
     let options = Options { without: Fault::ALL.to_vec(), ..Options::default() };
     assert_eq!(Blockstore::run(5, &options).unwrap_err().invariant(), "faults that strike");
 }
 
 #[test]
-fn a_schedule_in_which_little_struck_is_made_wild_without_ending_an_only_copy() {
+fn fallback_faults_spare_the_last_copy() {
     for seed in [15_275, 46_528] {
         Blockstore::run(seed, &Options::default()).unwrap();
     }

@@ -1,5 +1,5 @@
-//! The storage engine of a block server on a disk that loses power in the middle of any operation, and on one whose bits
-//! rot: nothing that was committed is lost, no page is torn, no bad byte is returned.
+//! The storage engine under power cuts at every operation and under bit rot: committed data
+//! survives, pages are not torn, and corrupt bytes are never returned.
 
 use std::{
     path::PathBuf,
@@ -20,14 +20,16 @@ use blockstore::{
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use sim::{
-    runtime::disk::SimDisk,
-    runtime::executor::{Executor, Pace},
-    runtime::rng::Dice,
+    runtime::{
+        disk::SimDisk,
+        executor::{ClockSkew, Executor},
+        rng::Rng,
+    },
     targets::blocks::page_workload::{BLOCKS, Pages, page_of},
 };
 use world::{Clock, Time, Wall, World};
 
-/// A machine with such a disk.
+/// A machine with a simulated disk.
 struct Machine {
     disk: SimDisk,
     world: World,
@@ -35,9 +37,9 @@ struct Machine {
 
 impl Machine {
     fn new(seed: u64) -> Self {
-        let disk = SimDisk::new(Dice::new(seed), 1 << 30);
-        let still = Pace { offset: Duration::from_secs(1), fast: 0 };
-        let (_, world) = Executor::new(Dice::new(seed)).machine(still);
+        let disk = SimDisk::new(Rng::new(seed), 1 << 30);
+        let no_drift = ClockSkew { offset: Duration::from_secs(1), fast: 0 };
+        let (_, world) = Executor::new(Rng::new(seed)).machine(no_drift);
         Self { world: World { disk: Arc::new(disk.clone()), ..world }, disk }
     }
 
@@ -61,27 +63,30 @@ impl Machine {
 }
 
 fn commit(engine: &Engine) -> Result<(), StoreError> {
-    engine.commit(vec![Hashes::ALL]).now_or_never().expect("the committer runs in place")
+    engine.commit(vec![Hashes::ALL]).now_or_never().expect("the stepped committer runs inline")
 }
 
-/// Runs the workload until its end, or until power goes.
+/// Runs the workload until it ends or the power fails.
 fn work(machine: &Machine, pages: &mut Pages) -> Result<(), StoreError> {
     pages.work(&machine.open()?, commit)
 }
 
 #[test]
-fn power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page() {
+fn power_cut_keeps_committed_pages() {
     let whole = Machine::new(1);
     work(&whole, &mut Pages::default()).unwrap();
     let all = whole.disk.operations();
-    assert!(all > 200, "the workload hardly touches the disk: {all} operations");
+    assert!(all > 200, "the workload has only {all} disk operations");
     let (mut torn, mut kept) = (0, 0);
     for cut in 0..all {
         let machine = Machine::new(cut);
         let mut pages = Pages::default();
         machine.disk.cut_after(cut);
         let ended = work(&machine, &mut pages);
-        assert!(ended.is_err() && machine.disk.is_dead(), "power went at operation {cut}");
+        assert!(
+            ended.is_err() && machine.disk.is_dead(),
+            "the power cut at operation {cut} had no effect"
+        );
         let loss = machine.disk.lose_power([0, 50, 100][cut as usize % 3]);
         torn += u64::from(loss.is_torn());
         kept += u64::from(loss.kept > 0);
@@ -91,11 +96,11 @@ fn power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page()
     assert!(torn > 15 && kept > 30, "{torn} cuts tore writes, {kept} kept some");
 }
 
-/// A clock on which a minute passes with each reading, so that every commit reclaims space.
+/// A clock that advances by a minute at each reading, so that every commit reclaims space.
 #[derive(Default)]
-struct Hasty(AtomicU64);
+struct FastClock(AtomicU64);
 
-impl Clock for Hasty {
+impl Clock for FastClock {
     fn now(&self) -> Time {
         Time::ZERO + Duration::from_secs(self.0.fetch_add(60, SeqCst))
     }
@@ -110,7 +115,7 @@ impl Clock for Hasty {
 }
 
 #[test]
-fn power_cut_while_holes_are_punched_and_refilled_loses_nothing_committed() {
+fn power_cut_during_punch_keeps_data() {
     const OLD: u64 = 300;
     let version = BlockVersion { chain: ChainVersion(1), order: Order(1) };
     let content = |block: u64| vec![(block % 255) as u8 + 1; PAGE as usize];
@@ -126,7 +131,7 @@ fn power_cut_while_holes_are_punched_and_refilled_loses_nothing_committed() {
     let mut punched = false;
     for cut in 0.. {
         let mut machine = Machine::new(cut);
-        machine.world.clock = Arc::new(Hasty::default());
+        machine.world.clock = Arc::new(FastClock::default());
         let free = || machine.world.disk.space("/data".as_ref()).unwrap().free;
         let engine = machine.open().unwrap();
         write(&engine, 0..OLD).unwrap();
@@ -160,15 +165,15 @@ fn power_cut_while_holes_are_punched_and_refilled_loses_nothing_committed() {
     assert!(punched);
 }
 
-/// Kills an engine in each of its first operations. The next one does `then` and commits; what it shows then must outlive a loss
-/// of power.
-fn killed_and_then(then: impl Fn(&Engine)) -> Result<(), StoreError> {
+/// Kills an engine in each of its first 200 operations. Its successor runs `then` and commits, and
+/// what it reads afterwards must survive a power loss.
+fn kill_restart_and_cut_power(then: impl Fn(&Engine)) -> Result<(), StoreError> {
     let all = |engine: &Engine| engine.read(MAIN, 0, (BLOCKS * BLOCK) as u32);
     for kill in 0..200 {
         let machine = Machine::new(kill);
         machine.disk.cut_after(kill);
         assert!(work(&machine, &mut Pages::default()).is_err());
-        machine.disk.let_go();
+        machine.disk.crash();
         let engine = machine.open()?;
         then(&engine);
         commit(&engine)?;
@@ -179,20 +184,21 @@ fn killed_and_then(then: impl Fn(&Engine)) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// It passed for durable at the next start, and no flush looked at it.
+/// After a restart, an unsynced journal record is readable and looks durable. A flush must still
+/// sync it.
 #[test]
-fn a_record_that_a_killed_server_had_not_synced_outlives_a_power_loss_after_a_flush() {
-    killed_and_then(|_| {}).unwrap();
+fn inherited_record_survives_power_loss() {
+    kill_restart_and_cut_power(|_| {}).unwrap();
 }
 
-/// Only who made the file synced its name.
+/// The process that created an extent file can die before it syncs the directory.
 #[test]
-fn an_extent_file_whose_name_a_killed_server_had_not_synced_outlives_a_power_loss() {
-    killed_and_then(|engine| Pages::default().work(engine, commit).unwrap()).unwrap();
+fn inherited_extent_survives_power_loss() {
+    kill_restart_and_cut_power(|engine| Pages::default().work(engine, commit).unwrap()).unwrap();
 }
 
 #[test]
-fn a_thousand_flipped_bits_are_detected_repaired_and_never_returned() {
+fn bit_rot_is_detected_and_repaired() {
     let (machine, twin) = (Machine::new(5), Machine::new(6));
     let (engine, good) = (machine.open().unwrap(), twin.open().unwrap());
     let body: Vec<u8> = (0..BLOCKS * BLOCK).map(|at| (at / 512 + at) as u8).collect();
@@ -207,9 +213,9 @@ fn a_thousand_flipped_bits_are_detected_repaired_and_never_returned() {
         }
         commit(one).unwrap();
     }
-    let (mut detected, mut idle) = (0, 0);
+    let (mut detected, mut unused) = (0, 0);
     for flip in 0..1000 {
-        machine.disk.rot(std::path::Path::new("/data/extents")).unwrap();
+        machine.disk.flip_random_bit(std::path::Path::new("/data/extents")).unwrap();
         let mut damaged = Vec::new();
         for page in (0..BLOCKS * 16).map(|page| page * PAGE) {
             match page_of(&engine, page) {
@@ -225,8 +231,8 @@ fn a_thousand_flipped_bits_are_detected_repaired_and_never_returned() {
             }
         }
         match damaged[..] {
-            // The bit was in a slot that nothing uses any more.
-            [] => idle += 1,
+            // The bit was in an unused slot.
+            [] => unused += 1,
             [page] => {
                 detected += 1;
                 let block = BlockId::holding(MAIN, page);
@@ -238,6 +244,6 @@ fn a_thousand_flipped_bits_are_detected_repaired_and_never_returned() {
             _ => panic!("flip {flip}: one bit damaged {} pages", damaged.len()),
         }
     }
-    assert_eq!(detected + idle, 1000);
+    assert_eq!(detected + unused, 1000);
     assert!(detected > 500, "only {detected} of 1,000 bits were in use");
 }

@@ -1,11 +1,12 @@
-//! Some dozen schedules of the lock service, and proof that they show what they are for.
+//! Runs lock service schedules, and checks that they exercise the invariants and fault kinds.
 
-use sim::targets::locks::Lockservice;
-use sim::targets::raft::Options;
-use sim::{Report, Simulation};
+use sim::{
+    Report, Simulation,
+    targets::{locks::Lockservice, raft::Options},
+};
 
 #[test]
-fn forty_schedules_hold_every_invariant_and_every_waiter_gets_its_lock() {
+fn lock_schedules_pass_with_full_coverage() {
     let mut total = Report::default();
     for seed in 0..40 {
         match Lockservice::run(seed, &Options::default()) {
@@ -16,10 +17,10 @@ fn forty_schedules_hold_every_invariant_and_every_waiter_gets_its_lock() {
         }
     }
     for (name, n) in total.judged.iter().filter(|(name, _)| name.starts_with('L')) {
-        assert!(*n > 100, "{name} was hardly judged: {n}");
+        assert!(*n > 100, "{name} was checked only {n} times");
     }
     assert_eq!(total.judged.keys().filter(|name| name.starts_with('L')).count(), 5);
-    let least = [
+    let minimum = [
         ("call or answer lost", 100),
         ("call repeated", 50),
         ("client cut off", 50),
@@ -32,11 +33,11 @@ fn forty_schedules_hold_every_invariant_and_every_waiter_gets_its_lock() {
         ("lock group moved", 100),
         ("shard under another leader", 50),
     ];
-    for (fault, least) in least {
+    for (fault, minimum) in minimum {
         let n = total.faults.get(fault).copied().unwrap_or_default();
-        assert!(n >= least, "{fault} hardly ever struck: {n}");
+        assert!(n >= minimum, "{fault} was injected only {n} times");
     }
-    let least = [
+    let minimum = [
         ("schedules", 40),
         ("grants", 1_000),
         ("operations of the registry", 300),
@@ -46,14 +47,14 @@ fn forty_schedules_hold_every_invariant_and_every_waiter_gets_its_lock() {
         ("moves of lock groups recorded", 100),
         ("sessions that came to their end at another shard", 100),
     ];
-    for (what, least) in least {
+    for (what, minimum) in minimum {
         let n = total.of(what);
-        assert!(n >= least, "{what}: {n}");
+        assert!(n >= minimum, "{what}: {n}");
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn lock_schedules_are_deterministic() {
     let options = Options { lines: Some(100_000), ..Options::default() };
     for seed in [1, 77] {
         let (first, second) =

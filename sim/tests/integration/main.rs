@@ -1,5 +1,5 @@
-//! What `sim` promises, tested through its public interface, in one program: each that links the room takes
-//! longer to build than all of its tests to run. What a module shows is told in its own first lines.
+//! The simulator's integration tests. They share one binary, because linking each takes longer than
+//! running the tests.
 
 mod blockstore;
 mod engine;

@@ -1,11 +1,13 @@
-//! Some schedules of whole clusters, and proof that they show what they are for. Many more are run by `cargo xtask sim fs` and
-//! `cargo xtask sim cluster`.
+//! Runs cluster schedules, and checks that they exercise every invariant and fault kind. `cargo
+//! xtask sim fs` and `cargo xtask sim cluster` run many more.
 
-use sim::targets::cluster::{Cluster, Fault, INVARIANTS, Options};
-use sim::{Report, Simulation};
+use sim::{
+    Report, Simulation,
+    targets::cluster::{Cluster, Fault, INVARIANTS, Options},
+};
 
 #[test]
-fn fifty_schedules_of_whole_clusters_judge_every_invariant_under_every_kind_of_fault() {
+fn cluster_schedules_pass_with_full_coverage() {
     let mut total = Report::default();
     for seed in 0..50 {
         match Cluster::run(seed, &Options::default()) {
@@ -17,17 +19,18 @@ fn fifty_schedules_of_whole_clusters_judge_every_invariant_under_every_kind_of_f
     }
     for invariant in INVARIANTS {
         let n = total.judged.get(invariant).copied().unwrap_or_default();
-        // F1 to F4 are judged once a schedule, F3 only where the search for an order is not given up.
-        assert!(n >= 45, "{invariant} was hardly judged: {n}");
+        // F1 to F4 are checked once per schedule, and F3 only if the search stays within its
+        // budget.
+        assert!(n >= 45, "{invariant} was checked only {n} times");
     }
     for fault in Fault::ALL {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();
-        assert!(n >= 1, "{} never struck", fault.name());
+        assert!(n >= 1, "{} was never injected", fault.name());
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_of_a_whole_cluster() {
+fn cluster_schedules_are_deterministic() {
     let run = || format!("{:?}", Cluster::run(1, &Options::default()));
     assert_eq!(run(), run());
 }

@@ -1,41 +1,41 @@
-//! A group of members of one core: what a schedule does to it, and messages in lockstep rounds.
+//! A group of members of one implementation, with messages delivered in lockstep rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::member::{Change, Core, HEARTBEAT, PATIENCE, TIMEOUT, View};
+use crate::member::{Change, Core, ELECTION_MAX, ELECTION_MIN, HEARTBEAT, View};
 
-/// One thing that happens to a group. All that it sends is delivered before the next.
+/// One step of a schedule. All resulting messages are delivered before the next step.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    /// These members' election timers run out, at once.
-    Stand(Vec<u64>),
-    /// Nobody hears the leader for so long that all would vote again; then this member's timer runs out.
-    Lapse(u64),
-    /// Commands arrive at this member.
+    /// The election timers of these members expire at the same time.
+    Campaign(Vec<u64>),
+    /// All followers' leader leases expire, and then this member's election timer does.
+    ExpireAndCampaign(u64),
+    /// This member receives commands.
     Propose(u64, Vec<u64>),
     /// A member takes a checkpoint.
     Checkpoint(u64),
-    /// A client reads at this member; the number names the read.
+    /// A client reads at this member; the second number identifies the read.
     Read(u64, u64),
     /// Messages from the first to the second are lost from now on.
     Cut(Vec<(u64, u64)>),
     /// All links work again.
     Heal,
-    /// A member stops and starts, and then waits for as long as one that heard a leader would.
+    /// A member restarts and waits until it may vote again.
     Restart(u64),
-    /// The same without the wait.
+    /// A member restarts without that wait.
     Reboot(u64),
-    /// The first hands leadership on to the second.
+    /// The first member transfers leadership to the second.
     Transfer(u64, u64),
-    /// This leader changes the group; a member that is removed is cut off for good once all know.
+    /// This leader changes the membership. A removed member is then disconnected permanently.
     Change(u64, Change),
-    /// This leader's heartbeats are sent and answered, twice.
-    Beat(u64),
-    /// Some election timeouts pass, in which leaders send heartbeats.
-    Pass,
+    /// This leader completes two heartbeat rounds.
+    Heartbeat(u64),
+    /// Two election timeouts pass, during which leaders send heartbeats.
+    Wait,
 }
 
-/// A group.
+/// The members and the state of their links.
 pub(crate) struct Group<C> {
     members: BTreeMap<u64, C>,
     cut: BTreeSet<(u64, u64)>,
@@ -44,7 +44,7 @@ pub(crate) struct Group<C> {
 }
 
 impl<C: Core> Group<C> {
-    /// Members 1 to `count` vote; `spare` more may join.
+    /// Creates voters 1 to `count`, and `spare` members that can join later.
     pub(crate) fn new(count: u64, spare: u64) -> Self {
         let voters: Vec<u64> = (1..=count).collect();
         let members = (1..=count + spare).map(|id| (id, C::new(id, &voters))).collect();
@@ -60,12 +60,12 @@ impl<C: Core> Group<C> {
         present.map(|(id, member)| (*id, member.view())).collect()
     }
 
-    /// Whether two members hear each other.
+    /// Returns whether messages pass in both directions.
     pub(crate) fn linked(&self, a: u64, b: u64) -> bool {
         !self.lost(a, b) && !self.lost(b, a)
     }
 
-    /// Whether the second hears the first, who does not hear it.
+    /// Returns whether messages pass from `from` to `to` but not back.
     pub(crate) fn one_way(&self, from: u64, to: u64) -> bool {
         !self.lost(from, to) && self.lost(to, from)
     }
@@ -86,18 +86,18 @@ impl<C: Core> Group<C> {
 
     pub(crate) fn run(&mut self, op: &Op) {
         match op {
-            Op::Stand(ids) => {
+            Op::Campaign(ids) => {
                 for id in ids {
-                    self.ticks(*id, TIMEOUT);
-                    self.at(*id).stand();
+                    self.ticks(*id, ELECTION_MAX);
+                    self.at(*id).campaign();
                 }
             }
-            Op::Lapse(id) => {
+            Op::ExpireAndCampaign(id) => {
                 let views = self.views();
                 for (other, _) in views.iter().filter(|(_, view)| !view.leads) {
-                    self.ticks(*other, PATIENCE + 1);
+                    self.ticks(*other, ELECTION_MIN + 1);
                 }
-                return self.run(&Op::Stand(vec![*id]));
+                return self.run(&Op::Campaign(vec![*id]));
             }
             Op::Propose(id, commands) => {
                 commands.iter().for_each(|command| self.at(*id).propose(*command));
@@ -109,25 +109,25 @@ impl<C: Core> Group<C> {
             Op::Reboot(id) => self.at(*id).restart(),
             Op::Restart(id) => {
                 self.at(*id).restart();
-                self.ticks(*id, PATIENCE + 1);
+                self.ticks(*id, ELECTION_MIN + 1);
             }
             Op::Transfer(from, to) => self.at(*from).transfer(*to),
             Op::Change(leader, change) => {
                 self.at(*leader).change(*change);
                 self.deliver();
-                self.run(&Op::Beat(*leader));
+                self.run(&Op::Heartbeat(*leader));
                 if let Change::Remove(id) = change {
                     self.gone.insert(*id);
                 }
             }
-            Op::Beat(leader) => {
+            Op::Heartbeat(leader) => {
                 for _ in 0..2 {
                     self.ticks(*leader, HEARTBEAT);
                     self.deliver();
                 }
             }
-            Op::Pass => {
-                for _ in 0..TIMEOUT * 2 {
+            Op::Wait => {
+                for _ in 0..ELECTION_MAX * 2 {
                     let ids: Vec<u64> = self.members.keys().copied().collect();
                     ids.into_iter().for_each(|id| self.at(id).tick());
                     self.deliver();
@@ -137,22 +137,25 @@ impl<C: Core> Group<C> {
         self.deliver();
     }
 
-    /// Rounds of all messages, until there are none.
+    /// Delivers messages in rounds until none is left.
     fn deliver(&mut self) {
         for _ in 0..1000 {
-            let mut mail = Vec::new();
+            let mut messages = Vec::new();
             for (from, member) in &mut self.members {
-                mail.extend(member.work().into_iter().map(|(to, letter)| (*from, to, letter)));
+                messages.extend(
+                    member.process_ready().into_iter().map(|(to, message)| (*from, to, message)),
+                );
             }
-            if mail.is_empty() {
+            if messages.is_empty() {
                 return;
             }
-            mail.retain(|(from, to, _)| !self.lost(*from, *to) && self.members.contains_key(to));
-            for (_, to, letter) in mail {
+            messages
+                .retain(|(from, to, _)| !self.lost(*from, *to) && self.members.contains_key(to));
+            for (_, to, message) in messages {
                 self.delivered += 1;
-                self.at(to).take(letter);
+                self.at(to).take(message);
             }
         }
-        panic!("the group never comes to rest");
+        panic!("messages are still flowing after 1000 rounds");
     }
 }

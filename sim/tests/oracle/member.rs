@@ -1,83 +1,83 @@
-//! What a schedule may ask of a core, whichever it is, and what it may look at.
+//! The interface through which a schedule drives and inspects either implementation.
 //!
-//! Time is counted in ticks, each member's by itself, so that a schedule decides who stands when. Knows neither core.
+//! Each member counts time in its own ticks, so the schedule decides who campaigns and when.
 
 /// Ticks between two heartbeats.
 pub(crate) const HEARTBEAT: u64 = 3;
-/// Ticks for which a member that heard its leader votes for no other.
-pub(crate) const PATIENCE: u64 = 10;
-/// Ticks after which every election timeout is over.
-pub(crate) const TIMEOUT: u64 = 21;
+/// Ticks after a leader's message during which a member refuses to vote.
+pub(crate) const ELECTION_MIN: u64 = 10;
+/// Ticks after which every election timeout has expired.
+pub(crate) const ELECTION_MAX: u64 = 21;
 
-/// A change of the group by one member.
+/// A membership change that affects one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A new learner, at once.
+    /// Adds a learner in a single step.
     Learner(u64),
-    /// A learner becomes a voter, by joint consensus.
+    /// Promotes a learner through joint consensus.
     Promote(u64),
-    /// A voter leaves, by joint consensus.
+    /// Removes a voter through joint consensus.
     Remove(u64),
 }
 
-/// What an entry carries, as far as both cores can say.
+/// An entry's content, in a form that both implementations can provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum EntryKind {
     Noop,
     Command(u64),
     Change,
 }
 
-/// A look at a member.
+/// The comparable state of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) leads: bool,
     pub(crate) leader: Option<u64>,
     pub(crate) term: u64,
     pub(crate) commit: u64,
-    /// The entry before the log: a checkpoint stands for all up to it.
+    /// The last index that the checkpoint covers; the log starts after it.
     pub(crate) base: u64,
     /// Term and content of each entry after `base`.
-    pub(crate) log: Vec<(u64, Word)>,
-    /// The commands that the state machine has seen.
+    pub(crate) log: Vec<(u64, EntryKind)>,
+    /// The commands that the state machine has applied.
     pub(crate) applied: Vec<u64>,
     pub(crate) voters: Vec<u64>,
     pub(crate) learners: Vec<u64>,
     pub(crate) joint: bool,
-    /// Reads that were answered here: which, and the index that the state machine had to reach.
+    /// The reads answered here: each read's id and its read index.
     pub(crate) reads: Vec<(u64, u64)>,
 }
 
 impl View {
-    /// The entries that this log and another's can both show.
-    pub(crate) fn log_beside(&self, other: &Self) -> &[(u64, Word)] {
+    /// Returns the part of this log that `other` has not compacted.
+    pub(crate) fn common_log(&self, other: &Self) -> &[(u64, EntryKind)] {
         let hidden = other.base.saturating_sub(self.base) as usize;
         self.log.get(hidden..).unwrap_or_default()
     }
 }
 
-/// A member of a group, with its disk and its state machine.
+/// A Raft member with its disk and state machine.
 pub(crate) trait Core {
-    type Letter;
+    type Message;
 
-    /// A new member of a group of these voters; one that joins later is not among them.
+    /// Creates a member of a group with these initial voters. A later joiner is not among them.
     fn new(id: u64, voters: &[u64]) -> Self;
-    /// Stops without farewell and starts from its disk.
+    /// Crashes and restarts from disk.
     fn restart(&mut self);
-    /// A tick passes here. Only a leader does anything about it.
+    /// Advances the clock by one tick. Only a leader acts on it.
     fn tick(&mut self);
-    /// The election timer runs out.
-    fn stand(&mut self);
-    /// A command arrives from a client.
+    /// Fires the election timer.
+    fn campaign(&mut self);
+    /// Proposes a client's command.
     fn propose(&mut self, command: u64);
-    /// Takes a checkpoint, which replaces the log up to what is applied.
+    /// Takes a checkpoint and compacts the applied part of the log.
     fn checkpoint(&mut self);
-    /// A client wants to read here, proven by a round.
+    /// Starts a quorum read.
     fn read(&mut self, number: u64);
     fn change(&mut self, change: Change);
     fn transfer(&mut self, to: u64);
-    fn take(&mut self, letter: Self::Letter);
-    /// Writes, syncs and applies what is to be; then what is to be sent, and to whom.
-    fn work(&mut self) -> Vec<(u64, Self::Letter)>;
+    fn take(&mut self, message: Self::Message);
+    /// Persists and applies pending entries. Returns the outgoing messages with their recipients.
+    fn process_ready(&mut self) -> Vec<(u64, Self::Message)>;
     fn view(&self) -> View;
 }

@@ -1,7 +1,6 @@
-//! The core of the room `raft`, driven tick by tick with a disk that is as fast as memory.
+//! Our `raft` crate, driven tick by tick with an in-memory disk.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft::{
@@ -9,7 +8,7 @@ use raft::{
     Message, Node, Payload, Persist, Position, ReadMode, Role, Stored, Ticket,
 };
 
-use crate::member::{Change, Core, HEARTBEAT, PATIENCE, View, Word};
+use crate::member::{Change, Core, ELECTION_MIN, EntryKind, HEARTBEAT, View};
 
 const TICK: Duration = Duration::from_millis(10);
 
@@ -18,13 +17,14 @@ pub(crate) struct Ours {
     config: Config,
     node: Node,
     clock: Duration,
-    lives: u64,
+    restarts: u64,
     hard: HardState,
     entries: Vec<Entry>,
-    /// The checkpoint in use with its bytes, and the bytes of the one that is being collected.
+    /// The current checkpoint and its data.
     saved: Option<(Checkpoint, Bytes)>,
+    /// The data of the checkpoint that is being received.
     part: Vec<u8>,
-    /// Where the state machine is, the group there, and what the machine saw.
+    /// The position of the last applied entry.
     at: Position,
     group: Arc<Configuration>,
     applied: Vec<u64>,
@@ -33,7 +33,7 @@ pub(crate) struct Ours {
 }
 
 impl Ours {
-    /// The state machine begins anew, from the checkpoint.
+    /// Resets the state machine to the checkpoint.
     fn load(&mut self) {
         self.applied.clear();
         self.at = Position::default();
@@ -51,7 +51,7 @@ impl Ours {
         match &entry.payload {
             Payload::Noop => {}
             Payload::Command(_) => {
-                if let Word::Command(command) = word(entry) {
+                if let EntryKind::Command(command) = entry_kind(entry) {
                     self.applied.push(command);
                 }
             }
@@ -59,8 +59,8 @@ impl Ours {
         }
     }
 
-    /// A piece of the checkpoint in use, for one that lags.
-    fn piece(&self, to: MemberId, checkpoint: Checkpoint, offset: u64, limit: u64) -> Event {
+    /// Reads a chunk of the current checkpoint for a lagging follower.
+    fn read_chunk(&self, to: MemberId, checkpoint: Checkpoint, offset: u64, limit: u64) -> Event {
         let bytes = self.saved.as_ref().filter(|(saved, _)| *saved == checkpoint).map(|(_, b)| b);
         let Some(bytes) = bytes else { return Event::ChunkGone { to, checkpoint } };
         let data = bytes.slice(offset as usize..(offset + limit) as usize);
@@ -77,8 +77,8 @@ impl Ours {
                 Effect::Restore(_) => self.load(),
                 Effect::Trim(index) => self.entries.retain(|entry| entry.index > index),
                 Effect::ReadChunk { to, checkpoint, offset, limit } => {
-                    let piece = self.piece(to, checkpoint, offset, limit);
-                    self.node.handle(self.clock, piece);
+                    let read_chunk = self.read_chunk(to, checkpoint, offset, limit);
+                    self.node.handle(self.clock, read_chunk);
                 }
                 Effect::ReadReady { ticket, index } => self.reads.push((ticket.0, index.0)),
                 Effect::Halted(why) => panic!("halted: {why}"),
@@ -106,15 +106,15 @@ impl Ours {
 }
 
 impl Core for Ours {
-    type Letter = Message;
+    type Message = Message;
 
     fn new(id: u64, voters: &[u64]) -> Self {
         let joins = !voters.contains(&id);
         let voters = voters.iter().filter(|_| !joins).map(|id| MemberId(*id)).collect();
         let ticks = |n: u64| TICK * u32::try_from(n).unwrap();
         let config = Config {
-            election_min: ticks(PATIENCE),
-            election_max: ticks(PATIENCE * 2),
+            election_min: ticks(ELECTION_MIN),
+            election_max: ticks(ELECTION_MIN * 2),
             heartbeat: ticks(HEARTBEAT),
             window: 256,
             keep: 0,
@@ -126,7 +126,7 @@ impl Core for Ours {
             config,
             node,
             clock: TICK,
-            lives: 0,
+            restarts: 0,
             hard: HardState::default(),
             entries: Vec::new(),
             saved: None,
@@ -141,11 +141,11 @@ impl Core for Ours {
     }
 
     fn restart(&mut self) {
-        self.lives += 1;
+        self.restarts += 1;
         let checkpoint = self.saved.as_ref().map(|(checkpoint, _)| checkpoint.clone());
         let (hard, entries) = (self.hard, self.entries.clone());
         let stored = Stored { hard, checkpoint, entries, ..Stored::default() };
-        self.node = Node::new(self.config.clone(), self.lives, stored).unwrap();
+        self.node = Node::new(self.config.clone(), self.restarts, stored).unwrap();
         self.load();
         self.part.clear();
         self.out.clear();
@@ -159,7 +159,7 @@ impl Core for Ours {
         }
     }
 
-    fn stand(&mut self) {
+    fn campaign(&mut self) {
         self.handle(Event::Wake);
     }
 
@@ -207,11 +207,11 @@ impl Core for Ours {
         self.handle(Event::Transfer { ticket: Ticket(0), to: MemberId(to) });
     }
 
-    fn take(&mut self, letter: Message) {
-        self.handle(Event::Received(letter));
+    fn take(&mut self, message: Message) {
+        self.handle(Event::Received(message));
     }
 
-    fn work(&mut self) -> Vec<(u64, Message)> {
+    fn process_ready(&mut self) -> Vec<(u64, Message)> {
         self.out.drain(..).map(|message| (message.to.0, message)).collect()
     }
 
@@ -225,7 +225,7 @@ impl Core for Ours {
             term: status.term.0,
             commit: status.commit.0,
             base: self.node.base().index.0,
-            log: self.node.entries().map(|e| (e.term.0, word(e))).collect(),
+            log: self.node.entries().map(|e| (e.term.0, entry_kind(e))).collect(),
             applied: self.applied.clone(),
             voters: ids(&group.voters),
             learners: ids(&group.learners),
@@ -235,12 +235,14 @@ impl Core for Ours {
     }
 }
 
-fn word(entry: &Entry) -> Word {
+fn entry_kind(entry: &Entry) -> EntryKind {
     match &entry.payload {
-        Payload::Noop => Word::Noop,
-        // See `differences`: who founded the group, in place of the first leader's no-op.
-        Payload::Configuration(_) if entry.index == Index(1) => Word::Noop,
-        Payload::Command(bytes) => Word::Command(u64::from_be_bytes(bytes[..].try_into().unwrap())),
-        Payload::Configuration(_) => Word::Change,
+        Payload::Noop => EntryKind::Noop,
+        // See `differences`: the initial configuration replaces the first leader's no-op.
+        Payload::Configuration(_) if entry.index == Index(1) => EntryKind::Noop,
+        Payload::Command(bytes) => {
+            EntryKind::Command(u64::from_be_bytes(bytes[..].try_into().unwrap()))
+        }
+        Payload::Configuration(_) => EntryKind::Change,
     }
 }

@@ -1,47 +1,50 @@
-//! Schedules from a seed, and the comparison after each step.
+//! Generates a schedule from a seed, and compares the implementations after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sim::runtime::rng::Dice;
+use sim::runtime::rng::Rng;
 
-use crate::group::{Group, Op};
-use crate::member::{Change, View};
-use crate::ours::Ours;
-use crate::theirs::Theirs;
+use crate::{
+    group::{Group, Op},
+    member::{Change, View},
+    ours::Ours,
+    theirs::Theirs,
+};
 
-/// Steps of a schedule.
+/// The number of steps per schedule.
 const STEPS: usize = 60;
 
-/// What schedules did.
+/// Counts the cases that schedules exercised.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Coverage {
     pub(crate) steps: u64,
     pub(crate) delivered: u64,
     pub(crate) terms: u64,
     pub(crate) committed: u64,
-    /// Entries that a member had and lost to another leader's.
+    /// Entries that a later leader overwrote.
     pub(crate) replaced: u64,
-    /// Leaders that stood down without a word from another.
-    pub(crate) lonely: u64,
+    /// Leaders that stepped down because they lost their majority.
+    pub(crate) lost_quorum: u64,
     pub(crate) transferred: u64,
     pub(crate) changed: u64,
-    /// Checkpoints taken, and members that were brought up by one.
+    /// Checkpoints taken.
     pub(crate) checkpoints: u64,
+    /// Checkpoints installed on followers.
     pub(crate) restored: u64,
-    /// Reads that were answered, at leaders and at others.
+    /// Reads answered by leaders and by followers.
     pub(crate) read: [u64; 2],
-    /// Candidates that were refused, by both.
+    /// Elections that the candidate lost.
     pub(crate) refused: u64,
 }
 
-impl Tally {
+impl Coverage {
     pub(crate) fn add(&mut self, other: &Self) {
         self.steps += other.steps;
         self.delivered += other.delivered;
         self.terms += other.terms;
         self.committed += other.committed;
         self.replaced += other.replaced;
-        self.lonely += other.lonely;
+        self.lost_quorum += other.lost_quorum;
         self.transferred += other.transferred;
         self.changed += other.changed;
         self.checkpoints += other.checkpoints;
@@ -52,99 +55,100 @@ impl Tally {
     }
 }
 
-/// Both groups, and what the schedule must know to go on.
+/// Both groups, and the state needed to choose the next step.
 struct Pair {
     ours: Group<Ours>,
     theirs: Group<Theirs>,
-    /// Members that were restarted and have not heard a leader since.
-    fresh: BTreeSet<u64>,
-    /// Members that hear a leader who does not hear them, or did since they were last heard.
+    /// Members that have not heard from a leader since their restart.
+    restarted: BTreeSet<u64>,
+    /// Members that received from a leader over a one-way link and have not been heard since.
     unheard: BTreeSet<u64>,
     spare: BTreeSet<u64>,
     cut: bool,
     commands: u64,
-    tally: Tally,
+    coverage: Coverage,
 }
 
-/// Runs the schedule of this seed through both cores.
+/// Runs the schedule of `seed` on both implementations.
 ///
 /// # Errors
-/// Says after which happenings the two differ, and in what.
-pub(crate) fn run(seed: u64) -> Result<Tally, String> {
-    let mut dice = Dice::new(seed);
-    let count = if dice.chance(50) { 3 } else { 5 };
+/// The first difference and the steps that led to it.
+pub(crate) fn run(seed: u64) -> Result<Coverage, String> {
+    let mut rng = Rng::new(seed);
+    let count = if rng.chance(50) { 3 } else { 5 };
     let mut pair = Pair {
         ours: Group::new(count, 2),
         theirs: Group::new(count, 2),
-        fresh: BTreeSet::new(),
+        restarted: BTreeSet::new(),
         unheard: BTreeSet::new(),
         spare: BTreeSet::from([count + 1, count + 2]),
         cut: false,
         commands: 0,
-        tally: Tally::default(),
+        coverage: Coverage::default(),
     };
-    let mut story = Vec::new();
+    let mut steps_taken = Vec::new();
     for _ in 0..STEPS {
-        let Some(op) = pair.choose(&mut dice) else { continue };
-        story.push(op.clone());
+        let Some(op) = pair.choose(&mut rng) else { continue };
+        steps_taken.push(op.clone());
         pair.step(&op).map_err(|why| {
-            let last = story.iter().rev().take(12).rev();
+            let last = steps_taken.iter().rev().take(12).rev();
             format!("{why}\nafter: {:#?}", last.map(|op| format!("{op:?}")).collect::<Vec<_>>())
         })?;
     }
-    pair.tally.delivered = pair.ours.delivered + pair.theirs.delivered;
+    pair.coverage.delivered = pair.ours.delivered + pair.theirs.delivered;
     let views = pair.ours.views();
-    pair.tally.terms = views.values().map(|view| view.term).max().unwrap_or_default();
-    pair.tally.committed = views.values().map(|view| view.commit).max().unwrap_or_default();
-    Ok(pair.tally)
+    pair.coverage.terms = views.values().map(|view| view.term).max().unwrap_or_default();
+    pair.coverage.committed = views.values().map(|view| view.commit).max().unwrap_or_default();
+    Ok(pair.coverage)
 }
 
 impl Pair {
-    /// The leader of the newest term that a majority hears and is heard by.
+    /// Returns the leader with the highest term, if it is connected to a majority.
     fn leader(&self) -> Option<(u64, View)> {
         let views = self.ours.views();
         let newest = views.into_iter().filter(|(_, v)| v.leads).max_by_key(|(_, v)| v.term)?;
         let (id, view) = &newest;
-        let near = view.voters.iter().filter(|v| **v == *id || self.ours.linked(*id, **v)).count();
-        (near * 2 > view.voters.len()).then_some(newest)
+        let connected =
+            view.voters.iter().filter(|v| **v == *id || self.ours.linked(*id, **v)).count();
+        (connected * 2 > view.voters.len()).then_some(newest)
     }
 
-    fn choose(&mut self, dice: &mut Dice) -> Option<Op> {
+    fn choose(&mut self, rng: &mut Rng) -> Option<Op> {
         let views = self.ours.views();
         let ids: Vec<u64> = views.keys().copied().filter(|id| !self.spare.contains(id)).collect();
         let voters: Vec<u64> =
             ids.iter().copied().filter(|id| views[id].voters.contains(id)).collect();
         let leads: Vec<u64> = ids.iter().copied().filter(|id| views[id].leads).collect();
-        let any = voters[dice.pick(voters.len())];
-        let other = voters[dice.pick(voters.len())];
-        // See `differences`: a pre-vote for the very term that the asked one is in.
+        let any = voters[rng.pick(voters.len())];
+        let other = voters[rng.pick(voters.len())];
+        // See `differences`: avoid a pre-vote for the voter's current term.
         let equal = |id: &u64| views.values().any(|view| view.term == views[id].term + 1);
-        let op = match dice.between(0, 100) {
+        let op = match rng.between(0, 100) {
             0..30 if !leads.is_empty() => {
-                let commands = (0..dice.between(1, 4)).map(|_| self.command()).collect();
-                Op::Propose(leads[dice.pick(leads.len())], commands)
+                let commands = (0..rng.between(1, 4)).map(|_| self.command()).collect();
+                Op::Propose(leads[rng.pick(leads.len())], commands)
             }
-            0..45 if !views[&any].leads => Op::Lapse(any),
-            45..50 if !views[&any].leads => Op::Stand(vec![any]),
+            0..45 if !views[&any].leads => Op::ExpireAndCampaign(any),
+            45..50 if !views[&any].leads => Op::Campaign(vec![any]),
             50..54 if any != other && !views[&any].leads && !views[&other].leads => {
-                Op::Stand(vec![any, other])
+                Op::Campaign(vec![any, other])
             }
-            54..66 if !self.cut => Op::Cut(links(&ids, dice)),
+            54..66 if !self.cut => Op::Cut(links(&ids, rng)),
             54..74 => Op::Heal,
-            74..80 => Op::Restart(ids[dice.pick(ids.len())]),
+            74..80 => Op::Restart(ids[rng.pick(ids.len())]),
             80..86 => {
                 let (leader, view) = self.leader()?;
-                let to = view.voters[dice.pick(view.voters.len())];
+                let to = view.voters[rng.pick(view.voters.len())];
                 (to != leader).then_some(Op::Transfer(leader, to))?
             }
-            86..92 => self.change(dice)?,
-            92..95 => self.read(dice)?,
+            86..92 => self.change(rng)?,
+            92..95 => self.read(rng)?,
             95..98 => self.checkpoint(&views, any)?,
-            _ => Op::Pass,
+            _ => Op::Wait,
         };
         match &op {
-            Op::Stand(ids) if ids.iter().any(equal) => None,
-            Op::Lapse(id) if equal(id) => None,
+            Op::Campaign(ids) if ids.iter().any(equal) => None,
+            Op::ExpireAndCampaign(id) if equal(id) => None,
             _ => Some(op),
         }
     }
@@ -154,26 +158,30 @@ impl Pair {
         self.commands
     }
 
-    /// A checkpoint of a member that has applied the same in both, while whoever hears a member is heard by it: to one that
-    /// is not heard the oracle sends a whole checkpoint, where ours asks first how much of it is there.
+    /// Checkpoints a member that has applied the same commands in both implementations. One-way
+    /// links are avoided: over those the oracle sends a whole checkpoint, whereas ours first asks
+    /// how much the follower has.
     fn checkpoint(&self, views: &BTreeMap<u64, View>, id: u64) -> Option<Op> {
         let one_way = |(a, b): (&u64, &u64)| self.ours.one_way(*a, *b);
-        let asks = views.keys().any(|a| views.keys().any(|b| one_way((a, b))));
-        let level = views[&id].applied == self.theirs.view(id).applied;
-        (!asks && level && !self.fresh.contains(&id) && !self.unheard.contains(&id))
-            .then_some(Op::Checkpoint(id))
+        let has_one_way_link = views.keys().any(|a| views.keys().any(|b| one_way((a, b))));
+        let same_applied = views[&id].applied == self.theirs.view(id).applied;
+        (!has_one_way_link
+            && same_applied
+            && !self.restarted.contains(&id)
+            && !self.unheard.contains(&id))
+        .then_some(Op::Checkpoint(id))
     }
 
-    /// A read at a member that hears the leader and is heard by it.
-    fn read(&mut self, dice: &mut Dice) -> Option<Op> {
+    /// Reads at a member that is connected to the leader.
+    fn read(&mut self, rng: &mut Rng) -> Option<Op> {
         let (leader, view) = self.leader()?;
-        let near = |id: &u64| *id == leader || self.ours.linked(leader, *id);
-        let near: Vec<u64> = view.voters.iter().copied().filter(near).collect();
-        Some(Op::Read(near[dice.pick(near.len())], self.command()))
+        let connected = |id: &u64| *id == leader || self.ours.linked(leader, *id);
+        let connected: Vec<u64> = view.voters.iter().copied().filter(connected).collect();
+        Some(Op::Read(connected[rng.pick(connected.len())], self.command()))
     }
 
-    /// A change of the group, if all members are there to take it.
-    fn change(&mut self, dice: &mut Dice) -> Option<Op> {
+    /// Changes the membership, if no link is cut and no change is in progress.
+    fn change(&mut self, rng: &mut Rng) -> Option<Op> {
         let (leader, view) = self.leader()?;
         if self.cut || view.joint {
             return None;
@@ -181,11 +189,11 @@ impl Pair {
         let spare = self.spare.first().copied();
         let change = match (view.learners.first(), spare) {
             (Some(learner), _) => Change::Promote(*learner),
-            (None, Some(id)) if dice.chance(50) => Change::Learner(id),
+            (None, Some(id)) if rng.chance(50) => Change::Learner(id),
             _ if view.voters.len() > 3 => {
                 let others: Vec<u64> =
                     view.voters.iter().copied().filter(|id| *id != leader).collect();
-                Change::Remove(others[dice.pick(others.len())])
+                Change::Remove(others[rng.pick(others.len())])
             }
             _ => return None,
         };
@@ -200,14 +208,14 @@ impl Pair {
                 self.spare.remove(id);
             }
             Op::Restart(id) => {
-                self.fresh.insert(*id);
+                self.restarted.insert(*id);
             }
             Op::Cut(_) => self.cut = true,
             Op::Heal => {
                 self.cut = false;
-                ops.push(Op::Pass);
+                ops.push(Op::Wait);
             }
-            Op::Transfer(..) => ops.push(Op::Pass),
+            Op::Transfer(..) => ops.push(Op::Wait),
             _ => {}
         }
         for op in &ops {
@@ -216,38 +224,40 @@ impl Pair {
         }
         let leader = self.leader();
         if let Some((id, _)) = &leader {
-            self.ours.run(&Op::Beat(*id));
-            self.theirs.run(&Op::Beat(*id));
+            self.ours.run(&Op::Heartbeat(*id));
+            self.theirs.run(&Op::Heartbeat(*id));
         }
-        self.note(op, &before);
+        self.count(op, &before);
         self.compare(leader.map(|(id, _)| id))
     }
 
-    fn note(&mut self, op: &Op, before: &BTreeMap<u64, View>) {
+    fn count(&mut self, op: &Op, before: &BTreeMap<u64, View>) {
         let after = self.ours.views();
-        let tally = &mut self.tally;
-        tally.steps += 1;
+        let coverage = &mut self.coverage;
+        coverage.steps += 1;
         for (id, old) in before {
             let Some(new) = after.get(id) else { continue };
-            let (was, is) = (old.log_beside(new), new.log_beside(old));
+            let (was, is) = (old.common_log(new), new.common_log(old));
             let kept = was.iter().zip(is).take_while(|(a, b)| a == b).count();
-            tally.replaced += (was.len() - kept) as u64;
-            tally.restored += u64::from(new.base > old.base && !matches!(op, Op::Checkpoint(_)));
-            tally.lonely += u64::from(
-                old.leads && !new.leads && old.term == new.term && matches!(op, Op::Pass),
+            coverage.replaced += (was.len() - kept) as u64;
+            coverage.restored += u64::from(new.base > old.base && !matches!(op, Op::Checkpoint(_)));
+            coverage.lost_quorum += u64::from(
+                old.leads && !new.leads && old.term == new.term && matches!(op, Op::Wait),
             );
         }
         match op {
-            Op::Transfer(_, to) => tally.transferred += u64::from(after[to].leads),
-            Op::Change(..) => tally.changed += 1,
-            Op::Checkpoint(at) => tally.checkpoints += u64::from(after[at].base > before[at].base),
+            Op::Transfer(_, to) => coverage.transferred += u64::from(after[to].leads),
+            Op::Change(..) => coverage.changed += 1,
+            Op::Checkpoint(at) => {
+                coverage.checkpoints += u64::from(after[at].base > before[at].base)
+            }
             Op::Read(at, number) if after[at].reads.iter().any(|(read, _)| read == number) => {
-                tally.read[usize::from(!after[at].leads)] += 1;
+                coverage.read[usize::from(!after[at].leads)] += 1;
             }
-            Op::Stand(ids) | Op::Propose(_, ids) if matches!(op, Op::Stand(_)) => {
-                tally.refused += u64::from(ids.iter().all(|id| !after[id].leads));
+            Op::Campaign(ids) | Op::Propose(_, ids) if matches!(op, Op::Campaign(_)) => {
+                coverage.refused += u64::from(ids.iter().all(|id| !after[id].leads));
             }
-            Op::Lapse(id) => tally.refused += u64::from(!after[id].leads),
+            Op::ExpireAndCampaign(id) => coverage.refused += u64::from(!after[id].leads),
             _ => {}
         }
     }
@@ -259,9 +269,10 @@ impl Pair {
                 continue;
             }
             let their = &theirs[id];
-            let near = leader.is_some_and(|leader| leader == *id || self.ours.linked(leader, *id));
-            if near {
-                self.fresh.remove(id);
+            let connected =
+                leader.is_some_and(|leader| leader == *id || self.ours.linked(leader, *id));
+            if connected {
+                self.restarted.remove(id);
                 self.unheard.remove(id);
             } else if ours.keys().any(|l| ours[l].leads && self.ours.one_way(*l, *id)) {
                 self.unheard.insert(*id);
@@ -269,24 +280,24 @@ impl Pair {
             let differ =
                 |what: &str| Err(format!("member {id}: {what}\nours   {our:?}\ntheirs {their:?}"));
             if our.leads != their.leads {
-                return differ("who leads");
+                return differ("leader role");
             } else if our.term != their.term {
                 return differ("term");
-            } else if our.log_beside(their) != their.log_beside(our) {
+            } else if our.common_log(their) != their.common_log(our) {
                 return differ("log");
             } else if our.reads != their.reads {
                 return differ("answered reads");
-            } else if near && our.leader != their.leader {
-                return differ("whom it follows");
-            } else if self.fresh.contains(id) || self.unheard.contains(id) {
-                // See `differences`: after a restart ours learns anew what is committed; from a leader who does not hear
-                // it ours may learn more, and from candidates the other.
+            } else if connected && our.leader != their.leader {
+                return differ("known leader");
+            } else if self.restarted.contains(id) || self.unheard.contains(id) {
+                // See `differences`: ours relearns the commit index after a restart and can learn
+                // more over a one-way link. The oracle can learn more from candidates.
                 let more = our.commit > their.commit;
                 let both = our.applied.len().min(their.applied.len());
                 if (more && !self.unheard.contains(id))
                     || our.applied[..both] != their.applied[..both]
                 {
-                    return differ("commit of one that was restarted or is not heard");
+                    return differ("commit index of a restarted or unheard member");
                 }
             } else if our.commit != their.commit {
                 return differ("commit");
@@ -302,19 +313,20 @@ impl Pair {
     }
 }
 
-/// Links to cut: a part from the rest, both ways or one way, or single ones.
-fn links(ids: &[u64], dice: &mut Dice) -> Vec<(u64, u64)> {
-    let part: BTreeSet<u64> = ids.iter().copied().filter(|_| dice.chance(40)).collect();
-    let single = dice.chance(25);
-    let (out, back) = (dice.chance(85), dice.chance(85));
+/// Chooses links to cut: a partition in one or both directions, or individual links.
+fn links(ids: &[u64], rng: &mut Rng) -> Vec<(u64, u64)> {
+    let part: BTreeSet<u64> = ids.iter().copied().filter(|_| rng.chance(40)).collect();
+    let single = rng.chance(25);
+    let (out, back) = (rng.chance(85), rng.chance(85));
     let mut cut = Vec::new();
     for from in ids {
         for to in ids.iter().filter(|to| *to != from) {
-            let (away, home) = (
+            let (outgoing, incoming) = (
                 part.contains(from) && !part.contains(to),
                 !part.contains(from) && part.contains(to),
             );
-            let chosen = if single { dice.chance(20) } else { (away && out) || (home && back) };
+            let chosen =
+                if single { rng.chance(20) } else { (outgoing && out) || (incoming && back) };
             if chosen {
                 cut.push((*from, *to));
             }

@@ -1,28 +1,32 @@
-//! The oracle: tikv's `raft`, driven tick by tick with its store in memory.
+//! The oracle: TiKV's `raft` crate, driven tick by tick with in-memory storage.
 //!
-//! Its random election timeouts are pinned beyond the end of every schedule, so that a member stands only when told.
+//! Its random election timeouts are set beyond the end of any schedule, so a member campaigns only
+//! on request.
 
-use oracle::eraftpb::Snapshot;
-use oracle::eraftpb::{ConfChangeSingle, ConfState, Message};
-use oracle::eraftpb::{ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType};
-use oracle::storage::MemStorage;
-use oracle::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
+use oracle::{
+    Config, ProgressState, RawNode, SnapshotStatus, StateRole,
+    eraftpb::{
+        ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry,
+        EntryType, Message, Snapshot,
+    },
+    storage::MemStorage,
+};
 use slog::{Discard, Logger, o};
 
-use crate::member::{Change, Core, HEARTBEAT, PATIENCE, View, Word};
+use crate::member::{Change, Core, ELECTION_MIN, EntryKind, HEARTBEAT, View};
 
 /// One member.
 pub(crate) struct Theirs {
     id: u64,
     store: MemStorage,
     node: RawNode<MemStorage>,
-    /// Where the state machine is, and what it saw; kept on its disk, since this core does not change the group anew
-    /// when it starts again.
+    /// The applied index. The state machine survives restarts, because the oracle does not reapply
+    /// configuration changes.
     at: u64,
     /// Each command with its index.
     applied: Vec<(u64, u64)>,
     group: ConfState,
-    /// Reads that wait for the state machine, and those that were answered.
+    /// Reads that wait for the state machine to reach their index.
     waiting: Vec<(u64, u64)>,
     reads: Vec<(u64, u64)>,
 }
@@ -32,7 +36,7 @@ impl Theirs {
         let config = Config {
             id,
             applied,
-            election_tick: PATIENCE as usize,
+            election_tick: ELECTION_MIN as usize,
             heartbeat_tick: HEARTBEAT as usize,
             min_election_tick: 1 << 30,
             max_election_tick: (1 << 30) + 1,
@@ -45,7 +49,7 @@ impl Theirs {
         RawNode::new(&config, store.clone(), &Logger::root(Discard, o!())).unwrap()
     }
 
-    /// Goes on from a checkpoint that the leader sent.
+    /// Installs a snapshot from the leader.
     fn restore(&mut self, snapshot: Snapshot) {
         let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().unwrap());
         let commands = snapshot.data.chunks(16).map(|c| (number(&c[..8]), number(&c[8..])));
@@ -58,11 +62,12 @@ impl Theirs {
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             self.at = entry.index;
-            match word(&entry) {
-                Word::Noop => {}
-                Word::Command(command) => self.applied.push((entry.index, command)),
-                Word::Change => {
-                    // What was proposed travels in the context; without one, the group leaves the joint state.
+            match entry_kind(&entry) {
+                EntryKind::Noop => {}
+                EntryKind::Command(command) => self.applied.push((entry.index, command)),
+                EntryKind::Change => {
+                    // The context holds the proposed change. An entry without one leaves the joint
+                    // configuration.
                     let change = context(&entry.context).map_or_else(ConfChangeV2::default, joint);
                     self.group = self.node.apply_conf_change(&change).unwrap();
                     self.store.wl().set_conf_state(self.group.clone());
@@ -73,7 +78,7 @@ impl Theirs {
 }
 
 impl Core for Theirs {
-    type Letter = Message;
+    type Message = Message;
 
     fn new(id: u64, voters: &[u64]) -> Self {
         let group = ConfState::from((voters.to_vec(), Vec::new()));
@@ -89,7 +94,8 @@ impl Core for Theirs {
     }
 
     fn tick(&mut self) {
-        // Between two ticks everything is delivered: a checkpoint that did not arrive was lost, which its driver must say.
+        // All messages are delivered between ticks, so a pending snapshot was lost. The driver must
+        // report that.
         let prs = self.node.raft.prs().iter();
         let lost = prs.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -98,17 +104,17 @@ impl Core for Theirs {
         self.node.tick();
     }
 
-    fn stand(&mut self) {
+    fn campaign(&mut self) {
         self.node.campaign().unwrap();
     }
 
     fn propose(&mut self, command: u64) {
-        // Refused where no leader is known, or while leadership is handed on.
+        // The proposal is refused if no leader is known or a transfer is in progress.
         let _ = self.node.propose(Vec::new(), command.to_be_bytes().to_vec());
     }
 
     fn checkpoint(&mut self) {
-        // It keeps the entry at `at`, whose term it would not know else.
+        // The entry at `at` is kept, because its term is still needed.
         self.store.wl().compact(self.at).unwrap();
     }
 
@@ -130,12 +136,12 @@ impl Core for Theirs {
         self.node.transfer_leader(to);
     }
 
-    fn take(&mut self, letter: Message) {
-        // From one that is not in the group any more; that is no harm.
-        let _ = self.node.step(letter);
+    fn take(&mut self, message: Message) {
+        // Messages from removed members are rejected, which is harmless.
+        let _ = self.node.step(message);
     }
 
-    fn work(&mut self) -> Vec<(u64, Message)> {
+    fn process_ready(&mut self) -> Vec<(u64, Message)> {
         let mut out = Vec::new();
         while self.node.has_ready() {
             let mut ready = self.node.ready();
@@ -162,7 +168,7 @@ impl Core for Theirs {
         }
         let at = self.at;
         self.reads.extend(self.waiting.extract_if(.., |(_, index)| *index <= at));
-        // This store makes checkpoints without the state machine's bytes.
+        // `MemStorage` creates snapshots without the state machine's data, so add it here.
         for message in &mut out {
             let upto = message.get_snapshot().get_metadata().index;
             let covered = self.applied.iter().filter(|(index, _)| *index <= upto);
@@ -171,7 +177,7 @@ impl Core for Theirs {
                 .flatten()
                 .collect();
             if upto > 0 {
-                assert!(upto <= self.at, "of what is not applied");
+                assert!(upto <= self.at, "the snapshot covers unapplied entries");
                 message.mut_snapshot().data = bytes.into();
             }
         }
@@ -191,7 +197,7 @@ impl Core for Theirs {
             term: raft.term,
             commit: raft.raft_log.committed,
             base: raft.raft_log.first_index() - 1,
-            log: raft.raft_log.all_entries().iter().map(|e| (e.term, word(e))).collect(),
+            log: raft.raft_log.all_entries().iter().map(|e| (e.term, entry_kind(e))).collect(),
             applied: self.applied.iter().map(|(_, command)| *command).collect(),
             voters: sorted(self.group.get_voters()),
             learners: sorted(self.group.get_learners()),
@@ -229,12 +235,12 @@ fn context(bytes: &[u8]) -> Option<Change> {
     })
 }
 
-fn word(entry: &Entry) -> Word {
+fn entry_kind(entry: &Entry) -> EntryKind {
     match entry.get_entry_type() {
-        EntryType::EntryNormal if entry.data.is_empty() => Word::Noop,
+        EntryType::EntryNormal if entry.data.is_empty() => EntryKind::Noop,
         EntryType::EntryNormal => {
-            Word::Command(u64::from_be_bytes(entry.data[..].try_into().unwrap()))
+            EntryKind::Command(u64::from_be_bytes(entry.data[..].try_into().unwrap()))
         }
-        _ => Word::Change,
+        _ => EntryKind::Change,
     }
 }

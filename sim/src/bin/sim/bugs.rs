@@ -1,37 +1,36 @@
-//! Seeded bugs: which one is in force, and how soon the schedules find each.
+//! Enables seeded bugs, and measures how many schedules it takes to detect each.
 //!
-//! The schedules and checks are those of every other run: no check knows of a bug.
+//! The schedules and checks are the ordinary ones; no check refers to a bug.
 
-use std::io::Write;
-use std::process::ExitCode;
+use std::{io::Write, process::ExitCode};
 
 use sim::Simulation;
 
-use crate::{Hunt, seeds::divide};
+use crate::{BugSearch, seeds::run_in_parallel};
 
-/// A simulation of a room with seeded bugs.
+/// A simulation target whose code under test has seeded bugs.
 pub(crate) trait Bugs: Simulation {
-    /// The bugs, each with what it does. None unless they were built in.
+    /// Returns each bug's name and description. Empty without the feature `seeded-bugs`.
     fn bugs() -> Vec<(&'static str, &'static str)>;
 
-    /// Puts one in force on this thread, by its place in the list, or none.
-    fn put_in_force(bug: Option<usize>);
+    /// Enables the bug with this index, or none, on the calling thread.
+    fn enable(bug: Option<usize>);
 }
 
-/// The seeded bugs of a room are those of its schedules: the list, and how one is put in force.
+/// Implements [`Bugs`] for a target, given its bug list and the function that enables a bug.
 macro_rules! seeded {
-    ($schedules:ty, $bugs:expr, $put_in_force:expr) => {
-        impl Bugs for $schedules {
+    ($target:ty, $bugs:expr, $enable:expr) => {
+        impl Bugs for $target {
             fn bugs() -> Vec<(&'static str, &'static str)> {
                 #[cfg(feature = "seeded-bugs")]
-                return $bugs.iter().map(|bug| (bug.name(), bug.what())).collect();
+                return $bugs.iter().map(|bug| (bug.name(), bug.description())).collect();
                 #[cfg(not(feature = "seeded-bugs"))]
                 Vec::new()
             }
 
-            fn put_in_force(bug: Option<usize>) {
+            fn enable(bug: Option<usize>) {
                 #[cfg(feature = "seeded-bugs")]
-                $put_in_force(bug.map(|place| $bugs[place]));
+                $enable(bug.map(|index| $bugs[index]));
                 #[cfg(not(feature = "seeded-bugs"))]
                 let _ = bug;
             }
@@ -50,57 +49,58 @@ seeded!(sim::targets::blocks::Blockstore, blockstore::bug::Bug::ALL, blockstore:
 seeded!(sim::targets::cluster::Cluster, fs::bug::Bug::ALL, fs::bug::Bug::choose);
 seeded!(sim::targets::cluster::Files, fs::bug::Bug::ALL, fs::bug::Bug::choose);
 
-/// Puts a bug in force on this thread; none if there is no name.
+/// Enables the named bug on the calling thread, or none.
 ///
 /// # Errors
-/// There is no such bug, or none was built in.
+/// If the bug does not exist or this build has no seeded bugs.
 pub(crate) fn choose<S: Bugs>(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else {
-        S::put_in_force(None);
+        S::enable(None);
         return Ok(());
     };
     let bugs = S::bugs();
     if bugs.is_empty() {
-        anyhow::bail!("no bugs are built in; build with the feature `seeded-bugs`");
+        anyhow::bail!("this build has no seeded bugs; enable the feature `seeded-bugs`");
     }
-    let place = bugs.iter().position(|(known, _)| *known == name).ok_or_else(|| {
+    let index = bugs.iter().position(|(known, _)| *known == name).ok_or_else(|| {
         let names: Vec<&str> = bugs.iter().map(|(name, _)| *name).collect();
-        anyhow::anyhow!("the seeded bugs are: {}", names.join(", "))
+        anyhow::anyhow!("unknown bug; the seeded bugs are: {}", names.join(", "))
     })?;
-    S::put_in_force(Some(place));
+    S::enable(Some(index));
     Ok(())
 }
 
-/// Runs schedules under each bug until one is found wrong; a row of a table for each.
+/// Runs schedules with each bug until one fails, and prints a Markdown table with one row per bug.
 ///
 /// # Errors
-/// There is no such bug, or none was built in.
-pub(crate) fn run<S: Bugs>(out: &mut impl Write, hunt: &Hunt) -> anyhow::Result<ExitCode> {
-    choose::<S>(hunt.only.as_deref())?;
+/// If the bug does not exist or this build has no seeded bugs.
+pub(crate) fn run<S: Bugs>(out: &mut impl Write, search: &BugSearch) -> anyhow::Result<ExitCode> {
+    choose::<S>(search.only.as_deref())?;
     let bugs = S::bugs();
     if bugs.is_empty() {
-        anyhow::bail!("no bugs are built in; build with the feature `seeded-bugs`");
+        anyhow::bail!("this build has no seeded bugs; enable the feature `seeded-bugs`");
     }
     let mut missed = 0;
-    // A panic finds a bug as well as a check does, and its words are not wanted.
+    // A panic also counts as a detection. Suppress its message.
     std::panic::set_hook(Box::new(|_| {}));
-    writeln!(out, "| seeded bug | what it does | found by | after schedules |\n|---|---|---|---|")?;
-    for (place, (name, what)) in bugs.into_iter().enumerate() {
-        if hunt.only.as_deref().is_some_and(|only| only != name) {
+    writeln!(out, "| seeded bug | description | detected by | schedules |\n|---|---|---|---|")?;
+    for (index, (name, description)) in bugs.into_iter().enumerate() {
+        if search.only.as_deref().is_some_and(|only| only != name) {
             continue;
         }
-        let prepare = || S::put_in_force(Some(place));
+        let prepare = || S::enable(Some(index));
         let options = sim::Options::default();
-        let (_, found) = divide::<S>(0..hunt.within, &options, hunt.threads.max(1), &prepare);
+        let (_, found) =
+            run_in_parallel::<S>(0..search.within, &options, search.threads.max(1), &prepare);
         match found {
             Some((seed, error)) => {
-                writeln!(out, "| {name} | {what} | {} | {} |", error.invariant(), seed + 1)?;
+                writeln!(out, "| {name} | {description} | {} | {} |", error.invariant(), seed + 1)?;
             }
             None => {
                 missed += 1;
-                writeln!(out, "| {name} | {what} | **nothing** | {} |", hunt.within)?;
+                writeln!(out, "| {name} | {description} | **nothing** | {} |", search.within)?;
             }
         }
     }
-    Ok(if hunt.strict && missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if search.strict && missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

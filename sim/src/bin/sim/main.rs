@@ -1,6 +1,6 @@
-//! The `plumeria-sim` binary: runs schedules over a range of seeds and says what they did.
+//! `plumeria-sim`: runs the schedules of a range of seeds and reports the results.
 //!
-//! `cargo xtask sim` and `cargo xtask soak` call it. It only parses, divides the seeds among threads, counts and prints.
+//! `cargo xtask sim` and `cargo xtask soak` call this program.
 
 mod bugs;
 mod histories;
@@ -9,192 +9,201 @@ mod subprocess;
 mod syncs;
 mod timing;
 
-use std::io::{Write, stdout};
-use std::num::NonZeroUsize;
-use std::ops::Range;
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::{
+    io::{Write, stdout},
+    num::NonZeroUsize,
+    ops::Range,
+    path::PathBuf,
+    process::ExitCode,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Parser, Subcommand};
-use sim::{Error, Options, Report, Simulation, Tally};
+use sim::{Counters, Error, Options, Report, Simulation};
 
 use bugs::Bugs;
 
-/// With the allocator of the C library a fifth of a schedule's time goes there.
+/// With the C library's allocator, a schedule spends a fifth of its time on allocation.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulated schedules of Plumeria's machines.
+/// Deterministic simulation of Plumeria with fault injection.
 #[derive(Parser)]
 #[command(name = "plumeria-sim", version)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// A group of the consensus core.
+enum Command {
+    /// Simulate a Raft group.
     Raft(Run),
-    /// The lock service: real servers and clerks on a group of the consensus core.
+    /// Simulate lock servers and clerks on a Raft group.
     Lockservice(Run),
-    /// How fast a killed leader is replaced, and whether a flapping follower disturbs.
+    /// Measure leader failover time, and check that a flapping follower causes no election.
     RaftTiming {
-        /// Trials of each kind.
+        /// Number of failover trials for each group size.
         #[arg(long, default_value_t = 1000)]
         trials: u64,
     },
-    /// Seeded bugs of the consensus core: each must be found by the same schedules. Needs the feature `seeded-bugs`.
-    RaftBugs(Hunt),
-    /// Seeded bugs of the lock service. Needs the feature `seeded-bugs`.
-    LockserviceBugs(Hunt),
-    /// Block servers, each on a disk of its own, the volume map, and clients.
+    /// Check that the simulation detects Raft's seeded bugs (feature `seeded-bugs`).
+    RaftBugs(BugSearch),
+    /// Check that it detects the lock service's seeded bugs (feature `seeded-bugs`).
+    LockserviceBugs(BugSearch),
+    /// Simulate block servers with their disks, the volume map and disk clients.
     Blockstore(Run),
-    /// Block servers, the volume map, the lock service and file-system clients.
+    /// Simulate a whole cluster: block servers, volume map, lock service and mounts.
     Cluster(Run),
-    /// File-system clients and the lock service on one block server.
+    /// Simulate mounts and the lock service on a single block server.
     Fs(Run),
-    /// Clerks and a lock server with the real wire and tonic on a simulated network; each seed in a process of its own.
+    /// Simulate clerks and a lock server over the real RPC stack, one process per seed.
     Shell(Run),
-    /// Seeded bugs of the file system, hunted in whole clusters. Needs the feature `seeded-bugs`.
-    ClusterBugs(Hunt),
-    /// Seeded bugs of the file system, hunted on one block server. Needs the feature `seeded-bugs`.
-    FsBugs(Hunt),
-    /// Histories of the virtual disk of a running cluster, while somebody kills and freezes its processes.
+    /// Check that `cluster` detects the file system's seeded bugs (feature `seeded-bugs`).
+    ClusterBugs(BugSearch),
+    /// Check that `fs` detects the file system's seeded bugs (feature `seeded-bugs`).
+    FsBugs(BugSearch),
+    /// Check the virtual disk of a running cluster for linearizability.
     Histories(histories::Histories),
-    /// Seeded bugs of the virtual disk: each must be found by the same schedules. Needs the feature `seeded-bugs`.
-    BlockstoreBugs(Hunt),
-    /// The real disk of a block server and of a coordinator, struck at one sync after the other.
+    /// Check that `blockstore` detects the block store's seeded bugs (feature `seeded-bugs`).
+    BlockstoreBugs(BugSearch),
+    /// Inject a fault at each sync of a real block server and a real coordinator.
     Syncs {
-        /// Where a disk of `plumeria-faulty` is mounted.
+        /// Mount point of `plumeria-faulty`.
         #[arg(long)]
         disk: PathBuf,
-        /// Every so many-th sync.
+        /// Test only every Nth sync.
         #[arg(long, default_value = "1")]
         every: NonZeroUsize,
-        /// The first of them, from 1.
+        /// Number of the first sync to test, starting at 1.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
         from: u64,
     },
 }
 
 #[derive(Args)]
-struct Hunt {
-    /// Only this one.
+struct BugSearch {
+    /// Test only the bug with this name.
     #[arg(long)]
     only: Option<String>,
-    /// Within so many schedules.
+    /// Maximum number of schedules per bug.
     #[arg(long, default_value_t = 2000)]
     within: u64,
-    /// Fail unless every bug that was run is found.
+    /// Fail unless every tested bug is detected.
     #[arg(long)]
     strict: bool,
-    /// Seeds that run at the same time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
 
 #[derive(Args)]
 struct Run {
-    /// The seeds to run, the last one not included.
-    #[arg(long, value_parser = seeds, value_name = "A..B")]
+    /// Seeds to run; B is excluded.
+    #[arg(long, value_parser = parse_seeds, value_name = "A..B")]
     seeds: Range<u64>,
-    /// One line of JSON instead of a table.
+    /// Print one line of JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Show the last lines of what happened before a failure.
+    /// Number of trace lines to show before a failure.
     #[arg(long, default_value_t = 40)]
     lines: usize,
-    /// Kinds of faults that do not strike, for instance `loss,crash`.
+    /// Fault kinds to disable, for example `loss,crash`.
     #[arg(long, value_delimiter = ',')]
     without: Vec<String>,
-    /// Let only the first so many faults loose.
+    /// Inject at most this many faults per schedule.
     #[arg(long)]
     strikes: Option<u64>,
-    /// A seeded bug, by name. Needs the feature `seeded-bugs`.
+    /// Enable a seeded bug by name (feature `seeded-bugs`).
     #[arg(long)]
     bug: Option<String>,
-    /// Seeds that run at the same time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let form = "give two numbers, as in 0..1000";
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let form = "expected a range such as 0..1000";
     let (from, to) = text.split_once("..").ok_or(form)?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| form.to_owned());
     let seeds = number(from)?..number(to)?;
     if seeds.is_empty() { Err("the range is empty".to_owned()) } else { Ok(seeds) }
 }
 
-fn fault<S: Simulation>(text: &str) -> anyhow::Result<S::Fault> {
+fn parse_fault<S: Simulation>(text: &str) -> anyhow::Result<S::Fault> {
     let all = S::faults();
     let known = all.iter().find(|(name, _)| *name == text).map(|(_, fault)| *fault);
     known.ok_or_else(|| {
         let names: Vec<&str> = all.iter().map(|(name, _)| *name).collect();
-        anyhow::anyhow!("the faults are: {}", names.join(", "))
+        anyhow::anyhow!("unknown fault; the faults are: {}", names.join(", "))
     })
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     let mut out = stdout().lock();
-    match Arguments::parse().what {
-        What::Raft(run) => schedules::<sim::targets::raft::Raft>(&mut out, &run),
-        What::Lockservice(run) => schedules::<sim::targets::locks::Lockservice>(&mut out, &run),
-        What::LockserviceBugs(hunt) => {
-            bugs::run::<sim::targets::locks::Lockservice>(&mut out, &hunt)
+    match Arguments::parse().command {
+        Command::Raft(run) => run_schedules::<sim::targets::raft::Raft>(&mut out, &run),
+        Command::Lockservice(run) => {
+            run_schedules::<sim::targets::locks::Lockservice>(&mut out, &run)
         }
-        What::RaftTiming { trials } => timing::run(&mut out, trials),
-        What::RaftBugs(hunt) => bugs::run::<sim::targets::raft::Raft>(&mut out, &hunt),
-        What::Blockstore(run) => schedules::<sim::targets::blocks::Blockstore>(&mut out, &run),
-        What::Cluster(run) => schedules::<sim::targets::cluster::Cluster>(&mut out, &run),
-        What::ClusterBugs(hunt) => bugs::run::<sim::targets::cluster::Cluster>(&mut out, &hunt),
-        What::Shell(run) if run.seeds.end - run.seeds.start > 1 => {
+        Command::LockserviceBugs(search) => {
+            bugs::run::<sim::targets::locks::Lockservice>(&mut out, &search)
+        }
+        Command::RaftTiming { trials } => timing::run(&mut out, trials),
+        Command::RaftBugs(search) => bugs::run::<sim::targets::raft::Raft>(&mut out, &search),
+        Command::Blockstore(run) => {
+            run_schedules::<sim::targets::blocks::Blockstore>(&mut out, &run)
+        }
+        Command::Cluster(run) => run_schedules::<sim::targets::cluster::Cluster>(&mut out, &run),
+        Command::ClusterBugs(search) => {
+            bugs::run::<sim::targets::cluster::Cluster>(&mut out, &search)
+        }
+        Command::Shell(run) if run.seeds.end - run.seeds.start > 1 => {
             subprocess::run(&mut out, sim::targets::shell::Shell::NAME, &run)
         }
-        What::Shell(run) => schedules::<sim::targets::shell::Shell>(&mut out, &run),
-        What::Fs(run) => schedules::<sim::targets::cluster::Files>(&mut out, &run),
-        What::FsBugs(hunt) => bugs::run::<sim::targets::cluster::Files>(&mut out, &hunt),
-        What::Histories(wanted) => histories::run(&mut out, &wanted),
-        What::Syncs { disk, every, from } => syncs::run(&mut out, &disk, every.get(), from),
-        What::BlockstoreBugs(hunt) => {
-            bugs::run::<sim::targets::blocks::Blockstore>(&mut out, &hunt)
+        Command::Shell(run) => run_schedules::<sim::targets::shell::Shell>(&mut out, &run),
+        Command::Fs(run) => run_schedules::<sim::targets::cluster::Files>(&mut out, &run),
+        Command::FsBugs(search) => bugs::run::<sim::targets::cluster::Files>(&mut out, &search),
+        Command::Histories(arguments) => histories::run(&mut out, &arguments),
+        Command::Syncs { disk, every, from } => syncs::run(&mut out, &disk, every.get(), from),
+        Command::BlockstoreBugs(search) => {
+            bugs::run::<sim::targets::blocks::Blockstore>(&mut out, &search)
         }
     }
 }
 
-fn schedules<S: Bugs>(out: &mut impl Write, run: &Run) -> anyhow::Result<ExitCode> {
-    let without = run.without.iter().map(|text| fault::<S>(text)).collect::<Result<_, _>>()?;
+fn run_schedules<S: Bugs>(out: &mut impl Write, run: &Run) -> anyhow::Result<ExitCode> {
+    let without =
+        run.without.iter().map(|text| parse_fault::<S>(text)).collect::<Result<_, _>>()?;
     let options = Options { lines: None, without, strikes: run.strikes };
     let prepare = || bugs::choose::<S>(run.bug.as_deref());
     prepare()?;
-    let begun = now();
+    let start = now();
     let (total, failed) =
-        seeds::divide::<S>(run.seeds.clone(), &options, run.threads.max(1), &|| {
-            // Checked above; each thread has a choice of its own.
+        seeds::run_in_parallel::<S>(run.seeds.clone(), &options, run.threads.max(1), &|| {
+            // The name was validated above. The selection is per thread.
             let _ = prepare();
         });
     if let Some(failed) = failed {
-        explain::<S>(out, run, &options, failed)?;
+        explain_failure::<S>(out, run, &options, failed)?;
         return Ok(ExitCode::FAILURE);
     }
     if run.json {
         writeln!(out, "{}", to_json(&run.seeds, &total))?;
     } else {
-        table(out, &total)?;
-        tell_pace(out, &total, (begun.elapsed(), run.threads.max(1)))?;
+        print_table(out, &total)?;
+        print_speed(out, &total, (start.elapsed(), run.threads.max(1)))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a run took is told to people")]
+#[expect(clippy::disallowed_methods, reason = "the elapsed real time is part of the output")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// How much faster than real time a run was, where schedules count their time.
-fn tell_pace(
+/// Prints the ratio of simulated to real time, if the target counts simulated time.
+fn print_speed(
     out: &mut impl Write,
     report: &Report,
     (took, threads): (Duration, usize),
@@ -212,8 +221,8 @@ fn tell_pace(
     )
 }
 
-/// Shows what happened before a failure, and how to see it again.
-fn explain<S: Simulation>(
+/// Prints the trace before a failure and the commands that reproduce it.
+fn explain_failure<S: Simulation>(
     out: &mut impl Write,
     run: &Run,
     options: &Options<S::Fault>,
@@ -238,15 +247,15 @@ fn explain<S: Simulation>(
     Ok(())
 }
 
-fn table(out: &mut impl Write, report: &Report) -> std::io::Result<()> {
+fn print_table(out: &mut impl Write, report: &Report) -> std::io::Result<()> {
     for (name, n) in &report.counts {
         writeln!(out, "{name:<40}{n:>14}")?;
     }
-    for (title, tally) in
-        [("faults that struck", &report.faults), ("invariants judged", &report.judged)]
+    for (title, counters) in
+        [("faults injected", &report.faults), ("invariants checked", &report.judged)]
     {
         writeln!(out, "{title}")?;
-        for (name, n) in tally {
+        for (name, n) in counters {
             writeln!(out, "  {name:<38}{n:>14}")?;
         }
     }
@@ -254,9 +263,9 @@ fn table(out: &mut impl Write, report: &Report) -> std::io::Result<()> {
 }
 
 fn to_json(seeds: &Range<u64>, report: &Report) -> String {
-    // Names and numbers only, so nothing needs to be escaped.
-    let join = |tally: &Tally| {
-        tally.iter().map(|(name, n)| format!("\"{name}\":{n}")).collect::<Vec<_>>().join(",")
+    // No counter name contains a character that needs escaping.
+    let join = |counters: &Counters| {
+        counters.iter().map(|(name, n)| format!("\"{name}\":{n}")).collect::<Vec<_>>().join(",")
     };
     format!(
         "{{\"seeds\":\"{}..{}\",{},\"faults\":{{{}}},\"judged\":{{{}}}}}",

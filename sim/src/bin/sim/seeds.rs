@@ -1,13 +1,16 @@
-//! Seeds, divided among threads. It knows neither what is run nor what becomes of the sum.
+//! Distributes a range of seeds over threads.
 
-use std::ops::Range;
-use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    ops::Range,
+    panic::resume_unwind,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use sim::{Error, Options, Report, Simulation};
 
-/// Runs the seeds on several threads; the sum, and the lowest seed that failed among those that ran.
-pub(crate) fn divide<S: Simulation>(
+/// Runs `seeds` on several threads, each of which first calls `prepare`. Returns the summed report
+/// and the lowest failing seed among those that ran.
+pub(crate) fn run_in_parallel<S: Simulation>(
     seeds: Range<u64>,
     options: &Options<S::Fault>,
     threads: usize,

@@ -1,5 +1,4 @@
-//! Schedules in processes of their own, for code that keeps state outside of a schedule: the same program once for each seed.
-//! What the schedules are about is not known here.
+//! Runs each seed in its own process, for targets whose dependencies keep process-wide state.
 
 use std::{
     collections::BTreeMap,
@@ -15,11 +14,12 @@ use serde_json::Value;
 
 use crate::Run;
 
-/// Numbers by name, one level below the kinds of them.
+/// Counters by name. Nested counters have the prefix `section: `.
 type Sums = BTreeMap<String, u64>;
 
-/// Runs `plumeria-sim WHAT` for each seed; the sum of what they did, or what the first one to fail said.
-pub(crate) fn run(out: &mut impl Write, what: &str, run: &Run) -> anyhow::Result<ExitCode> {
+/// Runs `plumeria-sim TARGET` once per seed. Prints the summed counters, or the output of the first
+/// failure.
+pub(crate) fn run(out: &mut impl Write, target: &str, run: &Run) -> anyhow::Result<ExitCode> {
     let program = std::env::current_exe().context("find this program")?;
     let next = AtomicU64::new(run.seeds.start);
     let (sums, failed) = (Mutex::new(Sums::new()), Mutex::new(None));
@@ -29,19 +29,20 @@ pub(crate) fn run(out: &mut impl Write, what: &str, run: &Run) -> anyhow::Result
             if seed >= run.seeds.end {
                 return Ok(());
             }
-            let mut one = Command::new(&program);
-            one.args([what, "--json", "--seeds", &format!("{seed}..{}", seed + 1)]);
-            one.args(run.without.iter().flat_map(|fault| ["--without", fault]));
-            let done = one.output().with_context(|| format!("start {one:?}"))?;
-            let said = String::from_utf8_lossy(&done.stdout).into_owned();
+            let mut command = Command::new(&program);
+            command.args([target, "--json", "--seeds", &format!("{seed}..{}", seed + 1)]);
+            command.args(run.without.iter().flat_map(|fault| ["--without", fault]));
+            let done = command.output().with_context(|| format!("start {command:?}"))?;
+            let stdout = String::from_utf8_lossy(&done.stdout).into_owned();
             if !done.status.success() {
                 next.store(run.seeds.end, Ordering::Relaxed);
                 let errors = String::from_utf8_lossy(&done.stderr).into_owned();
-                failed.lock().get_or_insert(said + &errors);
+                failed.lock().get_or_insert(stdout + &errors);
                 return Ok(());
             }
-            let told: Value = serde_json::from_str(&said).context("read what a schedule did")?;
-            add(&mut sums.lock(), "", &told);
+            let report: Value =
+                serde_json::from_str(&stdout).context("parse the schedule's JSON report")?;
+            add(&mut sums.lock(), "", &report);
         }
     };
     std::thread::scope(|scope| {
@@ -50,8 +51,8 @@ pub(crate) fn run(out: &mut impl Write, what: &str, run: &Run) -> anyhow::Result
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
-    if let Some(said) = failed.into_inner() {
-        write!(out, "{said}")?;
+    if let Some(stdout) = failed.into_inner() {
+        write!(out, "{stdout}")?;
         return Ok(ExitCode::FAILURE);
     }
     let sums = sums.into_inner();
@@ -63,10 +64,10 @@ pub(crate) fn run(out: &mut impl Write, what: &str, run: &Run) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-fn add(sums: &mut Sums, kind: &str, told: &Value) {
-    for (name, value) in told.as_object().into_iter().flatten() {
+fn add(sums: &mut Sums, prefix: &str, report: &Value) {
+    for (name, value) in report.as_object().into_iter().flatten() {
         match value.as_u64() {
-            Some(n) => *sums.entry(format!("{kind}{name}")).or_default() += n,
+            Some(n) => *sums.entry(format!("{prefix}{name}")).or_default() += n,
             None => add(sums, &format!("{name}: "), value),
         }
     }

@@ -1,38 +1,38 @@
-//! Strikes at one sync after the other of each kind of server, counted and printed.
+//! `plumeria-sim syncs`: injects faults at the syncs of each kind of server.
 
-use std::io::Write;
-use std::path::Path;
-use std::process::ExitCode;
+use std::{io::Write, path::Path, process::ExitCode};
 
 use anyhow::Context;
-use sim::targets::sync_faults::{Server, Strike, Struck};
+use sim::targets::sync_faults::{Server, SyncFault, SyncFaultRunner};
 
-/// Strikes at every `step`-th sync, beginning at number `from`, on the faulty disk that is mounted on `disk`.
+/// Injects every fault kind at every `step`-th sync, starting with sync number `from`. `disk` is
+/// the mount point of `plumeria-faulty`.
 pub(crate) fn run(
     out: &mut impl Write,
     disk: &Path,
     step: usize,
     from: u64,
 ) -> anyhow::Result<ExitCode> {
-    let mut struck = Struck::new(disk)?;
+    let mut runner = SyncFaultRunner::new(disk)?;
     for (server, name) in
         [(Server::Block, "a block server"), (Server::Coordinator, "a coordinator")]
     {
-        let all = struck.count(server).map_err(anyhow::Error::msg).context(name)?;
+        let all = runner.count(server).map_err(anyhow::Error::msg).context(name)?;
         let mut hits = 0;
         for sync in (from..=all).step_by(step) {
-            for strike in Strike::ALL {
-                let hit = struck.strike(server, strike, sync).map_err(anyhow::Error::msg);
+            for fault in SyncFault::ALL {
+                let hit = runner.inject(server, fault, sync).map_err(anyhow::Error::msg);
                 hits += u64::from(
-                    hit.with_context(|| format!("{name}, {strike:?} at sync {sync} of {all}"))?,
+                    hit.with_context(|| format!("{name}, {fault:?} at sync {sync} of {all}"))?,
                 );
             }
         }
         writeln!(
             out,
-            "{name}: {hits} strikes at syncs {from} to {all}, every {step}.: nothing lost"
+            "{name}: {hits} faults injected at syncs {from} to {all} in steps of {step}: no \
+             data lost"
         )?;
-        anyhow::ensure!(hits > 0, "no strike came in time, so nothing is shown");
+        anyhow::ensure!(hits > 0, "no run reached its fault, so nothing was tested");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,5 +1,4 @@
-//! The content of a file on a disk that can lose power: its sectors as they are, and as they were at the last sync where
-//! that differs. Sparse. Names, and when power goes, are not known here.
+//! The sparse content of a simulated file, with the last synced version of each modified sector.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,11 +8,11 @@ use std::{
 
 use super::Loss;
 
-/// Bytes that a disk writes whole or not at all.
+/// The unit of atomic writes, in bytes.
 pub(super) const SECTOR: usize = 512;
-/// Sectors that are kept together. Most of what is written is whole pages.
-const SECTORS: usize = 8;
-const PAGE: usize = SECTORS * SECTOR;
+/// Sectors per stored page. Most writes cover whole pages.
+const SECTORS_PER_PAGE: usize = 8;
+const PAGE: usize = SECTORS_PER_PAGE * SECTOR;
 
 /// The granularity at which punched space is accounted.
 const HOLE: u64 = 64 << 10;
@@ -24,60 +23,60 @@ fn holes_within(offset: u64, length: u64) -> Range<u64> {
     first..((offset + length) / HOLE).max(first)
 }
 
-/// A bit for each sector of a page.
-type Set = u8;
+/// A bitmap of the sectors of a page.
+type SectorMask = u8;
 
-/// The sectors from `from` to before `to`.
-fn between(from: usize, to: usize) -> Set {
+/// Returns the bitmap of the sectors `from..to`.
+fn between(from: usize, to: usize) -> SectorMask {
     (from..to).fold(0, |set, sector| set | 1 << sector)
 }
 
-fn each(set: Set) -> impl Iterator<Item = usize> {
-    (0..SECTORS).filter(move |sector| set & (1 << sector) != 0)
+fn each(set: SectorMask) -> impl Iterator<Item = usize> {
+    (0..SECTORS_PER_PAGE).filter(move |sector| set & (1 << sector) != 0)
 }
 
 fn bytes_of(sector: usize) -> Range<usize> {
     sector * SECTOR..(sector + 1) * SECTOR
 }
 
-/// Some sectors; zeros where there is none.
+/// One page. Sectors that are not `present` contain zeros.
 struct Page {
-    there: Set,
+    present: SectorMask,
     bytes: Box<[u8; PAGE]>,
 }
 
 impl Default for Page {
     fn default() -> Self {
-        Self { there: 0, bytes: Box::new([0; PAGE]) }
+        Self { present: 0, bytes: Box::new([0; PAGE]) }
     }
 }
 
 impl Page {
-    /// Makes these sectors what they are in `other`.
-    fn take(&mut self, other: &Self, sectors: Set) {
-        self.there = self.there & !sectors | other.there & sectors;
+    /// Copies the given sectors from `other`.
+    fn copy_from(&mut self, other: &Self, sectors: SectorMask) {
+        self.present = self.present & !sectors | other.present & sectors;
         for sector in each(sectors) {
             self.bytes[bytes_of(sector)].copy_from_slice(&other.bytes[bytes_of(sector)]);
         }
     }
 }
 
-/// What changed of a page since the last sync, as it was then.
+/// The sectors of a page that changed since the last sync, with their synced content.
 #[derive(Default)]
-struct Before {
-    changed: Set,
-    was: Page,
+struct Undo {
+    changed: SectorMask,
+    synced_content: Page,
 }
 
-/// A file.
+/// The data, size and allocation of one file.
 #[derive(Default)]
 pub(super) struct Content {
     size: u64,
-    stable_size: u64,
+    synced_size: u64,
     allocated: u64,
     holes: BTreeSet<u64>,
     pages: BTreeMap<u64, Page>,
-    before: BTreeMap<u64, Before>,
+    before: BTreeMap<u64, Undo>,
 }
 
 impl Content {
@@ -99,8 +98,8 @@ impl Content {
     pub(super) fn punch(&mut self, offset: u64, length: u64) {
         let first = offset.div_ceil(PAGE as u64);
         let pages = self.pages.range(first..((offset + length) / PAGE as u64).max(first));
-        let gone: Vec<_> = pages.map(|(number, page)| (*number, page.there)).collect();
-        gone.iter().for_each(|(number, sectors)| self.remember(*number, *sectors));
+        let gone: Vec<_> = pages.map(|(number, page)| (*number, page.present)).collect();
+        gone.iter().for_each(|(number, sectors)| self.save_undo(*number, *sectors));
         self.drop_sectors(gone);
         self.holes.extend(holes_within(offset, length.min(self.size.saturating_sub(offset))));
     }
@@ -112,9 +111,9 @@ impl Content {
         self.size = self.size.max(end);
     }
 
-    /// How many sectors hold something.
+    /// Returns the number of sectors that hold data.
     pub(super) fn sectors(&self) -> usize {
-        self.pages.values().map(|page| page.there.count_ones() as usize).sum()
+        self.pages.values().map(|page| page.present.count_ones() as usize).sum()
     }
 
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -132,13 +131,14 @@ impl Content {
         Ok(())
     }
 
-    /// These sectors are about to change: what they are is remembered, unless they have changed since the last sync.
-    fn remember(&mut self, number: u64, sectors: Set) {
+    /// Saves the synced content of sectors that are about to change for the first time since the
+    /// last sync.
+    fn save_undo(&mut self, number: u64, sectors: SectorMask) {
         let before = self.before.entry(number).or_default();
         let first = sectors & !before.changed;
         before.changed |= first;
         if let Some(page) = self.pages.get(&number) {
-            before.was.take(page, first);
+            before.synced_content.copy_from(page, first);
         }
     }
 
@@ -150,9 +150,9 @@ impl Content {
             let (part, later) = rest.split_at((PAGE - within).min(rest.len()));
             let end = within + part.len();
             let touched = between(within / SECTOR, end.div_ceil(SECTOR));
-            self.remember(number, touched);
+            self.save_undo(number, touched);
             let page = self.pages.entry(number).or_default();
-            page.there |= touched;
+            page.present |= touched;
             page.bytes[within..end].copy_from_slice(part);
             at += part.len() as u64;
             rest = later;
@@ -160,68 +160,71 @@ impl Content {
         self.size = self.size.max(at);
     }
 
-    /// The sectors that lie behind `size`, page by page.
-    fn behind(&self, size: u64) -> Vec<(u64, Set)> {
+    /// Returns the sectors past `size`, grouped by page.
+    fn sectors_past(&self, size: u64) -> Vec<(u64, SectorMask)> {
         let first = size.div_ceil(SECTOR as u64);
-        let (edge, kept) = (first / SECTORS as u64, (first % SECTORS as u64) as usize);
-        let behind = |number| if number == edge { between(kept, SECTORS) } else { Set::MAX };
+        let (edge, kept) =
+            (first / SECTORS_PER_PAGE as u64, (first % SECTORS_PER_PAGE as u64) as usize);
+        let sectors_past =
+            |number| if number == edge { between(kept, SECTORS_PER_PAGE) } else { SectorMask::MAX };
         let pages = self.pages.range(edge..);
-        pages.map(|(number, page)| (*number, page.there & behind(*number))).collect()
+        pages.map(|(number, page)| (*number, page.present & sectors_past(*number))).collect()
     }
 
-    fn drop_sectors(&mut self, sectors: Vec<(u64, Set)>) {
+    fn drop_sectors(&mut self, sectors: Vec<(u64, SectorMask)>) {
         let nothing = Page::default();
         for (number, sectors) in sectors {
-            self.pages.entry(number).or_default().take(&nothing, sectors);
+            self.pages.entry(number).or_default().copy_from(&nothing, sectors);
         }
     }
 
     pub(super) fn set_size(&mut self, size: u64) {
-        let gone = self.behind(size);
-        gone.iter().for_each(|(number, sectors)| self.remember(*number, *sectors));
+        let gone = self.sectors_past(size);
+        gone.iter().for_each(|(number, sectors)| self.save_undo(*number, *sectors));
         self.drop_sectors(gone);
         let (number, within) = (size / PAGE as u64, (size % PAGE as u64) as usize);
         let last = between(within / SECTOR, within.div_ceil(SECTOR));
-        if self.pages.get(&number).is_some_and(|page| page.there & last != 0) {
-            self.remember(number, last);
+        if self.pages.get(&number).is_some_and(|page| page.present & last != 0) {
+            self.save_undo(number, last);
             let page = self.pages.entry(number).or_default();
             page.bytes[within..within.next_multiple_of(SECTOR)].fill(0);
         }
         self.size = size;
     }
 
-    /// All of it is on stable storage.
+    /// Makes the current content durable.
     pub(super) fn save(&mut self) {
         self.before.clear();
-        self.stable_size = self.size;
+        self.synced_size = self.size;
     }
 
-    /// Power goes: each sector that was not synced is kept, as `keep` says, or is what it was.
+    /// Simulates a power loss. `keep` decides for each unsynced sector, and for the size, whether
+    /// the change survives.
     pub(super) fn lose(&mut self, keep: &mut impl FnMut() -> bool, loss: &mut Loss) {
         for (number, before) in std::mem::take(&mut self.before) {
             let gone = each(before.changed).filter(|_| !keep());
-            let lost: Set = gone.fold(0, |set, sector| set | 1 << sector);
+            let lost: SectorMask = gone.fold(0, |set, sector| set | 1 << sector);
             loss.lost += u64::from(lost.count_ones());
             loss.kept += u64::from((before.changed & !lost).count_ones());
-            self.pages.entry(number).or_default().take(&before.was, lost);
+            self.pages.entry(number).or_default().copy_from(&before.synced_content, lost);
         }
         if !keep() {
-            self.size = self.stable_size;
-            self.drop_sectors(self.behind(self.size));
+            self.size = self.synced_size;
+            self.drop_sectors(self.sectors_past(self.size));
         }
-        self.stable_size = self.size;
+        self.synced_size = self.size;
         self.allocated = self.size;
     }
 
-    /// Flips a bit of the sector at this place among those that hold something; its number.
-    pub(super) fn flip(&mut self, place: usize, byte: usize, bit: usize) -> Option<u64> {
-        let there = |(number, page): (&u64, &Page)| {
+    /// Flips a bit in the `nth` sector that holds data. Returns the sector's number.
+    pub(super) fn flip(&mut self, nth: usize, byte: usize, bit: usize) -> Option<u64> {
+        let present = |(number, page): (&u64, &Page)| {
             let number = *number;
-            each(page.there).map(move |sector| (number, sector))
+            each(page.present).map(move |sector| (number, sector))
         };
-        let (number, sector) = self.pages.iter().flat_map(there).nth(place)?;
+        let (number, sector) = self.pages.iter().flat_map(present).nth(nth)?;
         self.pages.get_mut(&number)?.bytes[sector * SECTOR + byte] ^= 1 << bit;
-        Some(number * SECTORS as u64 + sector as u64)
+        Some(number * SECTORS_PER_PAGE as u64 + sector as u64)
     }
 }
 
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_is_there_after_power_went_and_the_rest_as_the_dice_say() {
+    fn power_loss_keeps_synced_data() {
         let mut file = Content::default();
         file.write(&[1; 3000], 100);
         let synced = content(&file);
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_leaves_whole_sectors_of_old_and_new() {
+    fn torn_write_keeps_whole_sectors() {
         let mut file = Content::default();
         file.write(&[1; 64 * SECTOR], 0);
         file.save();

@@ -1,4 +1,4 @@
-//! The network and the disk of a machine that has neither: whoever asks for them is refused.
+//! The network and disk of a machine that has neither. Every call fails.
 
 use std::{
     io,
@@ -9,47 +9,47 @@ use std::{
 use async_trait::async_trait;
 use world::{Address, Disk, File, Listener, Net, OpenMode, Stream, disk::Space};
 
-/// Neither a network nor a disk.
-pub(crate) struct Nowhere;
+/// Implements [`Net`] and [`Disk`] by returning `ErrorKind::Unsupported`.
+pub(crate) struct Unsupported;
 
-fn refused<T>() -> io::Result<T> {
+fn unsupported<T>() -> io::Result<T> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 #[async_trait]
-impl Net for Nowhere {
+impl Net for Unsupported {
     async fn listen(&self, _: &Address) -> io::Result<Box<dyn Listener>> {
-        refused()
+        unsupported()
     }
 
     async fn connect(&self, _: &Address) -> io::Result<Box<dyn Stream>> {
-        refused()
+        unsupported()
     }
 }
 
-impl Disk for Nowhere {
+impl Disk for Unsupported {
     fn open(&self, _: &Path, _: OpenMode) -> io::Result<Arc<dyn File>> {
-        refused()
+        unsupported()
     }
 
     fn create_dir_all(&self, _: &Path) -> io::Result<()> {
-        refused()
+        unsupported()
     }
 
     fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
-        refused()
+        unsupported()
     }
 
     fn remove(&self, _: &Path) -> io::Result<()> {
-        refused()
+        unsupported()
     }
 
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        refused()
+        unsupported()
     }
 
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
-        refused()
+        unsupported()
     }
 
     fn exists(&self, _: &Path) -> bool {
@@ -57,6 +57,6 @@ impl Disk for Nowhere {
     }
 
     fn space(&self, _: &Path) -> io::Result<Space> {
-        refused()
+        unsupported()
     }
 }

@@ -1,5 +1,5 @@
-//! Who answers for which part of the virtual disk, as the servers themselves would say now. What must hold of it is judged
-//! by [`lease`] and [`heads`].
+//! Collects which server currently claims to serve which part of the virtual disk. [`lease`] and
+//! [`heads`] check these claims.
 
 pub(crate) mod heads;
 pub(crate) mod lease;
@@ -9,32 +9,34 @@ use blockstore::{
     place::{ChainVersion, Incarnation, ServerId},
 };
 
-use super::{cluster::Cluster, net::Place};
+use super::{cluster::Cluster, net::NodeAddr};
 
-/// A server answers for a part of the disk.
+/// A server's claim to serve one part of the hash space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Claim {
-    /// Of the hashes: servers may count the groups differently while these are split.
+    /// The part's number. Group numbers are not comparable, because servers disagree on them during
+    /// a split.
     part: u64,
-    server: Place,
+    server: NodeAddr,
     version: ChainVersion,
     head: bool,
 }
 
-/// Servers that answer for anything, with the start that does.
-type Starts = Vec<(Place, (ServerId, Incarnation))>;
+/// The servers that serve anything, with their incarnations.
+type Incarnations = Vec<(NodeAddr, (ServerId, Incarnation))>;
 
-/// All claims, by part.
-fn claims(cluster: &Cluster) -> (Starts, Vec<Claim>) {
-    let (mut starts, mut served) = (Vec::new(), Vec::new());
+/// Returns the serving servers and their claims, sorted by part.
+fn claims(cluster: &Cluster) -> (Incarnations, Vec<Claim>) {
+    let (mut incarnations, mut served) = (Vec::new(), Vec::new());
     for (server, one) in cluster.running() {
         let serves = one.server.serves();
         if !serves.is_empty() {
-            starts.push((server, (one.server.id(), one.server.incarnation())));
+            incarnations.push((server, (one.server.id(), one.server.incarnation())));
         }
         served.extend(serves.into_iter().map(|group| (server, group)));
     }
-    // A hash without so many bits says in which part it is, of the finest division that anybody has.
+    // Divide the hash space as finely as any server does: `finest` is the number of hash bits
+    // within a part.
     let widths = served.iter().map(|(_, (hashes, ..))| (hashes.last - hashes.first).count_ones());
     let finest = widths.fold(u64::BITS - 1, u32::min);
     let mut claims = Vec::with_capacity(served.len());
@@ -43,17 +45,18 @@ fn claims(cluster: &Cluster) -> (Starts, Vec<Claim>) {
         claims.extend(parts.map(|part| Claim { part, server, version, head }));
     }
     claims.sort_unstable();
-    (starts, claims)
+    (incarnations, claims)
 }
 
-/// Which of the two had something to judge, or which is violated, and how.
-pub(crate) fn judge(
+/// Checks B3 and B5. Returns the names of those that had something to check, or the violation.
+pub(crate) fn check(
     cluster: &Cluster,
 ) -> Result<[Option<&'static str>; 2], (&'static str, String)> {
-    let (starts, claims) = claims(cluster);
-    let wrong = lease::wrong(&starts, &cluster.maps.look(Map::acting), &claims);
-    wrong.map_or(Ok(()), |what| Err((lease::NAME, what)))?;
-    heads::wrong(&claims).map_or(Ok(()), |what| Err((heads::NAME, what)))?;
+    let (incarnations, claims) = claims(cluster);
+    let violation =
+        lease::violation(&incarnations, &cluster.map_group.inspect(Map::acting), &claims);
+    violation.map_or(Ok(()), |what| Err((lease::NAME, what)))?;
+    heads::violation(&claims).map_or(Ok(()), |what| Err((heads::NAME, what)))?;
     let heads = claims.iter().any(|claim| claim.head);
     Ok([(!claims.is_empty()).then_some(lease::NAME), heads.then_some(heads::NAME)])
 }

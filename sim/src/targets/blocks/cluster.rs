@@ -1,4 +1,4 @@
-//! A simulated cluster: block servers, each the real engine on a disk of its own; the volume map; and who is alive.
+//! The simulated storage cluster: block servers with their engines and disks, and the volume map.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -6,6 +6,7 @@ use blockstore::{
     Fence,
     client::{Client, ClientConfig},
     engine::{Drive, Engine, EngineConfig},
+    link::Chain,
     map::{Chart, Map, MapClient, MapConfig},
     message::Service,
     place::{GroupBits, ServerId},
@@ -16,26 +17,27 @@ use parking_lot::Mutex;
 use world::{Address, Clock, Task, Tasks, World};
 
 use super::{
-    faults::{Fault, Struck},
-    map_group::Maps,
-    net::{Net, Phone, Place},
+    faults::{Fault, FaultCounts},
+    map_group::MapGroup,
+    net::{Dialer, Net, NodeAddr},
 };
-use crate::{
-    runtime::disk::SimDisk,
-    runtime::executor::{Executor, MachineId, Pace},
-    runtime::rng::Dice,
+use crate::runtime::{
+    disk::SimDisk,
+    executor::{ClockSkew, Executor, MachineId},
+    rng::Rng,
 };
 
-/// The lease of servers.
+/// The lease of a block server.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
-/// Bytes of a server's disk, and what of them clients may not take. Extent files grow by 16 MiB.
+/// The size of a server's disk, in bytes. Extent files grow in steps of 16 MiB.
 pub(crate) const CAPACITY: u64 = 128 << 20;
+/// The bytes of each disk that clients cannot reserve.
 const RESERVE: u64 = 32 << 20;
-/// Uncommitted bytes from which on commits start by themselves.
-const DIRTY: u64 = 512 << 10;
+/// The amount of uncommitted data, in bytes, that starts a commit.
+const DIRTY_LIMIT: u64 = 512 << 10;
 const CLUSTER: u128 = 7;
 
-/// A running server, with its store.
+/// A running server and its storage engine.
 #[derive(Clone)]
 pub(crate) struct Running {
     pub(crate) server: Arc<Server>,
@@ -49,46 +51,48 @@ struct Machine {
     id: MachineId,
     world: World,
     disk: SimDisk,
+    /// The maximum extra latency of disk work, in milliseconds.
     slow: Arc<Mutex<u64>>,
     slot: Slot,
-    /// Pages that its engine keeps in the journal before it brings them to slots.
-    noted: u64,
-    /// Bytes of a commit that its journal takes in any case.
-    light: u64,
-    /// Blocks that a joiner may lack when it is taken in.
-    few: usize,
+    /// The number of pages that the engine keeps in its journal before a checkpoint.
+    journal_pages: u64,
+    /// The size, in bytes, up to which a commit always goes through the journal.
+    small_commit_bytes: u64,
+    /// The number of blocks that a joining replica may still lack when it is admitted.
+    admit_backlog: usize,
 }
 
+/// The machines, network and volume map of one schedule.
 pub(crate) struct Cluster {
     pub(crate) executor: Executor,
     pub(crate) net: Net,
-    pub(crate) maps: Maps,
-    machines: BTreeMap<Place, Machine>,
-    dice: Dice,
-    struck: Struck,
+    pub(crate) map_group: MapGroup,
+    machines: BTreeMap<NodeAddr, Machine>,
+    rng: Rng,
+    fault_counts: FaultCounts,
     drift: bool,
-    /// Servers whose process ended by itself, to be started again.
-    ended: Arc<Mutex<Vec<Place>>>,
+    /// Servers that exited on their own and have not been restarted.
+    ended: Arc<Mutex<Vec<NodeAddr>>>,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The network keeps the servers, which keep the network.
+        // Break the reference cycle between the network and the servers.
         self.machines.keys().for_each(|id| self.net.detach(*id));
     }
 }
 
 impl Cluster {
-    /// `servers` servers, `copies` copies.
-    pub(crate) fn new(mut dice: Dice, servers: u64, copies: u8, drift: bool) -> Self {
-        let executor = Executor::new(dice.fork());
-        let struck = Struck::default();
-        let net = Net::new(dice.fork(), struck.clone());
+    /// Creates `servers` stopped servers for a volume with `copies` replicas.
+    pub(crate) fn new(mut rng: Rng, servers: u64, copies: u8, drift: bool) -> Self {
+        let executor = Executor::new(rng.fork());
+        let fault_counts = FaultCounts::default();
+        let net = Net::new(rng.fork(), fault_counts.clone());
         let config = MapConfig {
             cluster: CLUSTER,
             servers: (1..=servers).map(ServerId).collect(),
             replication: copies,
-            bits: GroupBits([0, 1, 2][dice.pick(3)]),
+            bits: GroupBits([0, 1, 2][rng.pick(3)]),
             spread: 0,
             lease: LEASE,
             replace: Duration::from_secs(8),
@@ -97,10 +101,10 @@ impl Cluster {
         let mut cluster = Self {
             executor,
             net,
-            maps: Maps::new(dice.fork(), config),
+            map_group: MapGroup::new(rng.fork(), config),
             machines: BTreeMap::new(),
-            dice,
-            struck,
+            rng,
+            fault_counts,
             drift,
             ended: Arc::default(),
         };
@@ -110,119 +114,143 @@ impl Cluster {
         cluster
     }
 
-    pub(crate) fn struck(&self) -> &Struck {
-        &self.struck
+    pub(crate) fn fault_counts(&self) -> &FaultCounts {
+        &self.fault_counts
     }
 
-    /// A new machine for a server, with an empty disk.
-    pub(crate) fn install(&mut self, id: Place) {
-        let fast = if self.drift { 40_000 - self.dice.between(0, 80_000).cast_signed() } else { 0 };
-        let pace = Pace { offset: self.dice.millis(0, 100_000), fast: fast / 4 };
-        let (machine, world) = self.executor.machine(pace);
-        let disk = SimDisk::new(self.dice.fork(), CAPACITY);
+    /// Adds a server machine with an empty disk.
+    pub(crate) fn install(&mut self, id: NodeAddr) {
+        let fast = if self.drift { 40_000 - self.rng.between(0, 80_000).cast_signed() } else { 0 };
+        let skew = ClockSkew { offset: self.rng.millis(0, 100_000), fast: fast / 4 };
+        let (machine, world) = self.executor.machine(skew);
+        let disk = SimDisk::new(self.rng.fork(), CAPACITY);
         let slow = Arc::new(Mutex::new(0));
-        let tasks = Hands {
+        let tasks = SlowDiskTasks {
             tasks: Arc::clone(&world.tasks),
             clock: Arc::clone(&world.clock),
-            dice: Mutex::new(self.dice.fork()),
+            rng: Mutex::new(self.rng.fork()),
             slow: Arc::clone(&slow),
-            struck: self.struck.clone(),
+            fault_counts: self.fault_counts.clone(),
         };
         let world = World { disk: Arc::new(disk.clone()), tasks: Arc::new(tasks), ..world };
-        let noted = [0, 1, 1000][self.dice.pick(3)];
-        let light = [0, 32 << 10, 256 << 10][self.dice.pick(3)];
-        let few = [0, 1, 32][self.dice.pick(3)];
-        let machine =
-            Machine { id: machine, world, disk, slow, slot: Slot::default(), noted, light, few };
+        let journal_pages = [0, 1, 1000][self.rng.pick(3)];
+        let small_commit_bytes = [0, 32 << 10, 256 << 10][self.rng.pick(3)];
+        let admit_backlog = [0, 1, 32][self.rng.pick(3)];
+        let machine = Machine {
+            id: machine,
+            world,
+            disk,
+            slow,
+            slot: Slot::default(),
+            journal_pages,
+            small_commit_bytes,
+            admit_backlog,
+        };
         self.machines.insert(id, machine);
     }
 
-    pub(crate) fn servers(&self) -> Vec<Place> {
+    pub(crate) fn servers(&self) -> Vec<NodeAddr> {
         self.machines.keys().copied().collect()
     }
 
-    pub(crate) fn disk(&self, id: Place) -> Option<&SimDisk> {
+    pub(crate) fn disk(&self, id: NodeAddr) -> Option<&SimDisk> {
         self.machines.get(&id).map(|machine| &machine.disk)
     }
 
-    pub(crate) fn disks(&self) -> impl Iterator<Item = (Place, &SimDisk)> {
+    pub(crate) fn disks(&self) -> impl Iterator<Item = (NodeAddr, &SimDisk)> {
         self.machines.iter().map(|(id, machine)| (*id, &machine.disk))
     }
 
-    /// Work on the disk takes so many milliseconds more.
-    pub(crate) fn slow_down(&self, id: Place, millis: u64) {
+    /// Adds up to `millis` to the latency of a server's disk work.
+    pub(crate) fn slow_down(&self, id: NodeAddr, millis: u64) {
         if let Some(machine) = self.machines.get(&id) {
             *machine.slow.lock() = millis;
         }
     }
 
-    /// The servers that run.
-    pub(crate) fn running(&self) -> Vec<(Place, Running)> {
+    /// Returns the running servers.
+    pub(crate) fn running(&self) -> Vec<(NodeAddr, Running)> {
         let running =
             self.machines.iter().filter_map(|(id, m)| Some((*id, m.slot.lock().clone()?)));
         running.collect()
     }
 
-    pub(crate) fn is_running(&self, id: Place) -> bool {
+    pub(crate) fn is_running(&self, id: NodeAddr) -> bool {
         self.machines.get(&id).is_some_and(|machine| machine.slot.lock().is_some())
     }
 
-    /// Servers whose process ended by itself since this was asked last.
-    pub(crate) fn ended(&self) -> Vec<Place> {
+    /// Returns the servers that exited on their own since the last call.
+    pub(crate) fn ended(&self) -> Vec<NodeAddr> {
         std::mem::take(&mut self.ended.lock())
     }
 
-    pub(crate) fn freeze(&self, id: Place) {
+    pub(crate) fn freeze(&self, id: NodeAddr) {
         if let Some(machine) = self.machines.get(&id) {
             self.executor.freeze(machine.id);
         }
     }
 
-    pub(crate) fn thaw(&self, id: Place) {
+    pub(crate) fn thaw(&self, id: NodeAddr) {
         if let Some(machine) = self.machines.get(&id) {
             self.executor.thaw(machine.id);
         }
     }
 
-    pub(crate) fn map_client(&self, me: Place, world: &World) -> MapClient {
-        self.maps.client(&self.net, me, world)
+    pub(crate) fn map_client(&self, local: NodeAddr, world: &World) -> MapClient {
+        self.map_group.client(&self.net, local, world)
     }
 
-    /// The map's chart, as it has been decided on; `None` before there is one.
-    pub(crate) fn chart(&self) -> Option<Chart> {
-        Some(self.maps.look(Map::chart)).filter(|chart| chart.version > 0)
+    /// Returns the committed view of the map, or `None` before the first one exists.
+    pub(crate) fn map_view(&self) -> Option<Chart> {
+        Some(self.map_group.inspect(Map::chart)).filter(|map_view| map_view.version > 0)
     }
 
-    /// Starts a server on what its disk has.
-    pub(crate) fn start(&self, id: Place) {
+    /// Returns whether every chain has its full number of in-sync replicas.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let Some(map_view) = self.map_view() else { return false };
+        let healthy = |chain: &Chain| {
+            chain.equal && chain.serving().count() == usize::from(map_view.replication)
+        };
+        map_view.chains.len() as u32 == map_view.bits.groups()
+            && map_view.chains.iter().all(healthy)
+    }
+
+    /// Starts a server from the state on its disk.
+    pub(crate) fn start(&self, id: NodeAddr) {
         let Some(machine) = self.machines.get(&id) else { return };
-        let (disk, slot, world, few) =
-            (machine.disk.clone(), Arc::clone(&machine.slot), machine.world.clone(), machine.few);
+        let (disk, slot, world, few) = (
+            machine.disk.clone(),
+            Arc::clone(&machine.slot),
+            machine.world.clone(),
+            machine.admit_backlog,
+        );
         let config = EngineConfig {
-            dirty_limit: DIRTY,
-            noted: machine.noted,
-            light: machine.light,
+            dirty_limit: DIRTY_LIMIT,
+            noted: machine.journal_pages,
+            light: machine.small_commit_bytes,
             ..EngineConfig::new(PathBuf::from("/data"), CLUSTER, ServerId(id))
         };
         let link = Arc::new(self.map_client(id, &world));
-        let dial = Arc::new(Phone { net: self.net.clone(), me: id, world: world.clone() });
-        let (net, ended, own) = (self.net.clone(), Arc::clone(&self.ended), world.clone());
+        let dial = Arc::new(Dialer { net: self.net.clone(), local: id, world: world.clone() });
+        let (net, ended, task_world) = (self.net.clone(), Arc::clone(&self.ended), world.clone());
         world.spawn("boot", async move {
             let index = |path: &std::path::Path| {
-                // What a database does in its directory is not simulated; that it is there is.
-                let _ = own.disk.create_dir_all(path);
+                // Only the existence of the database's directory is simulated.
+                let _ = task_world.disk.create_dir_all(path);
                 Ok(disk.index())
             };
             let address = Address::Unix(format!("/server/{id}").into());
             let server =
                 ServerConfig { reserve: RESERVE, few, ..ServerConfig::new(ServerId(id), address) };
             let started = async {
-                let engine = Arc::new(Engine::over(&own, config, index, Drive::Stepped).ok()?);
-                let server = Server::start(&own, server, engine.clone(), link, dial).await.ok()?;
+                let engine =
+                    Arc::new(Engine::over(&task_world, config, index, Drive::Stepped).ok()?);
+                let server =
+                    Server::start(&task_world, server, engine.clone(), link, dial).await.ok()?;
                 Some(Running { server, engine })
             };
             let Some(running) = started.await else { return ended.lock().push(id) };
-            net.attach(id, own.clone(), Arc::clone(&running.server) as Arc<dyn Service>);
+            net.attach(id, task_world.clone(), Arc::clone(&running.server) as Arc<dyn Service>);
             let server = Arc::clone(&running.server);
             *slot.lock() = Some(running);
             server.failure().await;
@@ -230,26 +258,27 @@ impl Cluster {
         });
     }
 
-    /// A server's process is gone at once, with what it had in memory. `power`: how many percent of what its disk was not
-    /// told to sync are kept; none: nothing of what it wrote is lost.
-    pub(crate) fn kill(&mut self, id: Place, power: Option<u64>) {
+    /// Kills a server. With `power`, its disk also loses power and keeps that percentage of the
+    /// unsynced sectors.
+    pub(crate) fn kill(&mut self, id: NodeAddr, power: Option<u64>) {
         self.net.detach(id);
         let Some(machine) = self.machines.get(&id) else { return };
         self.executor.kill(machine.id);
         let gone = machine.slot.lock().take();
         drop(gone);
-        let Some(percent) = power else { return machine.disk.let_go() };
+        let Some(percent) = power else { return machine.disk.crash() };
         let loss = machine.disk.lose_power(percent);
         if loss.lost > 0 {
-            self.struck.add(Fault::LostWrites);
+            self.fault_counts.add(Fault::LostWrites);
         }
         if loss.is_torn() {
-            self.struck.add(Fault::TornWrites);
+            self.fault_counts.add(Fault::TornWrites);
         }
     }
 
-    /// Stops a server in order; its machine says when it has ended.
-    pub(crate) fn stop(&self, id: Place) -> bool {
+    /// Starts a clean shutdown, whose completion [`Self::ended`] reports. Returns false if the
+    /// server is not running.
+    pub(crate) fn stop(&self, id: NodeAddr) -> bool {
         let Some((machine, running)) =
             self.machines.get(&id).and_then(|m| Some((m, m.slot.lock().clone()?)))
         else {
@@ -257,31 +286,33 @@ impl Cluster {
         };
         let ended = Arc::clone(&self.ended);
         machine.world.spawn("stop", async move {
-            // Clean or not, the process ends.
+            // The process exits even if the shutdown fails.
             let _ = running.server.stop(Duration::from_secs(2)).await;
             ended.lock().push(id);
         });
         true
     }
 
-    /// Begins to open a disk for a session, on a machine of its own; it is put into the slot.
+    /// Starts a client machine that opens the virtual disk for `session` and stores it in `slot`.
     pub(crate) fn open(
         &mut self,
-        place: Place,
+        addr: NodeAddr,
         session: u64,
         slot: Arc<Mutex<Option<Arc<Client>>>>,
     ) -> World {
-        let (_, world) = self.executor.machine(still());
-        let map = self.map_client(place, &world);
-        let dial = Arc::new(Phone { net: self.net.clone(), me: place, world: world.clone() });
-        let own = world.clone();
+        let (_, world) = self.executor.machine(no_drift());
+        let map = self.map_client(addr, &world);
+        let dial = Arc::new(Dialer { net: self.net.clone(), local: addr, world: world.clone() });
+        let task_world = world.clone();
         world.spawn("open", async move {
             loop {
                 let config = ClientConfig {
                     deadline: Duration::from_secs(600),
                     ..ClientConfig::new(Fence(session))
                 };
-                if let Ok(client) = Client::open(&own, map.clone(), dial.clone(), config).await {
+                if let Ok(client) =
+                    Client::open(&task_world, map.clone(), dial.clone(), config).await
+                {
                     *slot.lock() = Some(client);
                     return;
                 }
@@ -290,38 +321,38 @@ impl Cluster {
         world
     }
 
-    /// A clock that shows the true time.
+    /// Returns a clock that shows the true time.
     pub(crate) fn true_clock(&mut self) -> Arc<dyn Clock> {
-        let exact = Pace { offset: Duration::ZERO, fast: 0 };
+        let exact = ClockSkew { offset: Duration::ZERO, fast: 0 };
         self.executor.machine(exact).1.clock
     }
 
-    /// A machine for a coordinator. Leases allow for clocks that differ by one in fifty.
+    /// Adds a machine for a coordinator. Leases tolerate a drift of 2% between clocks.
     pub(crate) fn coordinator(&mut self) -> (MachineId, World) {
-        let fast = if self.drift { 9_000 - self.dice.between(0, 18_000).cast_signed() } else { 0 };
-        self.executor.machine(Pace { offset: self.dice.millis(0, 100_000), fast })
+        let fast = if self.drift { 9_000 - self.rng.between(0, 18_000).cast_signed() } else { 0 };
+        self.executor.machine(ClockSkew { offset: self.rng.millis(0, 100_000), fast })
     }
 
-    /// A machine that only waits and asks.
-    pub(crate) fn bystander(&mut self) -> World {
-        self.executor.machine(still()).1
+    /// Adds a machine without drift or faults, for auxiliary tasks.
+    pub(crate) fn helper_machine(&mut self) -> World {
+        self.executor.machine(no_drift()).1
     }
 }
 
-fn still() -> Pace {
-    Pace { offset: Duration::from_secs(1), fast: 0 }
+fn no_drift() -> ClockSkew {
+    ClockSkew { offset: Duration::from_secs(1), fast: 0 }
 }
 
-/// Tasks of a machine whose work on its disk takes time.
-struct Hands {
+/// Wraps a machine's tasks so that blocking disk work takes simulated time.
+struct SlowDiskTasks {
     tasks: Arc<dyn Tasks>,
     clock: Arc<dyn Clock>,
-    dice: Mutex<Dice>,
+    rng: Mutex<Rng>,
     slow: Arc<Mutex<u64>>,
-    struck: Struck,
+    fault_counts: FaultCounts,
 }
 
-impl Tasks for Hands {
+impl Tasks for SlowDiskTasks {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         self.tasks.spawn(name, future)
     }
@@ -329,11 +360,11 @@ impl Tasks for Hands {
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
         let slow = *self.slow.lock();
         if slow > 0 {
-            self.struck.add(Fault::SlowDisk);
+            self.fault_counts.add(Fault::SlowDisk);
         }
-        let time = self.dice.lock().millis(0, 2 + slow);
+        let time = self.rng.lock().millis(0, 2 + slow);
         let timer = self.clock.sleep(time);
-        // The handle does not end the task when it is dropped.
+        // Dropping the handle does not cancel the task.
         let _ = self.tasks.spawn(
             "disk",
             Box::pin(async move {
@@ -344,6 +375,6 @@ impl Tasks for Hands {
     }
 
     fn thread(&self, name: &'static str, _: Box<dyn FnOnce() + Send>) {
-        unreachable!("no simulated machine has a thread of its own: {name}");
+        unreachable!("simulated machines cannot start threads: {name}");
     }
 }

@@ -1,12 +1,12 @@
-//! The kinds of faults of a schedule of the virtual disk, and how often each struck.
+//! The block store's fault kinds, their selection per schedule, and their counters.
 //!
-//! A fault counts when it *did* something: a message was dropped, a write was lost; not when it was merely switched on.
+//! A fault is counted when it has an effect, such as a dropped message, and not when it is enabled.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,56 +17,56 @@ pub enum Fault {
     Delay,
     /// A message arrives twice.
     Duplicate,
-    /// A message between two servers, or a client and a server, is lost both ways.
+    /// Two servers, or a client and a server, cannot reach each other.
     Partition,
-    /// A message is lost in one direction, while the other works.
+    /// A link drops messages in one direction only.
     OneWay,
     /// A server cannot reach the volume map.
     MapPartition,
-    /// Another coordinator comes to lead the map, and the one before may not know it for a while.
+    /// The map gets a new leader, and the old one may keep acting for a while.
     NewLeader,
-    /// A coordinator's process dies, rather that of the one that leads the map.
+    /// A coordinator crashes, usually the map's leader.
     CoordinatorCrash,
-    /// A coordinator does nothing for a while.
+    /// A coordinator is paused.
     CoordinatorPause,
-    /// A server's process dies; its disk keeps what was written.
+    /// A server process crashes; its disk keeps all written data.
     Crash,
-    /// Two servers' processes die at once.
+    /// Two server processes crash at once.
     DoubleCrash,
-    /// A server is stopped in order, and started again.
+    /// A server shuts down cleanly and restarts.
     CleanStop,
     /// A server loses power.
     PowerLoss,
-    /// A server loses power in the middle of a write or sync of its disk.
+    /// A server loses power during a write or sync.
     PowerCut,
     /// All servers lose power at once.
     PowerLossOfAll,
-    /// Unsynced sectors are lost. Comes with power losses.
+    /// Unsynced sectors are lost. This is a side effect of power losses.
     LostWrites,
-    /// Some unsynced sectors are lost and others are not. Comes with power losses.
+    /// Only some unsynced sectors are lost. This is a side effect of power losses.
     TornWrites,
-    /// A server does nothing for a while; its clock goes on.
+    /// A server is paused while its clock keeps running.
     Pause,
-    /// Work on a server's disk takes long.
+    /// A server's disk is slow.
     SlowDisk,
     /// A sync fails.
     FailedSync,
-    /// A disk has no space left for a while.
+    /// A disk is full for a while.
     FullDisk,
     /// A stored bit flips.
     BitRot,
-    /// A write lands in the wrong place.
+    /// A write goes to the wrong location.
     Misdirected,
-    /// Servers are added, drained and removed.
+    /// Servers are added, drained and removed, or the replica count changes.
     Operator,
-    /// All groups are split in two.
+    /// Every group is split in two.
     Split,
-    /// The clocks run at different speeds. Counts once a schedule.
+    /// The clocks run at different speeds. Counted once per schedule.
     Drift,
 }
 
 impl Fault {
-    /// Every kind.
+    /// Every fault kind.
     pub const ALL: [Self; 26] = [
         Self::Loss,
         Self::Delay,
@@ -96,7 +96,7 @@ impl Fault {
         Self::Drift,
     ];
 
-    /// What it is called.
+    /// Returns the name used in reports and by `--without`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -129,7 +129,7 @@ impl Fault {
         }
     }
 
-    /// Whether a server may lose what it had in memory, or be silent for so long that it is cut off.
+    /// Returns whether the fault can cost a server its memory or its lease.
     pub(crate) fn is_risky(self) -> bool {
         !matches!(
             self,
@@ -143,8 +143,8 @@ impl Fault {
     }
 }
 
-/// Those that a schedule can strike with.
-const STRIKES: [Fault; 23] = [
+/// The kinds that a schedule injects directly.
+const INJECTABLE: [Fault; 23] = [
     Fault::Loss,
     Fault::Delay,
     Fault::Duplicate,
@@ -170,13 +170,14 @@ const STRIKES: [Fault; 23] = [
     Fault::Split,
 ];
 
-/// The kinds that a schedule has. Where all may lose power, what was not flushed may be lost.
-pub(crate) fn choose(dice: &mut Dice, lossy: bool) -> Vec<Fault> {
+/// Selects the fault kinds of a schedule. If `lossy`, all servers may lose power at once, and with
+/// it unflushed writes.
+pub(crate) fn choose(rng: &mut Rng, lossy: bool) -> Vec<Fault> {
     let wanted = |fault: &Fault| match fault {
         Fault::PowerLossOfAll => lossy,
-        _ => dice.chance(40),
+        _ => rng.chance(40),
     };
-    let mut chosen: Vec<Fault> = STRIKES.into_iter().filter(wanted).collect();
+    let mut chosen: Vec<Fault> = INJECTABLE.into_iter().filter(wanted).collect();
     for fault in [Fault::Crash, Fault::PowerLoss, Fault::Pause] {
         if chosen.len() < 6 && !chosen.contains(&fault) {
             chosen.push(fault);
@@ -185,21 +186,21 @@ pub(crate) fn choose(dice: &mut Dice, lossy: bool) -> Vec<Fault> {
     chosen
 }
 
-/// How often each kind struck. Clones are the same one.
+/// How often each fault kind took effect. Clones share the counters.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Struck(Arc<Mutex<BTreeMap<Fault, u64>>>);
+pub(crate) struct FaultCounts(Arc<Mutex<BTreeMap<Fault, u64>>>);
 
-impl Struck {
+impl FaultCounts {
     pub(crate) fn add(&self, fault: Fault) {
         *self.0.lock().entry(fault).or_default() += 1;
     }
 
-    /// Whether this kind struck.
+    /// Returns whether `fault` took effect.
     pub(crate) fn has(&self, fault: Fault) -> bool {
         self.0.lock().contains_key(&fault)
     }
 
-    /// How many kinds struck.
+    /// Returns the number of kinds that took effect.
     pub(crate) fn kinds(&self) -> usize {
         self.0.lock().len()
     }

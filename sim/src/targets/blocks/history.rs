@@ -1,4 +1,5 @@
-//! What clients did and saw, sector by sector: what a read may not show, and the history for the search for an order.
+//! The history of client operations on each sector, with the staleness checks for reads and the
+//! model for the linearizability check.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,41 +16,43 @@ pub(super) const BOUNDED: &str = "B2 a bounded read is no older than its bound";
 pub(super) const FENCED: &str = "B4 a fenced session changes nothing";
 pub(super) const REGISTER: &str = "B2, B4, B6 one register a sector";
 
-/// A register: the first byte of a sector.
+/// A sector, identified by its byte offset.
 pub(super) type Sector = u64;
-/// What a sector holds: zero, or the number of the write.
+/// A sector's content: the id of a write, or zero.
 pub(super) type Value = u64;
 
-/// What was done to a sector.
+/// An operation on one sector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Act {
+pub(super) enum SectorOp {
     Write(Sector, Value),
     Read(Sector),
 }
 
 struct Op {
     session: u64,
-    act: Act,
+    op_kind: SectorOp,
     start: Duration,
-    /// `None`: nobody knows whether it happened.
+    /// `None` while the outcome is unknown.
     end: Option<Duration>,
+    /// The value that a read returned.
     seen: Option<Value>,
-    /// If it happened, it was before this.
+    /// The time of the session's fence, after which the operation cannot take effect.
     limit: Option<Duration>,
-    /// It was on stable storage then.
+    /// Whether the write is known to be on stable storage.
     flushed: bool,
 }
 
-/// All that happened.
+/// All operations of one schedule.
 #[derive(Default)]
 pub(super) struct History {
     ops: BTreeMap<Sector, Vec<Op>>,
+    /// The time at which each session's fence completed.
     fences: BTreeMap<u64, Duration>,
-    /// Sessions that somebody has begun to fence.
-    condemned: BTreeSet<u64>,
+    /// Sessions whose fencing has started.
+    fencing: BTreeSet<u64>,
 }
 
-/// Names an operation.
+/// Identifies an operation in a [`History`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpId(Sector, usize);
 
@@ -59,18 +62,18 @@ impl OpId {
     }
 }
 
-/// One register a sector.
+/// The model: each sector is an independent register.
 pub(super) struct Registers;
 
 impl Model for Registers {
     type Key = Sector;
     type State = Value;
-    type Input = Act;
+    type Input = SectorOp;
     type Output = Value;
 
-    fn key(&self, input: &Act) -> Sector {
+    fn key(&self, input: &SectorOp) -> Sector {
         match input {
-            Act::Write(sector, _) | Act::Read(sector) => *sector,
+            SectorOp::Write(sector, _) | SectorOp::Read(sector) => *sector,
         }
     }
 
@@ -78,27 +81,35 @@ impl Model for Registers {
         0
     }
 
-    fn step(&self, state: &Value, input: &Act, output: Option<&Value>) -> Option<Value> {
+    fn step(&self, state: &Value, input: &SectorOp, output: Option<&Value>) -> Option<Value> {
         match input {
-            Act::Write(_, value) => Some(*value),
-            Act::Read(_) => output.is_none_or(|seen| seen == state).then_some(*state),
+            SectorOp::Write(_, value) => Some(*value),
+            SectorOp::Read(_) => output.is_none_or(|seen| seen == state).then_some(*state),
         }
     }
 
-    fn observes(&self, input: &Act, _: &Value) -> bool {
-        matches!(input, Act::Read(_))
+    fn observes(&self, input: &SectorOp, _: &Value) -> bool {
+        matches!(input, SectorOp::Read(_))
     }
 }
 
-fn moment(at: Duration) -> u64 {
+fn nanos(at: Duration) -> u64 {
     u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl History {
-    pub(super) fn begin(&mut self, session: u64, act: Act, start: Duration) -> OpId {
-        let sector = Registers.key(&act);
+    pub(super) fn begin(&mut self, session: u64, op_kind: SectorOp, start: Duration) -> OpId {
+        let sector = Registers.key(&op_kind);
         let ops = self.ops.entry(sector).or_default();
-        ops.push(Op { session, act, start, end: None, seen: None, limit: None, flushed: false });
+        ops.push(Op {
+            session,
+            op_kind,
+            start,
+            end: None,
+            seen: None,
+            limit: None,
+            flushed: false,
+        });
         OpId(sector, ops.len() - 1)
     }
 
@@ -106,14 +117,14 @@ impl History {
         self.ops.get_mut(&id.0)?.get_mut(id.1)
     }
 
-    /// An operation has its answer; a read has seen this. Says whether a fenced session was answered that had asked only
-    /// after its fence.
+    /// Records an operation's reply; `seen` is the result of a read. Returns whether this
+    /// acknowledges a write that started after its session was fenced.
     pub(super) fn end(&mut self, id: OpId, end: Duration, seen: Option<Value>) -> bool {
         let fences = std::mem::take(&mut self.fences);
         let mut late = false;
         if let Some(op) = self.op(id) {
             op.seen = seen;
-            // What a fenced session was told late has happened before its fence, or never.
+            // A write that is acknowledged after the fence took effect before the fence, or never.
             let fence = fences.get(&op.session).filter(|_| seen.is_none());
             late = fence.is_some_and(|fence| op.start > *fence);
             op.end = Some(fence.map_or(end, |fence| end.min(*fence)));
@@ -122,26 +133,28 @@ impl History {
         late
     }
 
-    /// A flush that began then covers what the session had done.
+    /// Records a flush that started at `began`. It covers the session's operations that had ended
+    /// by then.
     pub(super) fn flushed(&mut self, session: u64, began: Duration) {
         for op in self.ops.values_mut().flatten() {
             op.flushed |= op.session == session && op.end.is_some_and(|end| end <= began);
         }
     }
 
-    /// This was on stable storage when it was answered.
+    /// Records that a write was durable when it was acknowledged.
     pub(super) fn durable(&mut self, id: OpId) {
         if let Some(op) = self.op(id) {
             op.flushed = true;
         }
     }
 
-    /// From now on the session may be refused: what power loss took of its writes may stay lost.
-    pub(super) fn condemned(&mut self, session: u64) {
-        self.condemned.insert(session);
+    /// Records that fencing has started. The session may no longer be able to resend writes lost in
+    /// a power failure.
+    pub(super) fn fencing(&mut self, session: u64) {
+        self.fencing.insert(session);
     }
 
-    /// From now on the session changes nothing.
+    /// Records that the session can no longer change anything.
     pub(super) fn fenced(&mut self, session: u64, now: Duration) {
         self.fences.insert(session, now);
         for op in self.ops.values_mut().flatten().filter(|op| op.session == session) {
@@ -149,35 +162,35 @@ impl History {
         }
     }
 
-    /// Whether anybody ever wrote this value to the sector. Zeros are there before any write.
-    pub(super) fn knows(&self, sector: Sector, value: Value) -> bool {
-        let wrote = |op: &Op| op.act == Act::Write(sector, value);
+    /// Returns whether `value` was ever written to `sector`. Zero is the initial value.
+    pub(super) fn was_written(&self, sector: Sector, value: Value) -> bool {
+        let wrote = |op: &Op| op.op_kind == SectorOp::Write(sector, value);
         value == 0 || self.ops.get(&sector).is_some_and(|ops| ops.iter().any(wrote))
     }
 
-    /// Whether `value`, seen in this sector, is older than a write that ended before `since` (and was flushed, if only
-    /// those count; and was that session's, if one is named). Says which.
-    pub(super) fn is_older(
+    /// Returns a write that supersedes `value` in `sector` and ended before `since`, if there is
+    /// one. If `flushed`, only flushed writes and those of the session `own` count.
+    pub(super) fn superseding_write(
         &self,
         (sector, value): (Sector, Value),
         since: Duration,
         (flushed, own): (bool, Option<u64>),
     ) -> Option<Value> {
         let ops = self.ops.get(&sector)?;
-        // What is on its way takes the place of what was lost before: until it is there, that may show. And whoever
-        // is fenced cannot write again what was lost.
+        // A write in flight replaces the resend of a lost one, so the old value may show until it
+        // completes. A session that is being fenced cannot resend at all.
         let own = own.filter(|session| {
             let open = |op: &Op| op.session == *session && op.end.is_none_or(|end| end >= since);
-            !self.condemned.contains(session)
-                && !ops.iter().any(|op| open(op) && matches!(op.act, Act::Write(..)))
+            !self.fencing.contains(session)
+                && !ops.iter().any(|op| open(op) && matches!(op.op_kind, SectorOp::Write(..)))
         });
         let writes = || {
-            ops.iter().filter_map(|op| match op.act {
-                Act::Write(_, value) => Some((value, op)),
-                Act::Read(_) => None,
+            ops.iter().filter_map(|op| match op.op_kind {
+                SectorOp::Write(_, value) => Some((value, op)),
+                SectorOp::Read(_) => None,
             })
         };
-        // Zeros may come from any discard, the last one too.
+        // Zeros can come from any discard, including the latest.
         let same = writes().filter(|(other, _)| *other == value);
         let last = same.map(|(_, op)| op.end.or(op.limit).unwrap_or(Duration::MAX)).max();
         let last = last.unwrap_or(Duration::ZERO);
@@ -191,26 +204,26 @@ impl History {
             .map(|(other, _)| other)
     }
 
-    /// Everything, for the search for an order.
-    pub(super) fn operations(&self) -> Vec<Operation<Act, Value>> {
-        // A read without an answer shows nothing.
-        let told = |op: &&Op| op.end.is_some() || matches!(op.act, Act::Write(..));
-        let ops = self.ops.values().flatten().filter(told);
+    /// Returns the history for the linearizability check.
+    pub(super) fn operations(&self) -> Vec<Operation<SectorOp, Value>> {
+        // A read without a reply constrains nothing.
+        let relevant = |op: &&Op| op.end.is_some() || matches!(op.op_kind, SectorOp::Write(..));
+        let ops = self.ops.values().flatten().filter(relevant);
         ops.map(|op| Operation {
             client: op.session,
-            called: moment(op.start),
-            input: op.act,
+            called: nanos(op.start),
+            input: op.op_kind,
             outcome: match op.end {
                 Some(end) => {
-                    Outcome::Returned { at: moment(end), output: op.seen.unwrap_or_default() }
+                    Outcome::Returned { at: nanos(end), output: op.seen.unwrap_or_default() }
                 }
-                None => Outcome::Unknown { until: op.limit.map(moment) },
+                None => Outcome::Unknown { until: op.limit.map(nanos) },
             },
         })
         .collect()
     }
 
-    /// Sectors that anything happened to.
+    /// Returns the sectors that any operation touched.
     pub(super) fn sectors(&self) -> Vec<Sector> {
         self.ops.keys().copied().collect()
     }
@@ -227,10 +240,10 @@ mod tests {
         Duration::from_secs(n)
     }
 
-    fn history(ops: &[(u64, Act, u64, Option<u64>, Option<Value>)]) -> History {
+    fn history(ops: &[(u64, SectorOp, u64, Option<u64>, Option<Value>)]) -> History {
         let mut history = History::default();
-        for (session, act, start, end, seen) in ops {
-            let id = history.begin(*session, *act, seconds(*start));
+        for (session, op_kind, start, end, seen) in ops {
+            let id = history.begin(*session, *op_kind, seconds(*start));
             if let Some(end) = end {
                 history.end(id, seconds(*end), *seen);
             }
@@ -238,43 +251,47 @@ mod tests {
         history
     }
 
-    fn explains(history: &History) -> bool {
+    fn is_linearizable(history: &History) -> bool {
         matches!(check(&Registers, &history.operations(), 1000), Verdict::Linearizable { .. })
     }
 
     #[test]
-    fn a_read_of_what_was_overwritten_before_it_began_is_stale() {
+    fn detects_stale_read() {
         let stale = history(&[
-            (1, Act::Write(AT, 1), 0, Some(1), None),
-            (1, Act::Write(AT, 2), 2, Some(3), None),
-            (2, Act::Read(AT), 4, Some(5), Some(1)),
+            (1, SectorOp::Write(AT, 1), 0, Some(1), None),
+            (1, SectorOp::Write(AT, 2), 2, Some(3), None),
+            (2, SectorOp::Read(AT), 4, Some(5), Some(1)),
         ]);
-        assert!(!explains(&stale));
+        assert!(!is_linearizable(&stale));
         let all = (false, None);
-        assert_eq!(stale.is_older((AT, 1), seconds(4), all), Some(2));
-        assert_eq!(stale.is_older((AT, 2), seconds(4), all), None);
-        assert_eq!(stale.is_older((AT, 1), seconds(4), (true, None)), None, "nothing was flushed");
-        assert_eq!(stale.is_older((AT, 1), seconds(4), (true, Some(1))), Some(2));
+        assert_eq!(stale.superseding_write((AT, 1), seconds(4), all), Some(2));
+        assert_eq!(stale.superseding_write((AT, 2), seconds(4), all), None);
+        assert_eq!(
+            stale.superseding_write((AT, 1), seconds(4), (true, None)),
+            None,
+            "nothing was flushed"
+        );
+        assert_eq!(stale.superseding_write((AT, 1), seconds(4), (true, Some(1))), Some(2));
     }
 
     #[test]
-    fn what_a_fenced_session_left_open_does_not_show_after_the_fence() {
+    fn unknown_write_cannot_follow_fence() {
         let mut late = history(&[
-            (1, Act::Write(AT, 1), 0, None, None),
-            (2, Act::Read(AT), 3, Some(4), Some(0)),
-            (2, Act::Read(AT), 5, Some(6), Some(1)),
+            (1, SectorOp::Write(AT, 1), 0, None, None),
+            (2, SectorOp::Read(AT), 3, Some(4), Some(0)),
+            (2, SectorOp::Read(AT), 5, Some(6), Some(1)),
         ]);
-        assert!(explains(&late));
+        assert!(is_linearizable(&late));
         late.fenced(1, seconds(2));
-        assert!(!explains(&late));
+        assert!(!is_linearizable(&late));
     }
 
     #[test]
-    fn a_fenced_session_may_be_told_late_of_what_it_asked_before() {
+    fn write_before_fence_may_be_acked_late() {
         let mut history = History::default();
-        let before = history.begin(1, Act::Write(AT, 1), seconds(1));
+        let before = history.begin(1, SectorOp::Write(AT, 1), seconds(1));
         history.fenced(1, seconds(2));
-        let after = history.begin(1, Act::Write(AT, 2), seconds(3));
+        let after = history.begin(1, SectorOp::Write(AT, 2), seconds(3));
         assert!(!history.end(before, seconds(4), None));
         assert!(history.end(after, seconds(4), None));
     }

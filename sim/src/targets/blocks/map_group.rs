@@ -1,5 +1,5 @@
-//! The volume map of a simulated cluster: a server of it on each coordinator, over a simple stand-in for consensus
-//! ([`crate::runtime::fake_consensus`]). Whose processes the coordinators are, and when they end, is not known here.
+//! The volume map of a simulated cluster: one map server per coordinator, on
+//! [`crate::runtime::fake_consensus`].
 
 use std::sync::Arc;
 
@@ -16,63 +16,65 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use world::{Time, World};
 
-use super::net::{COORDINATORS, Desk, MapLine, Net, Place};
-use crate::{
-    runtime::fake_consensus::{Consensus, Member, Missed, Replica},
-    runtime::rng::Dice,
+use super::net::{COORDINATORS, MapConnection, Net, NodeAddr, ServiceSlot};
+use crate::runtime::{
+    fake_consensus::{Consensus, Member, Replica, RequestError},
+    rng::Rng,
 };
 
-/// The map on one coordinator.
-struct Copied {
+/// One coordinator's replica of the map.
+struct MapReplica {
     map: Map,
     leading: Option<u64>,
     moved: watch::Sender<u64>,
 }
 
-impl Default for Copied {
+impl Default for MapReplica {
     fn default() -> Self {
         Self { map: Map::new(), leading: None, moved: watch::Sender::new(0) }
     }
 }
 
-impl Replica for Copied {
-    fn run(&mut self, index: Index, body: &[u8]) -> Bytes {
+impl Replica for MapReplica {
+    fn apply(&mut self, index: Index, body: &[u8]) -> Bytes {
         self.map.apply(index, body)
     }
 
     fn reload(&mut self) {
         let mut checkpoint = Vec::new();
-        self.map.checkpoint().write(&mut checkpoint).expect("memory takes what is written");
-        self.map.restore(&mut &checkpoint[..]).expect("a map can be read again");
+        self.map.checkpoint().write(&mut checkpoint).expect("writing to a Vec cannot fail");
+        self.map.restore(&mut &checkpoint[..]).expect("a map checkpoint loads");
     }
 
     fn leading(&mut self) -> &mut Option<u64> {
         &mut self.leading
     }
 
-    fn stir(&self) {
+    fn notify(&self) {
         self.moved.send_modify(|moved| *moved += 1);
     }
 }
 
-/// What a map server has below it.
-struct Below(Member<Copied>);
+/// The replicated log below a map server.
+struct MapLog(Member<MapReplica>);
 
-fn missed(why: Missed) -> MapError {
+fn to_error(why: RequestError) -> MapError {
     match why {
-        Missed::Elsewhere(place) => MapError::NotLeader { leader: Some(place as u64 + 1) },
-        Missed::Unknown => MapError::Deadline,
+        RequestError::NotLeader(member_index) => {
+            MapError::NotLeader { leader: Some(member_index as u64 + 1) }
+        }
+        RequestError::Unknown => MapError::Deadline,
     }
 }
 
 #[async_trait]
-impl Log for Below {
+impl Log for MapLog {
     async fn propose(&self, command: Bytes, _: Time) -> Result<Bytes, MapError> {
-        self.0.propose(&command).await.map_err(missed)
+        self.0.propose(&command).await.map_err(to_error)
     }
 
     async fn barrier(&self, _: Time) -> Result<(), MapError> {
-        self.0.barrier().await.map_err(missed)
+        self.0.barrier().await.map_err(to_error)
     }
 
     fn look(&self, look: &mut dyn FnMut(&Map)) {
@@ -90,84 +92,99 @@ impl Log for Below {
 }
 
 /// The volume map on all coordinators.
-pub(crate) struct Maps {
+pub(crate) struct MapGroup {
     config: MapConfig,
-    group: Arc<Mutex<Consensus<Copied>>>,
-    desks: [Desk<MapServer>; COORDINATORS.len()],
+    group: Arc<Mutex<Consensus<MapReplica>>>,
+    service_slots: [ServiceSlot<MapServer>; COORDINATORS.len()],
 }
 
-impl Maps {
-    /// None of the coordinators runs yet.
-    pub(super) fn new(dice: Dice, config: MapConfig) -> Self {
+impl MapGroup {
+    /// Creates the group with all coordinators stopped.
+    pub(super) fn new(rng: Rng, config: MapConfig) -> Self {
         let replicas = COORDINATORS.map(|_| Arc::default());
-        Self { config, group: Consensus::new(replicas.into(), dice), desks: Default::default() }
-    }
-
-    /// The process of the coordinator at a place has ended; another begins, if there is a world for it.
-    pub(crate) fn restart(&self, place: usize, world: Option<&World>) {
-        let before = self.desks[place].lock().take();
-        drop(before);
-        self.group.lock().restart(place, world.is_some());
-        let Some(world) = world else { return };
-        let below = Below(Consensus::member(&self.group, world, place));
-        let server = MapServer::over(world, Arc::new(below), self.config.clone());
-        *self.desks[place].lock() = Some((world.clone(), server));
-    }
-
-    /// The coordinator at a place knows which sessions are over for good, and forgets their fences two at a time.
-    pub(crate) fn forget(&self, place: usize, bygone: impl Fn() -> Bygone + Send + Sync + 'static) {
-        if let Some((_, server)) = &*self.desks[place].lock() {
-            server.follow(2, bygone);
+        Self {
+            config,
+            group: Consensus::new(replicas.into(), rng),
+            service_slots: Default::default(),
         }
     }
 
-    /// Whether the coordinator at a place has a process.
-    pub(crate) fn is_running(&self, place: usize) -> bool {
-        self.desks[place].lock().is_some()
+    /// Stops a coordinator's map server, and starts a new one if `world` is given.
+    pub(crate) fn restart(&self, member_index: usize, world: Option<&World>) {
+        let before = self.service_slots[member_index].lock().take();
+        drop(before);
+        self.group.lock().restart(member_index, world.is_some());
+        let Some(world) = world else { return };
+        let log = MapLog(Consensus::member(&self.group, world, member_index));
+        let server = MapServer::over(world, Arc::new(log), self.config.clone());
+        *self.service_slots[member_index].lock() = Some((world.clone(), server));
     }
 
-    /// A coordinator does nothing from now on, or goes on.
-    pub(crate) fn freeze(&self, place: usize, frozen: bool) {
-        self.group.lock().freeze(place, frozen);
+    /// Gives a map server the source of permanently ended sessions. The server drops their fences
+    /// in batches of two.
+    pub(crate) fn watch_ended_sessions(
+        &self,
+        member_index: usize,
+        watermark: impl Fn() -> Bygone + Send + Sync + 'static,
+    ) {
+        if let Some((_, server)) = &*self.service_slots[member_index].lock() {
+            server.follow(2, watermark);
+        }
     }
 
-    /// Another coordinator comes to lead, if it can.
-    pub(crate) fn elect(&self, place: usize, now: Time) -> bool {
-        self.group.lock().elect(place, now)
+    /// Returns whether a coordinator is running.
+    pub(crate) fn is_running(&self, member_index: usize) -> bool {
+        self.service_slots[member_index].lock().is_some()
     }
 
-    /// The place of the coordinator that leads.
+    /// Pauses or resumes a coordinator's part in the group.
+    pub(crate) fn freeze(&self, member_index: usize, frozen: bool) {
+        self.group.lock().freeze(member_index, frozen);
+    }
+
+    /// Makes a coordinator the leader. Returns false if it is down, paused or already the leader.
+    pub(crate) fn elect(&self, member_index: usize, now: Time) -> bool {
+        self.group.lock().elect(member_index, now)
+    }
+
+    /// Returns the index of the leading coordinator.
     pub(crate) fn leader(&self) -> usize {
         self.group.lock().leader()
     }
 
-    /// The map server that leads, and its world, if its process runs.
+    /// Returns the leading map server and its world, if it is running.
     pub(crate) fn leading(&self) -> Option<(World, Arc<MapServer>)> {
-        self.desks[self.leader()].lock().clone()
+        self.service_slots[self.leader()].lock().clone()
     }
 
-    /// Roles change as time goes on; whether any did.
-    pub(crate) fn follow(&self, now: Time) -> bool {
-        self.group.lock().follow(now)
+    /// Updates the coordinators' roles. Returns whether any changed.
+    pub(crate) fn update_roles(&self, now: Time) -> bool {
+        self.group.lock().update_roles(now)
     }
 
-    /// No outcome is unknown any more but where the leader changes.
+    /// Stops injecting unknown outcomes, except at leader changes.
     pub(crate) fn heal(&self) {
         self.group.lock().heal();
     }
 
-    /// The map, as it has been decided on.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Map) -> R) -> R {
-        look(&self.group.lock().replica().lock().map)
+    /// Inspects the committed state of the map.
+    pub(crate) fn inspect<R>(&self, read: impl FnOnce(&Map) -> R) -> R {
+        read(&self.group.lock().replica().lock().map)
     }
 
-    /// One machine's way to the map.
-    pub(crate) fn client(&self, net: &Net, me: Place, world: &World) -> MapClient {
-        let line = |(number, place): (usize, Place)| {
-            let desk = Arc::clone(&self.desks[number]);
-            let line = MapLine { net: net.clone(), me, world: world.clone(), there: place, desk };
-            (number as u64 + 1, Arc::new(line) as Arc<dyn MapService>)
+    /// Returns a map client for the machine at `local`.
+    pub(crate) fn client(&self, net: &Net, local: NodeAddr, world: &World) -> MapClient {
+        let connect = |(number, addr): (usize, NodeAddr)| {
+            let service_slot = Arc::clone(&self.service_slots[number]);
+            let connect = MapConnection {
+                net: net.clone(),
+                local,
+                world: world.clone(),
+                remote: addr,
+                service_slot,
+            };
+            (number as u64 + 1, Arc::new(connect) as Arc<dyn MapService>)
         };
-        MapClient::new(world, COORDINATORS.into_iter().enumerate().map(line).collect())
+        MapClient::new(world, COORDINATORS.into_iter().enumerate().map(connect).collect())
     }
 }

@@ -1,7 +1,8 @@
-//! The network between simulated machines: requests and answers with a fate of their own, as bytes.
+//! The simulated network of a storage cluster. Block requests and replies travel in their wire
+//! encoding.
 //!
-//! Loss, delay and repetition are decided when something is sent, partitions when it arrives. Whoever waits learns
-//! nothing of it before its own deadline.
+//! Loss, delay and duplication are decided when a message is sent, and partitions when it arrives.
+//! A caller notices a loss only through its deadline.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,144 +25,145 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::{Address, Time, World};
 
-use super::faults::{Fault, Struck};
-use crate::runtime::rng::Dice;
+use super::faults::{Fault, FaultCounts};
+use crate::runtime::rng::Rng;
 
-/// Where a message comes from or goes to: a server's number, or one beyond all servers'.
-pub(crate) type Place = u64;
-/// The places of the coordinators.
-pub(crate) const COORDINATORS: [Place; 3] = [101, 102, 103];
+/// A network address: a server's id, or a higher number for any other machine.
+pub(crate) type NodeAddr = u64;
+/// The addresses of the coordinators.
+pub(crate) const COORDINATORS: [NodeAddr; 3] = [101, 102, 103];
 
 #[derive(Default)]
-struct Trouble {
-    /// Percent of messages that are lost, delayed for long, repeated.
+struct NetFaults {
+    /// The percentages of messages that are lost, delayed and duplicated.
     loss: u64,
     delay: u64,
     repeat: u64,
-    /// Directed links that let nothing through, and what that is called.
-    cut: BTreeMap<(Place, Place), Fault>,
+    /// Directed links that drop everything, each with the fault to count.
+    cut: BTreeMap<(NodeAddr, NodeAddr), Fault>,
 }
 
-/// Who is there, and how messages fare.
+/// The attached servers and the active faults. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Net {
-    dice: Arc<Mutex<Dice>>,
-    trouble: Arc<Mutex<Trouble>>,
-    servers: Arc<Mutex<BTreeMap<Place, (World, Arc<dyn Service>)>>>,
-    struck: Struck,
-    /// Longest time of an ordinary message, in milliseconds.
-    longest: u64,
+    rng: Arc<Mutex<Rng>>,
+    faults: Arc<Mutex<NetFaults>>,
+    servers: Arc<Mutex<BTreeMap<NodeAddr, (World, Arc<dyn Service>)>>>,
+    fault_counts: FaultCounts,
+    /// The maximum latency without faults, in milliseconds.
+    max_latency_millis: u64,
 }
 
 impl Net {
-    pub(crate) fn new(mut dice: Dice, struck: Struck) -> Self {
-        let longest = [2, 5, 30][dice.pick(3)];
+    pub(crate) fn new(mut rng: Rng, fault_counts: FaultCounts) -> Self {
+        let max_latency_millis = [2, 5, 30][rng.pick(3)];
         Self {
-            dice: Arc::new(Mutex::new(dice)),
-            trouble: Arc::default(),
+            rng: Arc::new(Mutex::new(rng)),
+            faults: Arc::default(),
             servers: Arc::default(),
-            struck,
-            longest,
+            fault_counts,
+            max_latency_millis,
         }
     }
 
-    pub(crate) fn attach(&self, place: Place, world: World, service: Arc<dyn Service>) {
-        self.servers.lock().insert(place, (world, service));
+    pub(crate) fn attach(&self, addr: NodeAddr, world: World, service: Arc<dyn Service>) {
+        self.servers.lock().insert(addr, (world, service));
     }
 
-    pub(crate) fn detach(&self, place: Place) {
-        let gone = self.servers.lock().remove(&place);
+    pub(crate) fn detach(&self, addr: NodeAddr) {
+        let gone = self.servers.lock().remove(&addr);
         drop(gone);
     }
 
-    pub(crate) fn lose(&self, percent: u64) {
-        self.trouble.lock().loss = percent;
+    pub(crate) fn set_loss(&self, percent: u64) {
+        self.faults.lock().loss = percent;
     }
 
-    pub(crate) fn delay(&self, percent: u64) {
-        self.trouble.lock().delay = percent;
+    pub(crate) fn set_delay(&self, percent: u64) {
+        self.faults.lock().delay = percent;
     }
 
-    pub(crate) fn repeat(&self, percent: u64) {
-        self.trouble.lock().repeat = percent;
+    pub(crate) fn set_duplication(&self, percent: u64) {
+        self.faults.lock().repeat = percent;
     }
 
-    pub(crate) fn cut(&self, links: &[(Place, Place)], fault: Fault) {
-        self.trouble.lock().cut.extend(links.iter().map(|link| (*link, fault)));
+    pub(crate) fn cut(&self, links: &[(NodeAddr, NodeAddr)], fault: Fault) {
+        self.faults.lock().cut.extend(links.iter().map(|link| (*link, fault)));
     }
 
-    pub(crate) fn mend(&self) {
-        *self.trouble.lock() = Trouble::default();
+    pub(crate) fn heal(&self) {
+        *self.faults.lock() = NetFaults::default();
     }
 
-    /// Whether nothing is cut and nothing is lost or late.
-    pub(crate) fn is_whole(&self) -> bool {
-        let trouble = self.trouble.lock();
-        trouble.cut.is_empty() && trouble.loss == 0 && trouble.delay == 0
+    /// Returns whether no partition, loss or delay is active.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let faults = self.faults.lock();
+        faults.cut.is_empty() && faults.loss == 0 && faults.delay == 0
     }
 
-    fn roll<R>(&self, roll: impl FnOnce(&mut Dice) -> R) -> R {
-        roll(&mut self.dice.lock())
+    fn with_rng<R>(&self, with_rng: impl FnOnce(&mut Rng) -> R) -> R {
+        with_rng(&mut self.rng.lock())
     }
 
-    /// When a message that is sent now arrives, if it does.
-    fn fate(&self) -> Option<Duration> {
+    /// Returns the latency of a new message, or `None` if it is lost.
+    fn latency(&self) -> Option<Duration> {
         let (loss, delay) = {
-            let trouble = self.trouble.lock();
-            (trouble.loss, trouble.delay)
+            let faults = self.faults.lock();
+            (faults.loss, faults.delay)
         };
-        if self.roll(|dice| dice.chance(loss)) {
-            self.struck.add(Fault::Loss);
+        if self.with_rng(|rng| rng.chance(loss)) {
+            self.fault_counts.add(Fault::Loss);
             return None;
         }
-        let usual = self.roll(|dice| dice.millis(0, self.longest));
-        if self.roll(|dice| dice.chance(delay)) {
-            self.struck.add(Fault::Delay);
-            return Some(usual + self.roll(|dice| dice.millis(20, 900)));
+        let base = self.with_rng(|rng| rng.millis(0, self.max_latency_millis));
+        if self.with_rng(|rng| rng.chance(delay)) {
+            self.fault_counts.add(Fault::Delay);
+            return Some(base + self.with_rng(|rng| rng.millis(20, 900)));
         }
-        Some(usual)
+        Some(base)
     }
 
-    fn repeats(&self) -> Option<Duration> {
-        let repeat = self.trouble.lock().repeat;
-        if !self.roll(|dice| dice.chance(repeat)) {
+    fn duplicate_delay(&self) -> Option<Duration> {
+        let repeat = self.faults.lock().repeat;
+        if !self.with_rng(|rng| rng.chance(repeat)) {
             return None;
         }
-        self.struck.add(Fault::Duplicate);
-        Some(self.roll(|dice| dice.millis(0, 300)))
+        self.fault_counts.add(Fault::Duplicate);
+        Some(self.with_rng(|rng| rng.millis(0, 300)))
     }
 
-    /// Has `call` run as a task of the machine that was asked, and carries its answer back; `None` if that is lost.
+    /// Runs `call` on the remote machine and sends its result back. Returns `None` if the reply is
+    /// lost.
     pub(crate) async fn relay<R: Send + 'static>(
         &self,
         world: &World,
-        there: &World,
-        (me, asked): (Place, Place),
+        remote_world: &World,
+        (local, remote): (NodeAddr, NodeAddr),
         call: impl Future<Output = R> + Send + 'static,
     ) -> Option<R> {
         let (sender, answer) = oneshot::channel();
-        there.spawn("call", async move {
-            // The caller may have given up.
+        remote_world.spawn("call", async move {
+            // The caller may have timed out.
             let _ = sender.send(call.await);
         });
         let answer = answer.await.ok()?;
-        self.carry(world, asked, me).await.then_some(answer)
+        self.transmit(world, remote, local).await.then_some(answer)
     }
 
-    /// Carries something: true when it has arrived, false when it never will.
-    pub(crate) async fn carry(&self, world: &World, from: Place, to: Place) -> bool {
-        let Some(delay) = self.fate() else { return false };
+    /// Waits for a message to travel over a link. Returns whether it arrived.
+    pub(crate) async fn transmit(&self, world: &World, from: NodeAddr, to: NodeAddr) -> bool {
+        let Some(delay) = self.latency() else { return false };
         world.clock.sleep(delay).await;
-        let cut = self.trouble.lock().cut.get(&(from, to)).copied();
+        let cut = self.faults.lock().cut.get(&(from, to)).copied();
         if let Some(fault) = cut {
-            self.struck.add(fault);
+            self.fault_counts.add(fault);
         }
         cut.is_none()
     }
 }
 
-/// Waits for what may never come, until the deadline.
-pub(crate) async fn answer<R>(
+/// Waits for `call` until `deadline`. A lost message shows only as a timeout.
+pub(crate) async fn await_reply<R>(
     world: &World,
     deadline: Time,
     call: impl Future<Output = Option<R>>,
@@ -175,41 +177,41 @@ pub(crate) async fn answer<R>(
     world.until(deadline, lost).await.ok()
 }
 
-/// One machine's way to block servers.
-pub(crate) struct Phone {
+/// One machine's dialer for block servers.
+pub(crate) struct Dialer {
     pub(crate) net: Net,
-    pub(crate) me: Place,
+    pub(crate) local: NodeAddr,
     pub(crate) world: World,
 }
 
-impl Dial for Phone {
+impl Dial for Dialer {
     fn dial(&self, server: ServerId, _: &Address) -> Arc<dyn Service> {
         let (net, world) = (self.net.clone(), self.world.clone());
-        Arc::new(Line { net, world, from: self.me, to: server.0 })
+        Arc::new(ServerConnection { net, world, from: self.local, to: server.0 })
     }
 }
 
 #[derive(Clone)]
-struct Line {
+struct ServerConnection {
     net: Net,
     world: World,
-    from: Place,
-    to: Place,
+    from: NodeAddr,
+    to: NodeAddr,
 }
 
 type Encoded = (u16, bytes::Bytes, bytes::Bytes);
 
-impl Line {
-    /// Hands a request to the server, as a task of its machine; its answer comes over the channel.
-    fn deliver(&self, bytes: &Encoded, left: Duration, answer: oneshot::Sender<Encoded>) {
+impl ServerConnection {
+    /// Runs a request as a task on the server's machine, and sends the reply to `answer`.
+    fn deliver(&self, bytes: &Encoded, time_left: Duration, answer: oneshot::Sender<Encoded>) {
         let Some((world, service)) = self.net.servers.lock().get(&self.to).cloned() else { return };
         let Ok(request) = decode_request(bytes.0, &bytes.1, bytes.2.clone()) else {
-            unreachable!("what was encoded is decoded")
+            unreachable!("an encoded request decodes")
         };
-        let deadline = world.clock.now() + left;
+        let deadline = world.clock.now() + time_left;
         world.spawn("call", async move {
             if let Ok(reply) = service.call(request, deadline).await {
-                // Nobody waits for the answer to a repeated message.
+                // Nobody waits for the reply to a duplicate.
                 let _ = answer.send(encode_reply(&reply));
             }
         });
@@ -217,49 +219,50 @@ impl Line {
 }
 
 #[async_trait]
-impl Service for Line {
+impl Service for ServerConnection {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         let encoded = encode_request(&request);
-        let left = deadline.since(self.world.clock.now());
+        let time_left = deadline.since(self.world.clock.now());
         let call = async {
-            if !self.net.carry(&self.world, self.from, self.to).await {
+            if !self.net.transmit(&self.world, self.from, self.to).await {
                 return None;
             }
             let (sender, answer) = oneshot::channel();
-            self.deliver(&encoded, left, sender);
-            if let Some(again) = self.net.repeats() {
-                let (line, encoded) = (self.clone(), encoded.clone());
+            self.deliver(&encoded, time_left, sender);
+            if let Some(duplicate_after) = self.net.duplicate_delay() {
+                let (connection, encoded) = (self.clone(), encoded.clone());
                 self.world.spawn("again", async move {
-                    line.world.clock.sleep(again).await;
-                    line.deliver(&encoded, left, oneshot::channel().0);
+                    connection.world.clock.sleep(duplicate_after).await;
+                    connection.deliver(&encoded, time_left, oneshot::channel().0);
                 });
             }
             let (kind, head, body) = answer.await.ok()?;
-            if !self.net.carry(&self.world, self.to, self.from).await {
+            if !self.net.transmit(&self.world, self.to, self.from).await {
                 return None;
             }
             decode_reply(kind, &head, body).ok()
         };
-        let reply = answer(&self.world, deadline, call.boxed()).await;
+        let reply = await_reply(&self.world, deadline, call.boxed()).await;
         reply.ok_or_else(|| Unanswered("lost".to_owned()))
     }
 }
 
-/// A service of a coordinator, while its process runs, and the world of that.
-pub(crate) type Desk<S> = Arc<Mutex<Option<(World, Arc<S>)>>>;
+/// A coordinator's service and its world; `None` while the coordinator is down.
+pub(crate) type ServiceSlot<S> = Arc<Mutex<Option<(World, Arc<S>)>>>;
 
-/// One machine's line to a desk.
-pub(crate) struct DeskLine<S: ?Sized> {
+/// One machine's connection to a coordinator's service.
+pub(crate) struct ServiceConnection<S: ?Sized> {
     pub(crate) net: Net,
-    pub(crate) me: Place,
+    pub(crate) local: NodeAddr,
     pub(crate) world: World,
-    /// The coordinator's place.
-    pub(crate) there: Place,
-    pub(crate) desk: Desk<S>,
+    /// The coordinator's address.
+    pub(crate) remote: NodeAddr,
+    pub(crate) service_slot: ServiceSlot<S>,
 }
 
-impl<S: ?Sized + Send + Sync> DeskLine<S> {
-    /// Asks whoever is at the desk when the question arrives; `None` if there is no answer before the deadline.
+impl<S: ?Sized + Send + Sync> ServiceConnection<S> {
+    /// Calls the service instance that is running when the request arrives. Returns `None` if no
+    /// reply comes before `deadline`.
     pub(crate) async fn ask<R: Send + 'static, F>(
         &self,
         deadline: Time,
@@ -268,24 +271,24 @@ impl<S: ?Sized + Send + Sync> DeskLine<S> {
     where
         F: Future<Output = R> + Send + 'static,
     {
-        let ends = (self.me, self.there);
-        let left = deadline.since(self.world.clock.now());
+        let ends = (self.local, self.remote);
+        let time_left = deadline.since(self.world.clock.now());
         let asked = async {
-            if !self.net.carry(&self.world, ends.0, ends.1).await {
+            if !self.net.transmit(&self.world, ends.0, ends.1).await {
                 return None;
             }
-            let (there, service) = self.desk.lock().clone()?;
-            let call = call(service, there.clock.now() + left);
-            self.net.relay(&self.world, &there, ends, call).await
+            let (remote_world, service) = self.service_slot.lock().clone()?;
+            let call = call(service, remote_world.clock.now() + time_left);
+            self.net.relay(&self.world, &remote_world, ends, call).await
         };
-        answer(&self.world, deadline, asked.boxed()).await
+        await_reply(&self.world, deadline, asked.boxed()).await
     }
 }
 
-/// One machine's way to the volume map on one coordinator.
-pub(crate) type MapLine = DeskLine<MapServer>;
+/// One machine's connection to one coordinator's map server.
+pub(crate) type MapConnection = ServiceConnection<MapServer>;
 
-impl MapLine {
+impl MapConnection {
     async fn relay<R: Send + 'static, F>(
         &self,
         deadline: Time,
@@ -299,13 +302,19 @@ impl MapLine {
 }
 
 #[async_trait]
-impl MapService for MapLine {
+impl MapService for MapConnection {
     async fn register(&self, x: Registration, deadline: Time) -> Result<Incarnation, MapError> {
-        self.relay(deadline, |map, limit| async move { map.register(x, limit).await }).await
+        self.relay(deadline, |map, remote_deadline| async move {
+            map.register(x, remote_deadline).await
+        })
+        .await
     }
 
-    async fn heartbeat(&self, beat: Heartbeat, deadline: Time) -> Result<Granted, MapError> {
-        self.relay(deadline, |map, limit| async move { map.heartbeat(beat, limit).await }).await
+    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time) -> Result<Granted, MapError> {
+        self.relay(deadline, |map, remote_deadline| async move {
+            map.heartbeat(heartbeat, remote_deadline).await
+        })
+        .await
     }
 
     async fn news(
@@ -315,8 +324,8 @@ impl MapService for MapLine {
         known: Known,
         deadline: Time,
     ) -> Result<Option<News>, MapError> {
-        let ask = move |map: Arc<MapServer>, limit| async move {
-            map.news(server, start, known, limit).await
+        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
+            map.news(server, start, known, remote_deadline).await
         };
         self.relay(deadline, ask).await
     }
@@ -328,23 +337,31 @@ impl MapService for MapLine {
         fences: u64,
         deadline: Time,
     ) -> Result<(), MapError> {
-        let ask = move |map: Arc<MapServer>, limit| async move {
-            map.confirm(server, start, fences, limit).await
+        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
+            map.confirm(server, start, fences, remote_deadline).await
         };
         self.relay(deadline, ask).await
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<Chart>, MapError> {
-        self.relay(deadline, move |map, limit| async move { map.chart(newer_than, limit).await })
-            .await
+        self.relay(deadline, move |map, remote_deadline| async move {
+            map.chart(newer_than, remote_deadline).await
+        })
+        .await
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, move |map, limit| async move { map.fence(session, limit).await }).await
+        self.relay(deadline, move |map, remote_deadline| async move {
+            map.fence(session, remote_deadline).await
+        })
+        .await
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, limit| async move { map.change(change, limit).await }).await
+        self.relay(deadline, |map, remote_deadline| async move {
+            map.change(change, remote_deadline).await
+        })
+        .await
     }
 
     async fn reserve(
@@ -353,25 +370,31 @@ impl MapService for MapLine {
         ask: SpaceAsk,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        let ask =
-            move |map: Arc<MapServer>, limit| async move { map.reserve(session, ask, limit).await };
+        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
+            map.reserve(session, ask, remote_deadline).await
+        };
         self.relay(deadline, ask).await
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.relay(deadline, |map, limit| async move { map.servers(limit).await }).await
+        self.relay(
+            deadline,
+            |map, remote_deadline| async move { map.servers(remote_deadline).await },
+        )
+        .await
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let ask =
-            move |map: Arc<MapServer>, limit| async move { map.checked(claim, call, limit).await };
+        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
+            map.checked(claim, call, remote_deadline).await
+        };
         self.relay(deadline, ask).await
     }
 }
 
-/// The links between a place and each of others, both ways.
-pub(crate) fn between(one: Place, others: &[Place]) -> Vec<(Place, Place)> {
-    let links: BTreeSet<(Place, Place)> =
+/// Returns the links between `one` and each of `others`, in both directions.
+pub(crate) fn between(one: NodeAddr, others: &[NodeAddr]) -> Vec<(NodeAddr, NodeAddr)> {
+    let links: BTreeSet<(NodeAddr, NodeAddr)> =
         others.iter().flat_map(|other| [(one, *other), (*other, one)]).collect();
     links.into_iter().collect()
 }

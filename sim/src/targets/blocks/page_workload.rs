@@ -1,5 +1,5 @@
-//! A fixed workload for the storage engine of a block server, and what each page may be afterwards, wherever it was cut off.
-//! On which disk the engine runs, and how it is cut off, is not known here.
+//! A fixed workload for the storage engine, with a model of the contents that each page may have
+//! after a crash at any point.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use blockstore::{
     store::{Hashes, Store, StoreError},
 };
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// The workload touches the first blocks.
+/// The number of blocks that the workload touches, starting at offset zero.
 pub const BLOCKS: u64 = 6;
-/// Operations of the workload.
+/// The number of operations in the workload.
 pub const OPERATIONS: u64 = 500;
 
-/// What each page was since the last commit; first, what it was then.
+/// For each page: its content at the last commit, followed by every later version.
 #[derive(Default)]
 pub struct Pages(BTreeMap<u64, Vec<Vec<u8>>>);
 
@@ -63,20 +63,20 @@ impl Pages {
         }
     }
 
-    /// Does the workload until its end, or until the engine stops. `commit` commits everything.
+    /// Runs the workload until it ends or the engine fails. `commit` must commit all changes.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// The engine's first error.
     pub fn work(
         &mut self,
         engine: &Engine,
         commit: impl Fn(&Engine) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut dice = Dice::new(77);
+        let mut rng = Rng::new(77);
         for number in 1..=OPERATIONS {
-            match change(&mut dice, number) {
+            match change(&mut rng, number) {
                 Some(change) => {
-                    // It may reach the disk even if that fails in the middle.
+                    // Record the change first, because a failed apply may still reach the disk.
                     self.apply(&change);
                     engine.apply(Hashes::ALL, &change, version(number))?;
                 }
@@ -89,10 +89,11 @@ impl Pages {
         Ok(())
     }
 
-    /// Every page is one that it was since it was last committed, and the engine goes on from there.
+    /// Checks that each page holds one of its versions since the last commit, and that the engine
+    /// accepts new writes.
     ///
     /// # Errors
-    /// What is wrong.
+    /// A description of the violation.
     pub fn check(
         &self,
         engine: &Engine,
@@ -101,29 +102,33 @@ impl Pages {
         for (at, states) in &self.0 {
             let found = page_of(engine, *at).map_err(|error| error.to_string())?;
             if !states.contains(&found) {
-                return Err(format!("the page at {at} is none that it was"));
+                return Err(format!(
+                    "the page at {at} matches none of its versions since the last commit"
+                ));
             }
         }
-        let again = change(&mut Dice::new(4), 9).ok_or("the dice changed")?;
-        let goes_on = engine.apply(Hashes::ALL, &again, version(1 << 20));
-        goes_on.and_then(|()| commit(engine)).map_err(|error| format!("it does not go on: {error}"))
+        let next =
+            change(&mut Rng::new(4), 9).ok_or("the fixed seed no longer produces a write")?;
+        let applied = engine.apply(Hashes::ALL, &next, version(1 << 20));
+        applied
+            .and_then(|()| commit(engine))
+            .map_err(|error| format!("the engine rejects new writes: {error}"))
     }
 }
 
-/// A change of the workload; none is a commit.
-fn change(dice: &mut Dice, number: u64) -> Option<Change> {
-    let kind = dice.between(0, 100);
-    let page = dice.between(0, BLOCKS * 16) * PAGE;
+/// Generates the next change, or `None` for a commit.
+fn change(rng: &mut Rng, number: u64) -> Option<Change> {
+    let kind = rng.between(0, 100);
+    let page = rng.between(0, BLOCKS * 16) * PAGE;
     let (offset, length) = match kind {
         0..35 => {
-            let sector = dice.between(0, 8);
-            (page + sector * 512, dice.between(1, 9 - sector) * 512)
+            let sector = rng.between(0, 8);
+            (page + sector * 512, rng.between(1, 9 - sector) * 512)
         }
         35..50 => (page, PAGE),
-        50..60 => (page / BLOCK * BLOCK, dice.between(5, 17) * PAGE),
+        50..60 => (page / BLOCK * BLOCK, rng.between(5, 17) * PAGE),
         60..66 => {
-            let discard =
-                Discard { volume: MAIN, offset: page, length: dice.between(1, 20) * PAGE };
+            let discard = Discard { volume: MAIN, offset: page, length: rng.between(1, 20) * PAGE };
             return Some(Change::Discard(discard));
         }
         66..68 => {
@@ -147,10 +152,10 @@ fn version(order: u64) -> BlockVersion {
     BlockVersion { chain: ChainVersion(1), order: Order(order) }
 }
 
-/// A page of the volume, as the engine has it.
+/// Reads the page at offset `at` from the engine.
 ///
 /// # Errors
-/// Those of the engine.
+/// If the engine's read fails.
 pub fn page_of(engine: &Engine, at: u64) -> Result<Vec<u8>, StoreError> {
     let found = engine.read(MAIN, at, PAGE as u32)?;
     Ok(if found.body.is_empty() { vec![0; PAGE as usize] } else { found.body.to_vec() })

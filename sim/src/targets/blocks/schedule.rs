@@ -1,7 +1,9 @@
-//! One schedule: clients that write, read, discard and flush a handful of sectors, faults, and what is demanded.
+//! One block store schedule: clients that write, read, discard and flush a few sectors under
+//! faults.
 //!
-//! It runs with faults until enough has happened, then heals everything and demands that the cluster comes to rest, whole;
-//! at the end all is read once more, the replicas are compared, and the history is judged.
+//! After enough events all faults are healed, and every chain must return to full strength. Then
+//! all sectors are read again, the replicas are compared, and the history is checked for
+//! linearizability.
 
 mod checks;
 mod coordinators;
@@ -19,207 +21,218 @@ use super::{
     cluster::{CAPACITY, Cluster, LEASE},
     faults::{Fault, choose},
     history::{self, History, OpId, Value},
-    net::Place,
+    net::NodeAddr,
 };
 use crate::{
-    Error, Report, runtime::event_queue::Agenda, runtime::rng::Dice, runtime::simulation::Lines,
+    Error, Report,
+    runtime::{event_queue::EventQueue, rng::Rng, simulation::Trace},
 };
-use coordinators::Seat;
+use coordinators::CoordinatorMachine;
 use worker::Worker;
 
-/// The least that a schedule must be.
-const EVENTS: u64 = 500;
-const KINDS: usize = 3;
-/// The most turns of the nemesis.
-const TURNS: u64 = 120;
-/// How long the healed cluster may take, and the last reads.
-const PATIENCE: Duration = Duration::from_secs(240);
-/// The most turns of one schedule.
-const MOST: u64 = 3_000_000;
+/// The minimum number of task polls in a valid schedule.
+const MIN_EVENTS: u64 = 500;
+/// The minimum number of fault kinds in a valid schedule.
+const MIN_FAULT_KINDS: usize = 3;
+/// The maximum number of fault injection rounds.
+const MAX_ROUNDS: u64 = 120;
+/// The time limit for recovery after healing, and for the final reads.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+/// The maximum number of task polls in a schedule.
+const MAX_POLLS: u64 = 3_000_000;
 
-/// What a schedule's clients share.
+/// The state that a schedule shares with its clients.
 #[derive(Default)]
 struct Shared {
     history: History,
+    /// The id of the last write.
     value: Value,
-    /// Everybody may lose power: then what was not flushed may be lost.
+    /// Whether all servers may lose power at once, and with it unflushed writes.
     lossy: bool,
     stop: bool,
-    busy: u64,
+    /// The number of client operations in flight.
+    in_flight: u64,
     report: Report,
-    wrong: Option<(&'static str, String)>,
-    /// Acknowledged in this turn.
+    /// The first violation: the invariant's name and the details.
+    violation: Option<(&'static str, String)>,
+    /// The writes acknowledged during the current poll.
     acknowledged: Vec<(OpId, Value)>,
-    lines: Lines,
+    trace: Trace,
 }
 
 impl Shared {
-    fn judge(&mut self, invariant: &'static str) {
-        self.report.judge(invariant);
+    fn count_check(&mut self, invariant: &'static str) {
+        self.report.count_check(invariant);
     }
 
-    fn violate(&mut self, invariant: &'static str, what: String) {
-        self.wrong.get_or_insert((invariant, what));
+    fn report_violation(&mut self, invariant: &'static str, what: String) {
+        self.violation.get_or_insert((invariant, what));
     }
 
-    fn say(&mut self, now: Duration, line: impl FnOnce() -> String) {
-        self.lines.say_at(now, line);
+    fn log(&mut self, now: Duration, line: impl FnOnce() -> String) {
+        self.trace.log_at(now, line);
     }
 }
 
 type Handle = Arc<Mutex<Option<Arc<Client>>>>;
 
-/// A mount, as far as the disk is concerned.
+/// A client of the virtual disk, standing in for a mount.
 struct Session {
     number: u64,
     disk: Handle,
 }
 
-/// What is to be done later.
+/// A deferred action that ends a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Later {
-    Start(Place),
-    Thaw(Place),
-    Refill(Place),
-    BeginCoordinator(usize),
+enum Deferred {
+    Start(NodeAddr),
+    Thaw(NodeAddr),
+    RestoreCapacity(NodeAddr),
+    StartCoordinator(usize),
     ThawCoordinator(usize),
 }
 
+/// The state of one simulated run.
 pub(super) struct Schedule {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     clock: Arc<dyn Clock>,
     cluster: Cluster,
-    coordinators: Vec<Seat>,
+    coordinators: Vec<CoordinatorMachine>,
     shared: Arc<Mutex<Shared>>,
     sessions: Vec<Session>,
-    joined: u64,
+    last_session: u64,
+    /// The fault kinds that this schedule injects.
     faults: Vec<Fault>,
-    /// Kinds that strike wherever messages travel.
-    sure: Vec<Fault>,
-    /// Faults that are still let loose.
-    strikes: u64,
-    /// All of them are.
-    is_whole_schedule: bool,
+    /// Message faults, which always have an effect. They are used if too few other faults did.
+    fallback_faults: Vec<Fault>,
+    /// How many more faults may be injected.
+    faults_left: u64,
+    /// Whether the number of faults is unlimited.
+    is_unrestricted: bool,
+    /// The number of task polls so far.
     steps: u64,
+    /// Whether all servers may lose power at once, and with it unflushed writes.
     lossy: bool,
-    later: Agenda<Later>,
+    deferred: EventQueue<Deferred>,
+    /// The lowest replica count that the volume has had or was asked to have.
     copies: u64,
-    /// Servers that are drained, and those that an operator took out.
-    leaving: BTreeSet<Place>,
-    removed: Vec<Place>,
-    /// Those that are about to end.
-    stopping: BTreeSet<Place>,
-    /// When something last went wrong or was put right: leases may run out for some time after.
-    disturbed: Duration,
-    /// Those that the map has let go and that are still on.
-    taken_out: Arc<Mutex<Vec<Place>>>,
+    /// Servers that are being drained.
+    draining: BTreeSet<NodeAddr>,
+    /// Servers that have been removed and powered off.
+    removed: Vec<NodeAddr>,
+    /// Servers that are shutting down cleanly.
+    stopping: BTreeSet<NodeAddr>,
+    /// The time of the last fault or recovery. Leases can still expire for a while after it.
+    last_disturbance: Duration,
+    /// Servers that the map has removed but that are still running.
+    removed_from_map: Arc<Mutex<Vec<NodeAddr>>>,
 }
 
 impl Schedule {
     pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let mut dice = Dice::new(seed ^ 0xb10c);
-        let copies = [3, 3, 3, 2][dice.pick(4)];
-        let servers = copies + [0, 0, 1, 2][dice.pick(4)];
-        let drift = dice.chance(30) && !options.without.contains(&Fault::Drift);
-        let lossy = dice.chance(25) && !options.without.contains(&Fault::PowerLossOfAll);
-        let mut cluster = Cluster::new(dice.fork(), servers, copies as u8, drift);
+        let mut rng = Rng::new(seed ^ 0xb10c);
+        let copies = [3, 3, 3, 2][rng.pick(4)];
+        let servers = copies + [0, 0, 1, 2][rng.pick(4)];
+        let drift = rng.chance(30) && !options.without.contains(&Fault::Drift);
+        let lossy = rng.chance(25) && !options.without.contains(&Fault::PowerLossOfAll);
+        let mut cluster = Cluster::new(rng.fork(), servers, copies as u8, drift);
         if drift {
-            cluster.struck().add(Fault::Drift);
+            cluster.fault_counts().add(Fault::Drift);
         }
-        let mut faults = choose(&mut dice, lossy);
-        let mut sure = vec![Fault::Loss, Fault::Delay, Fault::Duplicate];
-        for some in [&mut faults, &mut sure] {
+        let mut faults = choose(&mut rng, lossy);
+        let mut fallback_faults = vec![Fault::Loss, Fault::Delay, Fault::Duplicate];
+        for some in [&mut faults, &mut fallback_faults] {
             some.retain(|fault| !options.without.contains(fault));
         }
-        let lines = Lines::new(options.lines);
-        let shared = Shared { lines, lossy, ..Shared::default() };
+        let trace = Trace::new(options.lines);
+        let shared = Shared { trace, lossy, ..Shared::default() };
         Self {
             seed,
-            dice,
+            rng,
             clock: cluster.true_clock(),
             cluster,
             coordinators: Vec::new(),
             shared: Arc::new(Mutex::new(shared)),
             sessions: Vec::new(),
-            joined: 0,
+            last_session: 0,
             faults,
-            sure,
-            strikes: options.strikes.unwrap_or(u64::MAX),
-            is_whole_schedule: options.strikes.is_none(),
+            fallback_faults,
+            faults_left: options.strikes.unwrap_or(u64::MAX),
+            is_unrestricted: options.strikes.is_none(),
             steps: 0,
             lossy,
-            later: Agenda::default(),
+            deferred: EventQueue::default(),
             copies,
-            leaving: BTreeSet::new(),
+            draining: BTreeSet::new(),
             removed: Vec::new(),
             stopping: BTreeSet::new(),
-            disturbed: Duration::ZERO,
-            taken_out: Arc::default(),
+            last_disturbance: Duration::ZERO,
+            removed_from_map: Arc::default(),
         }
     }
 
     pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
-        let end = self.go();
+        let end = self.run_phases();
         let mut shared = self.shared.lock();
-        let lines = shared.lines.take();
+        let lines = shared.trace.take();
         let mut report = std::mem::take(&mut shared.report);
         drop(shared);
         report.count("schedules", 1);
         report.count("with power loss of all", u64::from(self.lossy));
         report.count("events", self.steps);
-        report.faults = self.cluster.struck().named();
+        report.faults = self.cluster.fault_counts().named();
         (end.map(|()| report), lines)
     }
 
-    fn go(&mut self) -> Result<(), Error> {
-        self.staff();
+    fn run_phases(&mut self) -> Result<(), Error> {
+        self.start_coordinators();
         for id in self.cluster.servers() {
             self.cluster.start(id);
         }
-        for _ in 0..self.dice.between(2, 4) {
-            self.join();
+        for _ in 0..self.rng.between(2, 4) {
+            self.add_session();
         }
-        let strikes = self.dice.between(8, 20);
-        let mut turns = 0;
-        // More of them where hardly anything came of the first.
-        while turns < strikes || (turns < TURNS && self.is_tame()) {
-            turns += 1;
-            let calm = self.dice.millis(20, 1500);
-            self.pass(calm)?;
-            match self.sure.last() {
-                Some(fault) if turns > strikes => self.strike_surely(*fault),
-                _ => self.strike(),
+        let min_rounds = self.rng.between(8, 20);
+        let mut rounds = 0;
+        // Add rounds while too few faults have had an effect.
+        while rounds < min_rounds || (rounds < MAX_ROUNDS && self.is_too_quiet()) {
+            rounds += 1;
+            let gap = self.rng.millis(20, 1500);
+            self.run_for(gap)?;
+            match self.fallback_faults.last() {
+                Some(fault) if rounds > min_rounds => self.inject_fallback_fault(*fault),
+                _ => self.inject_next_fault(),
             }
         }
         self.heal()?;
         self.finish()?;
-        if self.is_whole_schedule && self.is_tame() {
-            let kinds = self.cluster.struck().kinds();
+        if self.is_unrestricted && self.is_too_quiet() {
+            let kinds = self.cluster.fault_counts().kinds();
             return Err(Error::Tame { seed: self.seed, events: self.steps, kinds });
         }
         Ok(())
     }
 
-    fn is_tame(&self) -> bool {
-        self.steps < EVENTS || self.cluster.struck().kinds() < KINDS
+    fn is_too_quiet(&self) -> bool {
+        self.steps < MIN_EVENTS || self.cluster.fault_counts().kinds() < MIN_FAULT_KINDS
     }
 
-    /// Lets simulated time pass, with every check after every turn.
-    fn pass(&mut self, time: Duration) -> Result<(), Error> {
+    /// Advances the simulation by `time`, and checks the invariants after every poll.
+    fn run_for(&mut self, time: Duration) -> Result<(), Error> {
         let until = self.now() + time;
         loop {
-            while self.cluster.executor.turn() {
+            while self.cluster.executor.poll_one() {
                 self.check()?;
             }
             self.check_authority()?;
-            if self.look_after() || self.cluster.maps.follow(self.clock.now()) {
+            if self.supervise() || self.cluster.map_group.update_roles(self.clock.now()) {
                 continue;
             }
-            let more = self.cluster.executor.go_on(self.later.next(), until);
+            let more = self.cluster.executor.advance_to_next(self.deferred.next_time(), until);
             let now = self.now();
-            while let Some(what) = self.later.due(now) {
-                self.do_now(what);
+            while let Some(action) = self.deferred.pop_due(now) {
+                self.run_deferred(action);
             }
             if !more {
                 return Ok(());
@@ -227,54 +240,55 @@ impl Schedule {
         }
     }
 
-    fn in_a_while(&mut self, time: Duration, what: Later) {
-        self.later.put(self.now() + time, what);
+    fn defer(&mut self, time: Duration, action: Deferred) {
+        self.deferred.push(self.now() + time, action);
     }
 
-    fn do_now(&mut self, what: Later) {
-        self.say(|| format!("{what:?}"));
-        self.disturbed = self.now();
-        match what {
-            Later::Start(id) if self.removed.contains(&id) => {}
-            Later::Start(id) => self.cluster.start(id),
-            Later::Thaw(id) => self.cluster.thaw(id),
-            Later::Refill(id) => {
+    fn run_deferred(&mut self, action: Deferred) {
+        self.log(|| format!("{action:?}"));
+        self.last_disturbance = self.now();
+        match action {
+            Deferred::Start(id) if self.removed.contains(&id) => {}
+            Deferred::Start(id) => self.cluster.start(id),
+            Deferred::Thaw(id) => self.cluster.thaw(id),
+            Deferred::RestoreCapacity(id) => {
                 if let Some(disk) = self.cluster.disk(id) {
                     disk.resize(CAPACITY);
                 }
             }
-            Later::BeginCoordinator(place) => self.begin_coordinator(place),
-            Later::ThawCoordinator(place) => self.thaw_coordinator(place),
+            Deferred::StartCoordinator(member_index) => self.start_coordinator(member_index),
+            Deferred::ThawCoordinator(member_index) => self.thaw_coordinator(member_index),
         }
     }
 
-    /// Processes that ended by themselves, or whose power went, are gone; they start again later.
-    fn look_after(&mut self) -> bool {
-        let dead: Vec<Place> =
+    /// Kills the servers that exited or lost power, and schedules their restart. Returns whether
+    /// there were any.
+    fn supervise(&mut self) -> bool {
+        let dead: Vec<NodeAddr> =
             self.cluster.disks().filter(|(_, disk)| disk.is_dead()).map(|(id, _)| id).collect();
         let mut ended = self.cluster.ended();
         ended.retain(|id| !dead.contains(id));
         let any = !dead.is_empty() || !ended.is_empty();
         for id in dead {
-            self.cluster.struck().add(Fault::PowerCut);
-            let keeps = self.dice.between(0, 101);
-            self.down(id, Some(keeps));
+            self.cluster.fault_counts().add(Fault::PowerCut);
+            let kept_percent = self.rng.between(0, 101);
+            self.crash_server(id, Some(kept_percent));
         }
         for id in ended {
-            self.down(id, None);
+            self.crash_server(id, None);
         }
-        self.count_mishaps();
-        self.switch_off();
+        self.count_disk_faults();
+        self.power_off_removed();
         any
     }
 
-    /// The true time.
+    /// Returns the true time.
     fn now(&self) -> Duration {
         now(&*self.clock)
     }
 
-    fn say(&self, line: impl FnOnce() -> String) {
-        self.shared.lock().say(self.now(), line);
+    fn log(&self, line: impl FnOnce() -> String) {
+        self.shared.lock().log(self.now(), line);
     }
 
     fn violated(&self, invariant: &'static str, what: String) -> Error {
@@ -285,21 +299,22 @@ impl Schedule {
         Error::Stuck { seed: self.seed, step: self.steps, what }
     }
 
-    /// A new session with a client of its own that works until it is fenced or told to stop.
-    fn join(&mut self) -> Handle {
-        // Numbers of sessions are never used again.
-        self.joined += 1;
-        let number = self.joined;
+    /// Starts a client with a new session. Its workers run until it is fenced or the schedule stops
+    /// them.
+    fn add_session(&mut self) -> Handle {
+        // Session numbers are never reused.
+        self.last_session += 1;
+        let number = self.last_session;
         let disk = Handle::default();
         let world = self.cluster.open(1000 + number, number, Arc::clone(&disk));
-        for _ in 0..self.dice.between(1, 3) {
+        for _ in 0..self.rng.between(1, 3) {
             let worker = Worker {
                 session: number,
                 world: world.clone(),
                 clock: Arc::clone(&self.clock),
                 shared: Arc::clone(&self.shared),
                 disk: Arc::clone(&disk),
-                dice: self.dice.fork(),
+                rng: self.rng.fork(),
                 lossy: self.lossy,
             };
             world.spawn("worker", worker.work());
@@ -308,97 +323,94 @@ impl Schedule {
         disk
     }
 
-    /// Ends all faults and demands that everything comes to rest, whole.
+    /// Ends all faults and waits until the clients are idle and all chains are healthy.
     fn heal(&mut self) -> Result<(), Error> {
-        self.say(|| "all is healed".to_owned());
-        self.cluster.net.mend();
-        self.cluster.maps.heal();
+        self.log(|| "all faults healed".to_owned());
+        self.cluster.net.heal();
+        self.cluster.map_group.heal();
         for id in self.cluster.servers() {
             self.cluster.thaw(id);
             self.cluster.slow_down(id, 0);
-            self.do_now(Later::Refill(id));
+            self.run_deferred(Deferred::RestoreCapacity(id));
         }
         self.cluster.disks().for_each(|(_, disk)| disk.disarm());
-        let done = |what: &Later| matches!(what, Later::Thaw(_) | Later::Refill(_));
-        for what in self.later.take().filter(|what| !done(what)) {
-            self.in_a_while(Duration::ZERO, what);
+        let done =
+            |action: &Deferred| matches!(action, Deferred::Thaw(_) | Deferred::RestoreCapacity(_));
+        for action in self.deferred.drain().filter(|action| !done(action)) {
+            self.defer(Duration::ZERO, action);
         }
         self.shared.lock().stop = true;
-        let end = self.now() + PATIENCE;
+        let end = self.now() + RECOVERY_TIMEOUT;
         loop {
-            self.pass(LEASE)?;
-            let busy = self.shared.lock().busy;
-            let up = self.all_run();
-            if busy == 0 && up && self.is_whole() {
+            self.run_for(LEASE)?;
+            let in_flight = self.shared.lock().in_flight;
+            let up = self.all_running();
+            if in_flight == 0 && up && self.cluster.is_healthy() {
                 return Ok(());
             }
             if self.now() > end {
-                let chart = self.cluster.chart();
-                let what = format!("{busy} workers wait, all servers run: {up}, {chart:?}");
+                let map_view = self.cluster.map_view();
+                let what = format!(
+                    "{in_flight} operations in flight, all servers running: {up}, {map_view:?}"
+                );
                 return Err(self.stuck(what));
             }
         }
     }
 
-    fn all_run(&self) -> bool {
+    fn all_running(&self) -> bool {
         let servers = self.cluster.servers();
         servers.iter().all(|id| self.removed.contains(id) || self.cluster.is_running(*id))
     }
 
-    /// Whether all chains have as many equal members as they should.
-    fn is_whole(&self) -> bool {
-        let Some(chart) = self.cluster.chart() else { return false };
-        let whole = |chain: &blockstore::link::Chain| {
-            chain.equal && chain.serving().count() == usize::from(chart.replication)
-        };
-        chart.chains.len() as u32 == chart.bits.groups() && chart.chains.iter().all(whole)
-    }
-
-    /// Reads everything once more, compares the replicas, and judges the history.
+    /// Reads all sectors again, compares the replicas, and checks the history.
     fn finish(&mut self) -> Result<(), Error> {
         let sectors = self.shared.lock().history.sectors();
-        let disk = self.join();
-        self.pass(Duration::from_secs(1))?;
+        let disk = self.add_session();
+        self.run_for(Duration::from_secs(1))?;
         let Some(disk) = disk.lock().clone() else {
-            return Err(self.stuck("the last reader cannot open the disk".to_owned()));
+            return Err(self.stuck("the final reader cannot open the disk".to_owned()));
         };
         let (shared, clock) = (Arc::clone(&self.shared), Arc::clone(&self.clock));
-        let struck = self.cluster.struck();
-        let rots = struck.has(Fault::BitRot) || struck.has(Fault::Misdirected);
-        shared.lock().busy += 1;
-        self.cluster.bystander().spawn("last", async move {
+        let fault_counts = self.cluster.fault_counts();
+        let corrupted = fault_counts.has(Fault::BitRot) || fault_counts.has(Fault::Misdirected);
+        shared.lock().in_flight += 1;
+        self.cluster.helper_machine().spawn("last", async move {
             for sector in sectors {
                 let began = now(&*clock);
                 let read = disk.read(Offset(sector), 512).await;
                 let (shared, now) = (&mut shared.lock(), now(&*clock));
                 match read {
-                    Ok(bytes) => worker::see(shared, 0, sector, (began, now), &bytes),
-                    Err(_) if rots => shared.judge(history::CHECKSUMS),
+                    Ok(bytes) => worker::check_strong_read(shared, 0, sector, (began, now), &bytes),
+                    Err(_) if corrupted => shared.count_check(history::CHECKSUMS),
                     Err(error) => {
-                        shared.violate(history::CHECKSUMS, format!("{}: {error}", at(sector)));
+                        shared.report_violation(
+                            history::CHECKSUMS,
+                            format!("{}: {error}", at(sector)),
+                        );
                     }
                 }
             }
-            shared.lock().busy -= 1;
+            shared.lock().in_flight -= 1;
         });
-        let end = self.now() + PATIENCE;
-        while self.shared.lock().busy != 0 {
-            self.pass(LEASE)?;
+        let end = self.now() + RECOVERY_TIMEOUT;
+        while self.shared.lock().in_flight != 0 {
+            self.run_for(LEASE)?;
             if self.now() > end {
-                return Err(self.stuck("the last reads have no answer".to_owned()));
+                return Err(self.stuck("the final reads timed out".to_owned()));
             }
         }
-        self.compare()?;
-        self.judge_history()
+        self.compare_replicas()?;
+        self.check_history()
     }
 }
 
-/// What this clock shows.
+/// Returns the reading of `clock` as a duration.
 fn now(clock: &dyn Clock) -> Duration {
     Duration::from_nanos(clock.now().0)
 }
 
-/// How a sentence about a sector begins.
+/// Formats a sector for error messages.
 fn at(sector: u64) -> String {
     format!("sector at {sector}")
 }
@@ -408,10 +420,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_machine_outlives_its_schedule() {
+    fn schedule_leaks_no_machine() {
         for seed in 0..10 {
             let schedule = Schedule::new(seed, &Options::default());
-            // It tells for as long as anybody has a clock of this executor.
+            // This returns `Some` for as long as any clock of the executor is alive.
             let running = schedule.cluster.executor.running();
             schedule.run().0.unwrap();
             assert_eq!(running(), None, "seed {seed}");

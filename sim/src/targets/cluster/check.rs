@@ -1,6 +1,7 @@
-//! What must hold of a whole cluster, one invariant a file: when it is judged, and how. L4 and L5 are judged with the lock
-//! table ([`crate::targets::locks::check`]), B1, B3 and B5 with the block servers ([`crate::targets::blocks`]), Raft's in
-//! [`crate::targets::raft::check`]. Where histories come from is not known here.
+//! The invariants of a whole cluster, one per file.
+//!
+//! L1, L4 and L5 are in [`crate::targets::locks::check`]; B1, B3 and B5 in
+//! [`crate::targets::blocks`]; and Raft's in [`crate::targets::raft::check`].
 
 use std::collections::BTreeMap;
 
@@ -16,19 +17,19 @@ pub(super) mod lock_held;
 pub(super) mod synced;
 pub(super) mod write_once;
 
-/// What is judged while a schedule runs: how often, and the first violation.
+/// The results of the checks that run during a schedule: their counts and the first violation.
 #[derive(Default)]
-pub(super) struct Findings {
-    pub(super) judged: BTreeMap<&'static str, u64>,
-    pub(super) found: Option<(&'static str, String)>,
+pub(super) struct CheckResults {
+    pub(super) check_counts: BTreeMap<&'static str, u64>,
+    pub(super) violation: Option<(&'static str, String)>,
 }
 
-impl Findings {
-    /// An invariant was looked at; `wrong` says how it is violated, if it is.
-    pub(super) fn judge(&mut self, name: &'static str, wrong: Option<String>) {
-        *self.judged.entry(name).or_default() += 1;
-        if let Some(what) = wrong {
-            self.found.get_or_insert((name, what));
+impl CheckResults {
+    /// Counts one check of the invariant `name`, and records its violation if there is one.
+    pub(super) fn record(&mut self, name: &'static str, violation: Option<String>) {
+        *self.check_counts.entry(name).or_default() += 1;
+        if let Some(what) = violation {
+            self.violation.get_or_insert((name, what));
         }
     }
 }

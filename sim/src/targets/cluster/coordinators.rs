@@ -1,6 +1,5 @@
-//! The coordinators of a whole cluster: a simulated group that replicates the lock table, a lock server beside each of its
-//! members and a server of the volume map in the same process, and the desks at which clients ask them. Who asks, and what
-//! for, is not known here.
+//! The coordinators of a simulated cluster. Each process runs a Raft member, a lock server and a
+//! map server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,20 +10,24 @@ use world::Time;
 
 use crate::{
     Report,
-    runtime::executor::{Executor, Pace},
-    runtime::rng::Dice,
-    targets::blocks::{
-        cluster::Cluster as Servers,
-        net::{COORDINATORS, Desk, Place},
+    runtime::{
+        executor::{ClockSkew, Executor},
+        rng::Rng,
     },
-    targets::locks::{
-        check::Judge,
-        quorum::{Quorum, Turn},
+    targets::{
+        blocks::{
+            cluster::Cluster as Servers,
+            net::{COORDINATORS, NodeAddr, ServiceSlot},
+        },
+        locks::{
+            check::LockChecker,
+            quorum::{ProcessChange, Quorum},
+        },
+        raft,
     },
-    targets::raft,
 };
 
-/// The lease of sessions.
+/// The session lease.
 const LEASE: Duration = Duration::from_secs(2);
 
 /// The sessions that are over for good: all that there were, but those that the lock table still knows.
@@ -33,82 +36,84 @@ fn bygone(table: &Table) -> Bygone {
     Bygone::but_known(newest.0, known.map(|session| session.0))
 }
 
-/// A coordinator as clients know it: its number in the group, its place and its desk.
-pub(super) type Member = (u64, Place, Desk<dyn Service>);
+/// A coordinator as seen by clients: its member id, address and lock service.
+pub(super) type Member = (u64, NodeAddr, ServiceSlot<dyn Service>);
 
 pub(super) struct Coordinators {
     quorum: Quorum<()>,
     members: Vec<Member>,
-    /// Who may recover whom, and whether it was done.
-    pub(super) judge: Arc<Mutex<Judge>>,
+    /// Checks the lock table and the recovery of dead sessions.
+    pub(super) checker: Arc<Mutex<LockChecker>>,
 }
 
 impl Coordinators {
     pub(super) fn new(
-        dice: &mut Dice,
+        rng: &mut Rng,
         executor: &mut Executor,
-        pace: impl FnMut() -> Pace,
+        skew: impl FnMut() -> ClockSkew,
     ) -> Self {
-        let judge = Arc::default();
-        // The clocks of processes drift by themselves.
+        let checker = Arc::default();
+        // The executor's machines already have drifting clocks.
         let without = [raft::Fault::Drift];
         let mut quorum =
-            Quorum::new(dice, (COORDINATORS.len() as u64, 1), &judge, (&without, None));
-        quorum.staff(executor, pace);
+            Quorum::new(rng, (COORDINATORS.len() as u64, 1), &checker, (&without, None));
+        quorum.add_machines(executor, skew);
         let members =
-            (1..).zip(COORDINATORS).map(|(number, place)| (number, place, Desk::default()));
-        Self { quorum, members: members.collect(), judge }
+            (1..).zip(COORDINATORS).map(|(number, addr)| (number, addr, ServiceSlot::default()));
+        Self { quorum, members: members.collect(), checker }
     }
 
     pub(super) fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// When something happens next among them.
+    /// Returns the time of the next Raft event.
     pub(super) fn due(&self) -> Option<Duration> {
         self.quorum.group.due()
     }
 
-    /// Does what is due among them; whether there was anything.
-    pub(super) fn go_on(&mut self, servers: &Servers) -> bool {
+    /// Processes the due Raft events and updates the servers. Returns whether anything happened.
+    pub(super) fn advance(&mut self, servers: &Servers) -> bool {
         let now = servers.executor.now();
-        let mut any = false;
+        let mut progressed = false;
         while self.due().is_some_and(|due| due <= now) {
-            any |= self.quorum.group.next().is_some();
+            progressed |= self.quorum.group.next().is_some();
         }
         self.quorum.group.now = now;
-        for (place, turn) in self.quorum.follow(&servers.executor) {
-            any = true;
-            let process = match turn {
-                Turn::Restarts(process) => process,
-                Turn::Freezes(frozen) => {
-                    servers.maps.freeze(place, frozen);
+        for (member_index, change) in self.quorum.sync_machines(&servers.executor) {
+            progressed = true;
+            let process = match change {
+                ProcessChange::Restarted(process) => process,
+                ProcessChange::Frozen(frozen) => {
+                    servers.map_group.freeze(member_index, frozen);
                     continue;
                 }
             };
-            servers.maps.restart(place, process.as_ref().map(|(world, _)| world));
-            let replica = Arc::clone(&self.quorum.replicas[place]);
-            servers.maps.forget(place, move || bygone(&replica.lock().table));
-            let begun = process.map(|(world, engine)| {
+            servers.map_group.restart(member_index, process.as_ref().map(|(world, _)| world));
+            let replica = Arc::clone(&self.quorum.replicas[member_index]);
+            servers
+                .map_group
+                .watch_ended_sessions(member_index, move || bygone(&replica.lock().table));
+            let started = process.map(|(world, engine)| {
                 let settings = server::Config { lease: LEASE };
                 let server = Server::start(world.clone(), Arc::new(engine), settings);
                 (world, server as _)
             });
-            let before = std::mem::replace(&mut *self.members[place].2.lock(), begun);
+            let before = std::mem::replace(&mut *self.members[member_index].2.lock(), started);
             drop(before);
         }
-        any |= servers.maps.follow(Time::ZERO + now);
-        any | self.quorum.serve()
+        progressed |= servers.map_group.update_roles(Time::ZERO + now);
+        progressed | self.quorum.serve()
     }
 
-    /// Lets a fault loose, rather at the leader, that ends by itself after `long`.
-    pub(super) fn harm(&mut self, dice: &mut Dice, fault: raft::Fault, long: Duration) {
-        let victim = self.quorum.group.victim(dice);
-        let until = self.quorum.group.now + long;
-        self.quorum.group.harm(dice, fault, victim, until);
+    /// Injects a Raft fault that lasts for `duration`, preferably at the leader.
+    pub(super) fn inject(&mut self, rng: &mut Rng, fault: raft::Fault, duration: Duration) {
+        let victim = self.quorum.group.victim(rng);
+        let until = self.quorum.group.now + duration;
+        self.quorum.group.inject(rng, fault, victim, until);
     }
 
-    /// Whether none of them knows a dead session that is still to be recovered.
+    /// Returns whether no replica lists a dead session that still needs recovery.
     pub(super) fn are_all_recovered(&self) -> bool {
         self.quorum.replicas.iter().all(|replica| {
             let table = &replica.lock().table;
@@ -116,23 +121,23 @@ impl Coordinators {
         })
     }
 
-    /// No more faults, and all are up.
+    /// Ends all faults and restarts every coordinator.
     pub(super) fn heal(&mut self) {
         self.quorum.group.heal();
     }
 
-    /// The first thing that was seen to be wrong with consensus, the table or a recovery.
-    pub(super) fn wrong(&mut self) -> Option<(&'static str, String)> {
-        self.quorum.group.wrong.take().or_else(|| self.judge.lock().wrong.take())
+    /// Takes the first violation found in Raft, the lock table or a recovery.
+    pub(super) fn take_violation(&mut self) -> Option<(&'static str, String)> {
+        self.quorum.group.violation.take().or_else(|| self.checker.lock().violation.take())
     }
 
-    /// How often each of their invariants was judged, and what they did.
+    /// Returns the coordinators' counters.
     pub(super) fn finish(self) -> Report {
-        // Servers hold what holds them.
-        self.members.iter().for_each(|(.., desk)| drop(desk.lock().take()));
+        // Break the reference cycles through the servers.
+        self.members.iter().for_each(|(.., service_slot)| drop(service_slot.lock().take()));
         let (consensus, _) = self.quorum.group.finish();
-        let judge = std::mem::take(&mut *self.judge.lock());
-        let mut report = Report { judged: judge.judged, ..Report::default() };
+        let checker = std::mem::take(&mut *self.checker.lock());
+        let mut report = Report { judged: checker.check_counts, ..Report::default() };
         for what in ["leaders elected", "checkpoints installed"] {
             report.count(what, consensus.of(what));
         }

@@ -1,8 +1,10 @@
-//! The kinds of faults of a schedule of a whole cluster. Those of the network and of single disks count when they did
-//! something; the others when they are let loose.
+//! The cluster's fault kinds and their selection per schedule.
+//!
+//! Message faults and single-disk faults are counted when they have an effect, and the others when
+//! they are injected.
 
 use super::Scope;
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,60 +13,61 @@ pub enum Fault {
     ClientCrash,
     /// All clients are killed at once.
     AllClientsCrash,
-    /// A client does nothing for a while, perhaps for longer than its lease.
+    /// A client is paused, possibly for longer than its lease.
     ClientPause,
-    /// A client and the coordinators do not hear each other, or one does not hear the other.
+    /// A client is partitioned from the coordinators, in one or both directions.
     ClientFromCoordinators,
-    /// A client and a block server do not.
+    /// A client is partitioned from a block server.
     ClientFromServer,
-    /// A block server's process dies.
+    /// A block server process crashes.
     ServerCrash,
     /// A block server loses power.
     ServerPower,
-    /// A block server does nothing for a while.
+    /// A block server is paused.
     ServerPause,
-    /// A block server loses power in the middle of a write or sync of its disk.
+    /// A block server loses power during a write or sync.
     ServerPowerCut,
-    /// A block server and the volume map do not hear each other.
+    /// A block server is partitioned from the volume map.
     ServerFromMap,
-    /// Two block servers do not hear each other.
+    /// Two block servers are partitioned from each other.
     ServersApart,
     /// All block servers lose power.
     AllServersPower,
-    /// Everything loses power.
+    /// All machines lose power.
     AllPower,
-    /// A sync of a block server's disk fails, and the server stops.
+    /// A sync fails on a block server's disk, which stops the server.
     FailedSync,
-    /// A block server's disk has no space left for a while.
+    /// A block server's disk is full for a while.
     FullDisk,
-    /// A stored bit of a block server flips.
+    /// A bit flips on a block server's disk.
     BitRot,
-    /// A write of a block server lands in the wrong place.
+    /// A block server's write goes to the wrong location.
     Misdirected,
-    /// The volume map has another leader, which knows no leases; the one before may not know it for a while.
+    /// The volume map gets a new leader, which has no lease state. The old one may keep acting for
+    /// a while.
     MapLeader,
-    /// A coordinator is killed, rather the one that leads.
+    /// A coordinator is killed, usually the leader.
     CoordinatorCrash,
-    /// A coordinator does nothing for a while.
+    /// A coordinator is paused.
     CoordinatorPause,
-    /// Some coordinators do not hear the others.
+    /// Some coordinators are partitioned from the others.
     CoordinatorsApart,
-    /// A coordinator's disk takes long to sync.
+    /// A coordinator's syncs are slow.
     CoordinatorSlowDisk,
-    /// What a coordinator is sent of a checkpoint is spoiled on its way to the disk.
+    /// A checkpoint chunk that a coordinator receives is corrupted as it is written.
     CoordinatorBadDisk,
     /// Messages are lost.
     Loss,
-    /// Messages are late.
+    /// Messages are delayed.
     Delay,
     /// Messages arrive twice.
     Duplicate,
-    /// The clocks run at different speeds. Counts once a schedule.
+    /// The clocks run at different speeds. Counted once per schedule.
     Drift,
 }
 
 impl Fault {
-    /// Every kind.
+    /// Every fault kind.
     pub const ALL: [Self; 27] = [
         Self::ClientCrash,
         Self::AllClientsCrash,
@@ -95,9 +98,9 @@ impl Fault {
         Self::Drift,
     ];
 
-    /// Whether schedules of this scope may have it.
-    pub(super) fn is_of(self, scope: Scope) -> bool {
-        let of_servers = [
+    /// Returns whether schedules of `scope` can include this fault.
+    pub(super) fn applies_to(self, scope: Scope) -> bool {
+        let server_faults = [
             Self::ClientFromServer,
             Self::ServerCrash,
             Self::ServerPower,
@@ -111,11 +114,11 @@ impl Fault {
             Self::Misdirected,
             Self::MapLeader,
         ];
-        scope == Scope::Cluster || !of_servers.contains(&self)
+        scope == Scope::Cluster || !server_faults.contains(&self)
     }
 
-    /// Whether it takes one block server away, which only one may be at a time.
-    pub(super) fn is_of_one_server(self) -> bool {
+    /// Returns whether the fault takes out one block server. Only one may be out at a time.
+    pub(super) fn takes_out_one_server(self) -> bool {
         matches!(
             self,
             Self::ServerCrash
@@ -128,13 +131,13 @@ impl Fault {
         )
     }
 
-    /// Whether a block server may be away for it, or lose what it had in memory.
-    fn parts_servers(self) -> bool {
+    /// Returns whether the fault can make a block server unavailable or lose its memory.
+    fn can_take_out_servers(self) -> bool {
         let all = [Self::AllServersPower, Self::AllPower, Self::Loss, Self::Delay];
-        self.is_of_one_server() || all.contains(&self)
+        self.takes_out_one_server() || all.contains(&self)
     }
 
-    /// What it is called.
+    /// Returns the name used in reports and by `--without`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -169,24 +172,25 @@ impl Fault {
     }
 }
 
-/// The kinds that a schedule has: about half of them, and three at least.
+/// Selects about half of the fault kinds for a schedule, and at least three.
 ///
-/// Bits rot on one disk, and only where no other server can be away: what nobody else has a copy of at that time would be
-/// lost, and nobody could do anything about it.
-pub(super) fn choose(dice: &mut Dice, scope: Scope) -> Vec<Fault> {
-    let rots = [Fault::BitRot, Fault::Misdirected];
-    let rotten = scope == Scope::Cluster && dice.chance(20);
-    let may = |fault: &Fault| {
-        fault.is_of(scope) && if rotten { !fault.parts_servers() } else { !rots.contains(fault) }
+/// Corruption affects one disk, and only in schedules in which no server can be unavailable.
+/// Otherwise it could destroy the only copy of a block.
+pub(super) fn choose(rng: &mut Rng, scope: Scope) -> Vec<Fault> {
+    let corruptions = [Fault::BitRot, Fault::Misdirected];
+    let corrupting = scope == Scope::Cluster && rng.chance(20);
+    let allowed = |fault: &Fault| {
+        fault.applies_to(scope)
+            && if corrupting { !fault.can_take_out_servers() } else { !corruptions.contains(fault) }
     };
-    let strikes = Fault::ALL.into_iter().filter(|f| *f != Fault::Drift && may(f));
-    let mut chosen: Vec<Fault> = strikes.filter(|_| dice.chance(45)).collect();
-    let always = if rotten { &rots[..] } else { &[] };
-    chosen.extend(always.iter().filter(|rot| !chosen.contains(rot)).collect::<Vec<_>>());
+    let candidates = Fault::ALL.into_iter().filter(|f| *f != Fault::Drift && allowed(f));
+    let mut chosen: Vec<Fault> = candidates.filter(|_| rng.chance(45)).collect();
+    let always = if corrupting { &corruptions[..] } else { &[] };
+    chosen.extend(always.iter().filter(|fault| !chosen.contains(fault)).collect::<Vec<_>>());
     for fault in
         [Fault::ClientCrash, Fault::ServerCrash, Fault::ClientPause, Fault::CoordinatorCrash]
     {
-        if chosen.len() < 5 && !chosen.contains(&fault) && may(&fault) {
+        if chosen.len() < 5 && !chosen.contains(&fault) && allowed(&fault) {
             chosen.push(fault);
         }
     }

@@ -1,32 +1,31 @@
-//! One process's way to the lock service of another: calls with a fate of their own, and streams of events that keep
-//! their order, stall while nothing gets through, and end when that lasts.
+//! The lock service's RPCs over the simulated network.
 //!
-//! What is asked and told is the room `lockservice`'s business.
+//! Calls can be lost or delayed independently. Streams keep their order, stall during a partition,
+//! and end if it lasts.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use lockservice::message::{Ask, Client, Event, LockRows, Opened, Renewal, Seq, SessionRow};
-use lockservice::registry::{
-    Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching,
+use lockservice::{
+    Error, Grant, SessionId,
+    message::{Ask, Client, Event, LockRows, Opened, Renewal, Seq, SessionRow},
+    registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
+    service::{Events, Service},
 };
-use lockservice::service::{Events, Service};
-use lockservice::{Error, Grant, SessionId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use world::Time;
 
-use crate::targets::blocks::net::DeskLine;
+use crate::targets::blocks::net::ServiceConnection;
 
-/// How long a stream may be stuck before its connection is given up.
-const STUCK: Duration = Duration::from_secs(5);
+/// How long a stream can stall before its connection is closed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A line to the lock service of one coordinator.
-pub(super) type LockLine = DeskLine<dyn Service>;
+/// A connection to one coordinator's lock service.
+pub(super) type LockConnection = ServiceConnection<dyn Service>;
 
-impl LockLine {
+impl LockConnection {
     async fn relay<R: Send + 'static, F>(
         &self,
         deadline: Time,
@@ -38,23 +37,23 @@ impl LockLine {
         self.ask(deadline, call).await.unwrap_or(Err(Error::Unreachable))
     }
 
-    /// Passes a stream on, from the process that makes it.
+    /// Forwards a stream from the coordinator to the client.
     fn forward<T: Send + 'static>(
         &self,
         mut events: futures_util::stream::BoxStream<'static, T>,
     ) -> futures_util::stream::BoxStream<'static, T> {
         let (sender, receiver) = mpsc::channel(64);
-        let (net, me, from) = (self.net.clone(), self.me, self.there);
-        let Some((there, _)) = self.desk.lock().clone() else {
+        let (net, local, from) = (self.net.clone(), self.local, self.remote);
+        let Some((remote_world, _)) = self.service_slot.lock().clone() else {
             return futures_util::stream::empty().boxed();
         };
-        let world = there.clone();
-        there.spawn("stream", async move {
+        let world = remote_world.clone();
+        remote_world.spawn("stream", async move {
             while let Some(event) = events.next().await {
                 let began = world.clock.now();
-                // What is lost of a stream is sent again.
-                while !net.carry(&world, from, me).await {
-                    if world.clock.now().since(began) > STUCK || sender.is_closed() {
+                // Retransmit a lost item, as TCP would.
+                while !net.transmit(&world, from, local).await {
+                    if world.clock.now().since(began) > STALL_TIMEOUT || sender.is_closed() {
                         return;
                     }
                     world.clock.sleep(Duration::from_millis(50)).await;
@@ -69,7 +68,7 @@ impl LockLine {
 }
 
 #[async_trait]
-impl Store for LockLine {
+impl Store for LockConnection {
     async fn change(
         &self,
         session: SessionId,
@@ -78,8 +77,8 @@ impl Store for LockLine {
         deadline: Time,
     ) -> Result<Changed, Error> {
         let ops = ops.to_vec();
-        self.relay(deadline, move |desk, until| async move {
-            desk.change(session, seq, &ops, until).await
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.change(session, seq, &ops, until).await
         })
         .await
     }
@@ -91,15 +90,15 @@ impl Store for LockLine {
         deadline: Time,
     ) -> Result<Answers, Error> {
         let questions = questions.to_vec();
-        self.relay(
-            deadline,
-            move |desk, until| async move { desk.read(&questions, seen, until).await },
-        )
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.read(&questions, seen, until).await
+        })
         .await
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        self.relay(deadline, |desk, until| async move { desk.sync(until).await }).await
+        self.relay(deadline, |service_slot, until| async move { service_slot.sync(until).await })
+            .await
     }
 
     async fn watch(
@@ -108,9 +107,9 @@ impl Store for LockLine {
         seen: Revision,
         deadline: Time,
     ) -> Result<TidingsStream, Error> {
-        let tidings =
-            self.relay(deadline, move |desk, until| async move {
-                desk.watch(watching, seen, until).await
+        let tidings = self
+            .relay(deadline, move |service_slot, until| async move {
+                service_slot.watch(watching, seen, until).await
             })
             .await?;
         Ok(self.forward(tidings))
@@ -118,12 +117,11 @@ impl Store for LockLine {
 }
 
 #[async_trait]
-impl Service for LockLine {
+impl Service for LockConnection {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        self.relay(
-            deadline,
-            move |desk, until| async move { desk.open(client, replace, until).await },
-        )
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.open(client, replace, until).await
+        })
         .await
     }
 
@@ -135,15 +133,17 @@ impl Service for LockLine {
         deadline: Time,
     ) -> Result<(), Error> {
         let asks = asks.to_vec();
-        self.relay(deadline, move |desk, until| async move {
-            desk.request(session, seq, &asks, until).await
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.request(session, seq, &asks, until).await
         })
         .await
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
         let events: futures_util::stream::BoxStream<'static, Vec<Event>> = self
-            .relay(deadline, move |desk, until| async move { desk.listen(session, until).await })
+            .relay(deadline, move |service_slot, until| async move {
+                service_slot.listen(session, until).await
+            })
             .await?;
         Ok(self.forward(events))
     }
@@ -154,16 +154,17 @@ impl Service for LockLine {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.relay(
-            deadline,
-            move |desk, until| async move { desk.renew(session, renewal, until).await },
-        )
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.renew(session, renewal, until).await
+        })
         .await
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.relay(deadline, move |desk, until| async move { desk.close(session, until).await })
-            .await
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.close(session, until).await
+        })
+        .await
     }
 
     async fn recovered(
@@ -173,17 +174,22 @@ impl Service for LockLine {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.relay(deadline, move |desk, until| async move {
-            desk.recovered(dead, by, seen, until).await
+        self.relay(deadline, move |service_slot, until| async move {
+            service_slot.recovered(dead, by, seen, until).await
         })
         .await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.relay(deadline, |desk, until| async move { desk.sessions(until).await }).await
+        self.relay(
+            deadline,
+            |service_slot, until| async move { service_slot.sessions(until).await },
+        )
+        .await
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        self.relay(deadline, |desk, until| async move { desk.locks(until).await }).await
+        self.relay(deadline, |service_slot, until| async move { service_slot.locks(until).await })
+            .await
     }
 }

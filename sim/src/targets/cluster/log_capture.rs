@@ -1,25 +1,30 @@
-//! What the simulated processes log, as lines of the schedule: with simulated time, and whose it is.
+//! Copies the log messages of simulated processes into the schedule's trace, with the simulated
+//! time and the machine's id.
 
-use std::fmt::{self, Write};
-use std::sync::Arc;
+use std::{
+    fmt::{self, Write},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
-use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{
+    Event, Level, Metadata, Subscriber,
+    field::{Field, Visit},
+    span::{Attributes, Id, Record},
+};
 use world::Clock;
 
-use super::recorder::Notes;
+use super::recorder::Recorder;
 use crate::runtime::executor::MachineId;
 
-/// Takes events of the rooms into the notes. Spans are not kept.
-pub(super) struct Told {
+/// A `tracing` subscriber that records events and ignores spans.
+pub(super) struct LogCapture {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) running: Box<dyn Fn() -> Option<MachineId> + Send + Sync>,
-    pub(super) notes: Arc<Mutex<Notes>>,
+    pub(super) recorder: Arc<Mutex<Recorder>>,
 }
 
-impl Subscriber for Told {
+impl Subscriber for LogCapture {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::DEBUG
     }
@@ -38,7 +43,7 @@ impl Subscriber for Told {
         let now = self.clock.now().as_duration();
         let machine = (self.running)().map_or_else(String::new, |machine| machine.to_string());
         let (level, target) = (event.metadata().level(), event.metadata().target());
-        self.notes.lock().say(now, || format!("[{machine}] {level} {target}:{}", line.0));
+        self.recorder.lock().log(now, || format!("[{machine}] {level} {target}:{}", line.0));
     }
 
     fn enter(&self, _: &Id) {}
@@ -50,7 +55,7 @@ struct Line(String);
 
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a string does not fail.
+        // Writing to a string cannot fail.
         let _ = match field.name() {
             "message" => write!(self.0, " {value:?}"),
             name => write!(self.0, " {name}={value:?}"),

@@ -1,29 +1,29 @@
-//! What file-system clients were told, and whether it can be so.
+//! The sequential specification of the file system, for the linearizability checks.
 //!
-//! The tree is cut into registers that do not touch each other: a name in a directory says which file it leads to; a
-//! sector of a file says what was written there last; the size of a file is one, too. For each [`crate::linearizability`] looks for
-//! an order: every answer must be that of one moment between call and return, on whichever mount.
+//! The tree is divided into independent registers: each directory entry, each sector of a file, and
+//! each file's size. Every result must match the register's value at some instant between the call
+//! and its return, on any mount.
 //!
-//! A client that dies takes with it what it had not made durable. So a register remembers which values a death of its last
-//! writer may bring back: those since its last sync (F1), and none any more once another client has seen the register,
-//! since a lock passes on only when what is under it was written out. Which invariant it is that a register shows is the
-//! business of [`super::check`].
+//! A client that dies loses what it has not made durable. So a register also tracks the values to
+//! which the death of its last writer can revert it: those since that writer's last sync (F1). The
+//! set is empty once another client has accessed the register, because a lock moves only after
+//! write-back. [`super::check`] maps failures to invariants.
 
 use std::collections::BTreeSet;
 
 use crate::linearizability::Model;
 
-/// A file, in one of the lives of its inode number.
+/// A file, identified by inode number and generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct File {
     pub(super) ino: u64,
     pub(super) generation: u64,
 }
 
-/// What is judged by itself.
+/// An independently checked part of the file system.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Register {
-    /// A name of a directory, both by number.
+    /// A directory entry: the directory's inode number and the name's number.
     Name(u64, u64),
     /// A sector of a file.
     Sector(File, u64),
@@ -31,96 +31,98 @@ pub(super) enum Register {
     Size(File),
 }
 
-/// What a register says.
+/// The value of a register.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Value {
-    /// A name that leads nowhere.
+    /// The name does not exist.
     Absent,
-    /// Where a name leads to.
+    /// The name refers to this file.
     File(File),
-    /// What a sector has, zero before it was written; how many sectors a file has.
+    /// A sector's content, which is initially zero, or a file's size in sectors.
     Number(u64),
 }
 
-/// What a client did to a register, or saw in it.
+/// A client's write to, or observation of, a register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Act {
-    /// It says this now.
-    Put(Value),
-    /// A name leads to some file now, which the client does not know.
-    PutSome,
-    /// A file has at least so many sectors now.
+pub(super) enum Access {
+    /// Sets the value.
+    Write(Value),
+    /// Makes the name refer to a file that the client does not know.
+    WriteAnyFile,
+    /// Raises the file's size to at least this many sectors.
     Grow(u64),
-    /// A file had so many sectors, and has one more now.
+    /// Appends one sector to a file of exactly this many sectors.
     Extend(u64),
-    /// A name that led to some file leads nowhere now.
-    Take,
-    /// It said this.
-    See(Value),
-    /// A name led to some file.
-    SeeSome,
-    /// All that the client did before is durable.
+    /// Removes an existing name.
+    Remove,
+    /// Observes this value.
+    Read(Value),
+    /// Observes that the name exists.
+    ReadAnyFile,
+    /// Makes the client's earlier changes durable.
     Sync,
-    /// The client is gone, and with it some of what it had not made durable, or nothing.
+    /// The client dies and may lose any suffix of its changes that are not durable.
     Die,
 }
+/// The accesses of one operation.
+pub(super) type Accesses = Vec<(Register, Access)>;
 
-/// By whom, and of which register.
+/// An access, with its client and register.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deed {
+pub(super) struct RegisterOp {
     pub(super) client: u64,
     pub(super) register: Register,
-    pub(super) act: Act,
+    pub(super) access: Access,
 }
 
-/// What a register may say: one of these, or, if `any_file`, any file at all.
+/// The values that a register may have: one of `values` or, if `any_file`, any file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct May {
+pub(super) struct Candidates {
     values: BTreeSet<Value>,
     any_file: bool,
 }
 
-impl May {
+impl Candidates {
     fn one(value: Value) -> Self {
         Self { values: BTreeSet::from([value]), any_file: false }
     }
 
-    /// What is left of it when this was seen; `None` if it cannot have been.
-    fn only(&self, seen: impl Fn(&Value) -> bool) -> Option<Self> {
+    /// Keeps the values that match an observation. Returns `None` if none does.
+    fn matching(&self, seen: impl Fn(&Value) -> bool) -> Option<Self> {
         let values: BTreeSet<Value> = self.values.iter().copied().filter(seen).collect();
         (!values.is_empty()).then_some(Self { values, any_file: false })
     }
 
-    /// What of it is a file; `None` if nothing is.
+    /// Keeps the values that are files. Returns `None` if none is.
     pub(super) fn files(&self) -> Option<Self> {
         let values = self.values.iter().copied().filter(|value| *value != Value::Absent);
         let files = Self { values: values.collect(), any_file: self.any_file };
-        files.leads_to_a_file().then_some(files)
+        files.can_be_a_file().then_some(files)
     }
 
-    fn leads_to_a_file(&self) -> bool {
+    fn can_be_a_file(&self) -> bool {
         self.any_file || self.values.iter().any(|value| matches!(value, Value::File(_)))
     }
 
-    fn after(&self, act: Act) -> Option<Self> {
-        match act {
-            Act::Put(value) => Some(Self::one(value)),
-            Act::PutSome => Some(Self { values: BTreeSet::new(), any_file: true }),
-            Act::See(value @ Value::File(_)) if self.any_file => Some(Self::one(value)),
-            Act::See(value) => self.only(|other| *other == value),
-            Act::SeeSome => self.files(),
-            Act::Take => self.leads_to_a_file().then(|| Self::one(Value::Absent)),
-            Act::Grow(least) => {
+    fn after(&self, access: Access) -> Option<Self> {
+        match access {
+            Access::Write(value) => Some(Self::one(value)),
+            Access::WriteAnyFile => Some(Self { values: BTreeSet::new(), any_file: true }),
+            Access::Read(value @ Value::File(_)) if self.any_file => Some(Self::one(value)),
+            Access::Read(value) => self.matching(|other| *other == value),
+            Access::ReadAnyFile => self.files(),
+            Access::Remove => self.can_be_a_file().then(|| Self::one(Value::Absent)),
+            Access::Grow(least) => {
                 let grown = self.values.iter().map(|value| match value {
                     Value::Number(size) => Value::Number(*size.max(&least)),
                     other => *other,
                 });
                 Some(Self { values: grown.collect(), any_file: false })
             }
-            Act::Extend(from) => self
-                .only(|other| *other == Value::Number(from))
+            Access::Extend(from) => self
+                .matching(|other| *other == Value::Number(from))
                 .map(|_| Self::one(Value::Number(from + 1))),
-            Act::Sync | Act::Die => Some(self.clone()),
+            Access::Sync | Access::Die => Some(self.clone()),
         }
     }
 
@@ -131,43 +133,44 @@ impl May {
     }
 }
 
-/// A register, and what the death of its last writer would bring back.
+/// The state of a register.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct State {
-    now: May,
+    now: Candidates,
+    /// The last writer, while its change may not be durable.
     writer: Option<u64>,
-    /// What it said since the writer last made it durable, the durable value included.
-    before: Option<May>,
-    /// Who is dead does nothing more, and syncs nothing.
+    /// The earlier values to which the writer's death can revert, back to the durable one.
+    before: Option<Candidates>,
+    /// Clients that have died. They cannot make further accesses or syncs.
     dead: BTreeSet<u64>,
 }
 
 impl State {
-    /// What it may say now.
-    pub(super) fn may(&self) -> &May {
+    /// Returns the values that the register may have now.
+    pub(super) fn candidates(&self) -> &Candidates {
         &self.now
     }
 
-    /// It is known better what it says.
-    pub(super) fn becomes(&mut self, may: May) {
-        self.now = may;
+    /// Narrows the current value, using knowledge from another register.
+    pub(super) fn narrow(&mut self, candidates: Candidates) {
+        self.now = candidates;
     }
 }
 
-/// All registers of a tree.
-pub(super) struct Tree {
-    /// A sync keeps what was done from being undone by a death.
+/// The model of a directory tree.
+pub(super) struct TreeModel {
+    /// Whether a sync protects earlier changes from the writer's death.
     pub(super) syncs: bool,
 }
 
-impl Model for Tree {
+impl Model for TreeModel {
     type Key = Register;
     type State = State;
-    type Input = Deed;
+    type Input = RegisterOp;
     type Output = ();
 
-    fn key(&self, deed: &Deed) -> Register {
-        deed.register
+    fn key(&self, op: &RegisterOp) -> Register {
+        op.register
     }
 
     fn initial(&self, register: &Register) -> State {
@@ -175,38 +178,38 @@ impl Model for Tree {
             Register::Name(..) => Value::Absent,
             Register::Sector(..) | Register::Size(_) => Value::Number(0),
         };
-        State { now: May::one(value), writer: None, before: None, dead: BTreeSet::new() }
+        State { now: Candidates::one(value), writer: None, before: None, dead: BTreeSet::new() }
     }
 
-    fn step(&self, state: &State, deed: &Deed, _: Option<&()>) -> Option<State> {
-        if state.dead.contains(&deed.client) {
+    fn step(&self, state: &State, op: &RegisterOp, _: Option<&()>) -> Option<State> {
+        if state.dead.contains(&op.client) {
             return None;
         }
         let mut next = state.clone();
-        let mine = state.writer == Some(deed.client);
-        if deed.act == Act::Die {
-            next.dead.insert(deed.client);
+        let is_writer = state.writer == Some(op.client);
+        if op.access == Access::Die {
+            next.dead.insert(op.client);
         }
-        match deed.act {
-            Act::Sync if mine && self.syncs => next.before = None,
-            Act::Die if mine => {
+        match op.access {
+            Access::Sync if is_writer && self.syncs => next.before = None,
+            Access::Die if is_writer => {
                 if let Some(older) = next.before.take() {
                     next.now = next.now.or(&older);
                 }
                 next.writer = None;
             }
-            Act::Sync | Act::Die => {}
-            Act::See(_) | Act::SeeSome => {
-                next.now = state.now.after(deed.act)?;
-                if !mine {
+            Access::Sync | Access::Die => {}
+            Access::Read(_) | Access::ReadAnyFile => {
+                next.now = state.now.after(op.access)?;
+                if !is_writer {
                     next.before = None;
                     next.writer = None;
                 }
             }
-            act => {
-                next.now = state.now.after(act)?;
-                let older = next.before.take().filter(|_| mine);
-                next.writer = Some(deed.client);
+            access => {
+                next.now = state.now.after(access)?;
+                let older = next.before.take().filter(|_| is_writer);
+                next.writer = Some(op.client);
                 next.before = Some(match older {
                     Some(older) => older.or(&state.now),
                     None => state.now.clone(),
@@ -216,8 +219,8 @@ impl Model for Tree {
         Some(next)
     }
 
-    fn observes(&self, _: &Deed, (): &()) -> bool {
-        // Even a look changes what a death may bring back.
+    fn observes(&self, _: &RegisterOp, (): &()) -> bool {
+        // Even a read changes the values to which a death can revert.
         false
     }
 }

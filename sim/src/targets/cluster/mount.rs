@@ -1,23 +1,29 @@
 //! A file-system client as a process: a session, the virtual disk, the file system on both, and what is above it.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use blockstore::client::{Client, ClientConfig};
-use blockstore::{Fence, VirtualDisk};
+use blockstore::{
+    Fence, VirtualDisk,
+    client::{Client, ClientConfig},
+};
 use fs::{Config, Fs, Recovery};
-use lockservice::message::Kind;
-use lockservice::{Clerk, Locks, Router, Service, clerk};
+use lockservice::{Clerk, Locks, Router, Service, clerk, message::Kind};
 use parking_lot::Mutex;
 use world::World;
 
-use super::coordinators::Coordinators;
-use super::lock_transport::LockLine;
-use super::observers::{Disk, Eyes, Giver, Replay};
-use super::view::View;
-use crate::runtime::executor::{MachineId, Pace};
-use crate::targets::blocks::cluster::Cluster as Servers;
-use crate::targets::blocks::net::{Phone, Place};
+use super::{
+    coordinators::Coordinators,
+    lock_transport::LockConnection,
+    observers::{ObservedDisk, ObservedHolder, ObservedRecoverer, Observers},
+    view::View,
+};
+use crate::{
+    runtime::executor::{ClockSkew, MachineId},
+    targets::blocks::{
+        cluster::Cluster as Servers,
+        net::{Dialer, NodeAddr},
+    },
+};
 
 /// A file system that is mounted.
 #[derive(Clone)]
@@ -28,7 +34,7 @@ pub(super) struct Running {
 
 /// A process that mounts, and what came of it.
 pub(super) struct Mount {
-    pub(super) place: Place,
+    pub(super) addr: NodeAddr,
     pub(super) machine: MachineId,
     pub(super) world: World,
     pub(super) running: Arc<Mutex<Option<Running>>>,
@@ -40,29 +46,29 @@ pub(super) struct Ways<'a> {
     pub(super) coordinators: &'a Coordinators,
     pub(super) config: Config,
     /// Whether a kernel keeps what it was told.
-    pub(super) keeps: bool,
-    pub(super) eyes: Eyes,
+    pub(super) kernel_caches: bool,
+    pub(super) observers: Observers,
 }
 
 impl Mount {
     /// Begins a process that mounts, and tries again while that fails.
-    pub(super) fn begin(place: Place, pace: Pace, ways: Ways<'_>) -> Self {
-        let Ways { servers, coordinators, config, keeps, eyes } = ways;
-        let (machine, world) = servers.executor.machine(pace);
+    pub(super) fn begin(addr: NodeAddr, skew: ClockSkew, ways: Ways<'_>) -> Self {
+        let Ways { servers, coordinators, config, kernel_caches, observers } = ways;
+        let (machine, world) = servers.executor.machine(skew);
         let net = servers.net.clone();
-        let members = coordinators.members().iter().map(|(number, there, desk)| {
-            let line = LockLine {
+        let members = coordinators.members().iter().map(|(number, remote, service_slot)| {
+            let line = LockConnection {
                 net: net.clone(),
-                me: place,
+                local: addr,
                 world: world.clone(),
-                there: *there,
-                desk: Arc::clone(desk),
+                remote: *remote,
+                service_slot: Arc::clone(service_slot),
             };
             (*number, Arc::new(line) as Arc<dyn Service>)
         });
         let locks = Router::new(world.clone(), members.collect());
-        let map = servers.map_client(place, &world);
-        let dial = Arc::new(Phone { net, me: place, world: world.clone() });
+        let map = servers.map_client(addr, &world);
+        let dial = Arc::new(Dialer { net, local: addr, world: world.clone() });
         let own = world.clone();
         let running = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&running);
@@ -73,7 +79,8 @@ impl Mount {
                     Client::open(&own, map.clone(), dial.clone(), settings)
                 };
                 if let Ok(ready) =
-                    start(&own, &locks, disk, (config.clone(), keeps, eyes.clone())).await
+                    start(&own, &locks, disk, (config.clone(), kernel_caches, observers.clone()))
+                        .await
                 {
                     *slot.lock() = Some(ready);
                     return;
@@ -81,7 +88,7 @@ impl Mount {
                 own.clock.sleep(Duration::from_millis(200)).await;
             }
         });
-        Self { place, machine, world, running }
+        Self { addr, machine, world, running }
     }
 }
 
@@ -100,7 +107,7 @@ async fn start<F>(
     world: &World,
     locks: &Arc<Router>,
     disk: impl Fn(Fence) -> F + Send,
-    (config, keeps, eyes): (Config, bool, Eyes),
+    (config, kernel_caches, observers): (Config, bool, Observers),
 ) -> Result<Running, Box<dyn std::error::Error + Send + Sync>>
 where
     F: Future<Output = Result<Arc<Client>, blockstore::Error>> + Send,
@@ -114,19 +121,23 @@ where
     };
     let clerk = Clerk::open(world.clone(), Arc::clone(locks) as _, settings).await?;
     let by = clerk.session();
-    eyes.judge.lock().opened(by);
-    let disk = Disk { disk: disk(Fence(by.0)).await?, session: by.0, eyes: eyes.clone() };
+    observers.checker.lock().record_mount(by);
+    let disk = ObservedDisk {
+        disk: disk(Fence(by.0)).await?,
+        session: by.0,
+        observers: observers.clone(),
+    };
     let disk: Arc<dyn VirtualDisk> = Arc::new(disk);
     let fs = Fs::new(world.clone(), Arc::clone(&disk), Arc::clone(&clerk) as _, config);
-    let giver = Giver { fs: Arc::clone(&fs), eyes: eyes.clone() };
-    let replay = Replay { recovery: Recovery::new(world.clone(), disk), by, eyes };
-    clerk.attach(Arc::new(giver), Some(Arc::new(replay)));
+    let holder = ObservedHolder { fs: Arc::clone(&fs), observers: observers.clone() };
+    let replay = ObservedRecoverer { recovery: Recovery::new(world.clone(), disk), by, observers };
+    clerk.attach(Arc::new(holder), Some(Arc::new(replay)));
     let parting = Parting(Arc::clone(&clerk));
     world.spawn("parting", async move {
         let _parting = parting;
         std::future::pending::<()>().await;
     });
-    let view = View::new(world, Arc::clone(&fs), keeps);
+    let view = View::new(world, Arc::clone(&fs), kernel_caches);
     fs.start().await?;
     view.walk().await?;
     Ok(Running { view, clerk })

@@ -1,8 +1,6 @@
-//! What a mount does with its disk and its locks, before the eyes of the judges: each call goes on to the real one.
+//! Wrappers around a mount's disk, lock holder and recoverer that report each call to the checkers.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{Durability, Error, Fence, Offset, Space, SpaceAsk, Traffic, VirtualDisk};
@@ -12,69 +10,72 @@ use lockservice::{Held, Holder, Mode, RecoverError, Recoverer, SessionId, Span};
 use parking_lot::Mutex;
 use world::Clock;
 
-use super::check::clean;
-use super::check::disk_history::Blocks;
-use crate::targets::locks::check::Judge;
+use super::check::{clean, disk_history::DiskHistory};
+use crate::targets::locks::check::LockChecker;
 
-/// The judges of one schedule.
+/// The checkers of one schedule.
 #[derive(Clone)]
-pub(super) struct Eyes {
-    /// Of recoveries.
-    pub(super) judge: Arc<Mutex<Judge>>,
-    pub(super) blocks: Arc<Mutex<Blocks>>,
-    /// The true time.
+pub(super) struct Observers {
+    /// Checks the recovery of dead sessions.
+    pub(super) checker: Arc<Mutex<LockChecker>>,
+    pub(super) blocks: Arc<Mutex<DiskHistory>>,
+    /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
 }
 
-impl Eyes {
+impl Observers {
     fn now(&self) -> Duration {
         self.clock.now().as_duration()
     }
 }
 
-/// The virtual disk of one session.
-pub(super) struct Disk {
+/// A session's virtual disk, with every access recorded.
+pub(super) struct ObservedDisk {
     pub(super) disk: Arc<dyn VirtualDisk>,
     pub(super) session: u64,
-    pub(super) eyes: Eyes,
+    pub(super) observers: Observers,
 }
 
 #[async_trait]
-impl VirtualDisk for Disk {
+impl VirtualDisk for ObservedDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
-        let began = self.eyes.now();
+        let began = self.observers.now();
         let bytes = self.disk.read(at, length).await?;
-        self.eyes.blocks.lock().read(began, at.0, &bytes);
+        self.observers.blocks.lock().read(began, at.0, &bytes);
         Ok(bytes)
     }
 
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
-        let by = (self.session, self.eyes.now());
+        let by = (self.session, self.observers.now());
         let durable = when == Durability::Now;
-        let change = self.eyes.blocks.lock().write(by, at.0, &data.concat(), durable);
+        let change = self.observers.blocks.lock().write(by, at.0, &data.concat(), durable);
         self.disk.write(at, data, when).await?;
-        self.eyes.blocks.lock().done(change, self.eyes.now());
+        self.observers.blocks.lock().done(change, self.observers.now());
         Ok(())
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
-        let change = self.eyes.blocks.lock().discard((self.session, self.eyes.now()), at.0, length);
+        let change = self.observers.blocks.lock().discard(
+            (self.session, self.observers.now()),
+            at.0,
+            length,
+        );
         self.disk.discard(at, length).await?;
-        self.eyes.blocks.lock().done(change, self.eyes.now());
+        self.observers.blocks.lock().done(change, self.observers.now());
         Ok(())
     }
 
     async fn flush(&self) -> Result<(), Error> {
-        let began = self.eyes.now();
+        let began = self.observers.now();
         self.disk.flush().await?;
-        self.eyes.blocks.lock().flushed(self.session, began);
+        self.observers.blocks.lock().flushed(self.session, began);
         Ok(())
     }
 
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
         self.disk.fence(dead).await?;
-        self.eyes.judge.lock().fenced(SessionId(dead.0));
-        self.eyes.blocks.lock().fence(dead.0, self.eyes.now());
+        self.observers.checker.lock().record_fence(SessionId(dead.0));
+        self.observers.blocks.lock().fence(dead.0, self.observers.now());
         Ok(())
     }
 
@@ -95,17 +96,17 @@ impl VirtualDisk for Disk {
     }
 }
 
-/// The file system, as whoever must give locks up.
-pub(super) struct Giver {
+/// A file system as a lock holder, with L3 checked after each revocation.
+pub(super) struct ObservedHolder {
     pub(super) fs: Arc<Fs>,
-    pub(super) eyes: Eyes,
+    pub(super) observers: Observers,
 }
 
 #[async_trait]
-impl Holder for Giver {
+impl Holder for ObservedHolder {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
         self.fs.revoke(span, keep).await;
-        clean::given_up(&mut self.eyes.blocks.lock().findings, &self.fs, span);
+        clean::check_release(&mut self.observers.blocks.lock().results, &self.fs, span);
     }
 
     fn expired(&self) {
@@ -113,23 +114,23 @@ impl Holder for Giver {
     }
 }
 
-/// A recovery.
-pub(super) struct Replay {
+/// A session's recoverer, with each replay recorded for L4 and L5.
+pub(super) struct ObservedRecoverer {
     pub(super) recovery: Arc<Recovery>,
     pub(super) by: SessionId,
-    pub(super) eyes: Eyes,
+    pub(super) observers: Observers,
 }
 
 #[async_trait]
-impl Recoverer for Replay {
+impl Recoverer for ObservedRecoverer {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
-        self.eyes.judge.lock().replays(dead, self.by);
+        self.observers.checker.lock().begin_replay(dead, self.by);
         let done = self.recovery.recover(dead, held).await;
-        let mut judge = self.eyes.judge.lock();
+        let mut checker = self.observers.checker.lock();
         if done.is_ok() {
-            judge.recovered(dead, self.by);
+            checker.record_recovery(dead, self.by);
         } else {
-            judge.replayed(dead, self.by);
+            checker.end_replay(dead, self.by);
         }
         done
     }

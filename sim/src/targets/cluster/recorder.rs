@@ -1,23 +1,28 @@
-//! What all users of a schedule note, and the histories that come of it.
+//! Records the operations of all workers and builds the histories for the linearizability checks.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use super::check::atomic::Step;
-use super::check::foreign::Foreign;
-use super::model::{Act, Deed, File, Register};
-use crate::linearizability::{Operation, Outcome};
-use crate::runtime::simulation::Lines;
+use super::{
+    check::{atomic::Step, foreign::ForeignData},
+    model::{Access, Accesses, File, Register, RegisterOp},
+};
+use crate::{
+    linearizability::{Operation, Outcome},
+    runtime::simulation::Trace,
+};
 
-/// What a sync makes durable. Names go with everything: there is one log.
+/// The scope of a sync. Every sync covers all names, because a mount has one journal.
 #[derive(Clone, Copy)]
-pub(super) enum Covers {
+pub(super) enum SyncScope {
     Names,
     File(File),
     All,
 }
 
-impl Covers {
+impl SyncScope {
     fn covers(self, register: Register) -> bool {
         match (self, register) {
             (Self::All, _) | (_, Register::Name(..)) => true,
@@ -27,7 +32,7 @@ impl Covers {
     }
 }
 
-/// Whether an operation failed because it reached a deadline.
+/// Returns whether an operation failed because it reached a deadline.
 pub(super) fn is_timeout(error: &fs::Error) -> bool {
     matches!(
         error,
@@ -37,194 +42,197 @@ pub(super) fn is_timeout(error: &fs::Error) -> bool {
     )
 }
 
-/// A sync that was answered.
+/// A completed sync.
 struct Synced {
     client: u64,
-    what: Covers,
+    scope: SyncScope,
     when: (u64, u64),
 }
 
-/// An operation that was not answered yet.
-struct UnderWay {
+/// An operation in flight.
+struct InFlight {
     client: u64,
     called: u64,
-    means: Acts,
+    intended: Accesses,
 }
 
-/// What was done to registers, or seen in them.
-pub(super) type Acts = Vec<(Register, Act)>;
-
-/// The notes of one schedule.
+/// The operations, syncs and client deaths of one schedule. Times are nanoseconds of true time.
 #[derive(Default)]
-pub(super) struct Notes {
-    /// Nobody begins anything any more.
+pub(super) struct Recorder {
+    /// Tells the workers to start no further operations.
     pub(super) stop: bool,
-    /// The time from which no fault is active: zero before the first one, never while they strike.
+    /// The time since which no fault has been active: zero before the first fault, and `u64::MAX`
+    /// during the fault phase.
     pub(super) faults_end: u64,
-    /// An operation that reached its deadline although no fault was active.
+    /// Describes an operation that timed out although no fault was active.
     pub(super) stall: Option<String>,
     value: u64,
-    operations: Vec<Operation<Deed, ()>>,
-    /// The same as far as names are concerned, with what belongs together in one.
+    operations: Vec<Operation<RegisterOp, ()>>,
+    /// The accesses to names again, grouped by operation.
     steps: Vec<Operation<Step, ()>>,
-    pub(super) foreign: Foreign,
+    pub(super) foreign: ForeignData,
     syncs: Vec<Synced>,
-    /// When a client was gone, or at the earliest.
+    /// By client: the earliest time at which it may have died.
     deaths: BTreeMap<u64, u64>,
-    /// Clients that lost their lease and were not replaced yet.
+    /// Clients that lost their lease and have not been replaced yet.
     pub(super) lost: BTreeSet<u64>,
-    /// When a client last began something that it was answered under its lease.
+    /// By client: the start of its latest operation that completed under its lease.
     last: BTreeMap<u64, u64>,
-    under_way: BTreeMap<u64, UnderWay>,
-    begun: u64,
-    lines: Lines,
+    in_flight: BTreeMap<u64, InFlight>,
+    started: u64,
+    trace: Trace,
 }
 
-impl Notes {
+impl Recorder {
     pub(super) fn new(lines: Option<usize>) -> Self {
-        Self { lines: Lines::new(lines), ..Self::default() }
+        Self { trace: Trace::new(lines), ..Self::default() }
     }
 
-    /// A value that nobody wrote before, to be written to this file.
+    /// Returns a unique value that is about to be written to the file `to`.
     pub(super) fn next_value(&mut self, to: File) -> u64 {
         self.value += 1;
-        self.foreign.writes(self.value, to);
+        self.foreign.record_write(self.value, to);
         self.value
     }
 
-    /// Operations that were answered or given up.
+    /// Returns the number of recorded register accesses.
     pub(super) fn count(&self) -> u64 {
         self.operations.len() as u64
     }
 
-    /// An operation begins; its number.
+    /// Records the start of an operation and returns its id.
     pub(super) fn begin(&mut self, client: u64, called: u64) -> u64 {
-        self.begun += 1;
-        self.under_way.insert(self.begun, UnderWay { client, called, means: Vec::new() });
-        self.begun
+        self.started += 1;
+        self.in_flight.insert(self.started, InFlight { client, called, intended: Vec::new() });
+        self.started
     }
 
-    /// What an operation is about to do.
-    pub(super) fn mean(&mut self, operation: u64, acts: &[(Register, Act)]) {
-        if let Some(under_way) = self.under_way.get_mut(&operation) {
-            under_way.means = acts.to_vec();
+    /// Records the accesses that an operation is about to attempt.
+    pub(super) fn set_intent(&mut self, operation: u64, accesses: &[(Register, Access)]) {
+        if let Some(in_flight) = self.in_flight.get_mut(&operation) {
+            in_flight.intended = accesses.to_vec();
         }
     }
 
-    /// What an operation has seen before it goes on; the rest of it begins now.
-    pub(super) fn saw(&mut self, operation: u64, now: u64, acts: Acts) {
-        let Some(under_way) = self.under_way.get_mut(&operation) else { return };
-        let (client, called) = (under_way.client, std::mem::replace(&mut under_way.called, now));
-        self.did(client, acts, (called, now));
+    /// Records an operation's intermediate observations. The rest of it starts at `now`.
+    pub(super) fn record_partial(&mut self, operation: u64, now: u64, accesses: Accesses) {
+        let Some(in_flight) = self.in_flight.get_mut(&operation) else { return };
+        let (client, called) = (in_flight.client, std::mem::replace(&mut in_flight.called, now));
+        self.record_completed(client, accesses, (called, now));
     }
 
-    /// An operation was answered.
-    pub(super) fn end(&mut self, operation: u64, acts: Acts, (called, at): (u64, u64)) {
-        let Some(UnderWay { client, called: since, .. }) = self.under_way.remove(&operation) else {
+    /// Records the successful end of an operation.
+    pub(super) fn end(&mut self, operation: u64, accesses: Accesses, (called, at): (u64, u64)) {
+        let Some(InFlight { client, called: since, .. }) = self.in_flight.remove(&operation) else {
             return;
         };
-        self.did(client, acts, (called.max(since), at));
+        self.record_completed(client, accesses, (called.max(since), at));
     }
 
-    /// An operation failed: what it meant to do may have happened.
+    /// Records a failed operation. Its intended accesses have an unknown outcome.
     pub(super) fn fail(&mut self, operation: u64) {
-        if let Some(under_way) = self.under_way.remove(&operation) {
-            self.try_all(under_way, None);
+        if let Some(in_flight) = self.in_flight.remove(&operation) {
+            self.record_unknown(in_flight, None);
         }
     }
 
-    /// An operation that began at `called` failed. Only a fault excuses a timeout.
+    /// Records a stall if an operation timed out although no fault was active since `called`.
     pub(super) fn check_for_stall(&mut self, client: u64, called: u64, error: &fs::Error) {
         if is_timeout(error) && called >= self.faults_end {
             self.stall = Some(format!("no fault is active, but on client {client}: {error}"));
         }
     }
 
-    fn try_all(&mut self, UnderWay { client, called, means }: UnderWay, until: Option<u64>) {
-        self.note(client, means, called, Outcome::Unknown { until });
+    fn record_unknown(
+        &mut self,
+        InFlight { client, called, intended }: InFlight,
+        until: Option<u64>,
+    ) {
+        self.record(client, intended, called, Outcome::Unknown { until });
     }
 
-    fn note(&mut self, client: u64, acts: Acts, called: u64, outcome: Outcome<()>) {
-        let of_names = |(register, _): &(Register, Act)| matches!(register, Register::Name(..));
-        let names: Acts = acts.iter().copied().filter(of_names).collect();
-        for (register, act) in acts {
-            let input = Deed { client, register, act };
+    fn record(&mut self, client: u64, accesses: Accesses, called: u64, outcome: Outcome<()>) {
+        let of_names = |(register, _): &(Register, Access)| matches!(register, Register::Name(..));
+        let names: Accesses = accesses.iter().copied().filter(of_names).collect();
+        for (register, access) in accesses {
+            let input = RegisterOp { client, register, access };
             self.operations.push(Operation { client, called, input, outcome: outcome.clone() });
         }
         if !names.is_empty() {
-            let input = Step { client, acts: names };
+            let input = Step { client, accesses: names };
             self.steps.push(Operation { client, called, input, outcome });
         }
     }
 
-    /// Whether anybody waits for an answer.
+    /// Returns whether no operation is in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_flight.is_empty()
     }
 
-    fn did(&mut self, client: u64, acts: Acts, (called, at): (u64, u64)) {
-        // A sync with nothing to do is answered without a lease, too.
-        if !acts.is_empty() {
+    fn record_completed(&mut self, client: u64, accesses: Accesses, (called, at): (u64, u64)) {
+        // A sync with nothing to write succeeds even without a lease.
+        if !accesses.is_empty() {
             let last = self.last.entry(client).or_default();
             *last = called.max(*last);
         }
-        self.note(client, acts, called, Outcome::Returned { at, output: () });
+        self.record(client, accesses, called, Outcome::Returned { at, output: () });
     }
 
-    pub(super) fn synced(&mut self, client: u64, what: Covers, when: (u64, u64)) {
-        self.syncs.push(Synced { client, what, when });
+    pub(super) fn synced(&mut self, client: u64, scope: SyncScope, when: (u64, u64)) {
+        self.syncs.push(Synced { client, scope, when });
     }
 
-    /// A client found that its lease is lost, and is to be replaced.
+    /// Records that a client lost its lease and must be replaced.
     pub(super) fn lost(&mut self, client: u64) {
-        if self.gone(client) {
+        if self.session_ended(client) {
             self.lost.insert(client);
         }
     }
 
-    /// A client found that its lease is lost. Whether that is news.
-    pub(super) fn gone(&mut self, client: u64) -> bool {
-        // What it had not made durable may have been gone since its last answer.
+    /// Records the end of a client's session. Returns false if it was already recorded.
+    pub(super) fn session_ended(&mut self, client: u64) -> bool {
+        // Changes that were not durable may have been lost at any time since its last operation.
         let last = self.last.get(&client).copied().unwrap_or_default();
         self.deaths.insert(client, last).is_none()
     }
 
-    /// A client was killed; what it had under way is never answered. It may have been frozen before, and recovered: so
-    /// its death, too, may have been at any moment since its last answer.
+    /// Records that a client was killed, so its operations in flight never complete. It may have
+    /// been frozen and recovered earlier, so its death can be any time after its last operation.
     pub(super) fn died(&mut self, client: u64, now: u64) {
-        self.gone(client);
-        let mine = self.under_way.extract_if(.., |_, under_way| under_way.client == client);
-        let mine: Vec<UnderWay> = mine.map(|(_, under_way)| under_way).collect();
-        for under_way in mine {
-            // Who is dead does nothing more.
-            self.try_all(under_way, Some(now));
+        self.session_ended(client);
+        let own = self.in_flight.extract_if(.., |_, in_flight| in_flight.client == client);
+        let own: Vec<InFlight> = own.map(|(_, in_flight)| in_flight).collect();
+        for in_flight in own {
+            // The operation cannot take effect after the kill.
+            self.record_unknown(in_flight, Some(now));
         }
     }
 
-    pub(super) fn say(&mut self, now: Duration, line: impl FnOnce() -> String) {
-        self.lines.say_at(now, line);
+    pub(super) fn log(&mut self, now: Duration, line: impl FnOnce() -> String) {
+        self.trace.log_at(now, line);
     }
 
-    pub(super) fn keeps_lines(&self) -> bool {
-        self.lines.are_kept()
+    pub(super) fn is_tracing(&self) -> bool {
+        self.trace.is_enabled()
     }
 
-    pub(super) fn take_lines(&mut self) -> Vec<String> {
-        self.lines.take()
+    pub(super) fn take_trace(&mut self) -> Vec<String> {
+        self.trace.take()
     }
 
-    /// All that clients did and saw, register by register, with their syncs and deaths.
-    pub(super) fn history(&self) -> Vec<Operation<Deed, ()>> {
+    /// Returns the history of register accesses, including syncs and deaths.
+    pub(super) fn history(&self) -> Vec<Operation<RegisterOp, ()>> {
         let mut history = self.operations.clone();
         let mut touched: BTreeMap<u64, BTreeSet<Register>> = BTreeMap::new();
         for operation in &history {
             touched.entry(operation.client).or_default().insert(operation.input.register);
         }
         let none = BTreeSet::new();
-        for Synced { client, what, when: (called, at) } in &self.syncs {
-            let mine = touched.get(client).unwrap_or(&none).iter();
-            for register in mine.filter(|register| what.covers(**register)) {
-                let input = Deed { client: *client, register: *register, act: Act::Sync };
+        for Synced { client, scope, when: (called, at) } in &self.syncs {
+            let own = touched.get(client).unwrap_or(&none).iter();
+            for register in own.filter(|register| scope.covers(**register)) {
+                let input =
+                    RegisterOp { client: *client, register: *register, access: Access::Sync };
                 let outcome = Outcome::Returned { at: *at, output: () };
                 history.push(Operation { client: *client, called: *called, input, outcome });
             }
@@ -232,77 +240,78 @@ impl Notes {
         for (client, called) in &self.deaths {
             for register in touched.get(client).unwrap_or(&none) {
                 let since = (*called).max(self.last_sync(*client, *register));
-                let deed = Deed { client: *client, register: *register, act: Act::Die };
-                history.push(death(deed, (*client, since)));
+                let op = RegisterOp { client: *client, register: *register, access: Access::Die };
+                history.push(death(op, (*client, since)));
             }
         }
         history
     }
 
-    /// When the last sync of a client began that made this durable.
+    /// Returns the start of the client's last sync that covers `register`.
     fn last_sync(&self, client: u64, register: Register) -> u64 {
-        let mine = self.syncs.iter().filter(|sync| sync.client == client);
-        mine.filter(|sync| sync.what.covers(register)).map(|sync| sync.when.0).max().unwrap_or(0)
+        let own = self.syncs.iter().filter(|sync| sync.client == client);
+        own.filter(|sync| sync.scope.covers(register)).map(|sync| sync.when.0).max().unwrap_or(0)
     }
 
-    /// What clients did to names and saw of them, operation by operation, with their deaths.
+    /// Returns the history of namespace operations, including deaths.
     pub(super) fn steps(&mut self) -> Vec<Operation<Step, ()>> {
         let mut steps = std::mem::take(&mut self.steps);
         let mut touched: BTreeMap<u64, BTreeSet<Register>> = BTreeMap::new();
         for step in &steps {
-            let names = step.input.acts.iter().map(|(register, _)| *register);
+            let names = step.input.accesses.iter().map(|(register, _)| *register);
             touched.entry(step.client).or_default().extend(names);
         }
         for (client, called) in &self.deaths {
             let Some(names) = touched.get(client) else { continue };
             let synced = names.first().map_or(0, |name| self.last_sync(*client, *name));
-            let acts = names.iter().map(|name| (*name, Act::Die)).collect();
-            steps.push(death(Step { client: *client, acts }, (*client, synced.max(*called))));
+            let accesses = names.iter().map(|name| (*name, Access::Die)).collect();
+            steps.push(death(Step { client: *client, accesses }, (*client, synced.max(*called))));
         }
         steps
     }
 }
 
-/// Nobody saw when it happened, if it did.
+/// A death at an unknown time after `called`, which may also have had no effect.
 fn death<I>(input: I, (client, called): (u64, u64)) -> Operation<I, ()> {
     Operation { client, called, input, outcome: Outcome::Unknown { until: None } }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Covers, Notes, Register};
-    use crate::targets::cluster::model::{Act, File, Value};
+    use super::{Recorder, Register, SyncScope};
+    use crate::targets::cluster::model::{Access, File, Value};
 
     #[test]
-    fn who_is_frozen_and_then_killed_may_have_died_when_it_was_frozen() {
-        // As in seed 207 of the file system: others had recovered the session before it was killed.
-        let mut notes = Notes::new(None);
+    fn death_may_precede_the_kill() {
+        // Seed 207 of `fs`: the session was recovered while frozen, before the client was killed.
+        let mut recorder = Recorder::new(None);
         let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);
-        let operation = notes.begin(1, 10);
-        notes.end(operation, vec![(sector, Act::Put(Value::Number(5)))], (10, 12));
-        notes.died(1, 100);
-        let history = notes.history();
-        let death = history.iter().find(|operation| operation.input.act == Act::Die).unwrap();
+        let operation = recorder.begin(1, 10);
+        recorder.end(operation, vec![(sector, Access::Write(Value::Number(5)))], (10, 12));
+        recorder.died(1, 100);
+        let history = recorder.history();
+        let death = history.iter().find(|operation| operation.input.access == Access::Die).unwrap();
         assert_eq!((death.client, death.called), (1, 10));
     }
 
     #[test]
-    fn a_sync_of_something_else_does_not_show_that_a_client_lives() {
-        // As in seed 6221 of whole clusters: thawed after its lease, it had nothing to sync in a directory.
-        let mut notes = Notes::new(None);
+    fn empty_sync_does_not_prove_liveness() {
+        // Seed 6221 of `cluster`: resumed after its lease, the client synced a directory with no
+        // changes.
+        let mut recorder = Recorder::new(None);
         let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);
-        let operation = notes.begin(1, 10);
-        notes.end(operation, vec![(sector, Act::Put(Value::Number(5)))], (10, 12));
-        let operation = notes.begin(1, 80);
-        notes.synced(1, Covers::Names, (80, 80));
-        notes.end(operation, Vec::new(), (80, 80));
-        notes.lost(1);
-        let died = |notes: &Notes| {
-            let history = notes.history();
-            history.iter().find(|operation| operation.input.act == Act::Die).unwrap().called
+        let operation = recorder.begin(1, 10);
+        recorder.end(operation, vec![(sector, Access::Write(Value::Number(5)))], (10, 12));
+        let operation = recorder.begin(1, 80);
+        recorder.synced(1, SyncScope::Names, (80, 80));
+        recorder.end(operation, Vec::new(), (80, 80));
+        recorder.lost(1);
+        let died = |recorder: &Recorder| {
+            let history = recorder.history();
+            history.iter().find(|operation| operation.input.access == Access::Die).unwrap().called
         };
-        assert_eq!(died(&notes), 10);
-        notes.synced(1, Covers::All, (70, 75));
-        assert_eq!(died(&notes), 70);
+        assert_eq!(died(&recorder), 10);
+        recorder.synced(1, SyncScope::All, (70, 75));
+        assert_eq!(died(&recorder), 70);
     }
 }

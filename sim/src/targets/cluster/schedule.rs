@@ -1,299 +1,322 @@
-//! One schedule: a cluster is made, clients work, faults strike, everything is healed and judged.
+//! One cluster schedule: set up the cluster, run the workload under faults, heal, and check.
 
 mod finish;
 mod nemesis;
 mod pressure;
 mod setup;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use fs::{Config, InodeNo};
 use lockservice::{Locks, Mode, Span};
 use parking_lot::Mutex;
 use world::Clock;
 
-use super::check::disk_history::Blocks;
-use super::check::foreign;
-use super::coordinators::Coordinators;
-use super::faults::{Fault, choose};
-use super::log_capture::Told;
-use super::mount::{Mount, Ways};
-use super::observers::Eyes;
-use super::recorder::Notes;
-use super::workload::Worker;
-use super::{Options, Scope};
-use crate::runtime::event_queue::Agenda;
-use crate::runtime::executor::{MachineId, Pace};
-use crate::runtime::rng::Dice;
-use crate::targets::blocks::authority;
-use crate::targets::blocks::cluster::{CAPACITY, Cluster as Servers};
-use crate::targets::blocks::net::Place;
-use crate::targets::locks::check::exclusion;
-use crate::{Error, Report, Tally};
+use super::{
+    Options, Scope,
+    check::{disk_history::DiskHistory, foreign},
+    coordinators::Coordinators,
+    faults::{Fault, choose},
+    log_capture::LogCapture,
+    mount::{Mount, Ways},
+    observers::Observers,
+    recorder::Recorder,
+    workload::Worker,
+};
+use crate::{
+    Counters, Error, Report,
+    runtime::{
+        event_queue::EventQueue,
+        executor::{ClockSkew, MachineId},
+        rng::Rng,
+    },
+    targets::{
+        blocks::{
+            authority,
+            cluster::{CAPACITY, Cluster as Servers},
+            net::NodeAddr,
+        },
+        locks::check::exclusion,
+    },
+};
 
-/// The place of who formats and checks the volume.
-const MAKER: Place = 900;
-/// Clients are at this place and those after it.
-const CLIENTS: Place = 1000;
-/// How long a quiet cluster may take for something.
-const PATIENCE: Duration = Duration::from_secs(240);
-/// The least that a schedule must be.
-const EVENTS: u64 = 500;
-const KINDS: usize = 3;
-/// The most strikes of one schedule.
-const STRIKES: u64 = 100;
-/// The most turns of one schedule.
-const MOST: u64 = 20_000_000;
-/// Locks are compared after so many turns: each comparison costs as much as many of them.
-const COMPARE: u64 = 32;
+/// The address of the client that formats and checks the volume.
+const ADMIN: NodeAddr = 900;
+/// The first client address.
+const CLIENTS: NodeAddr = 1000;
+/// The time limit for each step that runs without faults.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+/// The minimum number of task polls in a valid schedule.
+const MIN_EVENTS: u64 = 500;
+/// The minimum number of fault kinds in a valid schedule.
+const MIN_FAULT_KINDS: usize = 3;
+/// The maximum number of fault injection rounds.
+const MAX_ROUNDS: u64 = 100;
+/// The maximum number of task polls in a schedule.
+const MAX_POLLS: u64 = 20_000_000;
+/// Task polls between two checks of locks and chain authority. A check costs as much as many polls.
+const CHECK_INTERVAL: u64 = 32;
 
-/// What is to be done later.
+/// A deferred action that ends a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Later {
-    Start(Place),
+enum Deferred {
+    Start(NodeAddr),
     Thaw(MachineId),
-    ThawServer(Place),
-    /// A server's disk has space again.
-    Room(Place),
-    /// A new client, with this many users.
-    Join,
+    ThawServer(NodeAddr),
+    /// Restores the capacity of a server's disk.
+    RestoreCapacity(NodeAddr),
+    /// Starts a new client.
+    AddClient,
 }
 
-/// A client and its number for the judge.
-type Life = (u64, Mount);
+/// A client's number and its mount.
+type NumberedMount = (u64, Mount);
 
+/// The state of one simulated run.
 pub(super) struct Schedule {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     clock: Arc<dyn Clock>,
     servers: Servers,
     coordinators: Coordinators,
-    notes: Arc<Mutex<Notes>>,
-    eyes: Eyes,
+    recorder: Arc<Mutex<Recorder>>,
+    observers: Observers,
+    /// The file system settings of new mounts.
     config: Config,
-    /// Whether there is a kernel above each mount that keeps what it was told.
-    keeps: bool,
-    /// Bytes from one sector that is written to the next.
+    /// Whether each mount has a caching kernel above it.
+    kernel_caches: bool,
+    /// The distance in bytes between the file sectors that the workload writes.
     stride: u64,
-    lives: Vec<Life>,
-    begun: u64,
+    /// The clients that have not been killed.
+    mounts: Vec<NumberedMount>,
+    /// The number of clients started so far.
+    started: u64,
     dirs: Vec<InodeNo>,
+    /// The fault kinds that this schedule injects.
     faults: Vec<Fault>,
-    strikes: u64,
-    is_whole_schedule: bool,
-    /// Servers that are not running, or about to.
-    down: BTreeSet<Place>,
-    later: Agenda<Later>,
+    /// How many more faults may be injected.
+    faults_left: u64,
+    /// Whether no option limits the faults.
+    is_unrestricted: bool,
+    /// Servers that are down and waiting for their restart.
+    down: BTreeSet<NodeAddr>,
+    deferred: EventQueue<Deferred>,
+    /// The number of task polls so far.
     steps: u64,
+    /// Whether clocks run at different speeds.
     drift: bool,
-    struck: Tally,
+    fault_counts: Counters,
     report: Report,
 }
 
 impl Schedule {
     pub(super) fn new(seed: u64, scope: Scope, options: &Options) -> Self {
-        let mut dice = Dice::new(seed ^ 0xc105);
-        let drift = dice.chance(30) && !options.without.contains(&Fault::Drift);
+        let mut rng = Rng::new(seed ^ 0xc105);
+        let drift = rng.chance(30) && !options.without.contains(&Fault::Drift);
         let (servers, copies) = match scope {
-            Scope::Cluster => (3 + [0, 0, 1, 2][dice.pick(4)], 3),
+            Scope::Cluster => (3 + [0, 0, 1, 2][rng.pick(4)], 3),
             Scope::Files => (1, 1),
         };
-        let mut servers = Servers::new(dice.fork(), servers, copies, drift);
+        let mut servers = Servers::new(rng.fork(), servers, copies, drift);
         let config = Config {
-            // Some caches are so small that clean pages go and dirty ones must be written early.
-            cache_bytes: [1 << 20, 8 << 20, 64 << 20][dice.pick(3)],
-            log_push_after: dice.millis(5, 5000),
-            data_push_after: dice.millis(50, 20_000),
+            // The smallest cache forces evictions and early write-back.
+            cache_bytes: [1 << 20, 8 << 20, 64 << 20][rng.pick(3)],
+            log_push_after: rng.millis(5, 5000),
+            data_push_after: rng.millis(50, 20_000),
             patience: Duration::from_secs(60),
             ..Config::default()
         };
-        let mut own = dice.fork();
-        let paces = || pace(&mut own, drift);
-        let coordinators = Coordinators::new(&mut dice, &mut servers.executor, paces);
-        if dice.chance(50) {
-            servers.executor.hold_up(dice.between(1, 10));
+        let mut clock_rng = rng.fork();
+        let skews = || skew(&mut clock_rng, drift);
+        let coordinators = Coordinators::new(&mut rng, &mut servers.executor, skews);
+        if rng.chance(50) {
+            servers.executor.set_delay_percent(rng.between(1, 10));
         }
-        let keeps = dice.chance(50);
-        let stride = [512, 4608, 20_480][dice.pick(3)];
-        let mut faults = choose(&mut dice, scope);
+        let kernel_caches = rng.chance(50);
+        let stride = [512, 4608, 20_480][rng.pick(3)];
+        let mut faults = choose(&mut rng, scope);
         faults.retain(|fault| !options.without.contains(fault));
-        let dark = [Fault::AllServersPower, Fault::AllPower];
-        let blocks = Blocks::new(dark.iter().any(|fault| faults.contains(fault)));
-        let eyes = Eyes {
-            judge: Arc::clone(&coordinators.judge),
+        let total_power_loss = [Fault::AllServersPower, Fault::AllPower];
+        let blocks = DiskHistory::new(total_power_loss.iter().any(|fault| faults.contains(fault)));
+        let observers = Observers {
+            checker: Arc::clone(&coordinators.checker),
             blocks: Arc::new(Mutex::new(blocks)),
             clock: servers.true_clock(),
         };
         Self {
             seed,
             clock: servers.true_clock(),
-            eyes,
+            observers,
             servers,
-            dice,
+            rng,
             coordinators,
-            notes: Arc::new(Mutex::new(Notes::new(options.lines))),
+            recorder: Arc::new(Mutex::new(Recorder::new(options.lines))),
             config,
-            keeps,
+            kernel_caches,
             stride,
-            lives: Vec::new(),
-            begun: 0,
+            mounts: Vec::new(),
+            started: 0,
             dirs: Vec::new(),
             faults,
-            strikes: options.strikes.unwrap_or(u64::MAX),
-            is_whole_schedule: options.strikes.is_none() && options.without.is_empty(),
+            faults_left: options.strikes.unwrap_or(u64::MAX),
+            is_unrestricted: options.strikes.is_none() && options.without.is_empty(),
             down: BTreeSet::new(),
-            later: Agenda::default(),
+            deferred: EventQueue::default(),
             steps: 0,
             drift,
-            struck: Tally::new(),
+            fault_counts: Counters::new(),
             report: Report::default(),
         }
     }
 
     pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
-        let end = if self.notes.lock().keeps_lines() {
-            let told = Told {
+        let end = if self.recorder.lock().is_tracing() {
+            let capture = LogCapture {
                 clock: Arc::clone(&self.clock),
                 running: Box::new(self.servers.executor.running()),
-                notes: Arc::clone(&self.notes),
+                recorder: Arc::clone(&self.recorder),
             };
-            tracing::subscriber::with_default(told, || self.go())
+            tracing::subscriber::with_default(capture, || self.run_phases())
         } else {
-            self.go()
+            self.run_phases()
         };
-        let mut notes = self.notes.lock();
+        let mut recorder = self.recorder.lock();
         let mut report = std::mem::take(&mut self.report);
-        report.judged.insert(foreign::NAME, notes.foreign.judged);
-        report.judged.append(&mut self.eyes.blocks.lock().findings.judged);
+        report.judged.insert(foreign::NAME, recorder.foreign.checks);
+        report.judged.append(&mut self.observers.blocks.lock().results.check_counts);
         report.faults = self.all_faults();
         for (what, n) in [
             ("schedules", 1),
             ("events", self.steps),
             ("simulated milliseconds", u64::try_from(self.now().as_millis()).unwrap_or(u64::MAX)),
-            ("operations judged", notes.count()),
-            ("file-system clients", self.begun),
+            ("operations judged", recorder.count()),
+            ("file-system clients", self.started),
         ] {
             report.count(what, n);
         }
-        for (point, times) in self.servers.executor.held_up() {
+        for (point, times) in self.servers.executor.injected_delays() {
             report.count(point, times);
         }
-        let lines = notes.take_lines();
-        drop(notes);
+        let lines = recorder.take_trace();
+        drop(recorder);
         report.add(&self.coordinators.finish());
         (end.map(|()| report), lines)
     }
 
-    fn go(&mut self) -> Result<(), Error> {
+    fn run_phases(&mut self) -> Result<(), Error> {
         if self.drift {
-            self.struck.insert(Fault::Drift.name(), 1);
+            self.fault_counts.insert(Fault::Drift.name(), 1);
         }
-        self.begin()?;
-        for _ in 0..self.dice.between(2, 5) {
-            self.join();
+        self.set_up()?;
+        for _ in 0..self.rng.between(2, 5) {
+            self.add_client();
         }
-        let strikes = self.dice.between(8, 24);
-        let mut turns = 0;
-        // More of them where hardly anything came of the first.
-        while turns < strikes || (turns < STRIKES && self.is_tame()) {
-            turns += 1;
-            let calm = self.dice.millis(50, 5000);
-            self.pass(calm)?;
-            self.strike();
+        let min_rounds = self.rng.between(8, 24);
+        let mut rounds = 0;
+        // Add rounds while too few faults have had an effect.
+        while rounds < min_rounds || (rounds < MAX_ROUNDS && self.is_too_quiet()) {
+            rounds += 1;
+            let gap = self.rng.millis(50, 5000);
+            self.run_for(gap)?;
+            self.inject_next_fault();
         }
         self.heal()?;
         self.finish()?;
-        if self.is_tame() {
+        if self.is_too_quiet() {
             let kinds = self.all_faults().len();
             return Err(Error::Tame { seed: self.seed, events: self.steps, kinds });
         }
         Ok(())
     }
 
-    /// Whether this is a whole schedule, and too little happened in it.
-    fn is_tame(&self) -> bool {
-        self.is_whole_schedule && (self.steps < EVENTS || self.all_faults().len() < KINDS)
+    /// Returns whether an unrestricted schedule has had too few events or fault kinds.
+    fn is_too_quiet(&self) -> bool {
+        self.is_unrestricted
+            && (self.steps < MIN_EVENTS || self.all_faults().len() < MIN_FAULT_KINDS)
     }
 
-    /// How often each kind of fault struck, those of the network and of disks included.
-    fn all_faults(&self) -> Tally {
-        let mut all = self.struck.clone();
-        for (name, n) in self.servers.struck().named() {
+    /// Returns the counts of all fault kinds, including message and disk faults.
+    fn all_faults(&self) -> Counters {
+        let mut all = self.fault_counts.clone();
+        for (name, n) in self.servers.fault_counts().named() {
             *all.entry(name).or_default() += n;
         }
         all
     }
 
-    /// The true time.
+    /// Returns the true time.
     fn now(&self) -> Duration {
         self.clock.now().as_duration()
     }
 
-    fn in_a_while(&mut self, time: Duration, what: Later) {
-        self.later.put(self.now() + time, what);
+    fn defer(&mut self, time: Duration, action: Deferred) {
+        self.deferred.push(self.now() + time, action);
     }
 
-    fn do_now(&mut self, what: Later) {
-        self.say(|| format!("{what:?}"));
-        match what {
-            Later::Start(id) => {
+    fn run_deferred(&mut self, action: Deferred) {
+        self.log(|| format!("{action:?}"));
+        match action {
+            Deferred::Start(id) => {
                 self.down.remove(&id);
                 self.servers.start(id);
             }
-            Later::Thaw(machine) => self.servers.executor.thaw(machine),
-            Later::ThawServer(id) => self.servers.thaw(id),
-            Later::Room(id) => {
+            Deferred::Thaw(machine) => self.servers.executor.thaw(machine),
+            Deferred::ThawServer(id) => self.servers.thaw(id),
+            Deferred::RestoreCapacity(id) => {
                 self.servers.disk(id).into_iter().for_each(|disk| disk.resize(CAPACITY));
             }
-            Later::Join => self.join(),
+            Deferred::AddClient => self.add_client(),
         }
     }
 
-    /// Lets time pass until something is so.
+    /// Runs until `done` holds, and fails after `RECOVERY_TIMEOUT`.
     fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Result<(), Error> {
-        let end = self.now() + PATIENCE;
+        let end = self.now() + RECOVERY_TIMEOUT;
         while !done(self) {
             if self.now() >= end {
-                return Err(self.stuck(format!("not so after {PATIENCE:?}: {what}")));
+                return Err(self
+                    .stuck(format!("timed out after {RECOVERY_TIMEOUT:?} waiting until {what}")));
             }
-            self.pass(Duration::from_millis(100))?;
+            self.run_for(Duration::from_millis(100))?;
         }
         Ok(())
     }
 
-    /// Lets simulated time pass, with checks all along.
-    fn pass(&mut self, time: Duration) -> Result<(), Error> {
+    /// Advances the simulation by `time`, checking the invariants throughout.
+    fn run_for(&mut self, time: Duration) -> Result<(), Error> {
         let until = self.now() + time;
         loop {
-            while self.servers.executor.turn() {
+            while self.servers.executor.poll_one() {
                 self.steps += 1;
-                if self.steps.is_multiple_of(COMPARE) {
-                    self.compare()?;
+                if self.steps.is_multiple_of(CHECK_INTERVAL) {
+                    self.check_authority()?;
                 }
-                if self.steps > MOST {
-                    return Err(self.stuck("more turns than any schedule should take".to_owned()));
+                if self.steps > MAX_POLLS {
+                    return Err(
+                        self.stuck("the schedule exceeded its limit of task polls".to_owned())
+                    );
                 }
             }
-            if let Some(what) = self.notes.lock().foreign.found.take() {
+            if let Some(what) = self.recorder.lock().foreign.violation.take() {
                 return Err(self.violated(foreign::NAME, what));
             }
-            if let Some(what) = self.notes.lock().stall.take() {
+            if let Some(what) = self.recorder.lock().stall.take() {
                 return Err(self.stuck(what));
             }
-            let found = self.eyes.blocks.lock().findings.found.take();
-            if let Some((invariant, what)) = found.or_else(|| self.coordinators.wrong()) {
+            let violation = self.observers.blocks.lock().results.violation.take();
+            if let Some((invariant, what)) =
+                violation.or_else(|| self.coordinators.take_violation())
+            {
                 return Err(self.violated(invariant, what));
             }
-            if self.look_after() || self.coordinators.go_on(&self.servers) {
+            if self.supervise() || self.coordinators.advance(&self.servers) {
                 continue;
             }
-            let next = self.later.next().into_iter().chain(self.coordinators.due()).min();
-            let more = self.servers.executor.go_on(next, until);
+            let next = self.deferred.next_time().into_iter().chain(self.coordinators.due()).min();
+            let more = self.servers.executor.advance_to_next(next, until);
             let now = self.now();
-            while let Some(what) = self.later.due(now) {
-                self.do_now(what);
+            while let Some(action) = self.deferred.pop_due(now) {
+                self.run_deferred(action);
             }
             if !more {
                 return Ok(());
@@ -301,32 +324,32 @@ impl Schedule {
         }
     }
 
-    /// Servers whose process ended by itself, or whose power went, start again, and clients that lost their lease give way to new ones, as
-    /// whoever looks after them would have it.
-    fn look_after(&mut self) -> bool {
-        let dark = self.servers.disks().filter(|(_, disk)| disk.is_dead());
-        let dark: Vec<Place> = dark.map(|(id, _)| id).collect();
+    /// Acts as a supervisor: restarts servers that exited or lost power, and replaces clients that
+    /// have failed permanently. Returns whether there were any.
+    fn supervise(&mut self) -> bool {
+        let powered_off = self.servers.disks().filter(|(_, disk)| disk.is_dead());
+        let powered_off: Vec<NodeAddr> = powered_off.map(|(id, _)| id).collect();
         let mut ended = self.servers.ended();
-        ended.retain(|id| !dark.contains(id));
-        let lost = std::mem::take(&mut self.notes.lock().lost);
-        let any = !dark.is_empty() || !ended.is_empty() || !lost.is_empty();
-        for id in dark {
-            let (keeps, away) = (self.dice.between(0, 101), self.dice.millis(5, 4000));
-            self.end_server(id, Some(keeps), away);
+        ended.retain(|id| !powered_off.contains(id));
+        let lost = std::mem::take(&mut self.recorder.lock().lost);
+        let any = !powered_off.is_empty() || !ended.is_empty() || !lost.is_empty();
+        for id in powered_off {
+            let (kept_percent, downtime) = (self.rng.between(0, 101), self.rng.millis(5, 4000));
+            self.kill_server(id, Some(kept_percent), downtime);
         }
         for id in ended {
-            self.say(|| format!("server {id} ended by itself"));
-            self.end_server(id, None, Duration::from_millis(300));
+            self.log(|| format!("server {id} exited"));
+            self.kill_server(id, None, Duration::from_millis(300));
         }
         for client in lost {
-            self.say(|| format!("client {client} lost its lease"));
-            self.end_client(client, Duration::ZERO);
+            self.log(|| format!("client {client} lost its lease"));
+            self.kill_client(client, Duration::ZERO);
         }
         any
     }
 
-    fn say(&self, line: impl FnOnce() -> String) {
-        self.notes.lock().say(self.now(), line);
+    fn log(&self, line: impl FnOnce() -> String) {
+        self.recorder.lock().log(self.now(), line);
     }
 
     fn violated(&self, invariant: &'static str, what: String) -> Error {
@@ -337,18 +360,18 @@ impl Schedule {
         Error::Stuck { seed: self.seed, step: self.steps, what }
     }
 
-    fn judge(&mut self, invariant: &'static str) {
-        self.report.judge(invariant);
+    fn count_check(&mut self, invariant: &'static str) {
+        self.report.count_check(invariant);
     }
 
-    /// B3 and B5, and L1 as far as clients think that they may use what they hold.
-    fn compare(&mut self) -> Result<(), Error> {
-        match authority::judge(&self.servers) {
-            Ok(judged) => judged.into_iter().flatten().for_each(|name| self.judge(name)),
+    /// Checks B3 and B5, and L1 for the clients whose leases are valid by their own clocks.
+    fn check_authority(&mut self) -> Result<(), Error> {
+        match authority::check(&self.servers) {
+            Ok(checked) => checked.into_iter().flatten().for_each(|name| self.count_check(name)),
             Err((invariant, what)) => return Err(self.violated(invariant, what)),
         }
         let mut held: Vec<(Span, Mode, u64)> = Vec::new();
-        for (client, mount) in &self.lives {
+        for (client, mount) in &self.mounts {
             let running = mount.running.lock();
             let Some(running) = &*running else { continue };
             if mount.world.clock.now() < running.clerk.valid_until() {
@@ -356,36 +379,42 @@ impl Schedule {
             }
         }
         if held.len() > 1 {
-            self.judge(exclusion::NAME);
+            self.count_check(exclusion::NAME);
         }
         exclusion::conflict(held).map_or(Ok(()), |what| Err(self.violated(exclusion::NAME, what)))
     }
 
-    fn begin_mount(&mut self, place: Place) -> Mount {
-        let pace = pace(&mut self.dice, self.drift);
+    fn start_mount(&mut self, addr: NodeAddr) -> Mount {
+        let skew = skew(&mut self.rng, self.drift);
         let config = self.config.clone();
-        let keeps = self.keeps;
+        let kernel_caches = self.kernel_caches;
         let (servers, coordinators) = (&mut self.servers, &self.coordinators);
-        let ways = Ways { servers, coordinators, config, keeps, eyes: self.eyes.clone() };
-        Mount::begin(place, pace, ways)
+        let ways = Ways {
+            servers,
+            coordinators,
+            config,
+            kernel_caches,
+            observers: self.observers.clone(),
+        };
+        Mount::begin(addr, skew, ways)
     }
 
-    /// A new client and its users.
-    fn join(&mut self) {
-        let (client, mount) = self.begin_client();
-        for _ in 0..self.dice.between(1, 3) {
+    /// Starts a new client and its workers.
+    fn add_client(&mut self) {
+        let (client, mount) = self.start_client();
+        for _ in 0..self.rng.between(1, 3) {
             let worker = self.worker(client, &mount);
             mount.world.spawn("worker", worker.work());
         }
-        self.lives.push((client, mount));
+        self.mounts.push((client, mount));
     }
 
-    fn begin_client(&mut self) -> Life {
-        self.begun += 1;
-        let client = self.begun;
-        let mount = self.begin_mount(CLIENTS + client);
+    fn start_client(&mut self) -> NumberedMount {
+        self.started += 1;
+        let client = self.started;
+        let mount = self.start_mount(CLIENTS + client);
         let machine = mount.machine;
-        self.say(|| format!("client {client} begins on machine {machine}"));
+        self.log(|| format!("client {client} starts on machine {machine}"));
         (client, mount)
     }
 
@@ -395,49 +424,41 @@ impl Schedule {
             world: mount.world.clone(),
             clock: Arc::clone(&self.clock),
             running: Arc::clone(&mount.running),
-            notes: Arc::clone(&self.notes),
-            eyes: self.eyes.clone(),
-            dice: self.dice.fork(),
+            recorder: Arc::clone(&self.recorder),
+            observers: self.observers.clone(),
+            rng: self.rng.fork(),
             dirs: self.dirs.clone(),
             stride: self.stride,
-            longest: [30, 300, 1500][self.dice.pick(3)],
+            max_pause_millis: [30, 300, 1500][self.rng.pick(3)],
             operation: 0,
         }
     }
 
-    /// Kills a client; another comes in its place after a while.
-    fn end_client(&mut self, client: u64, away: Duration) {
-        let Some(at) = self.lives.iter().position(|(number, _)| *number == client) else { return };
-        let (_, mount) = self.lives.remove(at);
-        self.notes.lock().died(client, self.clock.now().0);
-        let gone = mount.running.lock().take();
-        drop(gone);
+    /// Kills a client and schedules a replacement.
+    fn kill_client(&mut self, client: u64, downtime: Duration) {
+        let Some(at) = self.mounts.iter().position(|(number, _)| *number == client) else { return };
+        let (_, mount) = self.mounts.remove(at);
+        self.recorder.lock().died(client, self.clock.now().0);
+        let running = mount.running.lock().take();
+        drop(running);
         self.servers.executor.kill(mount.machine);
-        self.in_a_while(away, Later::Join);
+        self.defer(downtime, Deferred::AddClient);
     }
 
-    /// A server's process ends; with a number, its disk keeps so many percent of what was not synced.
-    fn end_server(&mut self, id: Place, power: Option<u64>, away: Duration) {
-        self.say(|| format!("server {id} ends"));
+    /// Kills a server and schedules its restart. With `power`, its disk also loses power and keeps
+    /// that percentage of the unsynced sectors.
+    fn kill_server(&mut self, id: NodeAddr, power: Option<u64>, downtime: Duration) {
+        self.log(|| format!("server {id} dies"));
         self.servers.kill(id, power);
         self.down.insert(id);
-        self.in_a_while(away, Later::Start(id));
-    }
-
-    /// Whether all chains have as many equal members as they should.
-    fn is_whole(&self) -> bool {
-        let Some(chart) = self.servers.chart() else { return false };
-        let whole = |chain: &blockstore::link::Chain| {
-            chain.equal && chain.serving().count() == usize::from(chart.replication)
-        };
-        chart.chains.len() as u32 == chart.bits.groups() && chart.chains.iter().all(whole)
+        self.defer(downtime, Deferred::Start(id));
     }
 }
 
-/// How a clock runs. Leases allow for clocks that differ by one in fifty.
-fn pace(dice: &mut Dice, drift: bool) -> Pace {
-    let fast = if drift { 9_000 - dice.between(0, 18_000).cast_signed() } else { 0 };
-    Pace { offset: dice.millis(0, 100_000), fast }
+/// Returns a random clock skew. Leases tolerate a drift of 2% between clocks.
+fn skew(rng: &mut Rng, drift: bool) -> ClockSkew {
+    let fast = if drift { 9_000 - rng.between(0, 18_000).cast_signed() } else { 0 };
+    ClockSkew { offset: rng.millis(0, 100_000), fast }
 }
 
 #[cfg(test)]
@@ -445,10 +466,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_machine_outlives_its_schedule() {
+    fn schedule_leaks_no_machine() {
         for seed in 0..10 {
             let schedule = Schedule::new(seed, Scope::Cluster, &Options::default());
-            // It tells for as long as anybody has a clock of this executor.
+            // This returns `Some` for as long as any clock of the executor is alive.
             let running = schedule.servers.executor.running();
             schedule.run().0.unwrap();
             assert_eq!(running(), None, "seed {seed}");

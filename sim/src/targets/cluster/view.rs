@@ -1,34 +1,32 @@
-//! A mount as its users see it, with a kernel in between that keeps what it was told, or with none.
+//! A mount as its users see it, optionally through a model of the kernel's caches.
 //!
-//! The kernel here is the one that goes wrong most easily: names, absent ones too, and attributes are believed until their
-//! time is over, and contents for as long as attributes are; whatever it was told to forget it forgets, a little late, as
-//! a real one would. That requests and invalidations overtake each other on their way is the rooms' `fuse` and `mount`
-//! business and not shown here.
+//! The model caches as much as a kernel may. Names, including negative entries, and attributes are
+//! used until they expire, and file data for as long as the attributes are. Invalidations take
+//! effect after a short delay. Races between requests and invalidations belong to the `fuse` and
+//! `mount` crates and are not modelled.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use fs::{Attributes, Entry, Error, Fs, InodeNo, KernelCache, Lookup};
 use parking_lot::Mutex;
 use world::{Time, World};
 
-/// The directories that users work in.
+/// The directories of the workload.
 pub(super) const DIRECTORIES: [&str; 2] = ["left", "right"];
-/// How long the kernel takes to forget something.
-const SLOW: Duration = Duration::from_millis(2);
+/// The time that an invalidation takes.
+const INVALIDATION_DELAY: Duration = Duration::from_millis(2);
 
-/// What is kept of one mount.
+/// The kernel's caches for one mount. Each name and attribute has an expiry time.
 #[derive(Default)]
-struct Kept {
+struct Caches {
     names: BTreeMap<(InodeNo, Vec<u8>), (Option<Attributes>, Time)>,
     attributes: BTreeMap<InodeNo, (Attributes, Time)>,
     contents: BTreeMap<InodeNo, BTreeMap<(u64, u64), Vec<u8>>>,
 }
 
-impl Kept {
-    fn learn(&mut self, entry: &Entry) {
+impl Caches {
+    fn insert(&mut self, entry: &Entry) {
         let (ino, new) = (entry.attributes.ino, entry.attributes);
         let old = self.attributes.insert(ino, (new, entry.valid_until));
         let same = |old: &Attributes| old.mtime == new.mtime && old.size == new.size;
@@ -37,41 +35,41 @@ impl Kept {
         }
     }
 
-    fn believed(&self, ino: InodeNo, now: Time) -> Option<Attributes> {
-        self.attributes.get(&ino).filter(|(_, until)| now < *until).map(|(known, _)| *known)
+    fn valid_attributes(&self, ino: InodeNo, now: Time) -> Option<Attributes> {
+        self.attributes.get(&ino).filter(|(_, until)| now < *until).map(|(cached, _)| *cached)
     }
 
-    fn forget(&mut self, ino: InodeNo) {
+    fn invalidate(&mut self, ino: InodeNo) {
         self.attributes.remove(&ino);
         self.contents.remove(&ino);
     }
 }
 
-/// The kernel of one mount.
+/// The simulated kernel of one mount.
 pub(super) struct Kernel {
     world: World,
-    kept: Mutex<Kept>,
+    caches: Mutex<Caches>,
 }
 
 #[async_trait]
 impl KernelCache for Kernel {
     async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
-        self.world.clock.sleep(SLOW).await;
-        self.kept.lock().forget(ino);
+        self.world.clock.sleep(INVALIDATION_DELAY).await;
+        self.caches.lock().invalidate(ino);
     }
 
     async fn drop_names(&self, directory: InodeNo) {
-        self.world.clock.sleep(SLOW).await;
-        self.kept.lock().names.retain(|(of, _), _| *of != directory);
+        self.world.clock.sleep(INVALIDATION_DELAY).await;
+        self.caches.lock().names.retain(|(of, _), _| *of != directory);
     }
 
     async fn drop_all(&self) {
-        self.world.clock.sleep(SLOW).await;
-        *self.kept.lock() = Kept::default();
+        self.world.clock.sleep(INVALIDATION_DELAY).await;
+        *self.caches.lock() = Caches::default();
     }
 }
 
-/// A file system that is mounted, and what is above it.
+/// A mounted file system and the kernel above it, if any.
 #[derive(Clone)]
 pub(super) struct View {
     pub(super) fs: Arc<Fs>,
@@ -79,17 +77,18 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Puts a kernel above `fs`, or nothing.
-    pub(super) fn new(world: &World, fs: Arc<Fs>, keeps: bool) -> Self {
-        let kernel =
-            keeps.then(|| Arc::new(Kernel { world: world.clone(), kept: Mutex::default() }));
+    /// Wraps `fs`, with a caching kernel if `kernel_caches`.
+    pub(super) fn new(world: &World, fs: Arc<Fs>, kernel_caches: bool) -> Self {
+        let kernel = kernel_caches
+            .then(|| Arc::new(Kernel { world: world.clone(), caches: Mutex::default() }));
         if let Some(kernel) = &kernel {
             fs.attach_kernel(Arc::clone(kernel) as _);
         }
         Self { fs, kernel }
     }
 
-    /// Walks to the directories that users work in: of what it never looked up a kernel is not told.
+    /// Looks up the workload's directories. A kernel gets no invalidations for inodes that it never
+    /// looked up.
     pub(super) async fn walk(&self) -> Result<(), Error> {
         if self.kernel.is_some() {
             for name in DIRECTORIES {
@@ -99,7 +98,7 @@ impl View {
         Ok(())
     }
 
-    /// What a name leads to.
+    /// Returns the attributes of the file with this name, if it exists.
     pub(super) async fn lookup(
         &self,
         dir: InodeNo,
@@ -115,22 +114,22 @@ impl View {
             });
         };
         let key = (dir, name.to_vec());
-        if let Some((known, until)) = kernel.kept.lock().names.get(&key)
+        if let Some((cached, until)) = kernel.caches.lock().names.get(&key)
             && kernel.world.clock.now() < *until
         {
-            return Ok(*known);
+            return Ok(*cached);
         }
         let found = self.fs.lookup(dir, name).await?;
-        let mut kept = kernel.kept.lock();
-        let known = match found {
+        let mut caches = kernel.caches.lock();
+        let cached = match found {
             Lookup::Found(entry) => {
-                kept.learn(&entry);
+                caches.insert(&entry);
                 (Some(entry.attributes), entry.valid_until)
             }
             Lookup::Absent { valid_until } => (None, valid_until),
         };
-        kept.names.insert(key, known);
-        Ok(known.0)
+        caches.names.insert(key, cached);
+        Ok(cached.0)
     }
 
     pub(super) async fn attributes(&self, ino: InodeNo) -> Result<Attributes, Error> {
@@ -138,11 +137,11 @@ impl View {
             return self.fs.getattr(ino).await.map(|entry| entry.attributes);
         };
         let now = kernel.world.clock.now();
-        if let Some(known) = kernel.kept.lock().believed(ino, now) {
-            return Ok(known);
+        if let Some(cached) = kernel.caches.lock().valid_attributes(ino, now) {
+            return Ok(cached);
         }
         let entry = self.fs.getattr(ino).await?;
-        kernel.kept.lock().learn(&entry);
+        kernel.caches.lock().insert(&entry);
         Ok(entry.attributes)
     }
 
@@ -152,29 +151,30 @@ impl View {
         };
         let now = kernel.world.clock.now();
         {
-            let kept = kernel.kept.lock();
-            let contents = kept.believed(ino, now).and_then(|_| kept.contents.get(&ino));
+            let caches = kernel.caches.lock();
+            let contents =
+                caches.valid_attributes(ino, now).and_then(|_| caches.contents.get(&ino));
             if let Some(bytes) = contents.and_then(|contents| contents.get(&(at, length))) {
                 return Ok(bytes.clone());
             }
         }
         let bytes = self.fs.read(ino, at, length).await?.concat();
-        let mut kept = kernel.kept.lock();
-        kept.contents.entry(ino).or_default().insert((at, length), bytes.clone());
+        let mut caches = kernel.caches.lock();
+        caches.contents.entry(ino).or_default().insert((at, length), bytes.clone());
         Ok(bytes)
     }
 
-    /// The mount changed a file itself.
+    /// Invalidates a file after this mount changed it.
     pub(super) fn changed(&self, ino: InodeNo) {
         if let Some(kernel) = &self.kernel {
-            kernel.kept.lock().forget(ino);
+            kernel.caches.lock().invalidate(ino);
         }
     }
 
-    /// The mount changed what a name leads to.
+    /// Invalidates a name after this mount changed it.
     pub(super) fn renamed(&self, dir: InodeNo, name: &[u8]) {
         if let Some(kernel) = &self.kernel {
-            kernel.kept.lock().names.remove(&(dir, name.to_vec()));
+            kernel.caches.lock().names.remove(&(dir, name.to_vec()));
         }
     }
 }

@@ -1,67 +1,67 @@
-//! What the users of a mount do: operations on a handful of files in two directories, drawn from the schedule's chance,
-//! and a note of each for the judge.
+//! The workload of a mount: random operations on a few files in two directories, each recorded for
+//! the checks.
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
+use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use fs::{Allocate, Attributes, Caller, Error, InodeNo, RenameMode, SetAttributes};
 use futures_util::future::poll_fn;
 use parking_lot::Mutex;
 
-use super::check::lock_held;
-use super::model::{Act, File, Register, Value};
-use super::mount::Running;
-use super::observers::Eyes;
-use super::recorder::{Acts, Covers, Notes};
-use super::view::View;
-use crate::runtime::rng::Dice;
+use super::{
+    check::lock_held,
+    model::{Access, Accesses, File, Register, Value},
+    mount::Running,
+    observers::Observers,
+    recorder::{Recorder, SyncScope},
+    view::View,
+};
+use crate::runtime::rng::Rng;
 use world::{Clock, World};
 
-/// Names in each directory.
+/// The number of names per directory.
 pub(super) const NAMES: u64 = 3;
-/// Sectors of a file that are written.
+/// The number of sectors per file that writes choose from.
 pub(super) const SECTORS: u64 = 6;
 const SECTOR: usize = 512;
-const ME: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
+const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
-/// One user of one mount.
+/// One of a mount's concurrent users.
 pub(super) struct Worker {
-    /// The mount, as the judge knows it: another number for each of its lives.
+    /// The client's number in the history. A remounted client gets a new number.
     pub(super) client: u64,
     pub(super) world: World,
-    /// The true time.
+    /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
     pub(super) running: Arc<Mutex<Option<Running>>>,
-    pub(super) notes: Arc<Mutex<Notes>>,
-    pub(super) eyes: Eyes,
-    pub(super) dice: Dice,
+    pub(super) recorder: Arc<Mutex<Recorder>>,
+    pub(super) observers: Observers,
+    pub(super) rng: Rng,
     pub(super) dirs: Vec<InodeNo>,
-    /// Bytes from one sector that is written to the next; zeros in between are written with it.
+    /// The distance in bytes between written sectors. Each write fills the gap with zeros.
     pub(super) stride: u64,
-    /// The longest pause between two operations, in milliseconds.
-    pub(super) longest: u64,
-    /// What it is at, as the notes know it.
+    /// The maximum pause between two operations, in milliseconds.
+    pub(super) max_pause_millis: u64,
+    /// The recorder's id of the current operation.
     pub(super) operation: u64,
 }
 
-/// What an operation did and saw. After an error it may have done what it meant to.
-type Seen = Result<Acts, Error>;
+/// The accesses of a completed operation. After an error, the intended accesses have an unknown
+/// outcome.
+type OpResult = Result<Accesses, Error>;
 
-fn file(known: &Attributes) -> File {
-    File { ino: known.ino.0, generation: known.generation }
+fn file(attributes: &Attributes) -> File {
+    File { ino: attributes.ino.0, generation: attributes.generation }
 }
 
-/// A name that is to be worked with.
+/// A name in one of the workload's directories.
 #[derive(Clone, Copy)]
-struct Place {
+struct Dirent {
     dir: InodeNo,
     number: u64,
 }
 
-impl Place {
+impl Dirent {
     fn name(self) -> Vec<u8> {
         format!("file-{}", self.number).into_bytes()
     }
@@ -72,31 +72,31 @@ impl Place {
 }
 
 impl Worker {
-    /// Works until the schedule wants no more, or the mount is lost.
+    /// Runs until the schedule stops the workload or the mount fails.
     pub(super) async fn work(mut self) {
-        let Some(running) = self.mounted(|notes| notes.stop).await else { return };
+        let Some(running) = self.mounted(|recorder| recorder.stop).await else { return };
         loop {
-            let pause = self.dice.millis(0, self.longest);
+            let pause = self.rng.millis(0, self.max_pause_millis);
             self.world.clock.sleep(pause).await;
-            if self.notes.lock().stop {
+            if self.recorder.lock().stop {
                 return;
             }
             let called = self.now();
-            self.operation = self.notes.lock().begin(self.client, called);
-            let seen = self.watched(&running).await;
+            self.operation = self.recorder.lock().begin(self.client, called);
+            let result = self.run_checked(&running).await;
             let ended = (called, self.now());
-            let mut notes = self.notes.lock();
-            match seen {
-                Ok(acts) => notes.end(self.operation, acts, ended),
+            let mut recorder = self.recorder.lock();
+            match result {
+                Ok(accesses) => recorder.end(self.operation, accesses, ended),
                 Err(error) => {
-                    notes.fail(self.operation);
+                    recorder.fail(self.operation);
                     let client = self.client;
-                    notes.check_for_stall(client, called, &error);
-                    notes.say(self.clock.now().as_duration(), || {
+                    recorder.check_for_stall(client, called, &error);
+                    recorder.log(self.clock.now().as_duration(), || {
                         format!("client {client}: {error}")
                     });
                     if matches!(error, Error::Expired | Error::Closed | Error::Lock(_)) {
-                        notes.lost(self.client);
+                        recorder.lost(self.client);
                         return;
                     }
                 }
@@ -104,283 +104,291 @@ impl Worker {
         }
     }
 
-    /// Does something; if that is done at once, nobody else did anything meanwhile.
-    async fn watched(&mut self, running: &Running) -> Seen {
-        let eyes = self.eyes.clone();
-        let mut act = pin!(self.act(&running.view));
-        match poll_fn(|context| Poll::Ready(act.as_mut().poll(context))).await {
-            Poll::Ready(Ok(acts)) => {
-                lock_held::answered(&mut eyes.blocks.lock().findings, &running.clerk, &acts);
-                Ok(acts)
+    /// Runs a random operation. If it completes without yielding, no lock can have moved meanwhile,
+    /// so L2 is checked.
+    async fn run_checked(&mut self, running: &Running) -> OpResult {
+        let observers = self.observers.clone();
+        let mut operation = pin!(self.random_operation(&running.view));
+        match poll_fn(|context| Poll::Ready(operation.as_mut().poll(context))).await {
+            Poll::Ready(Ok(accesses)) => {
+                lock_held::check(&mut observers.blocks.lock().results, &running.clerk, &accesses);
+                Ok(accesses)
             }
             Poll::Ready(failed) => failed,
-            Poll::Pending => act.await,
+            Poll::Pending => operation.await,
         }
     }
 
-    /// Waits for the mount; `None` if `given_up` says that it is no longer wanted.
-    async fn mounted(&self, given_up: impl Fn(&Notes) -> bool + Send) -> Option<Running> {
+    /// Waits until the file system is mounted. Returns `None` if `cancelled` holds first.
+    async fn mounted(&self, cancelled: impl Fn(&Recorder) -> bool + Send) -> Option<Running> {
         loop {
             if let Some(running) = self.running.lock().clone() {
                 return Some(running);
             }
-            if given_up(&self.notes.lock()) {
+            if cancelled(&self.recorder.lock()) {
                 return None;
             }
             self.world.clock.sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Looks at every name, and at every sector of what it leads to, then says how that ended.
-    pub(super) async fn look_at_all(mut self, ended: Arc<Mutex<Option<Result<(), Error>>>>) {
+    /// Reads every name and every sector of each file, and stores the result in `ended`.
+    pub(super) async fn read_everything(mut self, ended: Arc<Mutex<Option<Result<(), Error>>>>) {
         let Some(running) = self.mounted(|_| false).await else { return };
-        let mut seen = Ok(());
+        let mut result = Ok(());
         for dir in self.dirs.clone() {
             for number in 0..NAMES {
                 let called = self.now();
-                self.operation = self.notes.lock().begin(self.client, called);
-                match self.look_at(&running.view, Place { dir, number }).await {
-                    Ok(acts) => {
+                self.operation = self.recorder.lock().begin(self.client, called);
+                match self.read_file(&running.view, Dirent { dir, number }).await {
+                    Ok(accesses) => {
                         let ended = (called, self.now());
-                        self.notes.lock().end(self.operation, acts, ended);
+                        self.recorder.lock().end(self.operation, accesses, ended);
                     }
-                    Err(error) => seen = Err(error),
+                    Err(error) => result = Err(error),
                 }
             }
         }
-        *ended.lock() = Some(seen);
+        *ended.lock() = Some(result);
     }
 
-    async fn look_at(&self, on: &View, place: Place) -> Seen {
-        let (mut acts, found) = look(on, place).await?;
-        if let Some(there) = found {
-            acts.extend(self.size(on, there).await?);
+    async fn read_file(&self, view: &View, dirent: Dirent) -> OpResult {
+        let (mut accesses, found) = lookup(view, dirent).await?;
+        if let Some(file_id) = found {
+            accesses.extend(self.size(view, file_id).await?);
             for sector in 0..2 * SECTORS {
-                acts.extend(self.read(on, there, sector).await?);
+                accesses.extend(self.read(view, file_id, sector).await?);
             }
         }
-        Ok(acts)
+        Ok(accesses)
     }
 
-    /// Notes what the operation is about to do, in case nobody learns whether it was done.
-    fn mean(&self, acts: &[(Register, Act)]) {
-        self.notes.lock().mean(self.operation, acts);
+    /// Records the intended accesses, in case their outcome stays unknown.
+    fn set_intent(&self, accesses: &[(Register, Access)]) {
+        self.recorder.lock().set_intent(self.operation, accesses);
     }
 
     fn now(&self) -> u64 {
         self.clock.now().0
     }
 
-    fn place(&mut self) -> Place {
-        let dir = self.dirs[self.dice.pick(self.dirs.len())];
-        Place { dir, number: self.dice.between(0, NAMES) }
+    fn dirent(&mut self) -> Dirent {
+        let dir = self.dirs[self.rng.pick(self.dirs.len())];
+        Dirent { dir, number: self.rng.between(0, NAMES) }
     }
 
-    /// Does something.
-    async fn act(&mut self, on: &View) -> Seen {
-        let place = self.place();
-        match self.dice.between(0, 100) {
-            0..12 => self.create(on, place).await,
-            12..24 => look(on, place).await.map(|(acts, _)| acts),
-            24..30 => self.remove(on, place).await,
+    /// Runs a random operation.
+    async fn random_operation(&mut self, view: &View) -> OpResult {
+        let dirent = self.dirent();
+        match self.rng.between(0, 100) {
+            0..12 => self.create(view, dirent).await,
+            12..24 => lookup(view, dirent).await.map(|(accesses, _)| accesses),
+            24..30 => self.remove(view, dirent).await,
             30..38 => {
-                let to = self.place();
-                let mode = [RenameMode::Replace, RenameMode::NoReplace][self.dice.pick(2)];
-                self.rename(on, place, to, mode).await
+                let to = self.dirent();
+                let mode = [RenameMode::Replace, RenameMode::NoReplace][self.rng.pick(2)];
+                self.rename(view, dirent, to, mode).await
             }
-            38..94 => self.use_file(on, place).await,
-            94..97 => self.sync_dir(on, place).await,
-            _ => self.sync(on).await,
+            38..94 => self.use_file(view, dirent).await,
+            94..97 => self.sync_dir(view, dirent).await,
+            _ => self.sync(view).await,
         }
     }
 
-    async fn create(&self, on: &View, place: Place) -> Seen {
-        let register = place.register();
-        self.mean(&[(register, Act::PutSome)]);
-        match on.fs.create(place.dir, &place.name(), 0o644, ME).await {
+    async fn create(&self, view: &View, dirent: Dirent) -> OpResult {
+        let register = dirent.register();
+        self.set_intent(&[(register, Access::WriteAnyFile)]);
+        match view.fs.create(dirent.dir, &dirent.name(), 0o644, CALLER).await {
             Ok(entry) => {
-                on.renamed(place.dir, &place.name());
-                on.fs.release(entry.attributes.ino);
-                Ok(vec![(register, Act::Put(Value::File(file(&entry.attributes))))])
+                view.renamed(dirent.dir, &dirent.name());
+                view.fs.release(entry.attributes.ino);
+                Ok(vec![(register, Access::Write(Value::File(file(&entry.attributes))))])
             }
-            Err(Error::Exists) => Ok(vec![(register, Act::SeeSome)]),
+            Err(Error::Exists) => Ok(vec![(register, Access::ReadAnyFile)]),
             Err(error) => Err(error),
         }
     }
 
-    async fn remove(&self, on: &View, place: Place) -> Seen {
-        let taken = vec![(place.register(), Act::Take)];
-        self.mean(&taken);
-        match on.fs.unlink(place.dir, &place.name()).await {
+    async fn remove(&self, view: &View, dirent: Dirent) -> OpResult {
+        let taken = vec![(dirent.register(), Access::Remove)];
+        self.set_intent(&taken);
+        match view.fs.unlink(dirent.dir, &dirent.name()).await {
             Ok(()) => {
-                on.renamed(place.dir, &place.name());
+                view.renamed(dirent.dir, &dirent.name());
                 Ok(taken)
             }
-            Err(Error::NotFound) => Ok(vec![(place.register(), Act::See(Value::Absent))]),
+            Err(Error::NotFound) => Ok(vec![(dirent.register(), Access::Read(Value::Absent))]),
             Err(error) => Err(error),
         }
     }
 
-    async fn rename(&self, on: &View, from: Place, to: Place, mode: RenameMode) -> Seen {
+    async fn rename(&self, view: &View, from: Dirent, to: Dirent, mode: RenameMode) -> OpResult {
         let (source, target) = (from.register(), to.register());
         if source == target {
             return Ok(Vec::new());
         }
-        let moved = vec![(source, Act::Take), (target, Act::PutSome)];
-        self.mean(&moved);
-        match on.fs.rename(from.dir, &from.name(), to.dir, &to.name(), mode).await {
+        let moved = vec![(source, Access::Remove), (target, Access::WriteAnyFile)];
+        self.set_intent(&moved);
+        match view.fs.rename(from.dir, &from.name(), to.dir, &to.name(), mode).await {
             Ok(()) => {
-                on.renamed(from.dir, &from.name());
-                on.renamed(to.dir, &to.name());
+                view.renamed(from.dir, &from.name());
+                view.renamed(to.dir, &to.name());
                 Ok(moved)
             }
-            Err(Error::NotFound) => Ok(vec![(source, Act::See(Value::Absent))]),
-            Err(Error::Exists) => Ok(vec![(source, Act::SeeSome), (target, Act::SeeSome)]),
+            Err(Error::NotFound) => Ok(vec![(source, Access::Read(Value::Absent))]),
+            Err(Error::Exists) => {
+                Ok(vec![(source, Access::ReadAnyFile), (target, Access::ReadAnyFile)])
+            }
             Err(error) => Err(error),
         }
     }
 
-    /// Opens what a name leads to and does one thing with it.
-    async fn use_file(&mut self, on: &View, place: Place) -> Seen {
-        let (mut acts, found) = look(on, place).await?;
-        let Some(there) = found else { return Ok(acts) };
-        // Whatever becomes of the rest, this was seen.
-        self.notes.lock().saw(self.operation, self.now(), std::mem::take(&mut acts));
-        let ino = InodeNo(there.ino);
-        match on.fs.open(ino, false).await {
+    /// Opens the file with this name and runs one operation on it.
+    async fn use_file(&mut self, view: &View, dirent: Dirent) -> OpResult {
+        let (mut accesses, found) = lookup(view, dirent).await?;
+        let Some(file_id) = found else { return Ok(accesses) };
+        // The lookup counts even if the rest fails.
+        self.recorder.lock().record_partial(
+            self.operation,
+            self.now(),
+            std::mem::take(&mut accesses),
+        );
+        let ino = InodeNo(file_id.ino);
+        match view.fs.open(ino, false).await {
             Ok(()) => {}
-            Err(Error::Stale | Error::NotFound) => return Ok(acts),
+            Err(Error::Stale | Error::NotFound) => return Ok(accesses),
             Err(error) => return Err(error),
         }
-        let done = self.on_open(on, there).await;
-        on.fs.release(ino);
+        let done = self.use_open_file(view, file_id).await;
+        view.fs.release(ino);
         done
     }
 
-    async fn on_open(&mut self, on: &View, there: File) -> Seen {
-        let ino = InodeNo(there.ino);
-        // Between the look and the opening the number may have got another life.
-        match on.attributes(ino).await {
-            Ok(known) if file(&known) == there => {}
+    async fn use_open_file(&mut self, view: &View, file_id: File) -> OpResult {
+        let ino = InodeNo(file_id.ino);
+        // The inode number may have been reused between the lookup and the open.
+        match view.attributes(ino).await {
+            Ok(attributes) if file(&attributes) == file_id => {}
             Ok(_) | Err(Error::Stale | Error::NotFound) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
-        let sector = self.dice.between(0, SECTORS);
-        match self.dice.between(0, 100) {
-            0..35 => self.write(on, there, sector).await,
-            35..67 => self.read(on, there, sector).await,
-            67..75 => self.append(on, there).await,
-            75..81 => self.truncate(on, there, sector).await,
-            81..84 => self.punch(on, there, sector).await,
-            84..90 => self.size(on, there).await,
-            _ => self.sync_file(on, there).await,
+        let sector = self.rng.between(0, SECTORS);
+        match self.rng.between(0, 100) {
+            0..35 => self.write(view, file_id, sector).await,
+            35..67 => self.read(view, file_id, sector).await,
+            67..75 => self.append(view, file_id).await,
+            75..81 => self.truncate(view, file_id, sector).await,
+            81..84 => self.punch(view, file_id, sector).await,
+            84..90 => self.size(view, file_id).await,
+            _ => self.sync_file(view, file_id).await,
         }
     }
 
-    async fn write(&self, on: &View, there: File, sector: u64) -> Seen {
-        let value = self.notes.lock().next_value(there);
-        let acts = vec![
-            (Register::Sector(there, sector), Act::Put(Value::Number(value))),
-            (Register::Size(there), Act::Grow(sector + 1)),
+    async fn write(&self, view: &View, file_id: File, sector: u64) -> OpResult {
+        let value = self.recorder.lock().next_value(file_id);
+        let accesses = vec![
+            (Register::Sector(file_id, sector), Access::Write(Value::Number(value))),
+            (Register::Size(file_id), Access::Grow(sector + 1)),
         ];
-        self.mean(&acts);
-        let ino = InodeNo(there.ino);
-        on.fs.write(ino, sector * self.stride, self.bytes_of(value)).await?;
-        on.changed(ino);
-        Ok(acts)
+        self.set_intent(&accesses);
+        let ino = InodeNo(file_id.ino);
+        view.fs.write(ino, sector * self.stride, self.bytes_of(value)).await?;
+        view.changed(ino);
+        Ok(accesses)
     }
 
-    async fn append(&self, on: &View, there: File) -> Seen {
-        let value = self.notes.lock().next_value(there);
+    async fn append(&self, view: &View, file_id: File) -> OpResult {
+        let value = self.recorder.lock().next_value(file_id);
         let at = |sector| {
-            let put = (Register::Sector(there, sector), Act::Put(Value::Number(value)));
-            [put, (Register::Size(there), Act::Extend(sector))]
+            let put = (Register::Sector(file_id, sector), Access::Write(Value::Number(value)));
+            [put, (Register::Size(file_id), Access::Extend(sector))]
         };
-        let anywhere: Acts = (0..2 * SECTORS).flat_map(at).collect();
-        self.mean(&anywhere);
-        let ino = InodeNo(there.ino);
-        let offset = on.fs.append(ino, self.bytes_of(value)).await?;
-        on.changed(ino);
+        let anywhere: Accesses = (0..2 * SECTORS).flat_map(at).collect();
+        self.set_intent(&anywhere);
+        let ino = InodeNo(file_id.ino);
+        let offset = view.fs.append(ino, self.bytes_of(value)).await?;
+        view.changed(ino);
         Ok(at(offset / self.stride).to_vec())
     }
 
-    async fn truncate(&self, on: &View, there: File, sectors: u64) -> Seen {
-        let mut acts = vec![(Register::Size(there), Act::Put(Value::Number(sectors)))];
+    async fn truncate(&self, view: &View, file_id: File, sectors: u64) -> OpResult {
+        let mut accesses = vec![(Register::Size(file_id), Access::Write(Value::Number(sectors)))];
         let cut = sectors..2 * SECTORS;
-        acts.extend(cut.map(|at| (Register::Sector(there, at), Act::Put(Value::Number(0)))));
-        self.mean(&acts);
+        accesses
+            .extend(cut.map(|at| (Register::Sector(file_id, at), Access::Write(Value::Number(0)))));
+        self.set_intent(&accesses);
         let size = Some(sectors * self.stride);
         let set = SetAttributes { size, ..SetAttributes::default() };
-        on.fs.setattr(InodeNo(there.ino), set).await?;
-        on.changed(InodeNo(there.ino));
-        Ok(acts)
+        view.fs.setattr(InodeNo(file_id.ino), set).await?;
+        view.changed(InodeNo(file_id.ino));
+        Ok(accesses)
     }
 
-    async fn punch(&self, on: &View, there: File, sector: u64) -> Seen {
-        let acts = vec![(Register::Sector(there, sector), Act::Put(Value::Number(0)))];
-        self.mean(&acts);
-        let (ino, at) = (InodeNo(there.ino), sector * self.stride);
-        on.fs.allocate(ino, at, self.stride, Allocate::Punch).await?;
-        on.changed(ino);
-        Ok(acts)
+    async fn punch(&self, view: &View, file_id: File, sector: u64) -> OpResult {
+        let accesses = vec![(Register::Sector(file_id, sector), Access::Write(Value::Number(0)))];
+        self.set_intent(&accesses);
+        let (ino, at) = (InodeNo(file_id.ino), sector * self.stride);
+        view.fs.allocate(ino, at, self.stride, Allocate::Punch).await?;
+        view.changed(ino);
+        Ok(accesses)
     }
 
-    /// Reads one sector, and the zeros behind it; one that is not there is as good as zeros.
-    async fn read(&self, on: &View, there: File, sector: u64) -> Seen {
-        let bytes = on.read(InodeNo(there.ino), sector * self.stride, self.stride).await?;
+    /// Reads one sector and the gap after it. A sector past the end counts as zeros.
+    async fn read(&self, view: &View, file_id: File, sector: u64) -> OpResult {
+        let bytes = view.read(InodeNo(file_id.ino), sector * self.stride, self.stride).await?;
         let value = value_of(&bytes);
-        self.notes.lock().foreign.saw(there, sector, value);
-        let seen = Act::See(Value::Number(value.unwrap_or(u64::MAX)));
-        Ok(vec![(Register::Sector(there, sector), seen)])
+        self.recorder.lock().foreign.check_read(file_id, sector, value);
+        let result = Access::Read(Value::Number(value.unwrap_or(u64::MAX)));
+        Ok(vec![(Register::Sector(file_id, sector), result)])
     }
 
-    async fn size(&self, on: &View, there: File) -> Seen {
-        let known = on.attributes(InodeNo(there.ino)).await?;
-        let size = Value::Number(known.size.div_ceil(self.stride));
-        Ok(vec![(Register::Size(there), Act::See(size))])
+    async fn size(&self, view: &View, file_id: File) -> OpResult {
+        let attributes = view.attributes(InodeNo(file_id.ino)).await?;
+        let size = Value::Number(attributes.size.div_ceil(self.stride));
+        Ok(vec![(Register::Size(file_id), Access::Read(size))])
     }
 
-    /// A sector full of a value, and the zeros behind it.
+    /// Returns a sector filled with `value`, followed by the zeros of the gap.
     fn bytes_of(&self, value: u64) -> Bytes {
         let mut bytes = value.to_le_bytes().repeat(SECTOR / 8);
         bytes.resize(self.stride as usize, 0);
         bytes.into()
     }
 
-    async fn sync_file(&self, on: &View, there: File) -> Seen {
+    async fn sync_file(&self, view: &View, file_id: File) -> OpResult {
         let called = self.now();
-        on.fs.fsync(InodeNo(there.ino)).await?;
-        self.notes.lock().synced(self.client, Covers::File(there), (called, self.now()));
+        view.fs.fsync(InodeNo(file_id.ino)).await?;
+        self.recorder.lock().synced(self.client, SyncScope::File(file_id), (called, self.now()));
         Ok(Vec::new())
     }
 
-    async fn sync_dir(&self, on: &View, place: Place) -> Seen {
+    async fn sync_dir(&self, view: &View, dirent: Dirent) -> OpResult {
         let called = self.now();
-        on.fs.fsyncdir(place.dir).await?;
-        self.notes.lock().synced(self.client, Covers::Names, (called, self.now()));
+        view.fs.fsyncdir(dirent.dir).await?;
+        self.recorder.lock().synced(self.client, SyncScope::Names, (called, self.now()));
         Ok(Vec::new())
     }
 
-    async fn sync(&self, on: &View) -> Seen {
+    async fn sync(&self, view: &View) -> OpResult {
         let called = self.now();
-        on.fs.sync().await?;
-        self.notes.lock().synced(self.client, Covers::All, (called, self.now()));
+        view.fs.sync().await?;
+        self.recorder.lock().synced(self.client, SyncScope::All, (called, self.now()));
         Ok(Vec::new())
     }
 }
 
-/// Looks a name up.
-async fn look(on: &View, place: Place) -> Result<(Acts, Option<File>), Error> {
-    let found = on.lookup(place.dir, &place.name()).await?.map(|known| file(&known));
+/// Looks up a name.
+async fn lookup(view: &View, dirent: Dirent) -> Result<(Accesses, Option<File>), Error> {
+    let found = view.lookup(dirent.dir, &dirent.name()).await?.map(|attributes| file(&attributes));
     let value = found.map_or(Value::Absent, Value::File);
-    Ok((vec![(place.register(), Act::See(value))], found))
+    Ok((vec![(dirent.register(), Access::Read(value))], found))
 }
 
-/// The value that a sector is full of; `None` if it is no value, or what is behind it no zeros.
+/// Decodes a sector's value. Returns `None` if the sector is not uniform or the gap is not zero.
 fn value_of(bytes: &[u8]) -> Option<u64> {
     let value = bytes.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     let (sector, rest) = bytes.split_at(SECTOR.min(bytes.len()));
-    // A sector is one write, whole.
-    let whole = sector.chunks(8).all(|chunk| value.to_le_bytes().starts_with(chunk));
-    (whole && rest.iter().all(|byte| *byte == 0)).then_some(value)
+    // A sector is written atomically.
+    let uniform = sector.chunks(8).all(|chunk| value.to_le_bytes().starts_with(chunk));
+    (uniform && rest.iter().all(|byte| *byte == 0)).then_some(value)
 }

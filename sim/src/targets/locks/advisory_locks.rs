@@ -1,4 +1,4 @@
-//! Advisory locks as clients were told of them, byte by byte.
+//! A byte-level model of the advisory locks that clients believe they hold.
 
 use std::collections::BTreeMap;
 
@@ -7,62 +7,67 @@ use lockservice::{
     advisory::{Claim, Claimant},
 };
 
-type Who = (SessionId, Claimant);
+type Owner = (SessionId, Claimant);
 
-/// What somebody had of the bytes of a claim.
-pub(super) type Before = Vec<(u64, Mode)>;
+/// The bytes and modes that an owner held in a range before a request.
+pub(super) type PreviousLocks = Vec<(u64, Mode)>;
 
-/// Who was told that it has which byte of which file.
+/// The holders of each byte, keyed by file and offset.
 #[derive(Default)]
-pub(super) struct Claims(BTreeMap<(u64, u64), BTreeMap<Who, Mode>>);
+pub(super) struct AdvisoryLocks(BTreeMap<(u64, u64), BTreeMap<Owner, Mode>>);
 
-impl Claims {
-    /// A claim is about to be made: of what is held stays only what the claim leaves. What there was.
-    pub(super) fn lower(&mut self, session: SessionId, claim: &Claim) -> Before {
-        let who = (session, claim.by);
+impl AdvisoryLocks {
+    /// Before a request is sent, reduces the owner's locks to what the request keeps. Returns the
+    /// previous locks.
+    pub(super) fn narrow_before_request(
+        &mut self,
+        session: SessionId,
+        claim: &Claim,
+    ) -> PreviousLocks {
+        let owner = (session, claim.by);
         let mut before = Vec::new();
         for byte in claim.stretch.first()..=claim.stretch.last() {
             let Some(holders) = self.0.get_mut(&(claim.file, byte)) else { continue };
-            let held = holders.remove(&who);
+            let held = holders.remove(&owner);
             before.extend(held.map(|mode| (byte, mode)));
             let kept = held.and_then(|held| claim.mode.map(|mode| mode.min(held)));
-            holders.extend(kept.map(|mode| (who, mode)));
+            holders.extend(kept.map(|mode| (owner, mode)));
         }
         before
     }
 
-    /// A claim was refused: everything is as it was before.
-    pub(super) fn restore(&mut self, session: SessionId, claim: &Claim, before: Before) {
+    /// Restores the previous locks after a refused request.
+    pub(super) fn restore(&mut self, session: SessionId, claim: &Claim, before: PreviousLocks) {
         for (byte, mode) in before {
             self.0.entry((claim.file, byte)).or_default().insert((session, claim.by), mode);
         }
     }
 
-    /// A claim was granted; who was told before that it has what conflicts, and was not told otherwise.
-    pub(super) fn take(&mut self, session: SessionId, claim: &Claim) -> Option<(Who, Mode)> {
-        let who = (session, claim.by);
+    /// Records a granted request. Returns a conflicting holder, if there is one.
+    pub(super) fn take(&mut self, session: SessionId, claim: &Claim) -> Option<(Owner, Mode)> {
+        let owner = (session, claim.by);
         let mode = claim.mode?;
-        let mut clash = None;
+        let mut conflict = None;
         for byte in claim.stretch.first()..=claim.stretch.last() {
             let holders = self.0.entry((claim.file, byte)).or_default();
-            let mut others = holders.iter().filter(|(holder, _)| **holder != who);
+            let mut others = holders.iter().filter(|(holder, _)| **holder != owner);
             let found = others.find(|(_, held)| [**held, mode].contains(&Mode::Exclusive));
-            clash = clash.or(found.map(|(holder, held)| (*holder, *held)));
-            holders.insert(who, mode);
+            conflict = conflict.or(found.map(|(holder, held)| (*holder, *held)));
+            holders.insert(owner, mode);
         }
-        clash
+        conflict
     }
 
-    /// Whether whoever claims was told that it has all of this.
+    /// Returns whether the owner holds the whole range in the requested mode.
     pub(super) fn has(&self, session: SessionId, claim: &Claim) -> bool {
-        let who = (session, claim.by);
+        let owner = (session, claim.by);
         (claim.stretch.first()..=claim.stretch.last()).all(|byte| {
             let holders = self.0.get(&(claim.file, byte));
-            holders.and_then(|holders| holders.get(&who).copied()) == claim.mode
+            holders.and_then(|holders| holders.get(&owner).copied()) == claim.mode
         })
     }
 
-    /// A session is over.
+    /// Drops all locks of a session.
     pub(super) fn end(&mut self, session: SessionId) {
         for holders in self.0.values_mut() {
             holders.retain(|(holder, _), _| *holder != session);

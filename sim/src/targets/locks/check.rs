@@ -1,8 +1,8 @@
-//! The invariants of locks, each by its name, and how often each had something to judge. Those of recoveries, L4 and L5, which
-//! whole clusters are judged by too, have files of their own.
+//! The invariants of the lock service.
 //!
-//! The judge sees what no coordinator and no client sees: all caches, the store, and what every command did. It says what
-//! is wrong first.
+//! The [`LockChecker`] has a global view that no coordinator or client has: all caches, the store and the
+//! effect of every command. It keeps the first violation. The checks that other targets share have
+//! their own modules.
 
 pub(crate) mod exclusion;
 pub(crate) mod handover;
@@ -24,99 +24,102 @@ use replaying::Replaying;
 use world::{Time, World};
 
 use super::{
-    advisory_locks::{Before, Claims},
-    client::Cache,
+    advisory_locks::{AdvisoryLocks, PreviousLocks},
+    cache::Cache,
     history::Histories,
     store::Store,
 };
 
-/// No two sessions hold conflicting locks, counting each whose lease may be valid by its own clock.
+/// No two sessions hold conflicting locks while their leases are valid by their own clocks.
 pub(super) const L1: &str = "L1: no two hold conflicting locks";
-/// What a lock protects is used only under it and a valid lease, and is then what was last written.
+/// Data is used only under its lock and a valid lease, and then has the last written value.
 pub(super) const L2: &str = "L2: nothing is used but under a valid lock";
-/// Nothing dirty, and no write of unknown outcome, is left under a lock that is given back.
+/// A released lock covers no dirty data and no write with an unknown outcome.
 pub(super) const L3: &str = "L3: nothing dirty under a lock that goes";
-/// What is in use stays until it is not.
+/// A pinned lock is not revoked until it is unpinned.
 const PINNED: &str = "pinned locks stay";
-/// The number of a grant is past all numbers that the session had seen when it asked.
-const NUMBERS: &str = "numbers of grants grow";
-/// No two claimants have advisory locks that conflict, counting what each was told last.
+/// A grant's number exceeds every number that the session had seen when it made the request.
+const GRANT_ORDER: &str = "numbers of grants grow";
+/// No two owners hold conflicting advisory locks, according to the last reply that each received.
 const ADVISORY: &str = "advisory locks: no two that conflict";
-/// What is given back of an advisory lock stays given back.
-const LEFT: &str = "advisory locks: nothing is left";
-/// A session that renews ends in the table, or by a refused renewal, and by nothing else.
-const ENDS: &str = "sessions end in the table or with their lease";
-/// Who waits for a lock of a group that moves waits on, or has got it.
+/// A released advisory lock does not reappear in the table.
+const NO_ADVISORY_LEAK: &str = "advisory locks: nothing is left";
+/// A client considers its session expired only after its lease ran out, the table ended the
+/// session, or a renewal was refused.
+const SESSION_EXPIRY: &str = "sessions end in the table or with their lease";
+/// When a lock group moves, each of its waiters is still waiting or holds the lock.
 const WAITERS: &str = "waiters move with their group";
-/// The table is what [`Table::check`] demands.
-pub(crate) const SOUND: &str = "the table's own rules";
+/// The table passes [`Table::check`].
+pub(crate) const TABLE_CONSISTENT: &str = "the table's own rules";
 
-/// A client's session as the judge knows it.
+/// The parts of a client that the checker inspects.
 #[derive(Clone)]
-pub(super) struct Party {
+pub(super) struct ClientHandle {
     pub(super) clerk: Arc<Clerk>,
     pub(super) world: World,
     pub(super) cache: Arc<Mutex<Cache>>,
 }
 
-/// Who judges.
+/// Checks the invariants and counts the checks.
 #[derive(Default)]
-pub(crate) struct Judge {
+pub(crate) struct LockChecker {
     pub(super) store: Store,
     pub(super) histories: Histories,
-    pub(super) claims: Claims,
-    /// The sessions of clients that were not killed.
-    pub(super) parties: BTreeMap<SessionId, Party>,
-    pub(crate) wrong: Option<(&'static str, String)>,
-    pub(crate) judged: BTreeMap<&'static str, u64>,
+    pub(super) claims: AdvisoryLocks,
+    /// The clients that have not been killed, by session.
+    pub(super) clients: BTreeMap<SessionId, ClientHandle>,
+    /// The first violation: the invariant's name and the details.
+    pub(crate) violation: Option<(&'static str, String)>,
+    /// How often each invariant was checked.
+    pub(crate) check_counts: BTreeMap<&'static str, u64>,
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// The last batch of each session that was looked at.
+    /// The last request batch checked, by shard and session.
     batches: BTreeMap<(usize, SessionId), Seq>,
     replaying: Replaying,
-    /// Sessions that did not close.
+    /// Sessions that ended without closing.
     died: BTreeSet<SessionId>,
     ended: BTreeSet<(Shard, SessionId)>,
-    /// Until when each lease was seen to be valid, by the client's clock.
+    /// The last known end of each lease, by the client's clock.
     leases: BTreeMap<SessionId, Time>,
-    /// Sessions that were told to end: in a table, or when they renewed.
+    /// Sessions that a table ended or whose renewal was refused.
     refused: BTreeSet<SessionId>,
     applied: u64,
 }
 
-impl Judge {
-    fn rule(&mut self, name: &'static str, holds: bool, what: impl FnOnce() -> String) {
-        *self.judged.entry(name).or_default() += 1;
-        if !holds && self.wrong.is_none() {
-            self.wrong = Some((name, what()));
+impl LockChecker {
+    fn expect(&mut self, name: &'static str, holds: bool, what: impl FnOnce() -> String) {
+        *self.check_counts.entry(name).or_default() += 1;
+        if !holds && self.violation.is_none() {
+            self.violation = Some((name, what()));
         }
     }
 
-    fn found(&mut self, name: &'static str, wrong: Option<String>) {
-        self.rule(name, wrong.is_none(), || wrong.unwrap_or_default());
+    fn report_if(&mut self, name: &'static str, violation: Option<String>) {
+        self.expect(name, violation.is_none(), || violation.unwrap_or_default());
     }
 
     pub(super) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// L1, now.
-    pub(super) fn exclusion(judge: &Mutex<Self>) {
-        let parties: Vec<Party> = judge.lock().parties.values().cloned().collect();
+    /// Checks L1 against the locks that all clients hold now.
+    pub(super) fn check_exclusion(checker: &Mutex<Self>) {
+        let clients: Vec<ClientHandle> = checker.lock().clients.values().cloned().collect();
         let mut holds: Vec<(SessionId, Held)> = Vec::new();
-        for party in &parties {
-            let until = party.clerk.valid_until();
-            if party.world.clock.now() < until {
-                let session = party.clerk.session();
-                judge.lock().leases.insert(session, until);
-                holds.extend(party.clerk.all_held().into_iter().map(|held| (session, held)));
+        for client in &clients {
+            let until = client.clerk.valid_until();
+            if client.world.clock.now() < until {
+                let session = client.clerk.session();
+                checker.lock().leases.insert(session, until);
+                holds.extend(client.clerk.all_held().into_iter().map(|held| (session, held)));
             }
         }
         holds.sort_by_key(|(_, held)| held.span);
-        let mut clash = None;
-        for (place, (session, held)) in holds.iter().enumerate() {
-            let behind = holds[place + 1..].iter();
-            clash = clash.or_else(|| {
-                behind.take_while(|(_, other)| other.span.start() < held.span.end()).find(
+        let mut conflict = None;
+        for (member_index, (session, held)) in holds.iter().enumerate() {
+            let later = holds[member_index + 1..].iter();
+            conflict = conflict.or_else(|| {
+                later.take_while(|(_, other)| other.span.start() < held.span.end()).find(
                     |(by, other)| {
                         let exclusive = [held.mode, other.mode].contains(&Mode::Exclusive);
                         by != session && exclusive
@@ -124,62 +127,75 @@ impl Judge {
                 )
             });
         }
-        judge.lock().rule(L1, clash.is_none(), || format!("{clash:?} clashes in {holds:?}"));
-    }
-
-    /// A session uses what it says that it may use; `valid`: by its own clock its lease is.
-    pub(super) fn used(&mut self, session: SessionId, valid: bool, seen: u64, truth: u64) {
-        let right = valid && seen == truth;
-        self.rule(L2, right, || {
-            format!("{session:?} sees {seen}, last was {truth}; is its lease valid: {valid}")
+        checker.lock().expect(L1, conflict.is_none(), || {
+            format!("{conflict:?} conflicts with another lock in {holds:?}")
         });
     }
 
-    /// A session had `need` pinned all along.
-    pub(super) fn pinned(&mut self, session: SessionId, need: Span, kept: bool) {
-        self.rule(PINNED, kept, || format!("{session:?} lost {need:?} while it was in use"));
+    /// Checks L2 when a session uses a value. `valid` says whether its lease is valid by its own
+    /// clock.
+    pub(super) fn check_use(&mut self, session: SessionId, valid: bool, seen: u64, latest: u64) {
+        let allowed = valid && seen == latest;
+        self.expect(L2, allowed, || {
+            format!(
+                "{session:?} sees {seen}, but the last write was {latest}; lease valid: {valid}"
+            )
+        });
     }
 
-    /// A session was given a lock that it had not, under this number; `seen` is what it knew when it asked.
-    pub(super) fn numbered(&mut self, session: SessionId, grant: Grant, seen: Grant) {
-        self.rule(NUMBERS, grant > seen, || {
+    /// Checks that a session kept `need` for as long as it was pinned.
+    pub(super) fn check_pin(&mut self, session: SessionId, need: Span, kept: bool) {
+        self.expect(PINNED, kept, || format!("{session:?} lost {need:?} while it was in use"));
+    }
+
+    /// Checks the number of a new grant. `seen` is the highest number that the session knew when it
+    /// made the request.
+    pub(super) fn check_grant_number(&mut self, session: SessionId, grant: Grant, seen: Grant) {
+        self.expect(GRANT_ORDER, grant > seen, || {
             format!("{session:?} had seen {seen:?}, got {grant:?}")
         });
     }
 
-    /// A session is about to send these asks to a shard. When they are sent once more, what they gave back may have been granted
-    /// again already.
-    pub(super) fn flushed(&mut self, shard: usize, session: SessionId, seq: Seq, asks: &[Ask]) {
+    /// Checks L3 for a batch of requests that a session is about to send. Retransmissions are
+    /// skipped, because the released locks may have been granted again.
+    pub(super) fn check_releases(
+        &mut self,
+        shard: usize,
+        session: SessionId,
+        seq: Seq,
+        asks: &[Ask],
+    ) {
         if self.batches.insert((shard, session), seq).is_some_and(|before| before >= seq) {
             return;
         }
-        let cache = self.parties.get(&session).map(|party| Arc::clone(&party.cache));
+        let cache = self.clients.get(&session).map(|client| Arc::clone(&client.cache));
         for ask in asks {
             let (held, keep) = match ask {
                 Ask::Release(held) => (held, None),
                 Ask::Downgrade(held) => (held, Some(Mode::Shared)),
                 _ => continue,
             };
-            self.histories.gave_up(session, held.span, keep);
+            self.histories.released(session, held.span, keep);
             if let Some(cache) = &cache {
-                // What is written under a newer grant of the same names does not go with this one.
-                let left = cache.lock().unsettled(held.span, held.grant);
-                self.rule(L3, left.is_empty(), || {
-                    format!("{session:?} gives {held:?} back with {left:?} not in the store")
+                // Data written under a later grant of the same names does not belong to this
+                // release.
+                let left = cache.lock().unwritten(held.span, held.grant);
+                self.expect(L3, left.is_empty(), || {
+                    format!("{session:?} releases {held:?} before writing back {left:?}")
                 });
             }
         }
     }
 
-    /// A session is about to close.
-    pub(super) fn closing(&mut self, session: SessionId) {
-        let Some(party) = self.parties.get(&session) else { return };
-        let left = party.cache.lock().unsettled(super::workload::everything(), Grant(u64::MAX));
-        self.rule(L3, left.is_empty(), || format!("{session:?} closes with {left:?}"));
+    /// Checks L3 for a session that is about to close.
+    pub(super) fn check_close(&mut self, session: SessionId) {
+        let Some(client) = self.clients.get(&session) else { return };
+        let left = client.cache.lock().unwritten(super::names::everything(), Grant(u64::MAX));
+        self.expect(L3, left.is_empty(), || format!("{session:?} closes with {left:?}"));
     }
 
-    /// A command took a session out of the table of a shard; its locks there are free from here on.
-    pub(super) fn gone(&mut self, shard: Shard, session: SessionId) {
+    /// Checks L4 when a shard removes a session, which frees its locks there.
+    pub(super) fn check_removal(&mut self, shard: Shard, session: SessionId) {
         if !self.ended.insert((shard, session)) {
             return;
         }
@@ -189,16 +205,16 @@ impl Judge {
             self.count("sessions that came to their end at another shard");
         }
         if self.died.contains(&session) {
-            let wrong = handover::wrong(&self.store, session);
-            self.found(handover::NAME, wrong);
+            let violation = handover::violation(&self.store, session);
+            self.report_if(handover::NAME, violation);
             if shard == Shard::HOME {
                 self.count("sessions recovered");
             }
         }
     }
 
-    /// A session died, or closed: its advisory locks are free.
-    pub(super) fn over(&mut self, session: SessionId, died: bool) {
+    /// Records that a session died or closed, which frees its advisory locks.
+    pub(super) fn record_session_end(&mut self, session: SessionId, died: bool) {
         if died {
             self.died.insert(session);
         }
@@ -206,21 +222,27 @@ impl Judge {
         self.claims.end(session);
     }
 
-    /// A renewal of it was refused: it ends, also before the table says so.
-    pub(super) fn refused(&mut self, session: SessionId) {
+    /// Records a refused renewal. The session is over even before the table says so.
+    pub(super) fn record_refused_renewal(&mut self, session: SessionId) {
         self.refused.insert(session);
         self.count("renewals refused");
     }
 
-    /// A client takes its session for over; `now` by its own clock.
-    pub(super) fn expired(&mut self, session: SessionId, now: Time) {
+    /// Checks that a client may consider its session expired. `now` is its local time.
+    pub(super) fn check_expiry(&mut self, session: SessionId, now: Time) {
         let until = self.leases.get(&session).copied().unwrap_or_default();
-        let right = now >= until || self.refused.contains(&session);
-        self.rule(ENDS, right, || format!("{session:?} is over at {now:?}, valid until {until:?}"));
+        let allowed = now >= until || self.refused.contains(&session);
+        self.expect(SESSION_EXPIRY, allowed, || {
+            format!("{session:?} expired at {now:?}, but its lease is valid until {until:?}")
+        });
     }
 
-    /// A group was taken over with these waiters.
-    pub(super) fn arrived(&mut self, table: &Table, waiters: &[(u64, SessionId, Acquire)]) {
+    /// Checks that a shard kept the waiters of a lock group that it adopted.
+    pub(super) fn check_adopted_waiters(
+        &mut self,
+        table: &Table,
+        waiters: &[(u64, SessionId, Acquire)],
+    ) {
         if waiters.is_empty() {
             return;
         }
@@ -228,28 +250,33 @@ impl Judge {
         for (_, session, ask) in waiters.iter().filter(|(_, session, _)| table.lives(*session)) {
             let waits = rows.iter().any(|row| row.session == *session && row.need == ask.need);
             let has = || table.held_by(*session).iter().any(|h| h.span.contains(ask.need.start()));
-            self.rule(WAITERS, waits || has(), || format!("{session:?} does not wait for {ask:?}"));
+            self.expect(WAITERS, waits || has(), || {
+                format!("{session:?} does not wait for {ask:?}")
+            });
         }
     }
 
-    /// The table has this claim of a client that has no other on its way.
-    pub(super) fn has_claim(&mut self, session: SessionId, claim: &Claim) {
-        let told = self.claims.has(session, claim);
-        self.rule(LEFT, told, || format!("{session:?} does not know that it has {claim:?}"));
+    /// Checks that a client knows of an advisory lock that the table lists for it. The client must
+    /// have no request in flight.
+    pub(super) fn check_advisory_known(&mut self, session: SessionId, claim: &Claim) {
+        let known = self.claims.has(session, claim);
+        self.expect(NO_ADVISORY_LEAK, known, || {
+            format!("{session:?} does not know that it has {claim:?}")
+        });
     }
 
-    /// Everybody has given back all advisory locks, and nothing is on its way any more.
-    pub(super) fn unclaimed(&mut self, table: &Table) {
+    /// Checks that the table is free of advisory locks after all clients have released theirs.
+    pub(super) fn check_no_advisory_locks(&mut self, table: &Table) {
         let left = rows_of(table).claims;
-        self.rule(LEFT, left.is_empty(), || format!("{left:?}"));
+        self.expect(NO_ADVISORY_LEAK, left.is_empty(), || format!("{left:?}"));
     }
 
-    /// A session was answered to a claim; `None`: it does not know.
-    pub(super) fn claimed(
+    /// Checks the reply to an advisory lock request. `None` means that the outcome is unknown.
+    pub(super) fn check_advisory_reply(
         &mut self,
         (session, claim): (SessionId, &Claim),
         claimed: Option<&Claimed>,
-        before: Before,
+        before: PreviousLocks,
     ) {
         let refused = claimed.is_some_and(|claimed| *claimed != Claimed::Done);
         if refused && !self.refused.contains(&session) {
@@ -257,9 +284,9 @@ impl Judge {
         }
         match claimed {
             Some(Claimed::Done) => {
-                let clash = self.claims.take(session, claim);
-                self.rule(ADVISORY, clash.is_none(), || {
-                    format!("{claim:?} of {session:?} was granted beside that of {clash:?}")
+                let conflict = self.claims.take(session, claim);
+                self.expect(ADVISORY, conflict.is_none(), || {
+                    format!("{claim:?} of {session:?} was granted, but conflicts with {conflict:?}")
                 });
                 self.count("advisory locks claimed and got");
             }
@@ -267,49 +294,51 @@ impl Judge {
             Some(Claimed::Deadlock) => self.count("advisory locks in a circle"),
             Some(Claimed::Cancelled) => self.count("advisory locks not waited for"),
             Some(Claimed::Full) => self.count("advisory locks beyond the limit"),
-            // What it gets now is given up in its name.
-            None => drop(self.claims.lower(session, &Claim { mode: None, ..*claim })),
+            // The clerk releases the lock if it is granted after all.
+            None => {
+                drop(self.claims.narrow_before_request(session, &Claim { mode: None, ..*claim }));
+            }
         }
     }
 
-    /// `by` begins to replay the log of `dead`.
-    pub(crate) fn replays(&mut self, dead: SessionId, by: SessionId) {
-        let wrong = self.replaying.begin(&self.store, (dead, by));
-        self.found(replaying::NAME, wrong);
+    /// Checks L5 when `by` starts to replay the journal of `dead`.
+    pub(crate) fn begin_replay(&mut self, dead: SessionId, by: SessionId) {
+        let violation = self.replaying.begin(&self.store, (dead, by));
+        self.report_if(replaying::NAME, violation);
     }
 
-    /// `by` has replayed the log of `dead`, or gave it up.
-    pub(crate) fn replayed(&mut self, dead: SessionId, by: SessionId) {
+    /// Records that `by` finished or abandoned the replay of the journal of `dead`.
+    pub(crate) fn end_replay(&mut self, dead: SessionId, by: SessionId) {
         self.replaying.end(dead, by);
     }
 
-    /// A mount begins that keeps a log which only others know to read.
-    pub(crate) fn opened(&mut self, session: SessionId) {
-        self.store.keeps_a_log(session);
+    /// Records a session with a real journal, which the model store cannot read.
+    pub(crate) fn record_mount(&mut self, session: SessionId) {
+        self.store.add_placeholder_record(session);
     }
 
-    /// The disk refuses what a session still writes.
-    pub(crate) fn fenced(&mut self, session: SessionId) {
+    /// Records that the disk rejects all further writes of `session`.
+    pub(crate) fn record_fence(&mut self, session: SessionId) {
         self.store.fence(session);
     }
 
-    /// `by` says that all is in place which the log of `dead` tells of.
-    pub(crate) fn recovered(&mut self, dead: SessionId, by: SessionId) {
-        self.store.needs_no_log(dead);
-        self.replayed(dead, by);
+    /// Records that `by` replayed the journal of `dead` completely.
+    pub(crate) fn record_recovery(&mut self, dead: SessionId, by: SessionId) {
+        self.store.drop_journal(dead);
+        self.end_replay(dead, by);
     }
 
-    /// A replica applied a command; every fourth time all of the table is looked at.
-    pub(super) fn sound(&mut self, table: &Table) {
+    /// Checks the table's internal consistency after every fourth applied command.
+    pub(super) fn check_table(&mut self, table: &Table) {
         self.applied += 1;
         if self.applied.is_multiple_of(4) {
             let broken = table.check().err();
-            self.rule(SOUND, broken.is_none(), || format!("{broken:?}"));
+            self.expect(TABLE_CONSISTENT, broken.is_none(), || format!("{broken:?}"));
         }
     }
 }
 
-/// Who holds what and who waits, whenever it began.
+/// Lists the table's holders and waiters, without their ages.
 fn rows_of(table: &Table) -> LockRows {
     table.list_locks(&|_| Duration::ZERO, &|_| Duration::ZERO)
 }
@@ -321,45 +350,47 @@ mod tests {
         message::{Ask, Seq},
     };
 
-    use super::Judge;
+    use super::LockChecker;
     use crate::{
         linearizability::{Verdict, check},
-        targets::locks::history::{JUDGED, Lock},
+        targets::locks::history::{CHECKED_NAMES, Lock},
     };
 
     #[test]
-    fn who_was_fenced_before_it_begins_replays_nothing() {
-        // As in seed 2789: a recoverer is frozen, dies and is recovered; its successor is at it when it wakes.
+    fn fenced_recoverer_is_not_counted() {
+        // Seed 2789: a recoverer is frozen, expires and is recovered. It resumes while its
+        // successor is replaying.
         let (dead, late, next, other) = (SessionId(5), SessionId(3), SessionId(6), SessionId(7));
-        let mut judge = Judge::default();
-        judge.store.fence(late);
-        judge.replays(dead, next);
-        judge.replays(dead, late);
-        assert_eq!(judge.wrong, None);
-        judge.replays(dead, other);
-        assert!(judge.wrong.is_some_and(|(rule, _)| rule == super::replaying::NAME));
+        let mut checker = LockChecker::default();
+        checker.store.fence(late);
+        checker.begin_replay(dead, next);
+        checker.begin_replay(dead, late);
+        assert_eq!(checker.violation, None);
+        checker.begin_replay(dead, other);
+        assert!(checker.violation.is_some_and(|(expect, _)| expect == super::replaying::NAME));
     }
 
     #[test]
-    fn what_is_granted_while_a_holder_flushes_is_given_up_by_its_release_and_not_by_the_flush() {
+    fn grant_during_flush_outlives_the_flush() {
         let session = SessionId(1);
-        let mut judge = Judge::default();
+        let mut checker = LockChecker::default();
         let held = |number: u64, grant| {
-            let span = Span::one(Name(JUDGED.start + number));
+            let span = Span::one(Name(CHECKED_NAMES.start + number));
             Held { span, mode: Mode::Exclusive, grant: Grant(grant) }
         };
-        let again = |judge: &mut Judge| {
-            let called = judge.histories.moment();
-            let what = (Name(JUDGED.start), session, Mode::Exclusive);
-            judge.histories.acquired(called, what, Some(Grant(6)));
-            let verdict = check(&Lock, &judge.histories.locks, 10_000);
+        let reacquire = |checker: &mut LockChecker| {
+            let called = checker.histories.next_time();
+            let what = (Name(CHECKED_NAMES.start), session, Mode::Exclusive);
+            checker.histories.acquired(called, what, Some(Grant(6)));
+            let verdict = check(&Lock, &checker.histories.locks, 10_000);
             matches!(verdict, Verdict::Linearizable { .. })
         };
-        assert!(again(&mut judge));
-        // Its holder was called for everything before that was granted, and gives another one back.
-        judge.flushed(0, session, Seq(1), &[Ask::Release(held(1, 5))]);
-        assert!(again(&mut judge), "it was not given up");
-        judge.flushed(0, session, Seq(2), &[Ask::Release(held(0, 6))]);
-        assert!(!again(&mut judge), "a grant that was given back is not granted again");
+        assert!(reacquire(&mut checker));
+        // The holder began flushing everything before this grant, and now releases a different
+        // lock.
+        checker.check_releases(0, session, Seq(1), &[Ask::Release(held(1, 5))]);
+        assert!(reacquire(&mut checker), "the lock was not released");
+        checker.check_releases(0, session, Seq(2), &[Ask::Release(held(0, 6))]);
+        assert!(!reacquire(&mut checker), "a released grant number is not reused");
     }
 }

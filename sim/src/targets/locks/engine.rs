@@ -1,5 +1,7 @@
-//! What a server needs of consensus, given by a member of a simulated group: proposals and barriers are put down here, and
-//! the schedule hands them to the member and brings the answers.
+//! Connects a lock server to a simulated Raft member.
+//!
+//! The server queues proposals and read barriers here. The schedule passes them to the member and
+//! returns the results.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,60 +20,63 @@ use world::{Time, World};
 
 use super::state_machine::Replica;
 
-/// What a server asks of its member.
-pub(super) enum Wish {
+/// A server's request to its Raft member.
+pub(super) enum EngineRequest {
     Propose(Bytes),
     Barrier,
 }
 
-type Answer = Result<Bytes, Error>;
+type EngineResult = Result<Bytes, Error>;
 
-/// Wishes on their way to members, and who waits for the answers.
+/// Requests that are queued or waiting for a result.
 #[derive(Default)]
-pub(super) struct Wishes {
-    /// By place.
-    pub(super) asked: VecDeque<(usize, Ticket, Wish)>,
-    pub(super) waiting: BTreeMap<Ticket, oneshot::Sender<Answer>>,
+pub(super) struct EngineRequests {
+    /// Requests that no member has received yet, each with the member's index.
+    pub(super) asked: VecDeque<(usize, Ticket, EngineRequest)>,
+    pub(super) waiting: BTreeMap<Ticket, oneshot::Sender<EngineResult>>,
     next: u64,
 }
 
-impl Wishes {
-    /// A ticket that no other proposal or read has.
+impl EngineRequests {
+    /// Returns a unique ticket.
     fn ticket(&mut self) -> Ticket {
         self.next += 1;
         Ticket(self.next)
     }
 
-    /// The first one to a member that is awake.
-    pub(super) fn first(&mut self, awake: impl Fn(usize) -> bool) -> Option<(usize, Ticket, Wish)> {
-        let at = self.asked.iter().position(|(place, ..)| awake(*place))?;
+    /// Removes the oldest request whose member is not paused.
+    pub(super) fn first(
+        &mut self,
+        awake: impl Fn(usize) -> bool,
+    ) -> Option<(usize, Ticket, EngineRequest)> {
+        let at = self.asked.iter().position(|(member_index, ..)| awake(*member_index))?;
         self.asked.remove(at)
     }
 
-    pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
+    pub(super) fn answer(&mut self, ticket: Ticket, answer: EngineResult) {
         if let Some(waiter) = self.waiting.remove(&ticket) {
-            // Nobody may wait any more.
+            // The server may have stopped waiting.
             let _ = waiter.send(answer);
         }
     }
 }
 
-/// The engine of the server at a place.
+/// The [`Engine`] of one coordinator's server.
 pub(crate) struct MemberEngine {
     pub(super) world: World,
-    pub(super) place: usize,
+    pub(super) member_index: usize,
     pub(super) replica: Arc<Mutex<Replica>>,
-    pub(super) wishes: Arc<Mutex<Wishes>>,
+    pub(super) requests: Arc<Mutex<EngineRequests>>,
 }
 
 impl MemberEngine {
-    async fn ask(&self, wish: Wish, deadline: Time) -> Answer {
+    async fn ask(&self, request: EngineRequest, deadline: Time) -> EngineResult {
         let (sender, receiver) = oneshot::channel();
         {
-            let mut wishes = self.wishes.lock();
-            let ticket = wishes.ticket();
-            wishes.waiting.insert(ticket, sender);
-            wishes.asked.push_back((self.place, ticket, wish));
+            let mut requests = self.requests.lock();
+            let ticket = requests.ticket();
+            requests.waiting.insert(ticket, sender);
+            requests.asked.push_back((self.member_index, ticket, request));
         }
         match self.world.until(deadline, receiver).await {
             Ok(Ok(answer)) => answer,
@@ -83,11 +88,11 @@ impl MemberEngine {
 #[async_trait]
 impl Engine for MemberEngine {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.ask(Wish::Propose(command.encode().into()), deadline).await
+        self.ask(EngineRequest::Propose(command.encode().into()), deadline).await
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {
-        self.ask(Wish::Barrier, deadline).await.map(|_| ())
+        self.ask(EngineRequest::Barrier, deadline).await.map(|_| ())
     }
 
     fn look(&self, look: &mut dyn FnMut(&mut Table)) {
@@ -99,6 +104,6 @@ impl Engine for MemberEngine {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.replica.lock().moved.subscribe()).map(|_| ()).boxed()
+        WatchStream::from_changes(self.replica.lock().changed.subscribe()).map(|_| ()).boxed()
     }
 }

@@ -1,30 +1,31 @@
-//! Histories of grants and of registry operations, and the sequential objects that they are judged by.
+//! The histories of grants and registry operations, and their sequential specifications.
 //!
-//! Moments are counted in the order in which things were seen, so that two are never equal. What a session was given by
-//! the way (a wish, a hint) is not in a history; so the names whose grants are judged are only ever asked for one by one.
+//! Times come from a logical clock, so no two are equal. Locks that a session receives through a
+//! wider request or a hint are not recorded, so the checked names are only ever requested one at a
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockservice::{Grant, Mode, Name, SessionId, Span};
 
-use super::workload::name;
+use super::names::name;
 use crate::linearizability::{Model, Operation, Outcome};
 
-/// The names whose grants are judged.
-pub(super) const JUDGED: std::ops::Range<u64> = 20..23;
+/// The numbers of the names whose grants are checked.
+pub(super) const CHECKED_NAMES: std::ops::Range<u64> = 20..23;
 
-/// What happens to a lock.
+/// An operation on one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum LockOp {
     Acquire(Mode),
-    /// Give it up, or keep it shared.
-    GiveUp(Option<Mode>),
-    /// The session is gone from the table.
+    /// Releases the lock, or downgrades it to the given mode.
+    Release(Option<Mode>),
+    /// The session is removed from the table.
     End,
 }
 
-/// A lock: who holds it, and the newest number.
+/// The model of a lock. Its state is the holders and the highest grant number.
 pub(super) struct Lock;
 
 type Hold = (Mode, Option<Grant>);
@@ -32,7 +33,7 @@ type Hold = (Mode, Option<Grant>);
 impl Model for Lock {
     type Key = u64;
     type State = (BTreeMap<SessionId, Hold>, Grant);
-    type Input = (u64, SessionId, Deed);
+    type Input = (u64, SessionId, LockOp);
     type Output = Grant;
 
     fn key(&self, input: &Self::Input) -> u64 {
@@ -50,23 +51,23 @@ impl Model for Lock {
     fn step(
         &self,
         (holds, newest): &Self::State,
-        &(_, session, deed): &Self::Input,
+        &(_, session, op): &Self::Input,
         output: Option<&Grant>,
     ) -> Option<Self::State> {
         let (mut holds, mut newest) = (holds.clone(), *newest);
-        match deed {
-            Deed::End => {
+        match op {
+            LockOp::End => {
                 holds.remove(&session);
             }
-            Deed::GiveUp(None) => {
+            LockOp::Release(None) => {
                 holds.remove(&session);
             }
-            Deed::GiveUp(Some(mode)) => {
+            LockOp::Release(Some(mode)) => {
                 if let Some(hold) = holds.get_mut(&session) {
                     *hold = (mode, None);
                 }
             }
-            Deed::Acquire(mode) => {
+            LockOp::Acquire(mode) => {
                 let own = holds.get(&session).copied();
                 let enough = own.filter(|(held, _)| *held >= mode);
                 if let Some((Mode::Exclusive, Some(known))) = enough {
@@ -92,36 +93,36 @@ impl Model for Lock {
     }
 }
 
-/// What is asked of a node of the registry.
+/// An operation on a registry node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum NodeOp {
     Create(Bytes),
     Set(Bytes, Option<u64>),
     Delete(Option<u64>),
-    /// After a sync.
+    /// A read that follows a sync.
     Get,
 }
 
-/// What is answered.
+/// The result of a registry operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Told {
+pub(super) enum NodeReply {
     Done,
     Version(u64),
     Exists,
     NoNode,
-    /// It has another version.
-    Other(u64),
+    /// The node has this version instead of the expected one.
+    WrongVersion(u64),
     Node(u64, Bytes),
 }
 
-/// A node of the registry: its version and its data.
+/// The model of a registry node. Its state is the version and the data.
 pub(super) struct Node;
 
 impl Model for Node {
     type Key = u64;
     type State = Option<(u64, Bytes)>;
-    type Input = (u64, Ask);
-    type Output = Told;
+    type Input = (u64, NodeOp);
+    type Output = NodeReply;
 
     fn key(&self, input: &Self::Input) -> u64 {
         input.0
@@ -131,102 +132,111 @@ impl Model for Node {
         None
     }
 
-    fn observes(&self, input: &Self::Input, told: &Told) -> bool {
-        input.1 == Ask::Get || matches!(told, Told::Exists | Told::NoNode | Told::Other(_))
+    fn observes(&self, input: &Self::Input, reply: &NodeReply) -> bool {
+        input.1 == NodeOp::Get
+            || matches!(reply, NodeReply::Exists | NodeReply::NoNode | NodeReply::WrongVersion(_))
     }
 
     fn step(
         &self,
         state: &Self::State,
         input: &Self::Input,
-        output: Option<&Told>,
+        output: Option<&NodeReply>,
     ) -> Option<Self::State> {
-        let (next, right) = match (&input.1, state) {
-            (Ask::Create(data), None) => (Some((0, data.clone())), Told::Done),
-            (Ask::Create(_), Some(_)) => (state.clone(), Told::Exists),
-            (_, None) => (None, Told::NoNode),
-            (Ask::Get, Some((version, data))) => {
-                (state.clone(), Told::Node(*version, data.clone()))
+        let (next, expected) = match (&input.1, state) {
+            (NodeOp::Create(data), None) => (Some((0, data.clone())), NodeReply::Done),
+            (NodeOp::Create(_), Some(_)) => (state.clone(), NodeReply::Exists),
+            (_, None) => (None, NodeReply::NoNode),
+            (NodeOp::Get, Some((version, data))) => {
+                (state.clone(), NodeReply::Node(*version, data.clone()))
             }
-            (Ask::Set(_, Some(wanted)) | Ask::Delete(Some(wanted)), Some((version, _)))
+            (NodeOp::Set(_, Some(wanted)) | NodeOp::Delete(Some(wanted)), Some((version, _)))
                 if wanted != version =>
             {
-                (state.clone(), Told::Other(*version))
+                (state.clone(), NodeReply::WrongVersion(*version))
             }
-            (Ask::Set(data, _), Some((version, _))) => {
-                (Some((version + 1, data.clone())), Told::Version(version + 1))
+            (NodeOp::Set(data, _), Some((version, _))) => {
+                (Some((version + 1, data.clone())), NodeReply::Version(version + 1))
             }
-            (Ask::Delete(_), Some(_)) => (None, Told::Done),
+            (NodeOp::Delete(_), Some(_)) => (None, NodeReply::Done),
         };
-        output.is_none_or(|told| *told == right).then_some(next)
+        output.is_none_or(|reply| *reply == expected).then_some(next)
     }
 }
 
-/// What was seen so far.
+/// The operations recorded so far.
 #[derive(Default)]
 pub(super) struct Histories {
-    pub(super) locks: Vec<Operation<(u64, SessionId, Deed), Grant>>,
-    pub(super) nodes: Vec<Operation<(u64, Ask), Told>>,
+    pub(super) locks: Vec<Operation<(u64, SessionId, LockOp), Grant>>,
+    pub(super) nodes: Vec<Operation<(u64, NodeOp), NodeReply>>,
     clock: u64,
-    /// Who was ever given, or may have been given, a judged lock.
-    parties: BTreeSet<SessionId>,
+    /// The sessions that ever requested a checked lock.
+    clients: BTreeSet<SessionId>,
 }
 
 impl Histories {
-    /// A moment, later than all before.
-    pub(super) fn moment(&mut self) -> u64 {
+    /// Advances the logical clock and returns the new time.
+    pub(super) fn next_time(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
 
-    /// Somebody asked for a judged lock at `called`, and was given it just now; or was not.
+    /// Records the end of a request for a checked lock that started at `called`.
     pub(super) fn acquired(
         &mut self,
         called: u64,
         (name, session, mode): (Name, SessionId, Mode),
         grant: Option<Grant>,
     ) {
-        let at = self.moment();
-        self.parties.insert(session);
-        // What nobody was told of stands in nobody's way here: if it was granted, whatever is got
-        // from it later is got as if it were granted then.
+        let at = self.next_time();
+        self.clients.insert(session);
+        // A grant that the client never learned of blocks nobody in this model. If the client uses
+        // it later, that is recorded as a new acquisition.
         let Some(output) = grant else { return };
-        let input = (u64::from(name.index()), session, Deed::Acquire(mode));
+        let input = (u64::from(name.index()), session, LockOp::Acquire(mode));
         let outcome = Outcome::Returned { at, output };
         self.locks.push(Operation { client: session.0, called, input, outcome });
     }
 
-    /// `session` is about to send that it gives a lock back. It uses nothing of it any more, so for all
-    /// that others can see, this is the moment. The end of the holder's flush is not: what was granted
-    /// while the flush was under way stays.
-    pub(super) fn gave_up(&mut self, session: SessionId, span: Span, keep: Option<Mode>) {
-        let gone = |number| [false, true].iter().any(|apart| span.contains(name(*apart, number)));
-        self.of(session, gone, Deed::GiveUp(keep));
+    /// Records a release just before it is sent. The session has stopped using the lock, so this is
+    /// when the release takes effect for others. The end of the holder's flush would be too early:
+    /// a lock granted during the flush stays held.
+    pub(super) fn released(&mut self, session: SessionId, span: Span, keep: Option<Mode>) {
+        let gone =
+            |number| [false, true].iter().any(|sharded| span.contains(name(*sharded, number)));
+        self.record_for_names(session, gone, LockOp::Release(keep));
     }
 
-    /// The session is gone from the table.
+    /// Records that the table removed a session.
     pub(super) fn ended(&mut self, session: SessionId) {
-        self.of(session, |_| true, Deed::End);
+        self.record_for_names(session, |_| true, LockOp::End);
     }
 
-    fn of(&mut self, session: SessionId, which: impl Fn(u64) -> bool, deed: Deed) {
-        if !self.parties.contains(&session) {
+    fn record_for_names(&mut self, session: SessionId, which: impl Fn(u64) -> bool, op: LockOp) {
+        if !self.clients.contains(&session) {
             return;
         }
-        for name in JUDGED.filter(|name| which(*name)) {
-            let called = self.moment();
-            let outcome = Outcome::Returned { at: self.moment(), output: Grant(0) };
-            let input = (name, session, deed);
+        for name in CHECKED_NAMES.filter(|name| which(*name)) {
+            let called = self.next_time();
+            let outcome = Outcome::Returned { at: self.next_time(), output: Grant(0) };
+            let input = (name, session, op);
             self.locks.push(Operation { client: session.0, called, input, outcome });
         }
     }
 
-    /// A node was asked for something at `called`; it was told just now, or is not known.
-    pub(super) fn node(&mut self, called: u64, client: u64, input: (u64, Ask), told: Option<Told>) {
-        let at = self.moment();
-        let outcome = match told {
+    /// Records the end of a registry operation that started at `called`. `reply` is `None` if the
+    /// outcome is unknown.
+    pub(super) fn node(
+        &mut self,
+        called: u64,
+        client: u64,
+        input: (u64, NodeOp),
+        reply: Option<NodeReply>,
+    ) {
+        let at = self.next_time();
+        let outcome = match reply {
             Some(output) => Outcome::Returned { at, output },
-            None if input.1 == Ask::Get => return,
+            None if input.1 == NodeOp::Get => return,
             None => Outcome::Unknown { until: None },
         };
         self.nodes.push(Operation { client, called, input, outcome });
@@ -238,45 +248,45 @@ mod tests {
     use super::*;
     use crate::linearizability::{Verdict, check};
 
-    const NAME: Name = Name(JUDGED.start);
+    const NAME: Name = Name(CHECKED_NAMES.start);
 
-    fn judged(of: &Histories) -> bool {
-        matches!(check(&Lock, &of.locks, 10_000), Verdict::Linearizable { .. })
+    fn is_linearizable(histories: &Histories) -> bool {
+        matches!(check(&Lock, &histories.locks, 10_000), Verdict::Linearizable { .. })
     }
 
-    fn acquire(of: &mut Histories, session: u64, mode: Mode, grant: u64) {
-        let called = of.moment();
-        of.acquired(called, (NAME, SessionId(session), mode), Some(Grant(grant)));
+    fn acquire(histories: &mut Histories, session: u64, mode: Mode, grant: u64) {
+        let called = histories.next_time();
+        histories.acquired(called, (NAME, SessionId(session), mode), Some(Grant(grant)));
     }
 
     #[test]
-    fn a_lock_that_two_were_given_is_not_linearizable() {
+    fn conflicting_grants_are_rejected() {
         for second in [Mode::Exclusive, Mode::Shared] {
-            let mut of = Histories::default();
-            acquire(&mut of, 1, Mode::Exclusive, 5);
-            acquire(&mut of, 2, second, 6);
-            assert!(!judged(&of), "{second:?}");
+            let mut histories = Histories::default();
+            acquire(&mut histories, 1, Mode::Exclusive, 5);
+            acquire(&mut histories, 2, second, 6);
+            assert!(!is_linearizable(&histories), "{second:?}");
         }
     }
 
     #[test]
-    fn a_lock_passes_on_when_it_was_given_up_or_its_session_ended() {
-        let mut of = Histories::default();
-        acquire(&mut of, 1, Mode::Exclusive, 5);
-        of.gave_up(SessionId(1), Span::one(NAME), None);
-        acquire(&mut of, 2, Mode::Exclusive, 6);
-        of.ended(SessionId(2));
-        acquire(&mut of, 3, Mode::Shared, 6);
-        acquire(&mut of, 1, Mode::Shared, 6);
-        assert!(judged(&of));
+    fn lock_is_free_after_release_or_end() {
+        let mut histories = Histories::default();
+        acquire(&mut histories, 1, Mode::Exclusive, 5);
+        histories.released(SessionId(1), Span::one(NAME), None);
+        acquire(&mut histories, 2, Mode::Exclusive, 6);
+        histories.ended(SessionId(2));
+        acquire(&mut histories, 3, Mode::Shared, 6);
+        acquire(&mut histories, 1, Mode::Shared, 6);
+        assert!(is_linearizable(&histories));
     }
 
     #[test]
-    fn a_number_that_does_not_grow_is_not_linearizable() {
-        let mut of = Histories::default();
-        acquire(&mut of, 1, Mode::Exclusive, 5);
-        of.gave_up(SessionId(1), Span::one(NAME), None);
-        acquire(&mut of, 2, Mode::Exclusive, 5);
-        assert!(!judged(&of));
+    fn repeated_grant_number_is_rejected() {
+        let mut histories = Histories::default();
+        acquire(&mut histories, 1, Mode::Exclusive, 5);
+        histories.released(SessionId(1), Span::one(NAME), None);
+        acquire(&mut histories, 2, Mode::Exclusive, 5);
+        assert!(!is_linearizable(&histories));
     }
 }

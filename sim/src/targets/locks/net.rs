@@ -1,8 +1,8 @@
-//! What lies between clients and coordinators: calls and streams that are late, lost, repeated or cut off.
+//! The simulated network between lock clients and coordinators.
 //!
-//! A call is a message there, work on the coordinator's machine, and a message back; either may be lost, and then whoever
-//! asked hears nothing. A stream keeps its order, like a connection, and ends when that is cut or its coordinator dies. What
-//! is on its way goes on while a machine is frozen.
+//! A call consists of a request, a task on the coordinator, and a reply. If either message is lost,
+//! the caller times out. A stream keeps its order like a connection, and ends when the link is cut
+//! or the coordinator dies. Messages keep travelling while a machine is frozen.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -22,205 +22,216 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use world::{Time, World};
 
-use super::check::Judge;
-use crate::runtime::rng::Dice;
+use super::check::LockChecker;
+use crate::runtime::rng::Rng;
 
-/// A coordinator that is up: its servers by shard and the world that they run in.
-pub(super) type Up = Option<(World, Vec<Arc<Server>>)>;
+/// A running coordinator's world and its servers by shard; `None` while it is down.
+pub(super) type RunningCoordinator = Option<(World, Vec<Arc<Server>>)>;
 
-/// The state of the network.
+/// The state of all links. End times are in true time.
 pub(super) struct Links {
-    dice: Dice,
-    /// Percent of messages that are lost, repeated or late.
-    pub(super) trouble: u64,
-    /// Between a client and a coordinator, until when; true time.
+    rng: Rng,
+    /// The percentage of messages that are subject to loss, duplication or delay.
+    pub(super) fault_percent: u64,
+    /// By client and coordinator: the time until which the link is cut.
     cut: BTreeMap<(usize, usize), Time>,
-    /// Streams between them are slow until then: nothing is lost.
+    /// By link: the time until which streams are held back without loss.
     slow: BTreeMap<(usize, usize), Time>,
-    /// Streams to a client swallow everything until then, and then they end.
-    deaf: BTreeMap<usize, Time>,
-    /// Clients whose next renewal is answered late; then nothing passes for so long.
-    waylaid: BTreeMap<usize, Duration>,
-    pub(super) struck: BTreeMap<&'static str, u64>,
-    pub(super) up: Vec<Up>,
+    /// By client: the time until which its streams drop everything. The streams end afterwards.
+    blackholed: BTreeMap<usize, Time>,
+    /// Clients whose next renewal gets a late reply, followed by a partition of this length.
+    late_renewals: BTreeMap<usize, Duration>,
+    pub(super) fault_counts: BTreeMap<&'static str, u64>,
+    pub(super) running: Vec<RunningCoordinator>,
 }
 
-/// How long a message takes in milliseconds, at the most, and a late one.
-const WAY: u64 = 8;
-const LATE: u64 = 400;
-/// An answer that takes longer is not waited for: another coordinator is asked.
-const SILENT: u64 = 1_450;
+/// The maximum latency of an ordinary message, in milliseconds.
+const MAX_LATENCY_MILLIS: u64 = 8;
+/// The maximum extra latency of a delayed message, in milliseconds.
+const MAX_DELAY_MILLIS: u64 = 400;
+/// The maximum delay of a late renewal reply, in milliseconds. After a longer one the client would
+/// try another coordinator.
+const MAX_RENEWAL_DELAY_MILLIS: u64 = 1_450;
 
 impl Links {
-    pub(super) fn new(dice: Dice, coordinators: usize, trouble: u64) -> Self {
+    pub(super) fn new(rng: Rng, coordinators: usize, fault_percent: u64) -> Self {
         Self {
-            dice,
-            trouble,
+            rng,
+            fault_percent,
             cut: BTreeMap::new(),
             slow: BTreeMap::new(),
-            deaf: BTreeMap::new(),
-            waylaid: BTreeMap::new(),
-            struck: BTreeMap::new(),
-            up: (0..coordinators).map(|_| None).collect(),
+            blackholed: BTreeMap::new(),
+            late_renewals: BTreeMap::new(),
+            fault_counts: BTreeMap::new(),
+            running: (0..coordinators).map(|_| None).collect(),
         }
     }
 
-    pub(super) fn strike(&mut self, fault: &'static str) {
-        *self.struck.entry(fault).or_default() += 1;
+    pub(super) fn count_fault(&mut self, fault: &'static str) {
+        *self.fault_counts.entry(fault).or_default() += 1;
     }
 
-    pub(super) fn cut(&mut self, client: usize, place: usize, until: Time) {
-        self.cut.insert((client, place), until);
+    pub(super) fn cut(&mut self, client: usize, member_index: usize, until: Time) {
+        self.cut.insert((client, member_index), until);
     }
 
     pub(super) fn heal(&mut self) {
-        self.trouble = 0;
+        self.fault_percent = 0;
         self.cut.clear();
         self.slow.clear();
-        self.deaf.clear();
-        self.waylaid.clear();
+        self.blackholed.clear();
+        self.late_renewals.clear();
     }
 
-    pub(super) fn slow(&mut self, client: usize, place: usize, until: Time) {
-        self.strike("streams slow");
-        self.slow.insert((client, place), until);
+    pub(super) fn slow(&mut self, client: usize, member_index: usize, until: Time) {
+        self.count_fault("streams slow");
+        self.slow.insert((client, member_index), until);
     }
 
-    pub(super) fn deafen(&mut self, client: usize, until: Time) {
-        self.strike("streams that swallow");
-        self.deaf.insert(client, until);
+    pub(super) fn blackhole(&mut self, client: usize, until: Time) {
+        self.count_fault("streams that swallow");
+        self.blackholed.insert(client, until);
     }
 
-    pub(super) fn waylay(&mut self, client: usize, silence: Duration) {
-        self.waylaid.insert(client, silence);
+    pub(super) fn delay_renewal(&mut self, client: usize, partition: Duration) {
+        self.late_renewals.insert(client, partition);
     }
 
-    /// How long the answer to a renewal takes, and how long nothing passes after it.
-    fn ambush(&mut self, client: usize) -> Option<(Duration, Duration)> {
-        let silence = self.waylaid.remove(&client)?;
-        self.strike("renewal answered late, then silence");
-        Some((self.dice.millis(900, SILENT), silence))
+    /// Consumes a client's renewal fault. Returns the reply's delay and the length of the following
+    /// partition.
+    fn take_renewal_fault(&mut self, client: usize) -> Option<(Duration, Duration)> {
+        let partition = self.late_renewals.remove(&client)?;
+        self.count_fault("renewal answered late, then silence");
+        Some((self.rng.millis(900, MAX_RENEWAL_DELAY_MILLIS), partition))
     }
 
     pub(super) fn cut_off(&mut self, client: usize, until: Time) {
-        for place in 0..self.up.len() {
-            self.cut(client, place, until);
+        for member_index in 0..self.running.len() {
+            self.cut(client, member_index, until);
         }
     }
 
-    /// Until when nothing passes between them.
-    fn barred(&self, link: (usize, usize), now: Time) -> Option<Time> {
+    /// Returns the end of the link's partition, if it is cut now.
+    fn cut_until(&self, link: (usize, usize), now: Time) -> Option<Time> {
         self.cut.get(&link).copied().filter(|until| *until > now)
     }
 
-    /// How long a message takes; `None` if it is lost.
-    fn way(&mut self, link: (usize, usize), now: Time) -> Option<Duration> {
-        if self.barred(link, now).is_some() {
-            self.strike("client cut off");
+    /// Returns a message's latency, or `None` if it is lost.
+    fn latency(&mut self, link: (usize, usize), now: Time) -> Option<Duration> {
+        if self.cut_until(link, now).is_some() {
+            self.count_fault("client cut off");
             return None;
         }
-        let way = self.dice.millis(0, WAY);
-        let troubled = self.dice.chance(self.trouble);
-        match self.dice.between(0, 3) {
-            0 if troubled => {
-                self.strike("call or answer lost");
+        let latency = self.rng.millis(0, MAX_LATENCY_MILLIS);
+        let faulty = self.rng.chance(self.fault_percent);
+        match self.rng.between(0, 3) {
+            0 if faulty => {
+                self.count_fault("call or answer lost");
                 None
             }
-            1 if troubled => {
-                self.strike("call or answer late");
-                Some(way + self.dice.millis(20, LATE))
+            1 if faulty => {
+                self.count_fault("call or answer late");
+                Some(latency + self.rng.millis(20, MAX_DELAY_MILLIS))
             }
-            _ => Some(way),
+            _ => Some(latency),
         }
     }
 }
 
-/// A coordinator as one client reaches it.
+/// One client's connection to one coordinator.
 #[derive(Clone)]
-pub(super) struct Wire {
-    /// The client's.
-    pub(super) near: World,
-    /// Where messages are on their way.
-    pub(super) ether: World,
+pub(super) struct Connection {
+    /// The client's machine.
+    pub(super) client_world: World,
+    /// The machine on which messages travel.
+    pub(super) network: World,
     pub(super) links: Arc<Mutex<Links>>,
-    pub(super) judge: Arc<Mutex<Judge>>,
-    /// Client and coordinator.
+    pub(super) checker: Arc<Mutex<LockChecker>>,
+    /// The indexes of the client and the coordinator.
     pub(super) link: (usize, usize),
-    /// Which of its servers.
+    /// The shard whose server is called.
     pub(super) shard: usize,
-    /// What is asked for is a renewal.
+    /// Whether the current call is a lease renewal.
     pub(super) renewal: bool,
 }
 
-/// How long a coordinator works at a call for which nobody may wait any more.
-const WORK: Duration = Duration::from_secs(2);
+/// The server-side timeout of a call.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Work<R> = Arc<dyn Fn(Arc<Server>, Time) -> BoxFuture<'static, Result<R, Error>> + Send + Sync>;
+type Handler<R> =
+    Arc<dyn Fn(Arc<Server>, Time) -> BoxFuture<'static, Result<R, Error>> + Send + Sync>;
 
-impl Wire {
-    async fn call<R: Send + 'static>(&self, deadline: Time, work: Work<R>) -> Result<R, Error> {
+impl Connection {
+    async fn call<R: Send + 'static>(
+        &self,
+        deadline: Time,
+        handler: Handler<R>,
+    ) -> Result<R, Error> {
         let (sender, mut receiver) = mpsc::channel(2);
         let copies = {
             let mut links = self.links.lock();
-            let trouble = links.trouble;
-            let twice = links.dice.chance(trouble / 3);
+            let fault_percent = links.fault_percent;
+            let twice = links.rng.chance(fault_percent / 3);
             if twice {
-                links.strike("call repeated");
+                links.count_fault("call repeated");
             }
             1 + usize::from(twice)
         };
         for _ in 0..copies {
-            let way = self.links.lock().way(self.link, self.ether.clock.now());
-            if let Some(way) = way {
-                let there = self.clone().there(way, Arc::clone(&work), sender.clone());
-                self.ether.spawn("call", there);
+            let latency = self.links.lock().latency(self.link, self.network.clock.now());
+            if let Some(latency) = latency {
+                let delivery = self.clone().deliver(latency, Arc::clone(&handler), sender.clone());
+                self.network.spawn("call", delivery);
             }
         }
-        // What is lost is lost silently: this end stays open.
-        let answer = self.near.until(deadline, receiver.recv()).await;
+        // `sender` stays open, so that a lost message causes a timeout instead of an error.
+        let answer = self.client_world.until(deadline, receiver.recv()).await;
         drop(sender);
         answer.ok().flatten().unwrap_or(Err(Error::Unreachable))
     }
 
-    /// A call arrives, is worked at, and is answered.
-    async fn there<R: Send + 'static>(
+    /// Delivers a call, runs it on the coordinator and sends the reply.
+    async fn deliver<R: Send + 'static>(
         self,
-        way: Duration,
-        work: Work<R>,
+        latency: Duration,
+        handler: Handler<R>,
         sender: mpsc::Sender<Result<R, Error>>,
     ) {
-        self.ether.clock.sleep(way).await;
-        let (up, barred) = {
+        self.network.clock.sleep(latency).await;
+        let (coordinator, is_cut) = {
             let links = self.links.lock();
-            let barred = links.barred(self.link, self.ether.clock.now()).is_some();
-            (links.up[self.link.1].clone(), barred)
+            let is_cut = links.cut_until(self.link, self.network.clock.now()).is_some();
+            (links.running[self.link.1].clone(), is_cut)
         };
-        if barred {
+        if is_cut {
             return;
         }
-        let server = up.and_then(|(far, servers)| Some((far, servers.get(self.shard)?.clone())));
-        let Some((far, server)) = server else {
-            // Nobody listens there, which is told at once.
+        let server = coordinator.and_then(|(server_world, servers)| {
+            Some((server_world, servers.get(self.shard)?.clone()))
+        });
+        let Some((server_world, server)) = server else {
+            // The connection is refused immediately.
             let _ = sender.try_send(Err(Error::Unreachable));
             return;
         };
-        let patience = far.clock.now() + WORK;
-        far.clone().spawn("serve", async move {
-            let answer = work(server, patience).await;
-            let (mut way, ambush) = {
+        let server_deadline = server_world.clock.now() + SERVER_TIMEOUT;
+        server_world.clone().spawn("serve", async move {
+            let answer = handler(server, server_deadline).await;
+            let (mut latency, renewal_fault) = {
                 let mut links = self.links.lock();
-                let waylaid = self.renewal && answer.is_ok();
-                let ambush = waylaid.then(|| links.ambush(self.link.0)).flatten();
-                (links.way(self.link, self.ether.clock.now()), ambush)
+                let is_renewal = self.renewal && answer.is_ok();
+                let renewal_fault =
+                    is_renewal.then(|| links.take_renewal_fault(self.link.0)).flatten();
+                (links.latency(self.link, self.network.clock.now()), renewal_fault)
             };
-            way = ambush.map(|(late, _)| late).or(way);
-            if let Some(way) = way {
-                self.ether.clone().spawn("answer", async move {
-                    self.ether.clock.sleep(way).await;
-                    // Who asked may have given up.
+            latency = renewal_fault.map(|(late, _)| late).or(latency);
+            if let Some(latency) = latency {
+                self.network.clone().spawn("answer", async move {
+                    self.network.clock.sleep(latency).await;
+                    // The caller may have timed out.
                     let _ = sender.try_send(answer);
-                    if let Some((_, silence)) = ambush {
-                        let until = self.ether.clock.now() + silence;
+                    if let Some((_, partition)) = renewal_fault {
+                        let until = self.network.clock.now() + partition;
                         self.links.lock().cut_off(self.link.0, until);
                     }
                 });
@@ -228,21 +239,21 @@ impl Wire {
         });
     }
 
-    /// Opens a stream there, and passes on what comes of it.
+    /// Opens a stream on the coordinator and forwards its items.
     async fn stream<T: Send + 'static>(
         &self,
         deadline: Time,
-        work: Work<BoxStream<'static, T>>,
+        handler: Handler<BoxStream<'static, T>>,
     ) -> Result<BoxStream<'static, T>, Error> {
-        let wire = self.clone();
+        let connection = self.clone();
         let opened = self.call(
             deadline,
             Arc::new(move |server, until| {
-                let (wire, work) = (wire.clone(), Arc::clone(&work));
+                let (connection, handler) = (connection.clone(), Arc::clone(&handler));
                 async move {
-                    let far = wire.far().ok_or(Error::Unreachable)?;
-                    let items = work(server, until).await?;
-                    Ok(wire.passed_on(&far, items))
+                    let server_world = connection.server_world().ok_or(Error::Unreachable)?;
+                    let items = handler(server, until).await?;
+                    Ok(connection.forward(&server_world, items))
                 }
                 .boxed()
             }),
@@ -250,61 +261,69 @@ impl Wire {
         opened.await
     }
 
-    /// Until when streams are slow, and until when they swallow all.
-    fn hindered(&self) -> (Option<Time>, Option<Time>) {
-        let (links, now) = (self.links.lock(), self.ether.clock.now());
+    /// Returns the end times of the current stream faults: holding back, and dropping.
+    fn stream_faults(&self) -> (Option<Time>, Option<Time>) {
+        let (links, now) = (self.links.lock(), self.network.clock.now());
         let later = |until: &Time| *until > now;
         let slow = links.slow.get(&self.link).copied().filter(later);
-        (slow, links.deaf.get(&self.link.0).copied().filter(later))
+        (slow, links.blackholed.get(&self.link.0).copied().filter(later))
     }
 
-    /// Waits until streams swallow no more; they may be healed before their time.
-    async fn silence(&self) {
-        while self.hindered().1.is_some() {
-            self.ether.clock.sleep(Duration::from_millis(50)).await;
+    /// Waits until streams stop dropping items. Healing can end the fault early.
+    async fn wait_for_blackhole_end(&self) {
+        while self.stream_faults().1.is_some() {
+            self.network.clock.sleep(Duration::from_millis(50)).await;
         }
     }
 
-    fn far(&self) -> Option<World> {
-        self.links.lock().up[self.link.1].as_ref().map(|(far, _)| far.clone())
+    fn server_world(&self) -> Option<World> {
+        self.links.lock().running[self.link.1]
+            .as_ref()
+            .map(|(server_world, _)| server_world.clone())
     }
 
-    /// Items in their order, each after its way. The machine there sends; what was sent arrives without it.
-    fn passed_on<T: Send + 'static>(
+    /// Forwards `items` in order, each after a random latency. Items that were sent arrive even if
+    /// the coordinator dies.
+    fn forward<T: Send + 'static>(
         self,
-        far: &World,
+        server_world: &World,
         mut items: BoxStream<'static, T>,
     ) -> BoxStream<'static, T> {
         let (sent, mut arriving) = mpsc::channel(64);
         let (sender, receiver) = mpsc::channel(64);
-        let ether = self.ether.clone();
-        far.spawn("send", async move {
+        let network = self.network.clone();
+        server_world.spawn("send", async move {
             while let Some(item) = items.next().await {
-                let way = { self.links.lock().dice.millis(0, WAY) };
-                if sent.send((self.ether.clock.now() + way, self.clone(), item)).await.is_err() {
+                let latency = { self.links.lock().rng.millis(0, MAX_LATENCY_MILLIS) };
+                if sent
+                    .send((self.network.clock.now() + latency, self.clone(), item))
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }
         });
-        ether.clone().spawn("stream", async move {
-            while let Some((at, wire, item)) = arriving.recv().await {
-                ether.clock.sleep_until(at).await;
-                let barred = wire.links.lock().barred(wire.link, ether.clock.now());
-                if let Some(until) = barred {
-                    // Long silence ends a connection; after a short one everything arrives.
-                    if until.since(ether.clock.now()) > Duration::from_millis(300) {
-                        wire.links.lock().strike("stream cut");
+        network.clone().spawn("stream", async move {
+            while let Some((at, connection, item)) = arriving.recv().await {
+                network.clock.sleep_until(at).await;
+                let cut_until =
+                    connection.links.lock().cut_until(connection.link, network.clock.now());
+                if let Some(until) = cut_until {
+                    // A long partition ends the connection. A short one only delays the items.
+                    if until.since(network.clock.now()) > Duration::from_millis(300) {
+                        connection.links.lock().count_fault("stream cut");
                         return;
                     }
-                    ether.clock.sleep_until(until).await;
+                    network.clock.sleep_until(until).await;
                 }
-                let (slow, deaf) = wire.hindered();
-                if deaf.is_some() {
-                    // Nothing arrives any more, which is seen at last.
-                    wire.silence().await;
+                let (slow, blackholed) = connection.stream_faults();
+                if blackholed.is_some() {
+                    // The stream delivers nothing more, and ends when the fault does.
+                    connection.wait_for_blackhole_end().await;
                     return;
                 }
-                ether.clock.sleep_until(slow.unwrap_or_default()).await;
+                network.clock.sleep_until(slow.unwrap_or_default()).await;
                 if sender.send(item).await.is_err() {
                     return;
                 }
@@ -314,18 +333,18 @@ impl Wire {
     }
 }
 
-/// The work of a call: what the server does with copies of what was asked.
-fn work<R, F>(work: impl Fn(Arc<Server>, Time) -> F + Send + Sync + 'static) -> Work<R>
+/// Boxes the server side of a call, which can run more than once.
+fn handler<R, F>(handler: impl Fn(Arc<Server>, Time) -> F + Send + Sync + 'static) -> Handler<R>
 where
     F: Future<Output = Result<R, Error>> + Send + 'static,
 {
-    Arc::new(move |server, until| work(server, until).boxed())
+    Arc::new(move |server, until| handler(server, until).boxed())
 }
 
 #[async_trait]
-impl Service for Wire {
+impl Service for Connection {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        let open = work(move |server, until| {
+        let open = handler(move |server, until| {
             let client = client.clone();
             async move { server.open(client, replace, until).await }
         });
@@ -339,9 +358,9 @@ impl Service for Wire {
         asks: &[Ask],
         deadline: Time,
     ) -> Result<(), Error> {
-        self.judge.lock().flushed(self.shard, session, seq, asks);
+        self.checker.lock().check_releases(self.shard, session, seq, asks);
         let asks: Arc<[Ask]> = asks.into();
-        let request = work(move |server, until| {
+        let request = handler(move |server, until| {
             let asks = Arc::clone(&asks);
             async move { server.request(session, seq, &asks, until).await }
         });
@@ -349,7 +368,8 @@ impl Service for Wire {
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        let listen = work(move |server, until| async move { server.listen(session, until).await });
+        let listen =
+            handler(move |server, until| async move { server.listen(session, until).await });
         self.stream(deadline, listen).await
     }
 
@@ -359,21 +379,21 @@ impl Service for Wire {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        let renew = work(move |server, until| {
+        let renew = handler(move |server, until| {
             let renewal = renewal.clone();
             async move { server.renew(session, renewal, until).await }
         });
-        let wire = Self { renewal: true, ..self.clone() };
-        let renewed = wire.call(deadline, renew).await;
+        let connection = Self { renewal: true, ..self.clone() };
+        let renewed = connection.call(deadline, renew).await;
         if renewed == Err(Error::Expired) {
-            self.judge.lock().refused(session);
+            self.checker.lock().record_refused_renewal(session);
         }
         renewed
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.judge.lock().closing(session);
-        let close = work(move |server, until| async move { server.close(session, until).await });
+        self.checker.lock().check_close(session);
+        let close = handler(move |server, until| async move { server.close(session, until).await });
         self.call(deadline, close).await
     }
 
@@ -384,18 +404,20 @@ impl Service for Wire {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        let tell =
-            work(move |server, until| async move { server.recovered(dead, by, seen, until).await });
-        self.call(deadline, tell).await
+        let call =
+            handler(
+                move |server, until| async move { server.recovered(dead, by, seen, until).await },
+            );
+        self.call(deadline, call).await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        let list = work(|server, until| async move { server.sessions(until).await });
+        let list = handler(|server, until| async move { server.sessions(until).await });
         self.call(deadline, list).await
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        let list = work(|server, until| async move { server.locks(until).await });
+        let list = handler(|server, until| async move { server.locks(until).await });
         self.call(deadline, list).await
     }
 
@@ -404,17 +426,17 @@ impl Service for Wire {
     }
 
     async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
-        let list = work(|server, until| async move { server.groups(until).await });
+        let list = handler(|server, until| async move { server.groups(until).await });
         self.call(deadline, list).await
     }
 
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<Estate, Error> {
-        let tell = work(move |server, until| async move { server.estate(dead, until).await });
-        self.call(deadline, tell).await
+        let call = handler(move |server, until| async move { server.estate(dead, until).await });
+        self.call(deadline, call).await
     }
 
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
-        let direct = work(move |server, until| {
+        let direct = handler(move |server, until| {
             let command = command.clone();
             async move { server.direct(command, until).await }
         });
@@ -429,7 +451,9 @@ impl Service for Wire {
         deadline: Time,
     ) -> Result<Part, Error> {
         let export =
-            work(move |server, until| async move { server.export(group, by, from, until).await });
+            handler(
+                move |server, until| async move { server.export(group, by, from, until).await },
+            );
         self.call(deadline, export).await
     }
 
@@ -440,13 +464,15 @@ impl Service for Wire {
         deadline: Time,
     ) -> Result<(), Error> {
         let accuse =
-            work(move |server, until| async move { server.accuse(session, hopeless, until).await });
+            handler(
+                move |server, until| async move { server.accuse(session, hopeless, until).await },
+            );
         self.call(deadline, accuse).await
     }
 }
 
 #[async_trait]
-impl Store for Wire {
+impl Store for Connection {
     async fn change(
         &self,
         session: SessionId,
@@ -455,7 +481,7 @@ impl Store for Wire {
         deadline: Time,
     ) -> Result<Changed, Error> {
         let ops: Arc<[Op]> = ops.into();
-        let change = work(move |server, until| {
+        let change = handler(move |server, until| {
             let ops = Arc::clone(&ops);
             async move { server.change(session, seq, &ops, until).await }
         });
@@ -469,7 +495,7 @@ impl Store for Wire {
         deadline: Time,
     ) -> Result<Answers, Error> {
         let questions: Arc<[Question]> = questions.into();
-        let read = work(move |server, until| {
+        let read = handler(move |server, until| {
             let questions = Arc::clone(&questions);
             async move { server.read(&questions, seen, until).await }
         });
@@ -477,7 +503,7 @@ impl Store for Wire {
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        let sync = work(|server, until| async move { Store::sync(&*server, until).await });
+        let sync = handler(|server, until| async move { Store::sync(&*server, until).await });
         self.call(deadline, sync).await
     }
 
@@ -487,7 +513,7 @@ impl Store for Wire {
         seen: Revision,
         deadline: Time,
     ) -> Result<TidingsStream, Error> {
-        let watch = work(move |server, until| {
+        let watch = handler(move |server, until| {
             let watching = watching.clone();
             async move { server.watch(watching, seen, until).await }
         });

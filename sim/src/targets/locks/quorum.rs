@@ -1,6 +1,7 @@
-//! Coordinators: the members of a simulated group with the lock table that they replicate, and for each the machine on which
-//! its server runs, which lives, freezes and dies with it. What runs beside the servers, who asks them, and what goes wrong
-//! is not known here.
+//! The coordinators: a simulated Raft group that replicates the lock table, and one executor
+//! machine per member for its servers.
+//!
+//! A machine starts, freezes and dies together with its member.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,188 +11,206 @@ use raft::{Event, MemberId, ReadMode, Role};
 use world::World;
 
 use super::{
-    check::Judge,
-    engine::{MemberEngine, Wish, Wishes},
+    check::LockChecker,
+    engine::{EngineRequest, EngineRequests, MemberEngine},
     state_machine::{Locks, Replica, command},
 };
 use crate::{
-    runtime::executor::{Executor, MachineId, Pace},
-    runtime::rng::Dice,
+    runtime::{
+        executor::{ClockSkew, Executor, MachineId},
+        rng::Rng,
+    },
     targets::raft::{
         StateMachine,
         faults::Fault,
-        group::{Group, Told},
+        group::{ClientReply, Group},
         members,
         net::Net,
     },
 };
 
-/// The machine of a coordinator.
+/// The executor machine of one coordinator.
 struct Machine {
     id: MachineId,
     world: World,
-    /// The member's life for which a server runs.
+    /// The member incarnation for which the servers were started.
     life: Option<u64>,
     frozen: bool,
-    /// Until when its consensus does nothing, and it alone.
+    /// Until this time only Raft is paused, while the servers keep running.
     stalled: Duration,
 }
 
-/// What became of a coordinator's process.
-pub(crate) enum Turn {
-    /// It ended, and perhaps another began: its server is to be started on this engine.
-    Restarts(Option<(World, MemberEngine)>),
-    /// It does nothing from now on, or goes on.
-    Freezes(bool),
+/// A change in the state of a coordinator's process.
+pub(crate) enum ProcessChange {
+    /// The process ended. If a new one started, its server must be created on this engine.
+    Restarted(Option<(World, MemberEngine)>),
+    /// The process was frozen (`true`) or resumed (`false`).
+    Frozen(bool),
 }
 
+/// The coordinators of one schedule. `A` is the type of the schedule's own events.
 pub(crate) struct Quorum<A> {
     pub(crate) group: Group<A>,
     pub(crate) replicas: Vec<Arc<Mutex<Replica>>>,
     machines: Vec<Machine>,
-    wishes: Arc<Mutex<Wishes>>,
+    requests: Arc<Mutex<EngineRequests>>,
 }
 
 impl<A> Quorum<A> {
-    /// A group of `size` that replicates the home shard of `shards`; without machines yet.
+    /// Creates a group of `size` members that replicates the home shard. [`Self::add_machines`] adds the
+    /// machines.
     pub(crate) fn new(
-        dice: &mut Dice,
+        rng: &mut Rng,
         (size, shards): (u64, u32),
-        judge: &Arc<Mutex<Judge>>,
+        checker: &Arc<Mutex<LockChecker>>,
         (without, lines): (&[Fault], Option<usize>),
     ) -> Self {
         let replicas: Vec<_> =
-            (0..size).map(|_| Replica::new(Shard::HOME, shards, Arc::clone(judge))).collect();
+            (0..size).map(|_| Replica::new(Shard::HOME, shards, Arc::clone(checker))).collect();
         let machine = |id: MemberId| -> Box<dyn StateMachine> {
             Box::new(Locks(Arc::clone(&replicas[id.0 as usize - 1])))
         };
-        let (built, drifts) = members(dice, size, size, without, &machine);
-        let net = Net::new(dice.fork(), 4);
-        let mut group = Group::new(dice.fork(), built, net, lines);
+        let (built, drifts) = members(rng, size, size, without, &machine);
+        let net = Net::new(rng.fork(), 4);
+        let mut group = Group::new(rng.fork(), built, net, lines);
         if drifts {
-            group.struck.add(Fault::Drift);
+            group.fault_counts.add(Fault::Drift);
         }
-        Self { group, replicas, machines: Vec::new(), wishes: Arc::default() }
+        Self { group, replicas, machines: Vec::new(), requests: Arc::default() }
     }
 
-    /// One machine for each member.
-    pub(crate) fn staff(&mut self, executor: &mut Executor, mut pace: impl FnMut() -> Pace) {
+    /// Creates one machine per member.
+    pub(crate) fn add_machines(
+        &mut self,
+        executor: &mut Executor,
+        mut skew: impl FnMut() -> ClockSkew,
+    ) {
         for _ in 0..self.replicas.len() {
-            let (id, world) = executor.machine(pace());
+            let (id, world) = executor.machine(skew());
             let stalled = Duration::ZERO;
             self.machines.push(Machine { id, world, life: None, frozen: false, stalled });
         }
     }
 
-    /// The consensus of a coordinator gets nothing done until then, its disk perhaps, while its servers answer.
-    pub(crate) fn stall(&mut self, place: usize, until: Duration) {
-        self.group.members[place].paused = until;
-        self.machines[place].stalled = until;
+    /// Pauses a coordinator's Raft member until `until`, as a stuck disk would. Its servers keep
+    /// running.
+    pub(crate) fn stall(&mut self, member_index: usize, until: Duration) {
+        self.group.members[member_index].paused = until;
+        self.machines[member_index].stalled = until;
     }
 
-    /// Machines follow their members: their lives, their pauses, and whether they lead. Tells what became of them.
-    pub(crate) fn follow(&mut self, executor: &Executor) -> Vec<(usize, Turn)> {
-        let mut turns = Vec::new();
-        for place in 0..self.machines.len() {
-            let member = &self.group.members[place];
+    /// Applies the members' restarts, pauses and role changes to their machines. Returns the
+    /// process changes.
+    pub(crate) fn sync_machines(&mut self, executor: &Executor) -> Vec<(usize, ProcessChange)> {
+        let mut changes = Vec::new();
+        for member_index in 0..self.machines.len() {
+            let member = &self.group.members[member_index];
             let life = member.node.is_some().then_some(member.life);
-            let paused = member.paused > self.group.now.max(self.machines[place].stalled);
-            if self.machines[place].life != life {
-                turns.push((place, self.restart(place, life, executor)));
+            let paused = member.paused > self.group.now.max(self.machines[member_index].stalled);
+            if self.machines[member_index].life != life {
+                changes.push((member_index, self.restart(member_index, life, executor)));
             }
-            let machine = &mut self.machines[place];
+            let machine = &mut self.machines[member_index];
             if machine.frozen != paused {
                 machine.frozen = paused;
-                turns.push((place, Turn::Freezes(paused)));
+                changes.push((member_index, ProcessChange::Frozen(paused)));
                 if paused {
                     executor.freeze(machine.id);
                 } else {
                     executor.thaw(machine.id);
                 }
             }
-            let status = self.group.statuses[place].as_ref().filter(|_| life.is_some());
+            let status = self.group.statuses[member_index].as_ref().filter(|_| life.is_some());
             let leads = status.filter(|s| matches!(s.role, Role::Leader { ready: true }));
             let leading = leads.map(|status| status.term.0);
-            let mut replica = self.replicas[place].lock();
+            let mut replica = self.replicas[member_index].lock();
             if replica.leading != leading {
                 replica.leading = leading;
-                replica.stir();
+                replica.notify();
             }
         }
-        turns
+        changes
     }
 
-    fn restart(&mut self, place: usize, life: Option<u64>, executor: &Executor) -> Turn {
-        let machine = &mut self.machines[place];
+    fn restart(
+        &mut self,
+        member_index: usize,
+        life: Option<u64>,
+        executor: &Executor,
+    ) -> ProcessChange {
+        let machine = &mut self.machines[member_index];
         machine.life = life;
         machine.frozen = false;
-        // What lived in the old process is gone.
+        // Drop the tasks of the old process.
         executor.kill(machine.id);
-        self.replicas[place].lock().replies.clear();
-        Turn::Restarts(life.is_some().then(|| {
+        self.replicas[member_index].lock().replies.clear();
+        ProcessChange::Restarted(life.is_some().then(|| {
             let world = machine.world.clone();
             let engine = MemberEngine {
                 world: world.clone(),
-                place,
-                replica: Arc::clone(&self.replicas[place]),
-                wishes: Arc::clone(&self.wishes),
+                member_index,
+                replica: Arc::clone(&self.replicas[member_index]),
+                requests: Arc::clone(&self.requests),
             };
             (world, engine)
         }))
     }
 
-    /// Hands members what their servers ask for, and servers the answers; whether there was anything.
+    /// Passes the servers' requests to the members and the replies back. Returns whether there were
+    /// any.
     pub(crate) fn serve(&mut self) -> bool {
-        self.grant_wishes() | self.answer()
+        self.submit_requests() | self.deliver_replies()
     }
 
-    fn grant_wishes(&mut self) -> bool {
+    fn submit_requests(&mut self) -> bool {
         let mut any = false;
         loop {
             let now = self.group.now;
-            let awake = |place: usize| self.group.members[place].paused <= now;
-            let wish = self.wishes.lock().first(awake);
-            let Some((place, ticket, wish)) = wish else { return any };
+            let awake = |member_index: usize| self.group.members[member_index].paused <= now;
+            let request = self.requests.lock().first(awake);
+            let Some((member_index, ticket, request)) = request else { return any };
             any = true;
-            let status = self.group.statuses[place].as_ref();
+            let status = self.group.statuses[member_index].as_ref();
             let leads = status.is_some_and(|s| matches!(s.role, Role::Leader { .. }));
             if !leads {
                 let leader = status.and_then(|s| match s.role {
                     Role::Follower { leader } => leader.map(|id| id.0),
                     _ => None,
                 });
-                self.wishes.lock().answer(ticket, Err(Error::NotLeader { leader }));
+                self.requests.lock().answer(ticket, Err(Error::NotLeader { leader }));
                 continue;
             }
-            match wish {
-                Wish::Propose(body) => {
+            match request {
+                EngineRequest::Propose(body) => {
                     let command = command(ticket, &body);
-                    self.group.step(place, Event::Propose { ticket, command });
+                    self.group.step(member_index, Event::Propose { ticket, command });
                 }
-                Wish::Barrier => self.group.read(place, ticket, 0, ReadMode::Quorum),
+                EngineRequest::Barrier => {
+                    self.group.read(member_index, ticket, 0, ReadMode::Quorum);
+                }
             }
         }
     }
 
-    fn answer(&mut self) -> bool {
-        let told = std::mem::take(&mut self.group.told);
-        let any = !told.is_empty();
-        for told in told {
-            let (ticket, answer) = match told {
-                Told::Done(ticket, _) => {
+    fn deliver_replies(&mut self) -> bool {
+        let replies = std::mem::take(&mut self.group.replies);
+        let any = !replies.is_empty();
+        for message in replies {
+            let (ticket, answer) = match message {
+                ClientReply::Done(ticket, _) => {
                     let mut reply = None;
                     for replica in &self.replicas {
-                        // All of them answer the same.
+                        // All replicas produce the same reply.
                         reply = replica.lock().replies.remove(&ticket).or(reply);
                     }
                     (ticket, reply.ok_or(Error::Unreachable))
                 }
-                Told::Value(ticket, _) => (ticket, Ok(bytes::Bytes::new())),
-                Told::Refused(ticket, leader) => {
+                ClientReply::Value(ticket, _) => (ticket, Ok(bytes::Bytes::new())),
+                ClientReply::Refused(ticket, leader) => {
                     (ticket, Err(Error::NotLeader { leader: leader.map(|id| id.0) }))
                 }
             };
-            self.wishes.lock().answer(ticket, answer);
+            self.requests.lock().answer(ticket, answer);
         }
         any
     }

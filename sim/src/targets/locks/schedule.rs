@@ -1,7 +1,7 @@
-//! One schedule: coordinators on a simulated group, clients, the faults, and what is demanded in the end.
+//! One lock service schedule: coordinators, clients, faults and the final checks.
 //!
-//! The group's queue is the order of everything: tasks run until none is ready, then the next thing happens, be it a
-//! message between members, a sync of a disk, a timer of some machine or a fault.
+//! The Raft group's event queue orders everything. Tasks run until none is ready; then the next
+//! event occurs, which is a Raft message, a disk sync, a timer or a fault.
 
 mod clients;
 mod coordinators;
@@ -15,156 +15,169 @@ use raft::{Index, Status};
 use world::World;
 
 use super::{
-    check::Judge,
+    check::LockChecker,
     history::{Lock, Node},
     net::Links,
     quorum::Quorum,
-    shards::{self, Side},
-    workload::{LIVENESS, Mark, Stage},
+    shards::{self, ExtraShard},
+    workload::{LIVENESS, SharedStage, Stage},
 };
 use crate::{
     Error, Report,
     linearizability::{self, Model, Operation, Outcome, Verdict},
-    runtime::executor::{Executor, MachineId, Pace},
-    runtime::rng::Dice,
+    runtime::{
+        executor::{ClockSkew, Executor, MachineId},
+        rng::Rng,
+    },
     targets::raft::Options,
 };
-use clients::Seat;
-use coordinators::pace;
-use faults::Trouble;
+use clients::ClientSlot;
+use coordinators::skew;
+use faults::FaultPlan;
 
-/// The lease of a session in milliseconds: longer than a router's patience with a silent coordinator.
+/// The session lease in milliseconds. It exceeds the router's timeout for an unresponsive
+/// coordinator.
 const LEASE_MILLIS: u64 = 5_000;
-/// The same.
+/// The session lease.
 const LEASE: Duration = Duration::from_millis(LEASE_MILLIS);
-/// How long a healed cluster may take for everything.
-const PATIENCE: Duration = Duration::from_secs(240);
-/// Beyond this the schedule is stuck in boredom.
-const LONGEST: Duration = Duration::from_secs(120);
-/// Placements that the search for an order may try on one key.
-const BUDGET: u64 = 2_000_000;
+/// The time limit for progress after healing.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+/// A schedule fails if it has seen too few events or fault kinds after this time.
+const MAX_FAULT_PHASE: Duration = Duration::from_secs(120);
+/// The linearizability checker's budget per key.
+const SEARCH_BUDGET: u64 = 2_000_000;
 
-/// A turn of an actor.
+/// An event of the schedule.
 #[derive(Clone, Copy, Debug)]
 enum Actor {
-    /// A timer of some machine is due.
+    /// The executor's timer for this time is due.
     Tick(Duration),
-    /// A fault strikes.
+    /// The next fault is injected.
     Fault,
-    /// A client goes on after a freeze.
+    /// A frozen client resumes.
     Thaw(usize, MachineId),
-    /// A client comes back as a new one.
+    /// A new client replaces one that ended.
     Join(usize),
-    /// Messages of clients are in no trouble any more.
-    Fair,
-    /// A client that hears nothing says nothing either.
-    Mute(usize),
+    /// The clients' message fault rate returns to its base level.
+    EndFaultBurst,
+    /// A client whose streams drop everything is cut off completely.
+    CutOff(usize),
 }
 
+/// The state of one simulated run.
 pub(super) struct Schedule {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     executor: Executor,
-    /// A machine that is never frozen: what is on its way is there.
-    ether: World,
+    /// A machine that is never frozen, on which messages travel.
+    network: World,
     quorum: Quorum<Actor>,
-    /// The shards behind home.
-    sides: Vec<Arc<Mutex<Side>>>,
-    seats: Vec<Seat>,
+    /// The shards other than the home shard.
+    extra_shards: Vec<Arc<Mutex<ExtraShard>>>,
+    slots: Vec<ClientSlot>,
     links: Arc<Mutex<Links>>,
-    judge: Arc<Mutex<Judge>>,
-    /// When the group's queue wakes the executor.
+    checker: Arc<Mutex<LockChecker>>,
+    /// The time of the next queued `Actor::Tick`.
     tick: Option<Duration>,
-    trouble: Trouble,
-    stage: Arc<Mark>,
+    plan: FaultPlan,
+    stage: Arc<SharedStage>,
+    /// When all faults were healed.
     healed: Option<Duration>,
-    turns: u64,
+    /// The number of task polls so far.
+    polls: u64,
+    /// The minimum duration of the fault phase.
     length: Duration,
     report: Report,
 }
 
 impl Schedule {
     pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let mut dice = Dice::new(seed);
-        let size = if dice.chance(70) { 3 } else { 5 };
-        let judge = Arc::new(Mutex::new(Judge::default()));
-        let shards = [1, 1, 2, 3][dice.pick(4)];
-        let side = |shard| shards::side(Shard(shard), shards, size as usize, &judge, dice.fork());
-        let sides: Vec<_> = (1..shards).map(side).collect();
+        let mut rng = Rng::new(seed);
+        let size = if rng.chance(70) { 3 } else { 5 };
+        let checker = Arc::new(Mutex::new(LockChecker::default()));
+        let shards = [1, 1, 2, 3][rng.pick(4)];
+        let extra_shard =
+            |shard| shards::extra_shard(Shard(shard), shards, size as usize, &checker, rng.fork());
+        let extra_shards: Vec<_> = (1..shards).map(extra_shard).collect();
         let given = (&options.without[..], options.lines);
-        let quorum = Quorum::new(&mut dice, (size, shards), &judge, given);
-        let mut executor = Executor::new(dice.fork());
-        let (_, ether) = executor.machine(Pace { offset: Duration::ZERO, fast: 0 });
-        let calm_links = dice.between(0, 6);
-        let links = Links::new(dice.fork(), size as usize, calm_links);
-        let trouble = Trouble::new(&mut dice, size as usize, options);
-        let length = dice.millis(8_000, 30_000);
+        let quorum = Quorum::new(&mut rng, (size, shards), &checker, given);
+        let mut executor = Executor::new(rng.fork());
+        let (_, network) = executor.machine(ClockSkew { offset: Duration::ZERO, fast: 0 });
+        let fault_percent = rng.between(0, 6);
+        let links = Links::new(rng.fork(), size as usize, fault_percent);
+        let plan = FaultPlan::new(&mut rng, size as usize, options);
+        let length = rng.millis(8_000, 30_000);
         let mut schedule = Self {
             seed,
             executor,
-            ether,
+            network,
             quorum,
-            sides,
-            seats: Vec::new(),
+            extra_shards,
+            slots: Vec::new(),
             links: Arc::new(Mutex::new(links)),
-            judge,
+            checker,
             tick: None,
-            trouble,
+            plan,
             stage: Arc::default(),
             healed: None,
-            turns: 0,
+            polls: 0,
             length,
             report: Report::default(),
-            dice,
+            rng,
         };
-        let dice = &mut schedule.dice;
-        schedule.quorum.staff(&mut schedule.executor, || pace(dice));
-        for _ in 0..schedule.dice.between(3, 7) {
-            schedule.take_seat();
+        let rng = &mut schedule.rng;
+        schedule.quorum.add_machines(&mut schedule.executor, || skew(rng));
+        for _ in 0..schedule.rng.between(3, 7) {
+            schedule.add_client();
         }
         schedule
     }
 
-    /// Runs to the end; also the last lines of what happened.
+    /// Runs the schedule and returns its result and trace.
     pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
-        let mut end = self.play();
+        let mut end = self.run_events();
         if end.is_ok() {
-            end = self.judge_histories();
+            end = self.check_histories();
         }
-        self.seats.clear();
-        // Clerks and servers hold what holds them.
-        let servers = std::mem::take(&mut self.links.lock().up);
+        self.slots.clear();
+        // Break the reference cycles through clerks and servers.
+        let servers = std::mem::take(&mut self.links.lock().running);
         drop(servers);
-        let judge = std::mem::take(&mut *self.judge.lock());
+        let checker = std::mem::take(&mut *self.checker.lock());
         let (group, lines) = self.quorum.group.finish();
         let mut report = self.report;
         report.count("events of consensus", group.of("events"));
-        report.count("turns of tasks", self.turns);
+        report.count("turns of tasks", self.polls);
         for what in ["schedules", "leaders elected", "checkpoints installed"] {
             report.count(what, group.of(what));
         }
         report.faults = group.faults;
         report.judged = group.judged;
-        let struck = self.links.lock().struck.clone();
-        report.add(&Report { counts: judge.counts, faults: struck, judged: judge.judged });
+        let fault_counts = self.links.lock().fault_counts.clone();
+        report.add(&Report {
+            counts: checker.counts,
+            faults: fault_counts,
+            judged: checker.check_counts,
+        });
         (end.map(|()| report), lines)
     }
 
-    fn play(&mut self) -> Result<(), Error> {
+    fn run_events(&mut self) -> Result<(), Error> {
         self.quorum.group.at(Duration::from_millis(400), Actor::Fault);
         loop {
-            if self.settle() {
-                Judge::exclusion(&self.judge);
+            if self.run_until_idle() {
+                LockChecker::check_exclusion(&self.checker);
             }
-            self.look_after_seats();
-            let wrong = self.judge.lock().wrong.take().or_else(|| self.quorum.group.wrong.take());
-            if let Some((LIVENESS, what)) = wrong {
+            self.reap_clients();
+            let violation =
+                self.checker.lock().violation.take().or_else(|| self.quorum.group.violation.take());
+            if let Some((LIVENESS, what)) = violation {
                 return Err(self.stuck(&what));
             }
-            if let Some((invariant, what)) = wrong {
-                return Err(Error::Violated { seed: self.seed, step: self.turns, invariant, what });
+            if let Some((invariant, what)) = violation {
+                return Err(Error::Violated { seed: self.seed, step: self.polls, invariant, what });
             }
-            if self.over()? {
+            if self.is_complete()? {
                 return Ok(());
             }
             if let Some(at) = self.executor.next_timer()
@@ -174,7 +187,7 @@ impl Schedule {
                 self.quorum.group.at(at.max(self.quorum.group.now), Actor::Tick(at));
             }
             let Some(turn) = self.quorum.group.next() else {
-                return Err(self.stuck("nothing is left to happen"));
+                return Err(self.stuck("the event queue is empty"));
             };
             self.executor.advance(self.quorum.group.now);
             if let Some(actor) = turn {
@@ -185,110 +198,112 @@ impl Schedule {
 
     fn act(&mut self, actor: Actor) {
         match actor {
-            // One that an earlier one took the place of is of no use any more.
+            // Ignore a tick that an earlier one has superseded.
             Actor::Tick(at) => self.tick = self.tick.filter(|tick| *tick != at),
-            Actor::Fault => self.strike(),
-            Actor::Thaw(seat, machine) => self.thaw(seat, machine),
-            Actor::Join(seat) => self.join(seat),
-            Actor::Mute(seat) if self.healed.is_none() => {
-                let until = self.ether.clock.now() + LEASE;
-                self.links.lock().cut_off(seat, until);
+            Actor::Fault => self.inject_next_fault(),
+            Actor::Thaw(slot, machine) => self.thaw(slot, machine),
+            Actor::Join(slot) => self.join(slot),
+            Actor::CutOff(slot) if self.healed.is_none() => {
+                let until = self.network.clock.now() + LEASE;
+                self.links.lock().cut_off(slot, until);
             }
-            Actor::Mute(_) => {}
-            // Healing is fairer still.
-            Actor::Fair if self.healed.is_some() => {}
-            Actor::Fair => self.links.lock().trouble = self.trouble.base,
+            Actor::CutOff(_) => {}
+            // Healing has already set the rate to zero.
+            Actor::EndFaultBurst if self.healed.is_some() => {}
+            Actor::EndFaultBurst => self.links.lock().fault_percent = self.plan.base_percent,
         }
     }
 
-    /// Lets all tasks run, and the group do what they ask of it, until nobody has anything to do now.
-    ///
-    /// Whether any task did anything.
-    fn settle(&mut self) -> bool {
-        let before = self.turns;
+    /// Runs tasks and serves their Raft requests until both are idle. Returns whether any task ran.
+    fn run_until_idle(&mut self) -> bool {
+        let before = self.polls;
         loop {
-            self.follow();
+            self.sync_coordinators();
             let mut busy = false;
-            while self.executor.turn() {
-                self.turns += 1;
+            while self.executor.poll_one() {
+                self.polls += 1;
                 busy = true;
             }
             if !(self.quorum.serve() | busy) {
-                return self.turns > before;
+                return self.polls > before;
             }
         }
     }
 
-    /// Whether everything was seen that a schedule must show.
-    fn over(&mut self) -> Result<bool, Error> {
+    /// Advances to the next stage when it is time, and returns whether the schedule is complete.
+    fn is_complete(&mut self) -> Result<bool, Error> {
         let now = self.quorum.group.now;
         let Some(healed) = self.healed else {
             let kinds = self.kinds();
-            let events = self.quorum.group.events + self.turns;
-            let enough = events >= 500 && (kinds >= 3 || self.trouble.is_over());
+            let events = self.quorum.group.events + self.polls;
+            let enough = events >= 500 && (kinds >= 3 || self.plan.is_exhausted());
             if now >= self.length && enough {
                 self.heal();
-            } else if now > LONGEST {
+            } else if now > MAX_FAULT_PHASE {
                 return Err(Error::Tame { seed: self.seed, events, kinds });
             }
             return Ok(false);
         };
-        let waits = self.waits();
-        if waits.is_none() {
-            let peace = self.stage.get() == Stage::Peace;
-            if let Some(leader) = self.quorum.group.leader().filter(|_| peace) {
-                self.judge.lock().unclaimed(&self.quorum.replicas[leader].lock().table);
+        let unmet = self.unmet_condition();
+        if unmet.is_none() {
+            let quiescent = self.stage.get() == Stage::Quiescent;
+            if let Some(leader) = self.quorum.group.leader().filter(|_| quiescent) {
+                self.checker
+                    .lock()
+                    .check_no_advisory_locks(&self.quorum.replicas[leader].lock().table);
             }
-            self.stage.set(Stage::Peace);
-            return Ok(peace);
+            self.stage.set(Stage::Quiescent);
+            return Ok(quiescent);
         }
-        match waits.filter(|_| now > healed + PATIENCE) {
+        match unmet.filter(|_| now > healed + RECOVERY_TIMEOUT) {
             Some(what) => Err(self.stuck(&what)),
             None => Ok(false),
         }
     }
 
-    /// Kinds of faults that struck so far, without what is always there.
+    /// Returns the number of fault kinds that took effect, except reordering.
     fn kinds(&self) -> usize {
-        self.quorum.group.struck.kinds() + self.links.lock().struck.len()
+        self.quorum.group.fault_counts.kinds() + self.links.lock().fault_counts.len()
     }
 
-    /// What is still to come after healing.
-    fn waits(&self) -> Option<String> {
-        if let Some(seat) = self.seats.iter().position(|seat| !seat.is_content(self.stage.get())) {
-            return Some(format!("client {seat} has not got every lock"));
+    /// Describes a condition that is still unmet after healing, or returns `None`.
+    fn unmet_condition(&self) -> Option<String> {
+        if let Some(slot) = self.slots.iter().position(|slot| !slot.has_completed(self.stage.get()))
+        {
+            return Some(format!("client {slot} has not acquired every lock"));
         }
         let Some(leader) = self.quorum.group.leader() else {
-            return Some("nobody leads".to_owned());
+            return Some("there is no leader".to_owned());
         };
         let groups = self.quorum.replicas[leader].lock().table.assignment().groups;
         if let Some(row) = groups.iter().find(|row| row.moving.is_some()) {
-            return Some(format!("{:?} is on its way", row.group));
+            return Some(format!("{:?} is still moving", row.group));
         }
         let rows = self.quorum.replicas[leader].lock().table.list_sessions();
         if let Some(row) = rows.iter().find(|row| !row.live) {
             return Some(format!("{:?} is not recovered by {:?}", row.session, row.recoverer));
         }
-        let index = |place: usize| self.quorum.group.members[place].machine.index();
+        let index = |member_index: usize| self.quorum.group.members[member_index].machine.index();
         let reached: Index = index(leader);
         let behind = |s: &Option<Status>| s.as_ref().is_none_or(|s| s.applied < reached);
-        let place = self.quorum.group.statuses.iter().position(behind)?;
-        // Something is always under way: it need only be close behind.
-        (index(place).0 + 50 < reached.0)
-            .then(|| format!("coordinator {place} is at {:?}, not {reached:?}", index(place)))
+        let member_index = self.quorum.group.statuses.iter().position(behind)?;
+        // New commands keep arriving, so a small lag is acceptable.
+        (index(member_index).0 + 50 < reached.0).then(|| {
+            format!("coordinator {member_index} is at {:?}, not {reached:?}", index(member_index))
+        })
     }
 
     fn stuck(&self, what: &str) -> Error {
-        Error::Stuck { seed: self.seed, step: self.turns, what: what.to_owned() }
+        Error::Stuck { seed: self.seed, step: self.polls, what: what.to_owned() }
     }
 
-    fn judge_histories(&mut self) -> Result<(), Error> {
-        let histories = std::mem::take(&mut self.judge.lock().histories);
-        self.judge_history("grants", &Lock, &histories.locks)?;
-        self.judge_history("operations of the registry", &Node, &histories.nodes)
+    fn check_histories(&mut self) -> Result<(), Error> {
+        let histories = std::mem::take(&mut self.checker.lock().histories);
+        self.check_history("grants", &Lock, &histories.locks)?;
+        self.check_history("operations of the registry", &Node, &histories.nodes)
     }
 
-    fn judge_history<M: Model>(
+    fn check_history<M: Model>(
         &mut self,
         what: &'static str,
         model: &M,
@@ -301,30 +316,32 @@ impl Schedule {
         let unknown = history.iter().filter(|op| matches!(op.outcome, Outcome::Unknown { .. }));
         self.report.count("operations of unknown outcome", unknown.count() as u64);
         self.report.count(what, history.len() as u64);
-        let report = match linearizability::check(model, history, BUDGET) {
+        let report = match linearizability::check(model, history, SEARCH_BUDGET) {
             Verdict::Linearizable { .. } => return Ok(()),
             Verdict::Violated { report } => report,
-            Verdict::Exhausted { key } => format!("the search at {key} was given up"),
+            Verdict::Exhausted { key } => {
+                format!("the linearizability check ran out of budget on key {key}")
+            }
         };
         let report = format!("{what}: {report}");
         let invariant = "linearizable histories";
-        Err(Error::Violated { seed: self.seed, step: self.turns, invariant, what: report })
+        Err(Error::Violated { seed: self.seed, step: self.polls, invariant, what: report })
     }
 
-    /// No more faults; from here on everybody gets what they wait for.
+    /// Ends all faults. From now on every request must succeed.
     fn heal(&mut self) {
         self.healed = Some(self.quorum.group.now);
         self.quorum.group.heal();
         self.links.lock().heal();
-        self.sides.iter().for_each(|side| side.lock().heal());
-        for seat in 0..self.seats.len() {
-            let machine = self.seats[seat].machine;
-            self.thaw(seat, machine);
+        self.extra_shards.iter().for_each(|extra_shard| extra_shard.lock().heal());
+        for slot in 0..self.slots.len() {
+            let machine = self.slots[slot].machine;
+            self.thaw(slot, machine);
         }
-        self.stage.set(Stage::Calm);
-        if !self.sides.is_empty() {
-            // While everybody waits for every lock.
-            (0..4).for_each(|_| self.move_some());
+        self.stage.set(Stage::Healed);
+        if !self.extra_shards.is_empty() {
+            // Move lock groups while all clients are waiting for locks.
+            (0..4).for_each(|_| self.move_random_group());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The shards behind home: their tables, over a simple stand-in for consensus ([`crate::runtime::fake_consensus`]).
+//! The shards other than the home shard. They run on [`crate::runtime::fake_consensus`].
 
 use std::sync::Arc;
 
@@ -11,64 +11,66 @@ use raft::Index;
 use tokio_stream::wrappers::WatchStream;
 use world::Time;
 
-use super::{check::Judge, state_machine::Replica};
-use crate::{
-    runtime::fake_consensus::{self, Consensus, Member, Missed},
-    runtime::rng::Dice,
+use super::{check::LockChecker, state_machine::Replica};
+use crate::runtime::{
+    fake_consensus::{self, Consensus, Member, RequestError},
+    rng::Rng,
 };
 
-/// One shard.
-pub(super) type Side = Consensus<Replica>;
+/// The replicas of one such shard.
+pub(super) type ExtraShard = Consensus<Replica>;
 
-/// A shard on so many coordinators.
-pub(super) fn side(
+/// Creates a shard that is replicated on `coordinators` coordinators.
+pub(super) fn extra_shard(
     shard: Shard,
     shards: u32,
-    places: usize,
-    judge: &Arc<Mutex<Judge>>,
-    dice: Dice,
-) -> Arc<Mutex<Side>> {
-    let replicas = (0..places).map(|_| Replica::new(shard, shards, Arc::clone(judge)));
-    Side::new(replicas.collect(), dice)
+    coordinators: usize,
+    checker: &Arc<Mutex<LockChecker>>,
+    rng: Rng,
+) -> Arc<Mutex<ExtraShard>> {
+    let replicas = (0..coordinators).map(|_| Replica::new(shard, shards, Arc::clone(checker)));
+    ExtraShard::new(replicas.collect(), rng)
 }
 
 impl fake_consensus::Replica for Replica {
-    fn run(&mut self, index: Index, body: &[u8]) -> Bytes {
+    fn apply(&mut self, index: Index, body: &[u8]) -> Bytes {
         Self::run(self, index, body)
     }
 
     fn reload(&mut self) {
-        // Nobody listens any more; all else is as on its disk, and as everywhere.
-        self.table = Table::load(&self.table.save()).expect("a table can be read again");
+        // A restart drops the listeners and keeps the replicated state.
+        self.table = Table::load(&self.table.save()).expect("a saved table loads");
     }
 
     fn leading(&mut self) -> &mut Option<u64> {
         &mut self.leading
     }
 
-    fn stir(&self) {
-        Self::stir(self);
+    fn notify(&self) {
+        Self::notify(self);
     }
 }
 
-/// The engine of a shard's server at a place.
-pub(super) struct SideEngine(pub(super) Member<Replica>);
+/// The [`Engine`] of one coordinator's server for such a shard.
+pub(super) struct ExtraShardEngine(pub(super) Member<Replica>);
 
-fn missed(why: Missed) -> Error {
+fn to_error(why: RequestError) -> Error {
     match why {
-        Missed::Elsewhere(place) => Error::NotLeader { leader: Some(place as u64 + 1) },
-        Missed::Unknown => Error::Unreachable,
+        RequestError::NotLeader(member_index) => {
+            Error::NotLeader { leader: Some(member_index as u64 + 1) }
+        }
+        RequestError::Unknown => Error::Unreachable,
     }
 }
 
 #[async_trait]
-impl Engine for SideEngine {
+impl Engine for ExtraShardEngine {
     async fn propose(&self, command: Command, _: Time) -> Result<Bytes, Error> {
-        self.0.propose(&command.encode()).await.map_err(missed)
+        self.0.propose(&command.encode()).await.map_err(to_error)
     }
 
     async fn barrier(&self, _: Time) -> Result<(), Error> {
-        self.0.barrier().await.map_err(missed)
+        self.0.barrier().await.map_err(to_error)
     }
 
     fn look(&self, look: &mut dyn FnMut(&mut Table)) {
@@ -80,6 +82,6 @@ impl Engine for SideEngine {
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
-        WatchStream::from_changes(self.0.replica.lock().moved.subscribe()).map(|_| ()).boxed()
+        WatchStream::from_changes(self.0.replica.lock().changed.subscribe()).map(|_| ()).boxed()
     }
 }

@@ -1,5 +1,7 @@
-//! The lock table as a simulated group replicates it: the table's own decoding, applying, saving and loading, and a judge
-//! who sees what a command changed.
+//! Adapts the lock table to the simulated Raft group, and reports each command's effects to the
+//! checker.
+//!
+//! Decoding, applying, saving and loading are the table's production code.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,77 +14,81 @@ use parking_lot::Mutex;
 use raft::{Entry, Index, Payload, Ticket};
 use tokio::sync::watch;
 
-use super::check::Judge;
+use super::check::LockChecker;
 use crate::targets::raft::{Applied, StateMachine};
 
-/// One replica of the lock table, shared by the member that drives it and the server that shows it.
+/// One replica of the lock table, shared by a Raft member and its lock server.
 pub(crate) struct Replica {
     pub(crate) table: Table,
-    /// The term, if this replica leads and is ready.
+    /// The current term if this replica is a ready leader.
     pub(super) leading: Option<u64>,
-    /// What commands answered, until somebody takes it.
+    /// The replies to applied commands, until they are collected.
     pub(super) replies: BTreeMap<Ticket, Bytes>,
-    /// Moves when something was applied or the role changed.
-    pub(super) moved: watch::Sender<u64>,
+    /// Changes whenever a command is applied or the role changes.
+    pub(super) changed: watch::Sender<u64>,
     shard: Shard,
     shards: u32,
     index: Index,
     digest: u64,
-    judge: Arc<Mutex<Judge>>,
+    checker: Arc<Mutex<LockChecker>>,
 }
 
 type Waiters = Vec<(u64, SessionId, Acquire)>;
 
-/// Replies that nobody took yet: whoever proposed may be gone.
-const MOST_REPLIES: usize = 256;
+/// The maximum number of uncollected replies. Their proposers may have died.
+const MAX_REPLIES: usize = 256;
 
 impl Replica {
-    /// A replica of one of so many shards.
-    pub(super) fn new(shard: Shard, shards: u32, judge: Arc<Mutex<Judge>>) -> Arc<Mutex<Self>> {
+    /// Creates a replica of `shard` in a cluster with `shards` shards.
+    pub(super) fn new(
+        shard: Shard,
+        shards: u32,
+        checker: Arc<Mutex<LockChecker>>,
+    ) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self {
-            table: founded(shard, shards),
+            table: initial_table(shard, shards),
             shard,
             shards,
             leading: None,
             replies: BTreeMap::new(),
-            moved: watch::Sender::new(0),
+            changed: watch::Sender::new(0),
             index: Index::ZERO,
             digest: 0,
-            judge,
+            checker,
         }))
     }
 
-    pub(super) fn stir(&self) {
-        self.moved.send_modify(|moved| *moved += 1);
+    pub(super) fn notify(&self) {
+        self.changed.send_modify(|changed| *changed += 1);
     }
 
-    /// Applies a command, before the eyes of the judge.
+    /// Applies a command and checks its effects.
     pub(super) fn run(&mut self, index: Index, body: &[u8]) -> Bytes {
         let before = self.sessions();
-        let arriving = self.arriving(body);
+        let adopted_group = self.adopted_group(body);
         let reply = replica::StateMachine::apply(&mut self.table, index, body);
         let after = self.sessions();
-        let mut judge = self.judge.lock();
-        for (gone, lived) in before {
-            if lived && !after.get(&gone).copied().unwrap_or_default() {
-                judge.over(gone, after.contains_key(&gone));
+        let mut checker = self.checker.lock();
+        for (gone, was_alive) in before {
+            if was_alive && !after.get(&gone).copied().unwrap_or_default() {
+                checker.record_session_end(gone, after.contains_key(&gone));
             }
             if !after.contains_key(&gone) {
-                judge.gone(self.shard, gone);
+                checker.check_removal(self.shard, gone);
             }
         }
-        if let Some((group, waiters)) = arriving
+        if let Some((group, waiters)) = adopted_group
             && self.serves(group)
         {
-            judge.arrived(&self.table, &waiters);
+            checker.check_adopted_waiters(&self.table, &waiters);
         }
-        judge.sound(&self.table);
+        checker.check_table(&self.table);
         reply
     }
 
-    /// The group that a command may bring here, and who waits for locks of it. No group is large here: all of it
-    /// comes at once.
-    fn arriving(&self, body: &[u8]) -> Option<(LockGroup, Waiters)> {
+    /// If the command adopts a lock group, returns the group and its waiters. Simulated groups are
+    /// small enough to move in one part.
+    fn adopted_group(&self, body: &[u8]) -> Option<(LockGroup, Waiters)> {
         if self.shards == 1 {
             return None;
         }
@@ -100,35 +106,35 @@ impl Replica {
         self.table.loads().iter().any(|row| row.group == group)
     }
 
-    /// The sessions, and whether each lives.
+    /// Returns each session and whether it is alive.
     fn sessions(&self) -> BTreeMap<SessionId, bool> {
         self.table.states().collect()
     }
 }
 
-/// The table of a shard in a cluster that has always had so many, over which the groups are spread.
-pub(super) fn founded(shard: Shard, shards: u32) -> Table {
+/// Builds the table of `shard` with the lock groups already spread over `shards` shards.
+pub(super) fn initial_table(shard: Shard, shards: u32) -> Table {
     let mut home = Table::new();
     let mut table = Table::of(shard);
     if shards == 1 {
         return home;
     }
-    let tell = |table: &mut Table, command| drop(table.handle(Command::Group(command)));
-    tell(&mut home, GroupCommand::Shards(shards));
+    let apply = |table: &mut Table, command| drop(table.handle(Command::Group(command)));
+    apply(&mut home, GroupCommand::Shards(shards));
     for GroupRow { group, moving, .. } in home.assignment().groups {
         let Some((to, by)) = moving else { continue };
         if to == shard {
             let part = Part { to: Name(u64::MAX), ..Part::nothing() };
-            tell(&mut table, GroupCommand::Adopt { group, by, part });
+            apply(&mut table, GroupCommand::Adopt { group, by, part });
         }
-        tell(&mut home, GroupCommand::Freeze { group, by });
-        tell(&mut home, GroupCommand::Forget { group, by });
-        tell(&mut home, GroupCommand::Placed { group, by });
+        apply(&mut home, GroupCommand::Freeze { group, by });
+        apply(&mut home, GroupCommand::Forget { group, by });
+        apply(&mut home, GroupCommand::Placed { group, by });
     }
     if shard == Shard::HOME { home } else { table }
 }
 
-/// A command with the ticket of its proposal in front, by which consensus tells proposals apart.
+/// Prefixes a command with its ticket, by which the Raft checks identify proposals.
 pub(super) fn command(ticket: Ticket, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + body.len());
     bytes.put_u64_le(ticket.0);
@@ -136,7 +142,7 @@ pub(super) fn command(ticket: Ticket, body: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The machine of a member.
+/// The state machine of one member.
 pub(super) struct Locks(pub(super) Arc<Mutex<Replica>>);
 
 impl StateMachine for Locks {
@@ -161,12 +167,12 @@ impl StateMachine for Locks {
                 replica.digest = mixed.rotate_left(7);
             }
             let reply = replica.run(entry.index, &body);
-            if replica.replies.len() >= MOST_REPLIES {
+            if replica.replies.len() >= MAX_REPLIES {
                 replica.replies.pop_first();
             }
             replica.replies.insert(ticket, reply);
         }
-        replica.stir();
+        replica.notify();
         None
     }
 
@@ -182,7 +188,7 @@ impl StateMachine for Locks {
     fn restore(&mut self, from: Option<&[u8]>) -> bool {
         let mut replica = self.0.lock();
         let Some(mut bytes) = from else {
-            let table = founded(replica.shard, replica.shards);
+            let table = initial_table(replica.shard, replica.shards);
             (replica.table, replica.index, replica.digest) = (table, Index::ZERO, 0);
             return true;
         };
@@ -192,7 +198,7 @@ impl StateMachine for Locks {
         let (index, digest) = (Index(bytes.get_u64_le()), bytes.get_u64_le());
         let Ok(table) = Table::load(bytes) else { return false };
         (replica.table, replica.index, replica.digest) = (table, index, digest);
-        replica.stir();
+        replica.notify();
         true
     }
 }

@@ -1,28 +1,29 @@
-//! What the locks protect: a shared store of one value a name, which refuses fenced sessions, and one log a session.
+//! The data that the locks protect: a shared store with one value per name, and one journal per
+//! session. The store rejects writes of fenced sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockservice::{Grant, Held, Mode, Name, SessionId};
 
-/// The store, the logs, and what they should say.
+/// The stored values, the journals, and the expected values.
 #[derive(Default)]
 pub(super) struct Store {
     values: BTreeMap<Name, u64>,
     fenced: BTreeSet<SessionId>,
-    logs: BTreeMap<SessionId, BTreeMap<Name, (u64, Grant)>>,
-    /// The last value written under a lock, wherever it lies now.
-    truth: BTreeMap<Name, u64>,
-    /// Writes by session and number.
-    landed: BTreeSet<(SessionId, u64)>,
+    journals: BTreeMap<SessionId, BTreeMap<Name, (u64, Grant)>>,
+    /// The last value written under a lock, even if it has not reached the store.
+    latest: BTreeMap<Name, u64>,
+    /// The writes that were applied, by session and write number.
+    applied: BTreeSet<(SessionId, u64)>,
     next: u64,
 }
 
 impl Store {
-    /// A session writes under an exclusive lock: into its log, and into its cache.
+    /// Records a write under an exclusive lock in the session's journal. Returns the new value.
     pub(super) fn write(&mut self, session: SessionId, name: Name, grant: Grant) -> u64 {
         self.next += 1;
-        self.truth.insert(name, self.next);
-        self.logs.entry(session).or_default().insert(name, (self.next, grant));
+        self.latest.insert(name, self.next);
+        self.journals.entry(session).or_default().insert(name, (self.next, grant));
         self.next
     }
 
@@ -30,37 +31,42 @@ impl Store {
         self.values.get(&name).copied().unwrap_or_default()
     }
 
-    pub(super) fn truth(&self, name: Name) -> u64 {
-        self.truth.get(&name).copied().unwrap_or_default()
+    pub(super) fn latest(&self, name: Name) -> u64 {
+        self.latest.get(&name).copied().unwrap_or_default()
     }
 
-    /// A write in place arrives, perhaps once more: by its number it happens once. Whether it was taken, now or before.
-    pub(super) fn land(&mut self, session: SessionId, number: u64, values: &[(Name, u64)]) -> bool {
+    /// Applies a write-back, ignoring duplicates. Returns false if the session is fenced.
+    pub(super) fn write_back(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        values: &[(Name, u64)],
+    ) -> bool {
         if self.fenced.contains(&session) {
             return false;
         }
-        if !self.landed.insert((session, number)) {
+        if !self.applied.insert((session, number)) {
             return true;
         }
         for &(name, value) in values {
             self.values.insert(name, value);
-            if let Some(log) = self.logs.get_mut(&session)
-                && log.get(&name).is_some_and(|(logged, _)| *logged == value)
+            if let Some(journal) = self.journals.get_mut(&session)
+                && journal.get(&name).is_some_and(|(journaled, _)| *journaled == value)
             {
-                log.remove(&name);
+                journal.remove(&name);
             }
         }
         true
     }
 
-    /// A session has a log whose content is not known here.
-    pub(super) fn keeps_a_log(&mut self, session: SessionId) {
-        self.logs.entry(session).or_default().insert(Name(0), (0, Grant(0)));
+    /// Gives a session a placeholder record, for a real journal that is kept elsewhere.
+    pub(super) fn add_placeholder_record(&mut self, session: SessionId) {
+        self.journals.entry(session).or_default().insert(Name(0), (0, Grant(0)));
     }
 
-    /// What its log told of is in place.
-    pub(super) fn needs_no_log(&mut self, session: SessionId) {
-        self.logs.remove(&session);
+    /// Drops a session's journal after it has been replayed elsewhere.
+    pub(super) fn drop_journal(&mut self, session: SessionId) {
+        self.journals.remove(&session);
     }
 
     pub(super) fn fence(&mut self, session: SessionId) {
@@ -71,21 +77,22 @@ impl Store {
         self.fenced.contains(&session)
     }
 
-    /// Whether nothing of the session's log is left to replay.
+    /// Returns whether the session's journal has no records left to replay.
     pub(super) fn is_replayed(&self, session: SessionId) -> bool {
-        self.logs.get(&session).is_none_or(BTreeMap::is_empty)
+        self.journals.get(&session).is_none_or(BTreeMap::is_empty)
     }
 
-    /// `by` replays the log of `dead`: what was written under a grant that `dead` still held. Whether it could.
+    /// Replays the records of `dead` that were written under a grant that it still held. Returns
+    /// false if `by` is fenced.
     pub(super) fn replay(&mut self, dead: SessionId, held: &[Held], by: SessionId) -> bool {
         if self.fenced.contains(&by) {
             return false;
         }
-        for (name, (value, grant)) in self.logs.remove(&dead).unwrap_or_default() {
-            let still = |held: &Held| {
+        for (name, (value, grant)) in self.journals.remove(&dead).unwrap_or_default() {
+            let still_held = |held: &Held| {
                 held.span.contains(name) && held.mode == Mode::Exclusive && held.grant == grant
             };
-            if held.iter().any(still) {
+            if held.iter().any(still_held) {
                 self.values.insert(name, value);
             }
         }

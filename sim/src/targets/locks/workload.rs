@@ -1,5 +1,5 @@
-//! What clients do: they ask for locks and use them, alone and several at once, look into the registry and change it, and
-//! when the storm is over each asks once more for every lock.
+//! The clients' workload: acquire and use locks, take advisory locks, and read and change the
+//! registry. After the faults end, each worker acquires every lock again.
 
 use std::{
     sync::{
@@ -19,48 +19,49 @@ use parking_lot::Mutex;
 use world::{Time, World};
 
 use super::{
-    check::Judge,
-    client::{Cache, Mount},
-    history::{Ask, Histories, JUDGED, Told},
+    cache::Cache,
+    check::LockChecker,
+    client::Mount,
+    history::{CHECKED_NAMES, Histories, NodeOp, NodeReply},
+    names::{NAMES, everything, name},
 };
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// The names that are fought for with wishes and hints.
-pub(super) const NAMES: u64 = 8;
-/// Names from here on have one client that asks for them.
-const OWN: u64 = 1 << 12;
-/// Bytes of a file that are claimed by advisory locks.
+/// The first of the names that only one worker requests.
+const FIRST_PRIVATE: u64 = 1 << 12;
+/// The number of bytes per file that advisory locks cover.
 const BYTES: u64 = 8;
-/// Nodes of the registry.
+/// The number of registry nodes.
 const NODES: u64 = 2;
-/// How long a client waits for a lock when faults have ended: much longer than it takes to recover the dead.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// And when the dead are recovered: less than the lease after which a holder that does not answer is told again.
-const PROMPT: Duration = Duration::from_secs(4);
+/// The lock timeout after the faults have ended. It is much longer than a recovery.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The lock timeout once all dead sessions are recovered. It is shorter than the lease after which
+/// a revocation is sent again.
+const QUIESCENT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the clients live through.
+/// The phases of a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// Faults strike.
-    Storm,
-    /// They have ended.
-    Calm,
-    /// The dead are recovered besides, and nothing moves any more.
-    Peace,
+    /// Faults are being injected.
+    Faults,
+    /// The faults have ended.
+    Healed,
+    /// All dead sessions are recovered and no lock group is moving.
+    Quiescent,
 }
 
-/// A stage that several have an eye on.
-pub(super) struct Mark(AtomicU8);
+/// A [`Stage`] that several tasks share.
+pub(super) struct SharedStage(AtomicU8);
 
-impl Default for Mark {
+impl Default for SharedStage {
     fn default() -> Self {
-        Self(AtomicU8::new(Stage::Storm as u8))
+        Self(AtomicU8::new(Stage::Faults as u8))
     }
 }
 
-impl Mark {
+impl SharedStage {
     pub(super) fn get(&self) -> Stage {
-        let all = [Stage::Storm, Stage::Calm, Stage::Peace];
+        let all = [Stage::Faults, Stage::Healed, Stage::Quiescent];
         all[usize::from(self.0.load(Ordering::Acquire))]
     }
 
@@ -69,81 +70,71 @@ impl Mark {
     }
 }
 
-/// A name by its number. With several shards there are four to a segment, so that they lie apart.
-pub(super) const fn name(apart: bool, number: u64) -> Name {
-    if apart { Name(((number / 4) << Name::INDEX_BITS) | number) } else { Name(number) }
-}
-
-/// All names.
-pub(super) fn everything() -> Span {
-    Span::new(Name(0), Name(u64::MAX)).expect("it is not empty")
-}
-
-/// A client at work.
+/// One of a client's concurrent workers.
 pub(super) struct Worker {
-    /// Which of its client's.
+    /// The worker's index within its client.
     pub(super) number: u64,
-    /// How far it is in the names that it alone asks for.
-    pub(super) asked: u64,
-    /// There are several shards.
-    pub(super) apart: bool,
+    /// The offset of the last private name that this worker requested.
+    pub(super) private_offset: u64,
+    /// Whether the cluster has several shards.
+    pub(super) sharded: bool,
     pub(super) world: World,
     pub(super) clerk: Arc<Clerk>,
-    /// The lock service without the clerk.
+    /// Direct access to the lock service, bypassing the clerk.
     pub(super) service: Arc<dyn Service>,
     pub(super) mount: Arc<Mount>,
-    pub(super) judge: Arc<Mutex<Judge>>,
+    pub(super) checker: Arc<Mutex<LockChecker>>,
     pub(super) cache: Arc<Mutex<Cache>>,
-    pub(super) dice: Dice,
-    pub(super) stage: Arc<Mark>,
-    /// The stage in which it got every lock.
-    pub(super) content: Arc<Mark>,
+    pub(super) rng: Rng,
+    pub(super) stage: Arc<SharedStage>,
+    /// The last stage in which this worker acquired every lock.
+    pub(super) completed: Arc<SharedStage>,
 }
 
 impl Worker {
-    /// Works until the session is over.
+    /// Runs until the session ends, and returns the reason.
     pub(super) async fn run(mut self) -> Error {
         loop {
-            let pause = self.dice.millis(1, 60);
+            let pause = self.rng.millis(1, 60);
             self.world.clock.sleep(pause).await;
             let stage = self.stage.get();
-            if stage > Stage::Storm {
-                if self.content.get() < stage
-                    && let Err(error) = self.everything_once(stage).await
+            if stage > Stage::Faults {
+                if self.completed.get() < stage
+                    && let Err(error) = self.acquire_all(stage).await
                 {
                     return error;
                 }
-                // Its holder still answers.
+                // Stay alive to answer revocations.
                 self.world.clock.sleep(Duration::from_millis(100)).await;
                 if self.world.clock.now() >= self.clerk.valid_until() {
                     return Error::Expired;
                 }
                 continue;
             }
-            if let Err(error @ (Error::Expired | Error::Closed)) = self.something().await {
+            if let Err(error @ (Error::Expired | Error::Closed)) = self.random_operation().await {
                 return error;
             }
         }
     }
 
     fn name(&self, number: u64) -> Name {
-        name(self.apart, number)
+        name(self.sharded, number)
     }
 
-    /// The names from one number to another, as far as they are in one segment.
-    fn part(&self, from: u64, to: u64) -> Span {
-        let to = if self.apart { to.min(from / 4 * 4 + 4) } else { to };
+    /// Returns the span of the names `from..to`, clipped to one segment.
+    fn span_of(&self, from: u64, to: u64) -> Span {
+        let to = if self.sharded { to.min(from / 4 * 4 + 4) } else { to };
         let end = Name(self.name(to - 1).0 + 1);
-        Span::new(self.name(from), end).expect("it is not empty")
+        Span::new(self.name(from), end).expect("the span is not empty")
     }
 
-    async fn something(&mut self) -> Result<(), Error> {
-        match self.dice.between(0, 100) {
-            0..40 => self.lock_some().await,
-            40..58 => self.lock_judged().await,
-            58..66 => self.try_one().await,
+    async fn random_operation(&mut self) -> Result<(), Error> {
+        match self.rng.between(0, 100) {
+            0..40 => self.lock_contended().await,
+            40..58 => self.lock_checked_name().await,
+            58..66 => self.try_lock().await,
             66..70 => self.hint().await,
-            70..72 => self.own_two().await,
+            70..72 => self.lock_private_names().await,
             72..76 => self.clerk.give_up(everything()).await,
             76..82 => {
                 self.mount.flush(everything()).await;
@@ -151,105 +142,105 @@ impl Worker {
             }
             82..90 => self.node().await,
             90..97 => self.claim().await,
-            _ if self.dice.chance(20) => self.clerk.close().await.and(Err(Error::Closed)),
+            _ if self.rng.chance(20) => self.clerk.close().await.and(Err(Error::Closed)),
             _ => {
-                self.use_some();
+                self.use_held_names();
                 Ok(())
             }
         }
     }
 
     fn mode(&mut self) -> Mode {
-        if self.dice.chance(60) { Mode::Exclusive } else { Mode::Shared }
+        if self.rng.chance(60) { Mode::Exclusive } else { Mode::Shared }
     }
 
-    fn patience(&mut self) -> Duration {
-        match self.dice.between(0, 10) {
-            0..2 => self.dice.millis(20, 600),
-            2..8 => self.dice.millis(600, 12_000),
-            // Until a holder that does not answer is fenced.
-            _ => self.dice.millis(12_000, 30_000),
+    fn random_timeout(&mut self) -> Duration {
+        match self.rng.between(0, 10) {
+            0..2 => self.rng.millis(20, 600),
+            2..8 => self.rng.millis(600, 12_000),
+            // Long enough for an unresponsive holder to be fenced.
+            _ => self.rng.millis(12_000, 30_000),
         }
     }
 
-    async fn lock_some(&mut self) -> Result<(), Error> {
-        let first = self.dice.between(0, NAMES);
-        let length = if self.dice.chance(25) { 3 } else { 1 };
-        let need = self.part(first, (first + length).min(NAMES));
-        let widest = self.part(if self.apart { first / 4 * 4 } else { 0 }, NAMES);
-        let wish = if self.dice.chance(25) { widest } else { need };
-        let (mode, patience) = (self.mode(), self.patience());
-        let deadline = self.world.clock.now() + patience;
+    async fn lock_contended(&mut self) -> Result<(), Error> {
+        let first = self.rng.between(0, NAMES);
+        let length = if self.rng.chance(25) { 3 } else { 1 };
+        let need = self.span_of(first, (first + length).min(NAMES));
+        let widest = self.span_of(if self.sharded { first / 4 * 4 } else { 0 }, NAMES);
+        let wish = if self.rng.chance(25) { widest } else { need };
+        let (mode, timeout) = (self.mode(), self.random_timeout());
+        let deadline = self.world.clock.now() + timeout;
         let pin = self.clerk.acquire_by(need, wish, mode, deadline).await?;
-        self.judge.lock().count("locks acquired");
-        self.work_under(pin, need, mode).await;
+        self.checker.lock().count("locks acquired");
+        self.use_pinned(pin, need, mode).await;
         Ok(())
     }
 
-    /// As an operation of a mount: the lock stays until it is done.
-    async fn work_under(&mut self, pin: Pin, need: Span, mode: Mode) {
-        self.use_one(need.start());
-        if self.dice.chance(50) {
-            let most = if self.dice.chance(10) { 400 } else { 20 };
-            let takes = self.dice.millis(0, most);
-            self.world.clock.sleep(takes).await;
+    /// Uses a pinned lock as a file system operation would, and checks that it stays held.
+    async fn use_pinned(&mut self, pin: Pin, need: Span, mode: Mode) {
+        self.use_name(need.start());
+        if self.rng.chance(50) {
+            let max_millis = if self.rng.chance(10) { 400 } else { 20 };
+            let duration = self.rng.millis(0, max_millis);
+            self.world.clock.sleep(duration).await;
             let valid = self.world.clock.now() < self.clerk.valid_until();
             let kept = [need.start(), Name(need.end().0 - 1)]
                 .iter()
                 .all(|name| self.clerk.held(*name, mode).is_some());
-            self.judge.lock().pinned(self.clerk.session(), need, kept || !valid);
-            self.use_one(need.start());
-            self.use_one(Name(need.end().0 - 1));
+            self.checker.lock().check_pin(self.clerk.session(), need, kept || !valid);
+            self.use_name(need.start());
+            self.use_name(Name(need.end().0 - 1));
         }
         drop(pin);
     }
 
-    async fn lock_judged(&mut self) -> Result<(), Error> {
-        let number = self.dice.between(JUDGED.start, JUDGED.end);
+    async fn lock_checked_name(&mut self) -> Result<(), Error> {
+        let number = self.rng.between(CHECKED_NAMES.start, CHECKED_NAMES.end);
         let name = self.name(number);
-        let (mode, patience) = (self.mode(), self.patience());
-        let deadline = self.world.clock.now() + patience;
-        let pin = self.acquire_judged(name, mode, deadline).await?;
-        self.work_under(pin, Span::one(name), mode).await;
+        let (mode, timeout) = (self.mode(), self.random_timeout());
+        let deadline = self.world.clock.now() + timeout;
+        let pin = self.acquire_recorded(name, mode, deadline).await?;
+        self.use_pinned(pin, Span::one(name), mode).await;
         Ok(())
     }
 
-    /// An acquire that is in the history.
-    async fn acquire_judged(&self, name: Name, mode: Mode, deadline: Time) -> Result<Pin, Error> {
-        let called = self.judge.lock().histories.moment();
+    /// Acquires a lock and records the operation in the history.
+    async fn acquire_recorded(&self, name: Name, mode: Mode, deadline: Time) -> Result<Pin, Error> {
+        let called = self.checker.lock().histories.next_time();
         let who = (name, self.clerk.session(), mode);
-        let mut open = Open::new(&self.judge, move |histories, grant| {
+        let mut pending = PendingOp::new(&self.checker, move |histories, grant| {
             histories.acquired(called, who, grant);
         });
         let one = Span::one(name);
-        let asked = self.clerk.acquire_by(one, one, mode, deadline).await;
-        open.end(asked.as_ref().ok().map(|pin| pin.held.grant));
-        asked
+        let result = self.clerk.acquire_by(one, one, mode, deadline).await;
+        pending.end(result.as_ref().ok().map(|pin| pin.held.grant));
+        result
     }
 
-    /// Two names that nobody ever asked for, which may lie at two shards: the number of the second grant is past all
-    /// that the session had seen when it asked.
-    async fn own_two(&mut self) -> Result<(), Error> {
-        let own = OWN + (self.clerk.session().0 * 2 + self.number) * 4096;
+    /// Acquires two unused names, possibly on different shards. Each grant's number must exceed all
+    /// that the session had seen before.
+    async fn lock_private_names(&mut self) -> Result<(), Error> {
+        let own = FIRST_PRIVATE + (self.clerk.session().0 * 2 + self.number) * 4096;
         for _ in 0..2 {
-            self.asked += 4;
-            let one = Span::one(self.name(own + self.asked));
+            self.private_offset += 4;
+            let one = Span::one(self.name(own + self.private_offset));
             let before = self.clerk.newest();
-            let deadline = self.world.clock.now() + self.patience();
+            let deadline = self.world.clock.now() + self.random_timeout();
             let pin = self.clerk.acquire_by(one, one, Mode::Exclusive, deadline).await?;
             let (session, grant) = (self.clerk.session(), pin.held.grant);
-            self.judge.lock().numbered(session, grant, before);
+            self.checker.lock().check_grant_number(session, grant, before);
         }
         Ok(())
     }
 
-    async fn try_one(&mut self) -> Result<(), Error> {
-        let number = self.dice.between(0, NAMES);
+    async fn try_lock(&mut self) -> Result<(), Error> {
+        let number = self.rng.between(0, NAMES);
         let name = self.name(number);
         let mode = self.mode();
         if let Some(pin) = self.clerk.try_acquire(Span::one(name), mode).await? {
-            self.judge.lock().count("locks tried and got");
-            self.work_under(pin, Span::one(name), mode).await;
+            self.checker.lock().count("locks tried and got");
+            self.use_pinned(pin, Span::one(name), mode).await;
         }
         Ok(())
     }
@@ -258,128 +249,132 @@ impl Worker {
         let names: Vec<Name> = (0..NAMES).map(|number| self.name(number)).collect();
         let mode = self.mode();
         self.clerk.hint(&names, mode).await?;
-        self.use_some();
+        self.use_held_names();
         Ok(())
     }
 
-    fn use_some(&mut self) {
+    fn use_held_names(&mut self) {
         for number in 0..NAMES {
-            if self.dice.chance(50) {
-                self.use_one(self.name(number));
+            if self.rng.chance(50) {
+                self.use_name(self.name(number));
             }
         }
     }
 
-    /// Reads, and perhaps writes, what a name protects, if that is held.
-    fn use_one(&mut self, name: Name) {
+    /// Reads and sometimes writes the value of `name`, if its lock is held.
+    fn use_name(&mut self, name: Name) {
         let Some(held) = self.clerk.held(name, Mode::Shared) else { return };
         let valid = self.world.clock.now() < self.clerk.valid_until();
-        let writes = held.mode == Mode::Exclusive && self.dice.chance(50);
+        let writes = held.mode == Mode::Exclusive && self.rng.chance(50);
         let session = self.clerk.session();
-        let (mut judge, mut cache) = (self.judge.lock(), self.cache.lock());
+        let (mut checker, mut cache) = (self.checker.lock(), self.cache.lock());
         if cache.is_gated(name) {
             return;
         }
-        let seen = cache.read(name, || judge.store.read(name));
-        let truth = judge.store.truth(name);
-        judge.used(session, valid, seen, truth);
+        let seen = cache.read(name, || checker.store.read(name));
+        let latest = checker.store.latest(name);
+        checker.check_use(session, valid, seen, latest);
         if writes {
-            let value = judge.store.write(session, name, held.grant);
+            let value = checker.store.write(session, name, held.grant);
             cache.write(name, value, held.grant);
         }
     }
 
     async fn node(&mut self) -> Result<(), Error> {
-        let node = self.dice.between(0, NODES);
+        let node = self.rng.between(0, NODES);
         let path = NodePath::new(format!("/n{node}"))?;
         let registry = self.clerk.registry();
-        let version = if self.dice.chance(50) { Some(self.dice.between(0, 4)) } else { None };
-        let data = Bytes::from(self.dice.roll().to_le_bytes().to_vec());
-        let ask = match self.dice.between(0, 10) {
-            0..3 => Ask::Create(data),
-            3..6 => Ask::Set(data, version),
-            6 => Ask::Delete(version),
-            _ => Ask::Get,
+        let version = if self.rng.chance(50) { Some(self.rng.between(0, 4)) } else { None };
+        let data = Bytes::from(self.rng.next_u64().to_le_bytes().to_vec());
+        let op = match self.rng.between(0, 10) {
+            0..3 => NodeOp::Create(data),
+            3..6 => NodeOp::Set(data, version),
+            6 => NodeOp::Delete(version),
+            _ => NodeOp::Get,
         };
-        let called = self.judge.lock().histories.moment();
-        let (session, asked) = (self.clerk.session().0, ask.clone());
-        let mut open = Open::new(&self.judge, move |histories, told| {
-            histories.node(called, session, (node, asked.clone()), told);
+        let called = self.checker.lock().histories.next_time();
+        let (session, input) = (self.clerk.session().0, op.clone());
+        let mut pending = PendingOp::new(&self.checker, move |histories, reply| {
+            histories.node(called, session, (node, input.clone()), reply);
         });
-        let result = match &ask {
-            Ask::Create(data) => {
-                registry.create(&path, data.clone(), Make::default()).await.map(|_| Told::Done)
+        let result = match &op {
+            NodeOp::Create(data) => {
+                registry.create(&path, data.clone(), Make::default()).await.map(|_| NodeReply::Done)
             }
-            Ask::Set(data, version) => {
+            NodeOp::Set(data, version) => {
                 let set = registry.set(&path, data.clone(), *version).await;
-                set.map(|stat| Told::Version(stat.version))
+                set.map(|stat| NodeReply::Version(stat.version))
             }
-            Ask::Delete(version) => registry.delete(&path, *version).await.map(|()| Told::Done),
-            Ask::Get => match registry.sync().await {
+            NodeOp::Delete(version) => {
+                registry.delete(&path, *version).await.map(|()| NodeReply::Done)
+            }
+            NodeOp::Get => match registry.sync().await {
                 Ok(()) => registry.get(&path).await.map(|found| {
-                    found.map_or(Told::NoNode, |node| Told::Node(node.stat.version, node.data))
+                    found.map_or(NodeReply::NoNode, |node| {
+                        NodeReply::Node(node.stat.version, node.data)
+                    })
                 }),
                 Err(error) => Err(error),
             },
         };
-        let (told, result) = match result {
-            Ok(told) => (Some(told), Ok(())),
-            Err(Error::Node { why, .. }) => (refused(&why), Ok(())),
+        let (reply, result) = match result {
+            Ok(reply) => (Some(reply), Ok(())),
+            Err(Error::Node { why, .. }) => (refusal_reply(&why), Ok(())),
             Err(error) => (None, Err(error)),
         };
-        open.end(told);
+        pending.end(reply);
         result
     }
 
-    /// An advisory lock on some bytes of one of two files, or an end of it.
+    /// Sets or releases an advisory lock on a random range of one of two files.
     async fn claim(&mut self) -> Result<(), Error> {
-        let first = self.dice.between(0, BYTES);
-        let last = self.dice.between(first, BYTES);
-        let mode = [Some(Mode::Exclusive), Some(Mode::Shared), None][self.dice.pick(3)];
+        let first = self.rng.between(0, BYTES);
+        let last = self.rng.between(first, BYTES);
+        let mode = [Some(Mode::Exclusive), Some(Mode::Shared), None][self.rng.pick(3)];
         let claim = Claim {
-            file: self.dice.between(0, 2),
-            by: Claimant(self.number * 2 + self.dice.between(0, 2)),
+            file: self.rng.between(0, 2),
+            by: Claimant(self.number * 2 + self.rng.between(0, 2)),
             process: 1,
-            stretch: Stretch::new(first, last).expect("it begins before it ends"),
+            stretch: Stretch::new(first, last).expect("the range is not empty"),
             mode,
         };
-        let patience = if self.dice.chance(60) { Patience::Wait } else { Patience::Try };
-        let tired = self.patience();
+        let wait_mode = if self.rng.chance(60) { Patience::Wait } else { Patience::Try };
+        let give_up_after = self.random_timeout();
         let session = self.clerk.session();
-        let before = self.judge.lock().claims.lower(session, &claim);
-        let back = Box::pin(self.world.clock.sleep(tired));
-        let claimed = self.clerk.claim(claim, patience, back).await;
-        self.judge.lock().claimed((session, &claim), claimed.as_ref().ok(), before);
-        if claimed? == Claimed::Done && mode.is_some() && self.dice.chance(50) {
-            // As most who lock: for a moment.
-            self.give_back(claim).await?;
+        let before = self.checker.lock().claims.narrow_before_request(session, &claim);
+        let cancel = Box::pin(self.world.clock.sleep(give_up_after));
+        let claimed = self.clerk.claim(claim, wait_mode, cancel).await;
+        self.checker.lock().check_advisory_reply((session, &claim), claimed.as_ref().ok(), before);
+        if claimed? == Claimed::Done && mode.is_some() && self.rng.chance(50) {
+            // Most programs hold such a lock only briefly.
+            self.unlock(claim).await?;
         }
         Ok(())
     }
 
-    async fn give_back(&self, claim: Claim) -> Result<(), Error> {
+    async fn unlock(&self, claim: Claim) -> Result<(), Error> {
         let claim = Claim { mode: None, ..claim };
-        self.judge.lock().claims.lower(self.clerk.session(), &claim);
+        self.checker.lock().claims.narrow_before_request(self.clerk.session(), &claim);
         let never = Box::pin(std::future::pending());
         self.clerk.claim(claim, Patience::Try, never).await.map(|_| ())
     }
 
-    /// All bytes of a file for one of the two claimants of this one.
-    fn whole(&self, file: u64, owner: u64) -> Claim {
+    /// Returns a request that unlocks all of `file` for one of this worker's two owners.
+    fn unlock_all_request(&self, file: u64, owner: u64) -> Claim {
         Claim {
             file,
             by: Claimant(self.number * 2 + owner),
             process: 1,
-            stretch: Stretch::new(0, BYTES).expect("it begins before it ends"),
+            stretch: Stretch::new(0, BYTES).expect("the range is not empty"),
             mode: None,
         }
     }
 
-    /// The table has no advisory lock of this one's that it was not told of.
-    async fn look_at_claims(&mut self) -> Result<(), Error> {
-        // Until nothing that was sent before is on its way any more: the file is one that nobody claims.
+    /// Checks that the table lists no advisory lock that this worker does not know of.
+    async fn check_advisory_locks(&mut self) -> Result<(), Error> {
+        // Drain earlier requests: wait, then make a round trip on a file that nobody locks.
         self.world.clock.sleep(Duration::from_secs(1)).await;
-        self.give_back(self.whole(2, 0)).await?;
+        self.unlock(self.unlock_all_request(2, 0)).await?;
         let rows = loop {
             let deadline = self.world.clock.now() + Duration::from_secs(1);
             match self.service.locks(deadline).await {
@@ -392,32 +387,33 @@ impl Worker {
         let own = [Claimant(self.number * 2), Claimant(self.number * 2 + 1)];
         let own = |row: &&ClaimRow| row.session == session && own.contains(&row.claim.by);
         for row in rows.iter().filter(own) {
-            self.judge.lock().has_claim(session, &row.claim);
+            self.checker.lock().check_advisory_known(session, &row.claim);
         }
         Ok(())
     }
 
-    /// All advisory locks that it may have are given back.
-    async fn unclaim(&mut self) -> Result<(), Error> {
+    /// Releases all of this worker's advisory locks.
+    async fn release_advisory_locks(&mut self) -> Result<(), Error> {
         for (file, owner) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-            self.give_back(self.whole(file, owner)).await?;
+            self.unlock(self.unlock_all_request(file, owner)).await?;
         }
         Ok(())
     }
 
-    /// Every lock, one after the other: whoever holds them answers now, in peace without having anything to flush.
-    async fn everything_once(&mut self, stage: Stage) -> Result<(), Error> {
-        let patience = if stage == Stage::Peace { PROMPT } else { PATIENCE };
-        if stage < Stage::Peace {
-            self.look_at_claims().await?;
-            self.unclaim().await?;
+    /// Acquires every lock in turn. All holders respond by now, and in the last stage they have
+    /// nothing to write back.
+    async fn acquire_all(&mut self, stage: Stage) -> Result<(), Error> {
+        let timeout = if stage == Stage::Quiescent { QUIESCENT_TIMEOUT } else { RECOVERY_TIMEOUT };
+        if stage < Stage::Quiescent {
+            self.check_advisory_locks().await?;
+            self.release_advisory_locks().await?;
         }
-        for number in (0..NAMES).chain(JUDGED) {
+        for number in (0..NAMES).chain(CHECKED_NAMES) {
             let name = self.name(number);
             let one = Span::one(name);
-            let deadline = self.world.clock.now() + patience;
-            let pin = if JUDGED.contains(&number) {
-                self.acquire_judged(name, Mode::Exclusive, deadline).await
+            let deadline = self.world.clock.now() + timeout;
+            let pin = if CHECKED_NAMES.contains(&number) {
+                self.acquire_recorded(name, Mode::Exclusive, deadline).await
             } else {
                 self.clerk.acquire_by(one, one, Mode::Exclusive, deadline).await
             };
@@ -425,57 +421,58 @@ impl Worker {
                 Ok(pin) => drop(pin),
                 Err(Error::Deadline) => {
                     let what = format!("{:?} waits for {name}", self.clerk.session());
-                    self.judge.lock().wrong.get_or_insert((LIVENESS, what));
+                    self.checker.lock().violation.get_or_insert((LIVENESS, what));
                     return Err(Error::Deadline);
                 }
                 Err(error) => return Err(error),
             }
-            if stage < Stage::Peace {
-                self.use_one(name);
+            if stage < Stage::Quiescent {
+                self.use_name(name);
             }
         }
-        self.content.set(stage);
+        self.completed.set(stage);
         Ok(())
     }
 }
 
-type Note<T> = Box<dyn FnMut(&mut Histories, Option<T>) + Send>;
+type Recorder<T> = Box<dyn FnMut(&mut Histories, Option<T>) + Send>;
 
-/// An operation of a history that is under way. If whoever asked is killed, its outcome is not known.
-struct Open<T> {
-    judge: Arc<Mutex<Judge>>,
-    note: Option<Note<T>>,
+/// An operation in flight. If its task is killed, the operation is recorded with an unknown
+/// outcome.
+struct PendingOp<T> {
+    checker: Arc<Mutex<LockChecker>>,
+    record: Option<Recorder<T>>,
 }
 
-impl<T> Open<T> {
+impl<T> PendingOp<T> {
     fn new(
-        judge: &Arc<Mutex<Judge>>,
-        note: impl FnMut(&mut Histories, Option<T>) + Send + 'static,
+        checker: &Arc<Mutex<LockChecker>>,
+        record: impl FnMut(&mut Histories, Option<T>) + Send + 'static,
     ) -> Self {
-        Self { judge: Arc::clone(judge), note: Some(Box::new(note)) }
+        Self { checker: Arc::clone(checker), record: Some(Box::new(record)) }
     }
 
-    fn end(&mut self, told: Option<T>) {
-        if let Some(mut note) = self.note.take() {
-            note(&mut self.judge.lock().histories, told);
+    fn end(&mut self, reply: Option<T>) {
+        if let Some(mut record) = self.record.take() {
+            record(&mut self.checker.lock().histories, reply);
         }
     }
 }
 
-impl<T> Drop for Open<T> {
+impl<T> Drop for PendingOp<T> {
     fn drop(&mut self) {
         self.end(None);
     }
 }
 
-/// A waiter whose holders all answer gets its lock.
+/// The requirement that a waiter gets its lock once all holders respond.
 pub(super) const LIVENESS: &str = "liveness after healing";
 
-fn refused(why: &Refusal) -> Option<Told> {
+fn refusal_reply(why: &Refusal) -> Option<NodeReply> {
     match why {
-        Refusal::NoNode => Some(Told::NoNode),
-        Refusal::Exists => Some(Told::Exists),
-        Refusal::Version(found) => Some(Told::Other(*found)),
+        Refusal::NoNode => Some(NodeReply::NoNode),
+        Refusal::Exists => Some(NodeReply::Exists),
+        Refusal::Version(found) => Some(NodeReply::WrongVersion(*found)),
         Refusal::NoParent | Refusal::NotEmpty | Refusal::Forbidden | Refusal::TooLarge => None,
     }
 }

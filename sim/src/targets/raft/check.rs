@@ -1,8 +1,9 @@
-//! The invariants of consensus, each by its name, one a file.
+//! Raft's invariants, one per file.
 //!
-//! A check sees every step of a schedule: all members as they are after it, which of them moved, what changed in its log,
-//! and what came out of it. It remembers what it needs. It uses only what a member shows of itself, and no code of the
-//! room that it checks, so that a mistake there is not made twice: what a majority is, is said here once more.
+//! Each check sees every step: the state of all members afterwards, the member that took the step,
+//! the change to its log, and its output. Checks use only a member's public status and no logic
+//! from the `raft` crate, so that a bug there cannot hide itself. That is why [`has_quorum`]
+//! implements the quorum rule again.
 
 mod acknowledged;
 mod append_only;
@@ -38,172 +39,89 @@ pub use state_machine::StateMachineSafety;
 
 use std::time::Duration;
 
-use raft::{
-    Checkpoint, Configuration, Entry, Index, MemberId, ReadMode, Role, Status, Term, Ticket,
-};
+use raft::{Configuration, MemberId, Role, Status};
 
-use crate::targets::raft::{Member, Reply, Value};
-
-/// What came out of one step, seen from outside the member.
-#[derive(Debug, Default)]
-pub struct Seen {
-    /// A leader's message that was taken in this step.
-    pub heard: Option<Heard>,
-    /// Entries applied, in order.
-    pub applied: Vec<Entry>,
-    /// Sessions' commands that the state machine performed, not merely recognized as retries.
-    pub executed: Vec<Executed>,
-    /// A checkpoint taken over from a leader (before or after `applied`).
-    pub restored: Option<Checkpoint>,
-    /// Commands acknowledged to a client.
-    pub acknowledged: Vec<Acknowledgement>,
-    /// Reads asked for by a client.
-    pub asked: Vec<(Ticket, ReadMode)>,
-    /// Reads answered.
-    pub answered: Vec<Answer>,
-    /// Commands and reads that were refused, with whom to ask instead.
-    pub refused: Vec<(Ticket, Option<MemberId>)>,
-    /// What messages promised.
-    pub promised: Vec<Promise>,
-    /// Changes of the group that were reported done.
-    pub changed: u64,
-    /// Transfers of leadership that were reported done.
-    pub transferred: u64,
-}
-
-/// A message by which somebody claims to lead.
-#[derive(Clone, Copy, Debug)]
-pub struct Heard {
-    /// Who.
-    pub from: MemberId,
-    /// In which term.
-    pub term: Term,
-    /// In which step it was sent.
-    pub sent: u64,
-}
-
-/// A session's command was performed.
-#[derive(Clone, Copy, Debug)]
-pub struct Executed {
-    /// Whose.
-    pub client: u32,
-    /// Its place in the session.
-    pub sequence: u32,
-    /// Its place in the log.
-    pub index: Index,
-}
-
-/// A client was told that its command is done.
-#[derive(Clone, Debug)]
-pub struct Acknowledgement {
-    /// Names the command.
-    pub ticket: Ticket,
-    /// Where it stands in the log.
-    pub index: Index,
-    /// The term of its entry.
-    pub term: Term,
-    /// What a session was answered.
-    pub reply: Option<Reply>,
-}
-
-/// A read was answered.
-#[derive(Clone, Debug)]
-pub struct Answer {
-    /// Names the read.
-    pub ticket: Ticket,
-    /// Of the state machine that answered.
-    pub index: Index,
-    /// What was at its key, if it was about one.
-    pub value: Option<Option<Value>>,
-}
-
-/// A message that left and must be true whatever happens to its sender.
-#[derive(Clone, Copy, Debug)]
-pub struct Promise {
-    /// What it speaks of.
-    pub what: &'static str,
-    /// Whether the disk stands behind it.
-    pub kept: bool,
-    /// Up to where it acknowledges the log of the leader of this term.
-    pub acknowledged: Option<(Term, Index)>,
-}
+use super::Member;
+pub use super::output::{Acknowledgement, Executed, LeaderMessage, Promise, ReadReply, StepOutput};
 
 /// One step of a schedule.
 pub struct Step<'a> {
-    /// Grows with the events of a schedule.
+    /// The number of events so far.
     pub number: u64,
-    /// The schedule's clock.
+    /// The simulated time.
     pub now: Duration,
-    /// All members, by place; ids are place + 1.
+    /// All members. A member's id is its index plus one.
     pub members: &'a [Member],
-    /// What each shows of itself, if it is up.
+    /// Each member's status, or `None` while it is down.
     pub statuses: &'a [Option<Status>],
-    /// What the one that moved showed before, if it was up.
+    /// The status of the active member before the step, if it was up.
     pub before: Option<&'a Status>,
-    /// The logs of all.
+    /// The logs of all members.
     pub logs: &'a Logs,
-    /// What changed in the log of the one that moved.
+    /// The change to the active member's log.
     pub delta: Delta,
-    /// The place of the one that moved.
+    /// The index of the active member, which took the step.
     pub moved: usize,
-    /// What came out.
-    pub seen: &'a Seen,
+    /// The output of the step.
+    pub seen: &'a StepOutput,
 }
 
 impl<'a> Step<'a> {
-    /// The member that moved.
+    /// Returns the active member.
     #[must_use]
     pub fn member(&self) -> &'a Member {
         &self.members[self.moved]
     }
 
-    /// Its id.
+    /// Returns the active member's id.
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.member().id
     }
 
-    /// What it shows, if it is up.
+    /// Returns the active member's status, if it is up.
     #[must_use]
     pub fn status(&self) -> Option<&'a Status> {
         self.statuses[self.moved].as_ref()
     }
 
-    /// What it shows, if it leads.
+    /// Returns the active member's status, if it is a leader.
     #[must_use]
-    pub fn leads(&self) -> Option<&'a Status> {
+    pub fn leader_status(&self) -> Option<&'a Status> {
         self.status().filter(|s| matches!(s.role, Role::Leader { .. }))
     }
 
-    /// What it showed before, if it led then in the same term as now.
+    /// Returns the active member's previous status, if it was already leader in its current term.
     #[must_use]
-    pub fn led(&self) -> Option<&'a Status> {
+    pub fn previous_leader_status(&self) -> Option<&'a Status> {
         let term = self.status()?.term;
         self.before.filter(|s| matches!(s.role, Role::Leader { .. }) && s.term == term)
     }
 }
 
-/// Whether those who say yes are a majority of the voters, and of the outgoing voters if there are any.
+/// Returns whether the members for which `yes` holds form a majority of the voters and, in a joint
+/// configuration, of the outgoing voters.
 #[must_use]
-pub fn carried(configuration: &Configuration, yes: impl Fn(MemberId) -> bool) -> bool {
-    let most = |voters: &[MemberId]| voters.iter().filter(|m| yes(**m)).count() * 2 > voters.len();
-    most(&configuration.voters)
-        && (configuration.outgoing.is_empty() || most(&configuration.outgoing))
+pub fn has_quorum(configuration: &Configuration, yes: impl Fn(MemberId) -> bool) -> bool {
+    let is_majority =
+        |voters: &[MemberId]| voters.iter().filter(|m| yes(**m)).count() * 2 > voters.len();
+    is_majority(&configuration.voters)
+        && (configuration.outgoing.is_empty() || is_majority(&configuration.outgoing))
 }
 
-/// Something that must hold after every step.
+/// A property that must hold after every step.
 pub trait Invariant {
-    /// What it is called.
+    /// Returns the name used in reports.
     fn name(&self) -> &'static str;
 
-    /// Looks at a step; true if there was something to judge.
+    /// Checks one step. Returns whether the step had anything to check.
     ///
     /// # Errors
-    /// Says what is wrong.
+    /// A description of the violation.
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String>;
 }
 
-/// Every invariant of a `raft` group.
+/// Returns a new instance of every invariant.
 #[must_use]
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![

@@ -1,67 +1,67 @@
-//! What the log of a simulated group carries: commands of a small key-value machine, and their encoding.
+//! The commands of the simulated key-value store, and their encoding.
 //!
-//! Every proposal has a ticket of its own, also the retry of one; a retry is known by its client and sequence. It knows
-//! nothing of what a command does.
+//! Every proposal has a unique ticket, including a retry. The client id and sequence number
+//! identify a retry.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::{Payload, Ticket};
 
-/// A value: the numbers of the writes that made it. Every write has a number of its own, so that a value tells where it
-/// came from.
+/// A stored value: the ids of the writes that produced it. Write ids are unique, so a value shows
+/// its origin.
 pub type Value = Vec<u32>;
 
-/// What a client asks of the machine.
+/// An operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Read through the log.
+    /// Reads the value through the log.
     Get,
-    /// Put this in place of what is there.
+    /// Replaces the value.
     Put(u32),
-    /// Put the number in place of what is there, if that is this.
+    /// Replaces the value if it equals the expected one.
     Cas(Option<Value>, u32),
-    /// Add to what is there.
+    /// Appends to the value.
     Append(u32),
-    /// Take away what is there.
+    /// Removes the value.
     Delete,
 }
 
-/// What the machine answers.
+/// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// What is there.
+    /// The current value.
     Value(Option<Value>),
-    /// It was done.
+    /// The write succeeded.
     Done,
-    /// Whether the value was as expected, and the new one is in its place.
+    /// Whether the compare-and-swap succeeded.
     Swapped(bool),
-    /// The client went on to a later sequence before: this one was not done, and never will be.
+    /// The session has already executed a later command. This one will never be executed.
     Stale,
 }
 
-/// One step of a client's session.
+/// One command of a client session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Who asks.
+    /// The client's id.
     pub client: u32,
-    /// Grows by one with each operation of a client; a retry has that of the first try.
+    /// Increases by one per operation. A retry reuses the number.
     pub sequence: u32,
-    /// What it is about.
+    /// The key to access.
     pub key: u8,
-    /// What is asked.
+    /// The operation.
     pub request: Request,
 }
 
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Names the proposal.
+    /// Identifies the proposal.
     pub ticket: Ticket,
-    /// Part of a session; a command without one only marks its place.
+    /// The session command. Without one, the entry has no effect on the store.
     pub step: Option<Step>,
 }
 
 impl Command {
-    /// As the log carries it.
+    /// Encodes the command as a log payload.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(32);
@@ -86,7 +86,7 @@ impl Command {
         out.freeze()
     }
 
-    /// The command that an entry carries, if it is one.
+    /// Decodes the command in `payload`, if there is one.
     #[must_use]
     pub fn of(payload: &Payload) -> Option<Self> {
         let Payload::Command(bytes) = payload else { return None };
@@ -108,7 +108,7 @@ impl Command {
         Some(Self { ticket, step: Some(Step { client, sequence, key, request }) })
     }
 
-    /// Only its ticket.
+    /// Decodes only the ticket.
     #[must_use]
     pub fn ticket_of(payload: &Payload) -> Option<Ticket> {
         let Payload::Command(bytes) = payload else { return None };
@@ -128,7 +128,7 @@ pub(super) fn put_value(out: &mut BytesMut, value: Option<&Value>) {
     }
 }
 
-/// Numbers out of bytes; `None` at their end.
+/// Reads little-endian integers. Each method returns `None` at the end of the input.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl Reader<'_> {
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_read_as_it_was_written() {
+    fn encoding_round_trips() {
         let requests = [
             Request::Get,
             Request::Put(7),

@@ -1,8 +1,8 @@
-//! A disk that keeps what was synced, and of the rest, after a crash, some prefix.
+//! The simulated disk of a Raft member.
 //!
-//! One sync runs at a time; what comes meanwhile shares the next. A crash leaves a random prefix of the *parts* of the
-//! unsynced jobs, in the order that the room `raft` promises to stand. A checkpoint that arrives is collected beside the
-//! one in use.
+//! One sync runs at a time, and jobs that arrive meanwhile share the next. A crash keeps a random
+//! prefix of the unsynced jobs' *parts*, in the write order that the `raft` crate specifies. An
+//! incoming checkpoint is assembled next to the current one.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +11,29 @@ use raft::{
     Checkpoint, Chunk, Entry, HardState, Index, MemberId, Persist, Position, Sequence, Stored, Term,
 };
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// The function that all drivers of a simulated group agree on to digest a checkpoint.
+/// Computes the checkpoint digest that all simulated members use (FNV-1a).
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |digest, byte| {
         (digest ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// A checkpoint with its bytes, or with the first of them.
+/// A checkpoint and its data, which may be incomplete.
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct StoredCheckpoint {
     pub(crate) name: Checkpoint,
     pub(crate) bytes: Bytes,
 }
 
-impl Saved {
-    fn is_whole(&self) -> bool {
+impl StoredCheckpoint {
+    fn is_complete(&self) -> bool {
         self.bytes.len() as u64 == self.name.size
     }
 
-    fn is_sound(&self) -> bool {
-        self.is_whole() && digest(&self.bytes) == self.name.digest
+    fn is_intact(&self) -> bool {
+        self.is_complete() && digest(&self.bytes) == self.name.digest
     }
 }
 
@@ -41,28 +41,29 @@ impl Saved {
 #[derive(Debug, Default)]
 pub struct Disk {
     hard: HardState,
-    checkpoint: Option<Saved>,
-    partial: Option<Saved>,
-    /// Consecutive.
+    checkpoint: Option<StoredCheckpoint>,
+    /// The incoming checkpoint.
+    partial: Option<StoredCheckpoint>,
+    /// Entries with consecutive indexes.
     entries: Vec<Entry>,
     votes: BTreeMap<Term, MemberId>,
-    /// What the sync that runs will make stable.
+    /// The jobs of the sync in progress.
     running: Vec<Job>,
     waiting: Vec<Job>,
-    /// Bytes of the next chunk to be spoiled on its way to the platter.
-    pub(crate) spoil: bool,
+    /// Whether to corrupt the next checkpoint chunk as it is written.
+    pub(crate) corrupt_next_chunk: bool,
 }
 
-/// Something to be written and synced.
+/// Data to write and sync.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// What the node asked for.
+    /// A write that the node requested.
     Persist(Persist),
-    /// A checkpoint made by the driver.
-    Checkpoint(Saved),
+    /// A checkpoint that the driver took.
+    Checkpoint(StoredCheckpoint),
 }
 
-/// A job that is synced.
+/// The completion of a job.
 pub(crate) enum Done {
     Persisted(Sequence),
     Checkpoint(Checkpoint),
@@ -73,13 +74,13 @@ enum Part {
     Hard(HardState),
     Chunk(Chunk),
     Install(Checkpoint),
-    Checkpoint(Saved),
+    Checkpoint(StoredCheckpoint),
     Truncate(Index),
     Entry(Entry),
 }
 
 impl Disk {
-    /// Whether this entry would still be there after a loss of power now.
+    /// Returns whether the entry at `at` would survive a power loss now.
     #[must_use]
     pub fn holds(&self, at: Position) -> bool {
         if self.checkpoint.as_ref().is_some_and(|c| c.name.last.index >= at.index) {
@@ -90,52 +91,53 @@ impl Disk {
         offset.and_then(|o| self.entries.get(o as usize)).is_some_and(|e| e.term == at.term)
     }
 
-    /// The last index that would still be there.
+    /// Returns the last durable index.
     #[must_use]
     pub fn last(&self) -> Index {
         let checkpoint = self.checkpoint.as_ref().map_or(Index::ZERO, |c| c.name.last.index);
         self.entries.last().map_or(checkpoint, |e| e.index.max(checkpoint))
     }
 
-    /// The stored term.
+    /// Returns the stored term.
     #[must_use]
     pub fn term(&self) -> Term {
         self.hard.term
     }
 
-    /// Whether it was replaced by an empty one and what was lost is not made good yet.
+    /// Returns whether the disk was wiped and the member has not caught up yet.
     #[must_use]
-    pub fn is_emptied(&self) -> bool {
+    pub fn is_rebuilding(&self) -> bool {
         self.hard.rebuilding
     }
 
-    /// Whether a stored vote of this term was ever for this candidate.
+    /// Returns whether a vote for `candidate` in `term` was ever stored.
     #[must_use]
     pub fn voted(&self, term: Term, candidate: MemberId) -> bool {
         self.votes.get(&term) == Some(&candidate)
     }
 
-    /// A vote is told. One that no disk ever held stands as well, once a newer term is stored: the
-    /// member can never vote in its term again. Says whether it stands.
-    pub(crate) fn tell_vote(&mut self, term: Term, candidate: MemberId) -> bool {
+    /// Records that a vote is being sent, and returns whether it is binding. A vote that was never
+    /// stored is binding once a later term is stored, because the member cannot vote in the earlier
+    /// term again.
+    pub(crate) fn record_sent_vote(&mut self, term: Term, candidate: MemberId) -> bool {
         if self.hard.term > term {
             self.votes.entry(term).or_insert(candidate);
         }
         self.voted(term, candidate)
     }
 
-    /// Every vote that reached the disk or stands without that, by term; the newest terms last.
+    /// Returns every binding vote, by term.
     #[must_use]
     pub fn votes(&self) -> &BTreeMap<Term, MemberId> {
         &self.votes
     }
 
-    /// The checkpoint in use.
-    pub(crate) fn checkpoint(&self) -> Option<&Saved> {
+    /// Returns the current checkpoint.
+    pub(crate) fn checkpoint(&self) -> Option<&StoredCheckpoint> {
         self.checkpoint.as_ref()
     }
 
-    /// What a restarted member finds.
+    /// Returns the state that a restarted member loads.
     pub(crate) fn stored(&self) -> Stored {
         let partial = self.partial.as_ref();
         Stored {
@@ -146,7 +148,7 @@ impl Disk {
         }
     }
 
-    /// The disk is replaced by an empty one; its driver knows that, and that a member was there before.
+    /// Replaces the disk with an empty one that is marked as rebuilding.
     pub(crate) fn replace(&mut self) {
         *self = Self {
             hard: HardState { rebuilding: true, ..HardState::default() },
@@ -154,12 +156,13 @@ impl Disk {
         };
     }
 
-    /// Takes a job.
+    /// Queues a job for the next sync.
     pub(crate) fn write(&mut self, job: Job) {
         self.waiting.push(job);
     }
 
-    /// Begins a sync of all that waits; false if one runs or nothing waits.
+    /// Starts syncing the queued jobs. Returns false if a sync is in progress or the queue is
+    /// empty.
     pub(crate) fn begin(&mut self) -> bool {
         if self.waiting.is_empty() || !self.running.is_empty() {
             return false;
@@ -168,7 +171,7 @@ impl Disk {
         true
     }
 
-    /// The sync that ran is done.
+    /// Completes the sync in progress.
     pub(crate) fn done(&mut self) -> Vec<Done> {
         let mut done = Vec::new();
         for job in std::mem::take(&mut self.running) {
@@ -181,25 +184,25 @@ impl Disk {
                 self.apply(part);
             }
             let damaged =
-                self.partial.as_ref().filter(|p| collected && p.is_whole() && !p.is_sound());
+                self.partial.as_ref().filter(|p| collected && p.is_complete() && !p.is_intact());
             done.extend(damaged.map(|p| Done::Damaged(p.name.clone())));
             done.push(report);
         }
         done
     }
 
-    /// Entries up to this index can go.
+    /// Drops the entries up to and including `to`.
     pub(crate) fn trim(&mut self, to: Index) {
         let keep = self.entries.iter().take_while(|e| e.index <= to).count();
         self.entries.drain(..keep);
     }
 
-    /// Power is lost. True if something unsynced was lost.
-    pub(crate) fn crash(&mut self, dice: &mut Dice) -> bool {
+    /// Simulates a power loss. Returns whether unsynced data was lost.
+    pub(crate) fn crash(&mut self, rng: &mut Rng) -> bool {
         let jobs = self.running.drain(..).chain(self.waiting.drain(..));
         let parts: Vec<Part> = jobs.flat_map(parts).collect();
         let all = parts.len();
-        let kept = dice.pick(all + 1);
+        let kept = rng.pick(all + 1);
         for part in parts.into_iter().take(kept) {
             self.apply(part);
         }
@@ -220,7 +223,7 @@ impl Disk {
                 self.entries.clear();
             }
             Part::Checkpoint(saved) => {
-                let older = |c: &Saved| c.name.last.index < saved.name.last.index;
+                let older = |c: &StoredCheckpoint| c.name.last.index < saved.name.last.index;
                 if self.checkpoint.as_ref().is_none_or(older) {
                     self.checkpoint = Some(saved);
                 }
@@ -235,20 +238,21 @@ impl Disk {
 
     fn collect(&mut self, chunk: Chunk) {
         let mut data = chunk.data.to_vec();
-        if std::mem::take(&mut self.spoil)
+        if std::mem::take(&mut self.corrupt_next_chunk)
             && let Some(byte) = data.last_mut()
         {
             *byte ^= 0x40;
         }
         if chunk.offset == 0 {
-            self.partial = Some(Saved { name: chunk.checkpoint, bytes: data.into() });
+            self.partial = Some(StoredCheckpoint { name: chunk.checkpoint, bytes: data.into() });
         } else if let Some(partial) = &mut self.partial
             && partial.name == chunk.checkpoint
             && partial.bytes.len() as u64 == chunk.offset
         {
             partial.bytes = [&partial.bytes[..], &data[..]].concat().into();
         } else {
-            // A node that asks for this has lost track: what it collected is spoiled, and the digest will say so.
+            // The chunk does not continue the partial checkpoint, so the collected data is
+            // unusable.
             self.partial = None;
         }
     }

@@ -1,10 +1,10 @@
-//! The kinds of faults, which of them a schedule has, and how often each struck.
+//! Raft's fault kinds, their selection per schedule, and their counters.
 //!
-//! A fault counts when it *did* something: a message was dropped, a write was lost; not when it was merely switched on.
+//! A fault is counted when it has an effect, such as a dropped message, and not when it is enabled.
 
 use std::collections::BTreeMap;
 
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,36 +15,36 @@ pub enum Fault {
     Duplicate,
     /// A message arrives very late.
     Delay,
-    /// Everything on a link arrives late for a while, in order.
+    /// All messages on a link are delayed by the same amount for a while.
     Lag,
-    /// A message arrives after one that was sent later. Comes of itself.
+    /// A message overtakes an earlier one. This results from random latency.
     Reorder,
-    /// A message between two parts of the group is lost, both ways.
+    /// The group is split into two parts that cannot reach each other.
     Partition,
-    /// A message is lost in one direction, while the other works.
+    /// A link drops messages in one direction only.
     OneWay,
-    /// A link goes down and comes back, many times.
+    /// A link repeatedly fails and recovers.
     Flap,
-    /// A member stops, and starts again later.
+    /// A member crashes and restarts later.
     Crash,
-    /// A crash loses unsynced writes. Comes with crashes.
+    /// A crash loses unsynced writes. This is a side effect of crashes.
     LostWrites,
-    /// All members stop at once.
+    /// All members crash at once.
     PowerLoss,
-    /// A member does nothing for a while; its clock goes on.
+    /// A member is paused while its clock keeps running.
     Pause,
-    /// A sync takes long.
+    /// A sync is slow.
     SlowDisk,
-    /// A chunk of a checkpoint is spoiled on its way to the disk.
+    /// A checkpoint chunk is corrupted as it is written.
     SpoiledChunk,
-    /// A member comes back with an empty disk, and knows it.
+    /// A member restarts with a wiped disk and knows that it lost its state.
     EmptyDisk,
-    /// The clocks of the members run at different speeds. Counts once a schedule.
+    /// The members' clocks run at different speeds. Counted once per schedule.
     Drift,
 }
 
 impl Fault {
-    /// Every kind.
+    /// Every fault kind.
     pub const ALL: [Self; 16] = [
         Self::Loss,
         Self::Duplicate,
@@ -64,8 +64,8 @@ impl Fault {
         Self::Drift,
     ];
 
-    /// Those that are switched on.
-    const CHOSEN: [Self; 13] = [
+    /// The kinds that a schedule injects directly.
+    const INJECTABLE: [Self; 13] = [
         Self::Loss,
         Self::Duplicate,
         Self::Delay,
@@ -81,7 +81,7 @@ impl Fault {
         Self::EmptyDisk,
     ];
 
-    /// What it is called.
+    /// Returns the name used in reports and by `--without`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -105,16 +105,16 @@ impl Fault {
     }
 }
 
-/// How often each kind struck.
+/// How often each fault kind took effect.
 #[derive(Debug, Default)]
-pub(crate) struct Struck(BTreeMap<Fault, u64>);
+pub(crate) struct FaultCounts(BTreeMap<Fault, u64>);
 
-impl Struck {
+impl FaultCounts {
     pub(crate) fn add(&mut self, fault: Fault) {
         *self.0.entry(fault).or_default() += 1;
     }
 
-    /// Kinds that struck, without the one that is always there.
+    /// Returns the number of kinds that took effect, except reordering, which always occurs.
     pub(crate) fn kinds(&self) -> usize {
         self.0.keys().filter(|f| **f != Fault::Reorder).count()
     }
@@ -124,25 +124,25 @@ impl Struck {
     }
 }
 
-/// The kinds that a schedule has. A group of one has no network, and a disk may be emptied only in a group that
-/// outlives it and stays as it is.
-pub(crate) fn choose(dice: &mut Dice, voters: usize, moves: bool) -> Vec<Fault> {
-    let alone = [Fault::Crash, Fault::PowerLoss, Fault::Pause, Fault::SlowDisk];
-    if voters == 1 && !moves {
-        return alone.to_vec();
+/// Selects the fault kinds of a schedule. A single member has no network faults. A disk is wiped
+/// only in a group of at least three voters whose membership is fixed.
+pub(crate) fn choose(rng: &mut Rng, voters: usize, reconfigures: bool) -> Vec<Fault> {
+    let local_faults = [Fault::Crash, Fault::PowerLoss, Fault::Pause, Fault::SlowDisk];
+    if voters == 1 && !reconfigures {
+        return local_faults.to_vec();
     }
-    let empties = voters >= 3 && !moves;
+    let may_wipe = voters >= 3 && !reconfigures;
     loop {
         let wanted = |fault: &Fault| {
-            let any = dice.chance(50) && (*fault != Fault::EmptyDisk || empties);
-            // One alone may stay so for long.
-            any || (voters == 1 && alone.contains(fault))
+            let selected = rng.chance(50) && (*fault != Fault::EmptyDisk || may_wipe);
+            // A group that starts with one member may stay that way for a long time.
+            selected || (voters == 1 && local_faults.contains(fault))
         };
-        let chosen: Vec<Fault> = Fault::CHOSEN.into_iter().filter(wanted).collect();
-        // These seldom find something to spoil.
+        let fault_kinds: Vec<Fault> = Fault::INJECTABLE.into_iter().filter(wanted).collect();
+        // These faults seldom have an effect.
         let rare = [Fault::SpoiledChunk, Fault::EmptyDisk];
-        if chosen.iter().filter(|fault| !rare.contains(fault)).count() >= 4 {
-            return chosen;
+        if fault_kinds.iter().filter(|fault| !rare.contains(fault)).count() >= 4 {
+            return fault_kinds;
         }
     }
 }

@@ -1,417 +1,434 @@
-//! A group in simulated time: a queue of happenings, members, network, disks, and the checks after each step.
+//! A Raft group in simulated time: members, network, disks, event queue and invariant checks.
 //!
-//! It does what happens; who makes things happen (clients, faults, an operator) are *actors*, whose turns it hands back
-//! to the schedule. All order comes from the queue, all chance from the seed.
+//! Clients, faults and the operator are *actors*. The group queues their events and returns them to
+//! the schedule. The queue determines all ordering, and the seed all randomness.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use raft::{Body, Event, MemberId, Message, ReadMode, Role, Status, Ticket, codec};
 
-use super::command::{Reply, Value};
-use super::disk::{Done, Job};
-use super::faults::{Fault, Struck};
-use super::member::{Ask, Member};
-use super::net::{Link, Net};
-use crate::runtime::event_queue::Agenda;
-use crate::runtime::rng::Dice;
-use crate::runtime::simulation::{Lines, Report};
-use crate::targets::raft::check::{self, Delta, Heard, Invariant, Logs, Seen, Step};
+use super::{
+    command::{Reply, Value},
+    disk::{Done, Job},
+    faults::{Fault, FaultCounts},
+    member::{Action, Member},
+    net::{Link, Net},
+};
+use crate::{
+    runtime::{
+        event_queue::EventQueue,
+        rng::Rng,
+        simulation::{Report, Trace},
+    },
+    targets::raft::check::{self, Delta, Invariant, LeaderMessage, Logs, Step, StepOutput},
+};
 
-enum Happening<A> {
+enum GroupEvent<A> {
     Deliver { link: Link, number: u64, step: u64, bytes: Bytes },
-    Synced { place: usize, life: u64 },
-    ChunkRead { place: usize, life: u64, event: Box<Event> },
-    Wake { place: usize, life: u64, at: Duration },
-    Poll { place: usize, life: u64 },
-    Restart { place: usize },
+    Synced { member_index: usize, life: u64 },
+    ChunkRead { member_index: usize, life: u64, event: Box<Event> },
+    Wake { member_index: usize, life: u64, at: Duration },
+    Poll { member_index: usize, life: u64 },
+    Restart { member_index: usize },
     Actor(A),
 }
 
-/// What a client is told.
+/// A member's reply to a client.
 #[derive(Debug)]
-pub(crate) enum Told {
-    /// A command is done; a session's has a reply.
+pub(crate) enum ClientReply {
+    /// A command was applied. Session commands have a reply.
     Done(Ticket, Option<Reply>),
-    /// A read of a key was answered.
+    /// The result of a read.
     Value(Ticket, Option<Value>),
-    /// Not here; perhaps there.
+    /// The request was refused; the member suggests this leader.
     Refused(Ticket, Option<MemberId>),
 }
 
-/// A group and its world. `A` is a turn of an actor.
+/// A simulated group. `A` is the type of actor events.
 pub(crate) struct Group<A> {
     pub(crate) now: Duration,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     pub(crate) members: Vec<Member>,
     pub(crate) net: Net,
-    pub(crate) struck: Struck,
-    /// Disks that are slow, and until when.
+    pub(crate) fault_counts: FaultCounts,
+    /// By member index: the time until which its disk is slow.
     pub(crate) slow: BTreeMap<usize, Duration>,
-    /// Events that members handled.
+    /// The number of events that members have handled.
     pub(crate) events: u64,
     pub(crate) report: Report,
-    /// Whom members take for the leader.
+    /// The index of the presumed leader, from the members' latest hints.
     pub(crate) hint: usize,
-    /// Percent of events after which the driver takes its time before it polls.
-    pub(crate) lazy: u64,
-    /// The first thing that was seen to be wrong: which invariant, and how.
-    pub(crate) wrong: Option<(&'static str, String)>,
-    pub(crate) told: Vec<Told>,
-    /// What each member was like after its last step.
+    /// The percentage of events after which the driver delays polling for effects.
+    pub(crate) lazy_poll_percent: u64,
+    /// The first violation: the invariant's name and the details.
+    pub(crate) violation: Option<(&'static str, String)>,
+    /// Replies that the schedule has not collected yet.
+    pub(crate) replies: Vec<ClientReply>,
+    /// Each member's status after its last step.
     pub(crate) statuses: Vec<Option<Status>>,
-    /// Crashed members come back only after at most so many milliseconds.
-    pub(crate) absence: u64,
+    /// The maximum downtime of a crashed member, in milliseconds.
+    pub(crate) max_downtime_millis: u64,
     logs: Logs,
     checks: Vec<Box<dyn Invariant>>,
-    judged: Vec<u64>,
-    seen: Seen,
-    queue: Agenda<Happening<A>>,
-    lines: Lines,
+    /// For each of `checks`, how often it had something to check.
+    check_counts: Vec<u64>,
+    /// The output of the current step.
+    output: StepOutput,
+    queue: EventQueue<GroupEvent<A>>,
+    trace: Trace,
 }
 
 impl<A> Group<A> {
-    pub(crate) fn new(dice: Dice, members: Vec<Member>, net: Net, lines: Option<usize>) -> Self {
+    pub(crate) fn new(rng: Rng, members: Vec<Member>, net: Net, lines: Option<usize>) -> Self {
         let checks = check::all();
         let count = members.len();
         let mut group = Self {
             now: Duration::ZERO,
-            dice,
+            rng,
             net,
-            struck: Struck::default(),
+            fault_counts: FaultCounts::default(),
             slow: BTreeMap::new(),
             events: 0,
             report: Report::default(),
             hint: 0,
-            lazy: 0,
-            wrong: None,
-            told: Vec::new(),
+            lazy_poll_percent: 0,
+            violation: None,
+            replies: Vec::new(),
             statuses: vec![None; count],
-            absence: 500,
+            max_downtime_millis: 500,
             logs: Logs::new(count),
-            judged: vec![0; checks.len()],
+            check_counts: vec![0; checks.len()],
             checks,
-            seen: Seen::default(),
-            queue: Agenda::default(),
-            lines: Lines::new(lines),
+            output: StepOutput::default(),
+            queue: EventQueue::default(),
+            trace: Trace::new(lines),
             members,
         };
-        for place in 0..count {
-            group.put(Duration::ZERO, Happening::Restart { place });
+        for member_index in 0..count {
+            group.schedule(Duration::ZERO, GroupEvent::Restart { member_index });
         }
         group
     }
 
-    /// The report, whole, and the last lines of what happened.
+    /// Returns the final report and the trace.
     pub(crate) fn finish(mut self) -> (Report, Vec<String>) {
         self.report.count("schedules", 1);
         self.report.count("events", self.events);
-        self.report.faults = self.struck.named();
-        for (check, n) in self.checks.iter().zip(&self.judged) {
+        self.report.faults = self.fault_counts.named();
+        for (check, n) in self.checks.iter().zip(&self.check_counts) {
             self.report.judged.insert(check.name(), *n);
         }
-        let lines = self.lines.take();
+        let lines = self.trace.take();
         (self.report, lines)
     }
 
-    fn put(&mut self, at: Duration, happening: Happening<A>) {
-        self.queue.put(at, happening);
+    fn schedule(&mut self, at: Duration, queued: GroupEvent<A>) {
+        self.queue.push(at, queued);
     }
 
-    /// An actor has its turn then.
+    /// Schedules an actor event.
     pub(crate) fn at(&mut self, at: Duration, actor: A) {
-        self.put(at, Happening::Actor(actor));
+        self.schedule(at, GroupEvent::Actor(actor));
     }
 
-    /// When the next thing happens.
+    /// Returns the time of the next event.
     pub(crate) fn due(&self) -> Option<Duration> {
-        self.queue.next()
+        self.queue.next_time()
     }
 
-    /// Lets the next thing happen; the turn of an actor is the caller's to do. `None` if nothing is left.
+    /// Processes the next event, or returns it if it belongs to an actor. Returns `None` if the
+    /// queue is empty.
     pub(crate) fn next(&mut self) -> Option<Option<A>> {
-        let (at, happening) = self.queue.pop()?;
+        let (at, queued) = self.queue.pop()?;
         self.now = at;
-        match happening {
-            Happening::Actor(actor) => return Some(Some(actor)),
-            other => self.happen(other),
+        match queued {
+            GroupEvent::Actor(actor) => return Some(Some(actor)),
+            other => self.dispatch(other),
         }
         Some(None)
     }
 
-    fn happen(&mut self, happening: Happening<A>) {
-        let place = match &happening {
-            Happening::Actor(_) => return,
-            Happening::Restart { place } => return self.restart(*place),
-            Happening::Deliver { link, .. } => link.1,
-            Happening::Synced { place, life }
-            | Happening::ChunkRead { place, life, .. }
-            | Happening::Wake { place, life, .. }
-            | Happening::Poll { place, life } => {
-                if self.members[*place].life != *life {
+    fn dispatch(&mut self, queued: GroupEvent<A>) {
+        let member_index = match &queued {
+            GroupEvent::Actor(_) => return,
+            GroupEvent::Restart { member_index } => return self.restart(*member_index),
+            GroupEvent::Deliver { link, .. } => link.1,
+            GroupEvent::Synced { member_index, life }
+            | GroupEvent::ChunkRead { member_index, life, .. }
+            | GroupEvent::Wake { member_index, life, .. }
+            | GroupEvent::Poll { member_index, life } => {
+                if self.members[*member_index].life != *life {
                     return;
                 }
-                *place
+                *member_index
             }
         };
-        if self.members[place].paused > self.now {
-            // Its queue waits with it.
-            return self.put(self.members[place].paused, happening);
+        if self.members[member_index].paused > self.now {
+            // Defer the event until the pause ends.
+            return self.schedule(self.members[member_index].paused, queued);
         }
-        match happening {
-            Happening::Deliver { link, number, step, bytes } => {
-                if self.net.arrives(link, number, self.now, &mut self.struck) {
-                    self.deliver(place, step, bytes);
+        match queued {
+            GroupEvent::Deliver { link, number, step, bytes } => {
+                if self.net.arrives(link, number, self.now, &mut self.fault_counts) {
+                    self.deliver(member_index, step, bytes);
                 }
             }
-            Happening::Synced { .. } => self.synced(place),
-            Happening::ChunkRead { event, .. } => self.step(place, *event),
-            Happening::Wake { at, .. } => {
-                if self.members[place].wake == Some(at) {
-                    self.members[place].wake = None;
-                    self.step(place, Event::Wake);
+            GroupEvent::Synced { .. } => self.synced(member_index),
+            GroupEvent::ChunkRead { event, .. } => self.step(member_index, *event),
+            GroupEvent::Wake { at, .. } => {
+                if self.members[member_index].wake == Some(at) {
+                    self.members[member_index].wake = None;
+                    self.step(member_index, Event::Wake);
                 }
             }
-            Happening::Poll { .. } => {
-                self.members[place].lazy = false;
-                self.drain(place);
-                self.judge(place);
+            GroupEvent::Poll { .. } => {
+                self.members[member_index].poll_scheduled = false;
+                self.drain(member_index);
+                self.check_invariants(member_index);
             }
-            Happening::Actor(_) | Happening::Restart { .. } => {}
+            GroupEvent::Actor(_) | GroupEvent::Restart { .. } => {}
         }
     }
 
-    fn deliver(&mut self, place: usize, step: u64, bytes: Bytes) {
+    fn deliver(&mut self, member_index: usize, step: u64, bytes: Bytes) {
         match codec::decode(bytes) {
             Ok(message) => {
-                let claims = matches!(message.body, Body::Append(_) | Body::Install(_));
-                self.seen.heard =
-                    claims.then_some(Heard { from: message.from, term: message.term, sent: step });
-                self.step(place, Event::Received(message));
+                let from_leader = matches!(message.body, Body::Append(_) | Body::Install(_));
+                self.output.heard = from_leader.then_some(LeaderMessage {
+                    from: message.from,
+                    term: message.term,
+                    sent: step,
+                });
+                self.step(member_index, Event::Received(message));
             }
-            Err(error) => self.wrong = Some(("messages as bytes", error.to_string())),
+            Err(error) => self.violation = Some(("messages as bytes", error.to_string())),
         }
     }
 
-    fn note(&mut self, line: impl FnOnce() -> String) {
-        self.lines.say(line);
+    fn log(&mut self, line: impl FnOnce() -> String) {
+        self.trace.log(line);
     }
 
-    /// Gives a member an event, does what it asks for, and judges.
-    pub(crate) fn step(&mut self, place: usize, event: Event) {
-        if self.members[place].node.is_none() {
-            self.seen.heard = None;
+    /// Delivers an event to a member, performs the effects, and checks the invariants.
+    pub(crate) fn step(&mut self, member_index: usize, event: Event) {
+        if self.members[member_index].node.is_none() {
+            self.output.heard = None;
             return;
         }
-        let (now, id) = (self.now, self.members[place].id);
-        self.note(|| format!("{now:?} {id:?} <- {event:?}"));
+        let (now, id) = (self.now, self.members[member_index].id);
+        self.log(|| format!("{now:?} {id:?} <- {event:?}"));
         self.events += 1;
         if let Event::Read { ticket, mode } = &event {
-            self.seen.asked.push((*ticket, *mode));
+            self.output.asked.push((*ticket, *mode));
         }
-        let member = &mut self.members[place];
+        let member = &mut self.members[member_index];
         member.handle(self.now, event);
-        if self.dice.chance(self.lazy) {
-            if !member.lazy {
-                member.lazy = true;
+        if self.rng.chance(self.lazy_poll_percent) {
+            if !member.poll_scheduled {
+                member.poll_scheduled = true;
                 let life = member.life;
-                let at = self.now + self.dice.millis(0, 2);
-                self.put(at, Happening::Poll { place, life });
+                let at = self.now + self.rng.millis(0, 2);
+                self.schedule(at, GroupEvent::Poll { member_index, life });
             }
         } else {
-            self.drain(place);
+            self.drain(member_index);
         }
-        self.judge(place);
+        self.check_invariants(member_index);
     }
 
-    /// A client reads a key at a member.
-    pub(crate) fn read(&mut self, place: usize, ticket: Ticket, key: u8, mode: ReadMode) {
-        let member = &mut self.members[place];
+    /// Starts a client read of `key` at a member.
+    pub(crate) fn read(&mut self, member_index: usize, ticket: Ticket, key: u8, mode: ReadMode) {
+        let member = &mut self.members[member_index];
         if member.node.is_some() {
             member.reading.insert(ticket, key);
         }
-        self.step(place, Event::Read { ticket, mode });
+        self.step(member_index, Event::Read { ticket, mode });
     }
 
-    /// Does what a member asks for, unless it crashes in between.
-    fn drain(&mut self, place: usize) {
-        while let Some(effect) = self.members[place].poll() {
-            let id = self.members[place].id;
-            self.note(|| format!("    {id:?} -> {effect:?}"));
-            for ask in self.members[place].perform(effect, &mut self.seen) {
-                self.grant(place, ask);
+    /// Performs a member's pending effects, unless it crashes between two of them.
+    fn drain(&mut self, member_index: usize) {
+        while let Some(effect) = self.members[member_index].poll() {
+            let id = self.members[member_index].id;
+            self.log(|| format!("    {id:?} -> {effect:?}"));
+            for action in self.members[member_index].perform(effect, &mut self.output) {
+                self.execute(member_index, action);
             }
-            if let Some(left) = &mut self.members[place].doom {
+            if let Some(left) = &mut self.members[member_index].crash_after {
                 *left -= 1;
                 if *left == 0 {
-                    self.fall(place, Fault::Crash);
-                    return self.plan_return(place);
+                    self.power_off(member_index, Fault::Crash);
+                    return self.schedule_restart(member_index);
                 }
             }
         }
-        let member = &mut self.members[place];
+        let member = &mut self.members[member_index];
         let life = member.life;
         if let Some(at) = member.deadline() {
             let at = at.max(self.now + Duration::from_micros(1));
             if member.wake.is_none_or(|wake| at < wake) {
                 member.wake = Some(at);
-                self.put(at, Happening::Wake { place, life, at });
+                self.schedule(at, GroupEvent::Wake { member_index, life, at });
             }
         }
     }
 
-    fn grant(&mut self, place: usize, ask: Ask) {
-        match ask {
-            Ask::Write(job) => {
-                if self.members[place].disk.spoil
+    fn execute(&mut self, member_index: usize, action: Action) {
+        match action {
+            Action::Write(job) => {
+                if self.members[member_index].disk.corrupt_next_chunk
                     && matches!(&job, Job::Persist(p) if !p.chunks.is_empty())
                 {
-                    self.struck.add(Fault::SpoiledChunk);
+                    self.fault_counts.add(Fault::SpoiledChunk);
                 }
-                self.members[place].disk.write(job);
-                self.sync(place);
+                self.members[member_index].disk.write(job);
+                self.sync(member_index);
             }
-            Ask::Send(message) => self.send(place, &message),
-            Ask::Read(event) => {
-                let at = self.now + self.dice.millis(0, 3);
-                let (life, event) = (self.members[place].life, Box::new(event));
-                self.put(at, Happening::ChunkRead { place, life, event });
+            Action::Send(message) => self.send(member_index, &message),
+            Action::Read(event) => {
+                let at = self.now + self.rng.millis(0, 3);
+                let (life, event) = (self.members[member_index].life, Box::new(event));
+                self.schedule(at, GroupEvent::ChunkRead { member_index, life, event });
             }
-            Ask::Hint(leader) => {
+            Action::Hint(leader) => {
                 let known = leader.map(|l| l.0 as usize - 1).filter(|l| *l < self.members.len());
-                self.hint = known.unwrap_or_else(|| self.dice.pick(self.members.len()));
+                self.hint = known.unwrap_or_else(|| self.rng.pick(self.members.len()));
             }
-            Ask::Elected => self.report.count("leaders elected", 1),
-            Ask::Wrong(what) => {
-                self.wrong.get_or_insert(("the driver's contract", what.to_owned()));
+            Action::Elected => self.report.count("leaders elected", 1),
+            Action::Violation(what) => {
+                self.violation.get_or_insert(("the driver's contract", what.to_owned()));
             }
         }
     }
 
-    fn send(&mut self, place: usize, message: &Message) {
-        let link = (place, (message.to.0 as usize).wrapping_sub(1));
+    fn send(&mut self, member_index: usize, message: &Message) {
+        let link = (member_index, (message.to.0 as usize).wrapping_sub(1));
         if link.1 >= self.members.len() {
-            let what = format!("{message:?} is for nobody");
-            self.wrong.get_or_insert(("the driver's contract", what));
+            let what = format!("{message:?} is addressed to an unknown member");
+            self.violation.get_or_insert(("the driver's contract", what));
             return;
         }
         let bytes = codec::encode(message);
-        let (number, times) = self.net.send(link, self.now, &mut self.struck);
+        let (number, times) = self.net.send(link, self.now, &mut self.fault_counts);
         let step = self.events;
         for at in times {
-            self.put(at, Happening::Deliver { link, number, step, bytes: bytes.clone() });
+            self.schedule(at, GroupEvent::Deliver { link, number, step, bytes: bytes.clone() });
         }
     }
 
-    /// Begins a sync, if the disk is free and something waits.
-    fn sync(&mut self, place: usize) {
-        if !self.members[place].disk.begin() {
+    /// Starts a sync if the disk is idle and has queued jobs.
+    fn sync(&mut self, member_index: usize) {
+        if !self.members[member_index].disk.begin() {
             return;
         }
-        let slow = self.slow.get(&place).is_some_and(|until| self.now < *until);
-        let takes = if slow { self.dice.millis(20, 250) } else { self.dice.millis(0, 3) };
+        let slow = self.slow.get(&member_index).is_some_and(|until| self.now < *until);
+        let duration = if slow { self.rng.millis(20, 250) } else { self.rng.millis(0, 3) };
         if slow {
-            self.struck.add(Fault::SlowDisk);
+            self.fault_counts.add(Fault::SlowDisk);
         }
-        let life = self.members[place].life;
-        self.put(self.now + takes, Happening::Synced { place, life });
+        let life = self.members[member_index].life;
+        self.schedule(self.now + duration, GroupEvent::Synced { member_index, life });
     }
 
-    fn synced(&mut self, place: usize) {
-        if self.members[place].node.is_none() {
+    fn synced(&mut self, member_index: usize) {
+        if self.members[member_index].node.is_none() {
             return;
         }
-        let life = self.members[place].life;
-        for done in self.members[place].disk.done() {
+        let life = self.members[member_index].life;
+        for done in self.members[member_index].disk.done() {
             let event = match done {
                 Done::Persisted(sequence) => Event::Persisted(sequence),
                 Done::Checkpoint(name) => Event::CheckpointTaken(name),
                 Done::Damaged(name) => Event::CheckpointDamaged(name),
             };
-            // It may crash between two reports.
-            if self.members[place].life == life {
-                self.step(place, event);
+            // The member may crash between two completions.
+            if self.members[member_index].life == life {
+                self.step(member_index, event);
             }
         }
-        self.sync(place);
+        self.sync(member_index);
     }
 
-    /// Stops a member, which loses what it had not synced, and plans its return.
-    pub(crate) fn crash(&mut self, place: usize, fault: Fault) {
-        if self.members[place].node.is_some() {
-            self.fall(place, fault);
-            self.plan_return(place);
-            self.judge(place);
+    /// Crashes a member, which loses unsynced data, and schedules its restart.
+    pub(crate) fn crash(&mut self, member_index: usize, fault: Fault) {
+        if self.members[member_index].node.is_some() {
+            self.power_off(member_index, fault);
+            self.schedule_restart(member_index);
+            self.check_invariants(member_index);
         }
     }
 
-    /// Stops a member for good, which loses what it had not synced.
-    pub(crate) fn kill(&mut self, place: usize, fault: Fault) {
-        self.fall(place, fault);
-        self.judge(place);
+    /// Crashes a member without scheduling a restart.
+    pub(crate) fn kill(&mut self, member_index: usize, fault: Fault) {
+        self.power_off(member_index, fault);
+        self.check_invariants(member_index);
     }
 
-    fn fall(&mut self, place: usize, fault: Fault) {
-        let member = &mut self.members[place];
+    fn power_off(&mut self, member_index: usize, fault: Fault) {
+        let member = &mut self.members[member_index];
         member.stop();
-        self.struck.add(fault);
-        if member.disk.crash(&mut self.dice) {
-            self.struck.add(Fault::LostWrites);
+        self.fault_counts.add(fault);
+        if member.disk.crash(&mut self.rng) {
+            self.fault_counts.add(Fault::LostWrites);
         }
-        let (now, id) = (self.now, self.members[place].id);
-        self.note(|| format!("{now:?} {id:?} crashes"));
+        let (now, id) = (self.now, self.members[member_index].id);
+        self.log(|| format!("{now:?} {id:?} crashes"));
     }
 
-    fn plan_return(&mut self, place: usize) {
-        let at = self.now + self.dice.millis(0, self.absence);
-        self.put(at, Happening::Restart { place });
+    fn schedule_restart(&mut self, member_index: usize) {
+        let at = self.now + self.rng.millis(0, self.max_downtime_millis);
+        self.schedule(at, GroupEvent::Restart { member_index });
     }
 
-    /// Starts a member that is down.
-    pub(crate) fn restart(&mut self, place: usize) {
-        let seed = self.dice.roll();
-        let member = &mut self.members[place];
+    /// Starts a member if it is down.
+    pub(crate) fn restart(&mut self, member_index: usize) {
+        let seed = self.rng.next_u64();
+        let member = &mut self.members[member_index];
         if member.node.is_some() {
             return;
         }
         if let Err(error) = member.start(seed) {
-            self.wrong.get_or_insert(("what a disk may hold", error.to_string()));
+            self.violation.get_or_insert(("what a disk may hold", error.to_string()));
             return;
         }
-        self.step(place, Event::Wake);
+        self.step(member_index, Event::Wake);
     }
 
-    /// The place of the leader of the newest term, if one is up.
+    /// Returns the index of the running leader with the highest term.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |s: &&Status| matches!(s.role, Role::Leader { .. });
         let newest = self.statuses.iter().flatten().filter(leads).max_by_key(|s| s.term)?;
         Some(newest.id.0 as usize - 1)
     }
 
-    /// Counts what came out of one step.
-    fn count(&mut self, seen: &Seen) {
+    /// Adds the output of one step to the report.
+    fn count(&mut self, output: &StepOutput) {
         for (what, times) in [
-            ("commands acknowledged", seen.acknowledged.len() as u64),
-            ("reads answered", seen.answered.len() as u64),
-            ("checkpoints installed", u64::from(seen.restored.is_some())),
-            ("changes of the group", seen.changed),
-            ("transfers of leadership", seen.transferred),
+            ("commands acknowledged", output.acknowledged.len() as u64),
+            ("reads answered", output.answered.len() as u64),
+            ("checkpoints installed", u64::from(output.restored.is_some())),
+            ("changes of the group", output.changed),
+            ("transfers of leadership", output.transferred),
         ] {
             self.report.count(what, times);
         }
     }
 
-    /// Checks every invariant.
-    fn judge(&mut self, place: usize) {
-        let mut seen = std::mem::take(&mut self.seen);
-        self.count(&seen);
-        let node = self.members[place].node.as_ref();
-        let before = std::mem::replace(&mut self.statuses[place], node.map(|n| n.status()));
-        let delta = match self.logs.look(place, self.members[place].life, node, self.events) {
+    /// Checks every invariant after a step of one member, and collects its replies.
+    fn check_invariants(&mut self, member_index: usize) {
+        let mut output = std::mem::take(&mut self.output);
+        self.count(&output);
+        let node = self.members[member_index].node.as_ref();
+        let before = std::mem::replace(&mut self.statuses[member_index], node.map(|n| n.status()));
+        let delta = match self.logs.update(
+            member_index,
+            self.members[member_index].life,
+            node,
+            self.events,
+        ) {
             Ok(delta) => delta,
             Err(what) => {
-                self.wrong.get_or_insert(("log matching", what));
+                self.violation.get_or_insert(("log matching", what));
                 Delta::default()
             }
         };
@@ -423,20 +440,23 @@ impl<A> Group<A> {
             before: before.as_ref(),
             logs: &self.logs,
             delta,
-            moved: place,
-            seen: &seen,
+            moved: member_index,
+            seen: &output,
         };
-        for (check, judged) in self.checks.iter_mut().zip(&mut self.judged) {
+        for (check, count) in self.checks.iter_mut().zip(&mut self.check_counts) {
             match check.check(&step) {
-                Ok(yes) => *judged += u64::from(yes),
+                Ok(checked) => *count += u64::from(checked),
                 Err(what) => {
-                    self.wrong.get_or_insert((check.name(), what));
+                    self.violation.get_or_insert((check.name(), what));
                 }
             }
         }
-        self.told.extend(seen.acknowledged.drain(..).map(|a| Told::Done(a.ticket, a.reply)));
-        let values = seen.answered.drain(..);
-        self.told.extend(values.filter_map(|a| a.value.map(|v| Told::Value(a.ticket, v))));
-        self.told.extend(seen.refused.drain(..).map(|(ticket, to)| Told::Refused(ticket, to)));
+        self.replies
+            .extend(output.acknowledged.drain(..).map(|a| ClientReply::Done(a.ticket, a.reply)));
+        let values = output.answered.drain(..);
+        self.replies
+            .extend(values.filter_map(|a| a.value.map(|v| ClientReply::Value(a.ticket, v))));
+        self.replies
+            .extend(output.refused.drain(..).map(|(ticket, to)| ClientReply::Refused(ticket, to)));
     }
 }

@@ -1,9 +1,9 @@
-//! What a simulated group replicates: any [`StateMachine`]; here is the one of Raft's own schedules, with keys and values,
-//! client sessions, and a digest of its history.
+//! The [`StateMachine`] interface of a simulated member, and the key-value store that Raft's own
+//! schedules replicate.
 //!
-//! Sessions make a retried command happen once (section 8; thesis, 6.3): the machine remembers each client's last
-//! sequence and what it answered. Two machines with the same index and digest applied the same. It knows nothing of
-//! terms, nor of what is right: the checks judge it by what they see themselves.
+//! Sessions make a retried command take effect once (section 8; thesis, section 6.3): the store
+//! keeps each client's last sequence number and reply. Two stores with the same index and digest
+//! have applied the same entries.
 
 use std::collections::BTreeMap;
 
@@ -12,51 +12,52 @@ use raft::{Entry, Index, Payload};
 
 use super::command::{Command, Reader, Reply, Request, Step, Value, put_value};
 
-/// A replicated state machine, as a member drives it.
+/// A replicated state machine that a member drives.
 pub trait StateMachine {
-    /// The last entry applied.
+    /// Returns the index of the last applied entry.
     fn index(&self) -> Index;
 
-    /// Of everything applied so far: equal at the same index on all members.
+    /// Returns a digest of all applied entries. It is equal on all members at the same index.
     fn digest(&self) -> u64;
 
-    /// Applies the next entry; what a session gets for it, if it is a session's.
+    /// Applies the next entry. Returns the result if the entry is a session command.
     fn apply(&mut self, entry: &Entry) -> Option<Applied>;
 
-    /// Its encoding.
+    /// Serializes the state.
     fn checkpoint(&self) -> Bytes;
 
-    /// Becomes what was encoded, or as new if nothing was. False, and unchanged, if the bytes are not whole.
+    /// Loads a checkpoint, or resets the state if there is none. Returns false and changes nothing
+    /// if the checkpoint is malformed.
     fn restore(&mut self, from: Option<&[u8]>) -> bool;
 
-    /// What is at a key; nothing if the machine has no keys.
+    /// Returns the value of a key. State machines without keys return `None`.
     fn get(&self, _: u8) -> Option<Value> {
         None
     }
 }
 
-/// Keys, sessions, and the digest of what was applied.
+/// A key-value store with client sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub index: Index,
-    /// Of everything applied so far.
+    /// A digest of all applied entries.
     pub digest: u64,
     values: BTreeMap<u8, Value>,
-    /// By client: its last sequence, and the answer.
+    /// By client: the last sequence number and its reply.
     sessions: BTreeMap<u32, (u32, Reply)>,
 }
 
-/// What applying a command did.
+/// The result of applying a session command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Whose it was.
+    /// The client's id.
     pub client: u32,
-    /// Its place in the session.
+    /// The sequence number within the session.
     pub sequence: u32,
-    /// Whether it happened now, not at an earlier try.
+    /// Whether the command was executed now, as opposed to being a retry.
     pub fresh: bool,
-    /// The answer.
+    /// The reply to the client.
     pub reply: Reply,
 }
 
@@ -86,7 +87,7 @@ impl StateMachine for Machine {
             let reply = if sequence == *last { reply.clone() } else { Reply::Stale };
             return Some(Applied { client, sequence, fresh: false, reply });
         }
-        let reply = self.perform(key, request);
+        let reply = self.execute(key, request);
         self.sessions.insert(client, (sequence, reply.clone()));
         Some(Applied { client, sequence, fresh: true, reply })
     }
@@ -97,9 +98,9 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, from: Option<&[u8]>) -> bool {
         let machine = from.map_or_else(|| Some(Self::default()), Self::decode);
-        let whole = machine.is_some();
+        let valid = machine.is_some();
         *self = machine.unwrap_or_else(|| std::mem::take(self));
-        whole
+        valid
     }
 
     fn get(&self, key: u8) -> Option<Value> {
@@ -108,7 +109,7 @@ impl StateMachine for Machine {
 }
 
 impl Machine {
-    fn perform(&mut self, key: u8, request: Request) -> Reply {
+    fn execute(&mut self, key: u8, request: Request) -> Reply {
         match request {
             Request::Get => Reply::Value(self.at(key)),
             Request::Put(number) => {
@@ -116,11 +117,11 @@ impl Machine {
                 Reply::Done
             }
             Request::Cas(old, number) => {
-                let right = self.at(key) == old;
-                if right {
+                let matches = self.at(key) == old;
+                if matches {
                     self.values.insert(key, vec![number]);
                 }
-                Reply::Swapped(right)
+                Reply::Swapped(matches)
             }
             Request::Append(number) => {
                 self.values.entry(key).or_default().push(number);
@@ -133,13 +134,13 @@ impl Machine {
         }
     }
 
-    /// What is at a key.
+    /// Returns the value of `key`.
     #[must_use]
     pub fn at(&self, key: u8) -> Option<Value> {
         self.values.get(&key).cloned()
     }
 
-    /// Its encoding.
+    /// Serializes the store.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(256);
@@ -167,7 +168,7 @@ impl Machine {
         out.freeze()
     }
 
-    /// The machine that was encoded; `None` if the bytes are not whole.
+    /// Deserializes a store. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut from = Reader(bytes);
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retried_command_happens_once_and_gets_the_first_answer() {
+    fn retry_is_applied_once() {
         let mut machine = Machine::default();
         let first = machine.apply(&entry(1, 1, Request::Cas(None, 5))).unwrap();
         machine.apply(&entry(2, 2, Request::Append(6)));
@@ -216,7 +217,7 @@ mod tests {
         assert!(!old.fresh && old.reply == Reply::Stale);
         assert_eq!(machine.at(0), Some(vec![5, 6]));
         assert_eq!(Machine::decode(&machine.encode()), Some(machine.clone()));
-        let whole = machine.encode();
-        assert_ne!(Machine::decode(&whole[..whole.len() - 3]), Some(machine));
+        let valid = machine.encode();
+        assert_ne!(Machine::decode(&valid[..valid.len() - 3]), Some(machine));
     }
 }

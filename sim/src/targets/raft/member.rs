@@ -1,67 +1,68 @@
-//! One member: a node, its disk, its state machine, its clock.
+//! One member of a simulated group: its node, disk, state machine and clock.
 //!
-//! It is the driver that a host must be: it does the effects in order, reports syncs, takes checkpoints, reads chunks. It
-//! knows nothing of faults; the schedule tells it to stop and start.
+//! The member drives its node as a real host must. It performs effects in order, reports completed
+//! syncs, takes checkpoints and reads checkpoint chunks.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use raft::{
     Body, Checkpoint, Chunk, Config, Configuration, Effect, Entry, Error, Event, Index, MemberId,
     Message, Node, Outcome, Payload, Position, Role, Term, Ticket,
 };
 
-use super::disk::{Disk, Job, Saved, digest};
-use super::machine::{Applied, StateMachine};
-use crate::targets::raft::check::{Acknowledgement, Answer, Executed, Promise, Seen};
+use super::{
+    disk::{Disk, Job, StoredCheckpoint, digest},
+    machine::{Applied, StateMachine},
+    output::{Acknowledgement, Executed, Promise, ReadReply, StepOutput},
+};
 
 /// One member of the group.
 pub struct Member {
-    /// Its id: its place + 1.
+    /// The member's id: its index in the group plus one.
     pub id: MemberId,
-    /// The node, while it is up.
+    /// The Raft node, or `None` while the member is down.
     pub node: Option<Node>,
-    /// Grows with each start.
+    /// The incarnation number, incremented by each start.
     pub life: u64,
-    /// The index at which this life's state machine began.
+    /// The state machine's index at the last start.
     pub began: Index,
-    /// What it would find after a crash.
+    /// The durable state.
     pub disk: Disk,
     /// The replicated state.
     pub machine: Box<dyn StateMachine>,
     pub(crate) config: Config,
-    /// The group, as of what the machine applied.
+    /// The configuration as of the last applied entry.
     configuration: Arc<Configuration>,
-    /// Its clock's speed, in thousandths.
+    /// The speed of the local clock, in thousandths.
     rate: u64,
-    /// It does nothing before.
+    /// The member handles no events before this time.
     pub(crate) paused: Duration,
-    /// When a wake is under way.
+    /// The time of the scheduled timer event.
     pub(crate) wake: Option<Duration>,
-    /// A poll is under way.
-    pub(crate) lazy: bool,
-    /// Crashes after so many effects.
-    pub(crate) doom: Option<u64>,
-    /// Proposals that wait for their entry.
+    /// Whether a delayed poll is scheduled.
+    pub(crate) poll_scheduled: bool,
+    /// Crashes the member after this many more effects.
+    pub(crate) crash_after: Option<u64>,
+    /// Accepted proposals that wait for their index to be applied.
     pending: BTreeMap<Index, (Term, Ticket)>,
-    /// The keys that open reads are about.
+    /// The key of each pending read.
     pub(crate) reading: BTreeMap<Ticket, u8>,
     checkpoint_every: u64,
-    /// A checkpoint of this index was made or is being written.
+    /// The index of the latest checkpoint, which may still be unsynced.
     checkpointed: Index,
 }
 
-/// What the schedule must do for an effect.
-pub(crate) enum Ask {
+/// The part of an effect that the group must perform.
+pub(crate) enum Action {
     Write(Job),
     Send(Message),
-    /// Report this after a while.
+    /// Deliver this chunk-read result after a delay.
     Read(Event),
     /// The leader, as far as this member knows.
     Hint(Option<MemberId>),
     Elected,
-    Wrong(&'static str),
+    /// The node broke its contract with the driver.
+    Violation(&'static str),
 }
 
 impl Member {
@@ -83,8 +84,8 @@ impl Member {
             rate,
             paused: Duration::ZERO,
             wake: None,
-            lazy: false,
-            doom: None,
+            poll_scheduled: false,
+            crash_after: None,
             pending: BTreeMap::new(),
             reading: BTreeMap::new(),
             checkpoint_every,
@@ -92,7 +93,7 @@ impl Member {
         }
     }
 
-    /// Starts from what the disk holds.
+    /// Starts the node from the state on disk.
     pub(crate) fn start(&mut self, seed: u64) -> Result<(), Error> {
         let stored = self.disk.stored();
         self.configuration = Arc::new(Configuration::of(self.config.voters.clone()));
@@ -110,24 +111,24 @@ impl Member {
         Ok(())
     }
 
-    /// Stops without any farewell.
+    /// Stops the node abruptly.
     pub(crate) fn stop(&mut self) {
         self.node = None;
         self.wake = None;
-        self.lazy = false;
-        self.doom = None;
+        self.poll_scheduled = false;
+        self.crash_after = None;
         self.paused = Duration::ZERO;
         self.pending.clear();
         self.reading.clear();
     }
 
-    /// The time on its own clock.
+    /// Converts the simulated time to this member's local time.
     #[must_use]
     pub fn local(&self, now: Duration) -> Duration {
         now * u32::try_from(self.rate).unwrap_or(1000) / 1000
     }
 
-    /// When to wake it, by the schedule's clock.
+    /// Returns the node's next deadline in simulated time.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let local = self.node.as_ref()?.deadline()?;
         let rate = u32::try_from(self.rate).unwrap_or(1000);
@@ -141,27 +142,27 @@ impl Member {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the node's next effect.
     pub(crate) fn poll(&mut self) -> Option<Effect> {
         self.node.as_mut()?.poll()
     }
 
-    /// Does what concerns only this member; asks for the rest.
-    pub(crate) fn perform(&mut self, effect: Effect, seen: &mut Seen) -> Vec<Ask> {
+    /// Performs the local part of an effect and returns the remaining actions.
+    pub(crate) fn perform(&mut self, effect: Effect, output: &mut StepOutput) -> Vec<Action> {
         match effect {
-            Effect::Persist(persist) => return vec![Ask::Write(Job::Persist(persist))],
+            Effect::Persist(persist) => return vec![Action::Write(Job::Persist(persist))],
             Effect::Send(message) => {
-                self.promise(&message, seen);
-                return vec![Ask::Send(message)];
+                self.record_promise(&message, output);
+                return vec![Action::Send(message)];
             }
-            Effect::Apply(entries) => return self.apply(entries, seen).into_iter().collect(),
+            Effect::Apply(entries) => return self.apply(entries, output).into_iter().collect(),
             Effect::Restore(checkpoint) => {
-                let wrong = self.restore(&checkpoint);
-                seen.restored = Some(checkpoint);
-                return wrong.into_iter().collect();
+                let violation = self.restore(&checkpoint);
+                output.restored = Some(checkpoint);
+                return violation.into_iter().collect();
             }
             Effect::ReadChunk { to, checkpoint, offset, limit } => {
-                return vec![Ask::Read(self.chunk(to, checkpoint, offset, limit))];
+                return vec![Action::Read(self.chunk(to, checkpoint, offset, limit))];
             }
             Effect::Trim(index) => self.disk.trim(index),
             Effect::Accepted { ticket, index, term } => {
@@ -169,56 +170,56 @@ impl Member {
             }
             Effect::ReadReady { ticket, index } => {
                 let value = self.reading.remove(&ticket).map(|key| self.machine.get(key));
-                seen.answered.push(Answer { ticket, index: self.machine.index(), value });
+                output.answered.push(ReadReply { ticket, index: self.machine.index(), value });
                 if index > self.machine.index() {
-                    return vec![Ask::Wrong("a read was ready too early")];
+                    return vec![Action::Violation("a read was ready too early")];
                 }
             }
             Effect::ProposalRefused { ticket, leader, .. }
             | Effect::ReadRefused { ticket, leader } => {
                 self.reading.remove(&ticket);
-                seen.refused.push((ticket, leader));
-                return vec![Ask::Hint(leader)];
+                output.refused.push((ticket, leader));
+                return vec![Action::Hint(leader)];
             }
-            Effect::Changed { .. } => seen.changed += 1,
-            Effect::Transferred { .. } => seen.transferred += 1,
+            Effect::Changed { .. } => output.changed += 1,
+            Effect::Transferred { .. } => output.transferred += 1,
             Effect::ChangeRefused { .. } | Effect::TransferRefused { .. } => {}
             Effect::Role { role: Role::Leader { ready: false }, .. } => {
-                return vec![Ask::Hint(Some(self.id)), Ask::Elected];
+                return vec![Action::Hint(Some(self.id)), Action::Elected];
             }
             Effect::Role { .. } => {}
-            Effect::Halted(why) => return vec![Ask::Wrong(why)],
+            Effect::Halted(why) => return vec![Action::Violation(why)],
         }
         Vec::new()
     }
 
-    fn apply(&mut self, entries: Vec<Entry>, seen: &mut Seen) -> Option<Ask> {
+    fn apply(&mut self, entries: Vec<Entry>, output: &mut StepOutput) -> Option<Action> {
         for entry in &entries {
             if let Payload::Configuration(configuration) = &entry.payload {
                 self.configuration = configuration.clone();
             }
             let applied = self.machine.apply(entry);
             if let Some(Applied { client, sequence, fresh: true, .. }) = applied {
-                seen.executed.push(Executed { client, sequence, index: entry.index });
+                output.executed.push(Executed { client, sequence, index: entry.index });
             }
-            self.acknowledge(entry.position(), applied, seen);
+            self.acknowledge(entry.position(), applied, output);
         }
         let term = entries.last().map_or(Term::ZERO, |e| e.term);
-        seen.applied.extend(entries);
+        output.applied.extend(entries);
         self.checkpoint(term)
     }
 
-    fn acknowledge(&mut self, at: Position, applied: Option<Applied>, seen: &mut Seen) {
-        // With another term the proposal was lost, and its client learns nothing.
+    fn acknowledge(&mut self, at: Position, applied: Option<Applied>, output: &mut StepOutput) {
+        // A different term means that the proposal was overwritten. Its client gets no reply.
         if let Some((term, ticket)) = self.pending.remove(&at.index)
             && term == at.term
         {
             let reply = applied.map(|a| a.reply);
-            seen.acknowledged.push(Acknowledgement { ticket, index: at.index, term, reply });
+            output.acknowledged.push(Acknowledgement { ticket, index: at.index, term, reply });
         }
     }
 
-    fn checkpoint(&mut self, term: Term) -> Option<Ask> {
+    fn checkpoint(&mut self, term: Term) -> Option<Action> {
         let index = self.machine.index();
         if index.0 < self.checkpointed.0 + self.checkpoint_every {
             return None;
@@ -231,7 +232,7 @@ impl Member {
             size: bytes.len() as u64,
             digest: digest(&bytes),
         };
-        Some(Ask::Write(Job::Checkpoint(Saved { name, bytes })))
+        Some(Action::Write(Job::Checkpoint(StoredCheckpoint { name, bytes })))
     }
 
     fn chunk(&self, to: MemberId, checkpoint: Checkpoint, offset: u64, limit: u64) -> Event {
@@ -246,30 +247,32 @@ impl Member {
         }
     }
 
-    fn restore(&mut self, checkpoint: &Checkpoint) -> Option<Ask> {
+    fn restore(&mut self, checkpoint: &Checkpoint) -> Option<Action> {
         let saved = self.disk.checkpoint().filter(|saved| saved.name == *checkpoint);
         let before = self.machine.index();
         if !saved.is_some_and(|saved| self.machine.restore(Some(&saved.bytes))) {
-            return Some(Ask::Wrong("a checkpoint is to be restored that is not on the disk"));
+            return Some(Action::Violation("the checkpoint to restore is not on disk"));
         }
         if self.machine.index() != checkpoint.last.index || checkpoint.last.index < before {
-            return Some(Ask::Wrong("a checkpoint goes back, or is not what it says"));
+            return Some(Action::Violation(
+                "the checkpoint is older than the state machine or has the wrong index",
+            ));
         }
         self.configuration = checkpoint.configuration.clone();
         self.checkpointed = self.machine.index();
-        // Whether these were committed cannot be known.
+        // The checkpoint does not show whether these proposals were committed.
         self.pending.retain(|index, _| *index > checkpoint.last.index);
         None
     }
 
-    /// Notes what a message promises, and whether the disk stands behind it now.
-    fn promise(&mut self, message: &Message, seen: &mut Seen) {
+    /// Records the promise that a message makes, and whether the disk backs it.
+    fn record_promise(&mut self, message: &Message, output: &mut StepOutput) {
         let (what, kept, acknowledged) = match &message.body {
             Body::VoteReply { granted: true } => {
-                ("a vote", self.disk.tell_vote(message.term, message.to), None)
+                ("a vote", self.disk.record_sent_vote(message.term, message.to), None)
             }
             Body::AppendReply(reply) => match reply.outcome {
-                // What an older term's answer spoke of may have been replaced since.
+                // Entries acknowledged in an earlier term may have been replaced since.
                 Outcome::Accepted { matched } if self.disk.term() == message.term => {
                     ("entries", self.disk.last() >= matched, Some((message.term, matched)))
                 }
@@ -277,6 +280,6 @@ impl Member {
             },
             _ => return,
         };
-        seen.promised.push(Promise { what, kept, acknowledged });
+        output.promised.push(Promise { what, kept, acknowledged });
     }
 }

@@ -1,13 +1,13 @@
-//! What a sequential store would have answered: the model that histories are judged by. It knows nothing of logs.
+//! The sequential specification of the key-value store, for the linearizability check.
 
 use super::command::{Reply, Request, Value};
 use crate::linearizability::{Model, Operation};
 
-/// The model: keys with values.
+/// The model: an independent value per key.
 #[derive(Clone, Copy, Debug)]
 pub struct Store;
 
-/// A history of a group's clients.
+/// The operations of a group's clients.
 pub type History = Vec<Operation<(u8, Request), Reply>>;
 
 impl Model for Store {
@@ -30,7 +30,7 @@ impl Model for Store {
         input: &Self::Input,
         output: Option<&Reply>,
     ) -> Option<Self::State> {
-        let (next, right) = match &input.1 {
+        let (next, expected) = match &input.1 {
             Request::Get => (state.clone(), Reply::Value(state.clone())),
             Request::Put(number) => (Some(vec![*number]), Reply::Done),
             Request::Cas(old, number) if old == state => {
@@ -44,7 +44,7 @@ impl Model for Store {
             }
             Request::Delete => (None, Reply::Done),
         };
-        output.is_none_or(|o| *o == right).then_some(next)
+        output.is_none_or(|o| *o == expected).then_some(next)
     }
 
     fn observes(&self, input: &Self::Input, output: &Reply) -> bool {

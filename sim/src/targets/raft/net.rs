@@ -1,36 +1,36 @@
-//! The network: messages as bytes, each with a fate of its own.
+//! The simulated network between Raft members.
 //!
-//! Links have no order. Loss, repetition and delay are decided when a message is sent, partitions when it arrives.
+//! Links do not preserve order. Loss, duplication and delay are decided when a message is sent, and
+//! partitions when it arrives.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use super::faults::{Fault, Struck};
-use crate::runtime::rng::Dice;
+use super::faults::{Fault, FaultCounts};
+use crate::runtime::rng::Rng;
 
-/// Between two places, one direction.
+/// A directed link: the indexes of the sender and the receiver.
 pub(crate) type Link = (usize, usize);
 
 #[derive(Debug)]
 pub(crate) struct Net {
-    dice: Dice,
-    /// The longest time a message takes without any fault, in milliseconds.
-    longest: u64,
-    /// Percent of messages that suffer it, and until when.
+    rng: Rng,
+    /// The maximum latency without faults, in milliseconds.
+    max_latency_millis: u64,
+    /// By fault: the percentage of affected messages, and the end time.
     rates: BTreeMap<Fault, (u64, Duration)>,
-    /// Which fault blocks a link, and until when.
+    /// By link: the fault that blocks it, and the end time.
     blocked: BTreeMap<Link, (Fault, Duration)>,
-    /// How much longer a link takes, and until when.
+    /// By link: the extra delay, and the end time.
     lagging: BTreeMap<Link, (Duration, Duration)>,
     sent: BTreeMap<Link, u64>,
     arrived: BTreeMap<Link, u64>,
 }
 
 impl Net {
-    pub(crate) fn new(dice: Dice, longest: u64) -> Self {
+    pub(crate) fn new(rng: Rng, max_latency_millis: u64) -> Self {
         Self {
-            dice,
-            longest,
+            rng,
+            max_latency_millis,
             rates: BTreeMap::new(),
             blocked: BTreeMap::new(),
             lagging: BTreeMap::new(),
@@ -39,7 +39,7 @@ impl Net {
         }
     }
 
-    /// This share of messages suffers loss, repetition or delay for a while.
+    /// Applies loss, duplication or delay to `percent` of the messages until `until`.
     pub(crate) fn set_rate(&mut self, fault: Fault, percent: u64, until: Duration) {
         self.rates.insert(fault, (percent, until));
     }
@@ -48,9 +48,9 @@ impl Net {
         self.blocked.insert(link, (fault, until));
     }
 
-    /// Everything on this link takes so much longer for a while.
-    pub(crate) fn lag(&mut self, link: Link, by: Duration, until: Duration) {
-        self.lagging.insert(link, (by, until));
+    /// Adds `delay` to every message on `link` until `until`.
+    pub(crate) fn lag(&mut self, link: Link, delay: Duration, until: Duration) {
+        self.lagging.insert(link, (delay, until));
     }
 
     pub(crate) fn heal(&mut self) {
@@ -59,68 +59,68 @@ impl Net {
         self.blocked.clear();
     }
 
-    fn strikes(&mut self, fault: Fault, now: Duration, struck: &mut Struck) -> bool {
+    fn triggers(&mut self, fault: Fault, now: Duration, fault_counts: &mut FaultCounts) -> bool {
         let Some((percent, until)) = self.rates.get(&fault) else { return false };
-        let strikes = now < *until && self.dice.chance(*percent);
-        if strikes {
-            struck.add(fault);
+        let triggers = now < *until && self.rng.chance(*percent);
+        if triggers {
+            fault_counts.add(fault);
         }
-        strikes
+        triggers
     }
 
-    /// How long a message of a client takes, without any fault.
-    pub(crate) fn client(&mut self) -> Duration {
-        self.dice.millis(0, self.longest)
+    /// Returns a random latency for a message between a client and a member.
+    pub(crate) fn client_latency(&mut self) -> Duration {
+        self.rng.millis(0, self.max_latency_millis)
     }
 
-    /// When a message that is sent now arrives (never, once or twice), and its number on the link.
+    /// Returns the message's sequence number on the link and its arrival times: none, one or two.
     pub(crate) fn send(
         &mut self,
         link: Link,
         now: Duration,
-        struck: &mut Struck,
+        fault_counts: &mut FaultCounts,
     ) -> (u64, Vec<Duration>) {
         let number = self.sent.entry(link).or_default();
         *number += 1;
         let number = *number;
-        if self.strikes(Fault::Loss, now, struck) {
+        if self.triggers(Fault::Loss, now, fault_counts) {
             return (number, Vec::new());
         }
-        let copies = if self.strikes(Fault::Duplicate, now, struck) { 2 } else { 1 };
+        let copies = if self.triggers(Fault::Duplicate, now, fault_counts) { 2 } else { 1 };
         let mut times = Vec::with_capacity(copies);
         for _ in 0..copies {
-            let mut at = now + self.dice.millis(1, self.longest);
-            if self.strikes(Fault::Delay, now, struck) {
-                at += self.dice.millis(10, 600);
+            let mut at = now + self.rng.millis(1, self.max_latency_millis);
+            if self.triggers(Fault::Delay, now, fault_counts) {
+                at += self.rng.millis(10, 600);
             }
-            if let Some((by, until)) = self.lagging.get(&link)
+            if let Some((delay, until)) = self.lagging.get(&link)
                 && now < *until
             {
-                struck.add(Fault::Lag);
-                at += *by;
+                fault_counts.add(Fault::Lag);
+                at += *delay;
             }
             times.push(at);
         }
         (number, times)
     }
 
-    /// Whether a message that arrives now gets through.
+    /// Returns whether a message that arrives now is delivered.
     pub(crate) fn arrives(
         &mut self,
         link: Link,
         number: u64,
         now: Duration,
-        struck: &mut Struck,
+        fault_counts: &mut FaultCounts,
     ) -> bool {
         if let Some((fault, until)) = self.blocked.get(&link)
             && now < *until
         {
-            struck.add(*fault);
+            fault_counts.add(*fault);
             return false;
         }
         let newest = self.arrived.entry(link).or_default();
         if number < *newest {
-            struck.add(Fault::Reorder);
+            fault_counts.add(Fault::Reorder);
         }
         *newest = number.max(*newest);
         true

@@ -1,7 +1,7 @@
-//! One schedule: a group, the actors that keep it busy and do it harm, and what is demanded of it.
+//! One Raft schedule: the group, its actors, and the final checks.
 //!
-//! It runs with faults until enough has happened, then heals everything and demands progress; at the end the histories of
-//! the sessions are judged. All chance comes from the seed, all order from the group's queue.
+//! Faults are injected until enough events have occurred. Then all faults are healed, the group
+//! must make progress, and the sessions' history is checked for linearizability.
 
 mod nemesis;
 mod operator;
@@ -11,120 +11,127 @@ use std::time::Duration;
 
 use raft::{Config, Event, MemberId, ReadMode, Status, Ticket};
 
-use super::faults::{Fault, choose};
-use super::group::{Group, Told};
-use super::member::Member;
-use super::model::Store;
-use super::net::Net;
-use super::{Command, Machine, Options, Report, StateMachine};
-use crate::Error;
-use crate::linearizability::{self, Verdict};
-use crate::runtime::rng::Dice;
-use sessions::{Asked, Sessions};
+use super::{
+    Command, Machine, Options, Report, StateMachine,
+    faults::{Fault, choose},
+    group::{ClientReply, Group},
+    member::Member,
+    model::Store,
+    net::Net,
+};
+use crate::{
+    Error,
+    linearizability::{self, Verdict},
+    runtime::rng::Rng,
+};
+use sessions::{Attempt, Sessions};
 
-/// Beyond this the schedule is stuck in boredom.
-const MOST: u64 = 50_000;
-/// How long a healed group may take. Long, because some schedules send one entry a message over links that are slow and
-/// reorder, with a thousand entries to catch up.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// Placements that the search for an order may try on one key.
-const BUDGET: u64 = 2_000_000;
+/// A schedule fails if it has seen too few fault kinds after this many events.
+const MAX_EVENTS: u64 = 50_000;
+/// The time limit for progress after healing. Some schedules must catch up a thousand entries, one
+/// per message, over slow links that reorder.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The linearizability checker's budget per key.
+const SEARCH_BUDGET: u64 = 2_000_000;
 
-/// A turn of an actor.
+/// An event of a client, the operator or the fault injector.
 #[derive(Debug)]
 enum Actor {
-    /// Clients without a session send a burst.
+    /// Clients without a session send a burst of requests.
     Burst,
-    /// A fault strikes.
+    /// The next fault is injected.
     Fault,
-    /// A link that flaps changes: both ways between two places, so many times more.
+    /// The link between two members changes state, and will do so this many more times.
     Flap(usize, usize, u64),
-    /// The operator changes the group or hands leadership on.
+    /// The operator changes the membership or transfers leadership.
     Operator,
-    /// A session acts, or loses its patience.
+    /// A session's timer fires.
     Session { session: usize, turn: u64 },
-    /// A session's message arrives at a member.
-    Ask { place: usize, asked: Box<Asked> },
-    /// A member's answer arrives at a session.
-    Answer(Told),
+    /// A session's request arrives at a member.
+    Request { member_index: usize, asked: Box<Attempt> },
+    /// A member's reply arrives at a session.
+    Reply(ClientReply),
 }
 
-/// What is demanded after healing.
+/// The progress made since all faults were healed.
 struct Healed {
     at: Duration,
-    /// Tickets from here on were given after healing.
+    /// The first ticket issued after healing.
     first: Ticket,
     wrote: bool,
     read: bool,
 }
 
+/// The state of one simulated run.
 pub(super) struct Schedule {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     group: Group<Actor>,
     sessions: Sessions,
-    chosen: Vec<Fault>,
-    /// Whether an operator changes the group.
-    moves: bool,
+    /// The fault kinds that this schedule injects.
+    fault_kinds: Vec<Fault>,
+    /// Whether the operator changes the group.
+    reconfigures: bool,
     ticket: Ticket,
-    /// The longest time between two faults, in milliseconds.
-    calm: u64,
-    /// Percent of clients that ask the member that they take for the leader.
-    loyal: u64,
-    target: u64,
-    /// Faults that may still strike.
-    strikes: u64,
+    /// The maximum time between two faults, in milliseconds.
+    max_fault_gap_millis: u64,
+    /// The percentage of bursts that go to the presumed leader.
+    hint_percent: u64,
+    /// The minimum number of events before healing.
+    min_events: u64,
+    /// How many more faults may be injected.
+    faults_left: u64,
     healed: Option<Healed>,
 }
 
 impl Schedule {
     pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let mut dice = Dice::new(seed);
-        let size = [3, 3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1][dice.pick(12)];
-        let moves = dice.chance(50);
-        let places = if moves { (size + dice.between(0, 4)).clamp(2, 7) } else { size };
-        let longest = [4, 4, 20, 50][dice.pick(4)];
+        let mut rng = Rng::new(seed);
+        let size = [3, 3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1][rng.pick(12)];
+        let reconfigures = rng.chance(50);
+        let total = if reconfigures { (size + rng.between(0, 4)).clamp(2, 7) } else { size };
+        let max_latency_millis = [4, 4, 20, 50][rng.pick(4)];
         let members =
-            members(&mut dice, size, places, &options.without, &|_| Box::new(Machine::default()));
+            members(&mut rng, size, total, &options.without, &|_| Box::new(Machine::default()));
         let drifts = members.1;
-        let net = Net::new(dice.fork(), longest);
-        let mut group = Group::new(dice.fork(), members.0, net, options.lines);
+        let net = Net::new(rng.fork(), max_latency_millis);
+        let mut group = Group::new(rng.fork(), members.0, net, options.lines);
         if drifts {
-            group.struck.add(Fault::Drift);
+            group.fault_counts.add(Fault::Drift);
         }
-        group.lazy = dice.between(0, 40);
-        let mut chosen = choose(&mut dice, size as usize, moves);
-        chosen.retain(|fault| !options.without.contains(fault));
+        group.lazy_poll_percent = rng.between(0, 40);
+        let mut fault_kinds = choose(&mut rng, size as usize, reconfigures);
+        fault_kinds.retain(|fault| !options.without.contains(fault));
         Self {
             seed,
-            calm: [60, 300, 300][dice.pick(3)],
-            loyal: dice.between(40, 90),
-            target: dice.between(500, 1500),
-            sessions: Sessions::new(&mut dice, places as usize),
-            moves,
+            max_fault_gap_millis: [60, 300, 300][rng.pick(3)],
+            hint_percent: rng.between(40, 90),
+            min_events: rng.between(500, 1500),
+            sessions: Sessions::new(&mut rng, total as usize),
+            reconfigures,
             ticket: Ticket::ZERO,
-            strikes: options.strikes.unwrap_or(u64::MAX),
+            faults_left: options.strikes.unwrap_or(u64::MAX),
             healed: None,
-            chosen,
+            fault_kinds,
             group,
-            dice,
+            rng,
         }
     }
 
-    /// Runs to the end; also how many faults were let loose, and the last lines of what happened.
+    /// Runs the schedule and returns its result and trace.
     pub(super) fn run(mut self) -> (Result<Report, Error>, Vec<String>) {
-        let mut end = self.play();
+        let mut end = self.run_events();
         if end.is_ok() {
-            end = self.judge_history();
+            end = self.check_history();
         }
         let (report, lines) = self.group.finish();
         (end.map(|()| report), lines)
     }
 
-    fn play(&mut self) -> Result<(), Error> {
+    fn run_events(&mut self) -> Result<(), Error> {
         self.group.at(Duration::from_millis(1), Actor::Burst);
         self.group.at(Duration::from_millis(50), Actor::Fault);
-        if self.moves {
+        if self.reconfigures {
             self.group.at(Duration::from_millis(400), Actor::Operator);
         }
         for session in 0..self.sessions.count() {
@@ -134,126 +141,129 @@ impl Schedule {
             if let Some(actor) = turn {
                 self.act(actor);
             }
-            self.hear();
-            if let Some((invariant, what)) = self.group.wrong.take() {
+            self.forward_replies();
+            if let Some((invariant, what)) = self.group.violation.take() {
                 let step = self.group.events;
                 return Err(Error::Violated { seed: self.seed, step, invariant, what });
             }
-            if self.over()? {
+            if self.is_complete()? {
                 return Ok(());
             }
         }
-        Err(self.stuck("nothing is left to happen"))
+        Err(self.stuck("the event queue is empty"))
     }
 
     fn act(&mut self, actor: Actor) {
         match actor {
             Actor::Burst => self.burst(),
-            Actor::Fault => self.strike(),
+            Actor::Fault => self.inject_next_fault(),
             Actor::Flap(one, other, times) => self.flap(one, other, times),
-            Actor::Operator => self.operate(),
+            Actor::Operator => self.send_admin_request(),
             Actor::Session { session, turn } => self.session(session, turn),
-            Actor::Ask { place, asked } => self.arrive(place, asked),
-            Actor::Answer(told) => self.answer(told),
+            Actor::Request { member_index, asked } => self.deliver_request(member_index, asked),
+            Actor::Reply(reply) => self.deliver_reply(reply),
         }
     }
 
-    /// Sends what members told to their clients.
-    fn hear(&mut self) {
-        for told in std::mem::take(&mut self.group.told) {
-            let ticket = match &told {
-                Told::Done(ticket, _) | Told::Value(ticket, _) | Told::Refused(ticket, _) => {
-                    *ticket
-                }
+    /// Forwards the members' replies to the sessions.
+    fn forward_replies(&mut self) {
+        for reply in std::mem::take(&mut self.group.replies) {
+            let ticket = match &reply {
+                ClientReply::Done(ticket, _)
+                | ClientReply::Value(ticket, _)
+                | ClientReply::Refused(ticket, _) => *ticket,
             };
             if let Some(healed) = &mut self.healed
                 && ticket >= healed.first
             {
-                healed.wrote |= matches!(told, Told::Done(..));
-                healed.read |= matches!(told, Told::Value(..));
+                healed.wrote |= matches!(reply, ClientReply::Done(..));
+                healed.read |= matches!(reply, ClientReply::Value(..));
             }
             if self.sessions.waits_for(ticket) {
-                let at = self.group.now + self.group.net.client();
-                if !self.loses() {
-                    self.group.at(at, Actor::Answer(told));
+                let at = self.group.now + self.group.net.client_latency();
+                if !self.drops_message() {
+                    self.group.at(at, Actor::Reply(reply));
                 }
             }
         }
     }
 
-    /// Whether a message between a client and a member is lost.
-    fn loses(&mut self) -> bool {
-        let lossy = self.healed.is_none() && self.chosen.contains(&Fault::Loss);
-        let loses = lossy && self.dice.chance(4);
-        if loses {
-            self.group.struck.add(Fault::Loss);
+    /// Decides whether a message between a client and a member is lost.
+    fn drops_message(&mut self) -> bool {
+        let lossy = self.healed.is_none() && self.fault_kinds.contains(&Fault::Loss);
+        let drops_message = lossy && self.rng.chance(4);
+        if drops_message {
+            self.group.fault_counts.add(Fault::Loss);
         }
-        loses
+        drops_message
     }
 
-    /// Whether everything was seen that a schedule must show.
-    fn over(&mut self) -> Result<bool, Error> {
+    /// Heals the faults when it is time, and returns whether the schedule is complete.
+    fn is_complete(&mut self) -> Result<bool, Error> {
         let events = self.group.events;
         let Some(healed) = &self.healed else {
-            let kinds = self.group.struck.kinds();
-            if events >= self.target && (kinds >= 3 || self.strikes == 0) {
+            let kinds = self.group.fault_counts.kinds();
+            if events >= self.min_events && (kinds >= 3 || self.faults_left == 0) {
                 self.heal();
-            } else if events > MOST {
+            } else if events > MAX_EVENTS {
                 return Err(Error::Tame { seed: self.seed, events, kinds });
             }
             return Ok(false);
         };
-        if healed.wrote && healed.read && self.sessions.are_quiet() && self.agrees().is_none() {
+        if healed.wrote && healed.read && self.sessions.are_idle() && self.divergence().is_none() {
             return Ok(true);
         }
-        if self.group.now > healed.at + PATIENCE {
+        if self.group.now > healed.at + RECOVERY_TIMEOUT {
             let what = format!(
                 "a command {}, a read {}, sessions are {}, {}",
                 if healed.wrote { "was acknowledged" } else { "was not acknowledged" },
                 if healed.read { "was answered" } else { "was not answered" },
-                if self.sessions.are_quiet() { "quiet" } else { "waiting" },
-                self.agrees().unwrap_or_else(|| "members agree".to_owned()),
+                if self.sessions.are_idle() { "idle" } else { "waiting" },
+                self.divergence().unwrap_or_else(|| "all members have converged".to_owned()),
             );
             return Err(self.stuck(&what));
         }
         Ok(false)
     }
 
-    /// Why the members of the group are not all at the same place under one leader.
-    fn agrees(&self) -> Option<String> {
-        let Some(leader) = self.group.leader() else { return Some("nobody leads".to_owned()) };
+    /// Describes why the members have not converged under one leader, or returns `None` if they
+    /// have.
+    fn divergence(&self) -> Option<String> {
+        let Some(leader) = self.group.leader() else {
+            return Some("there is no leader".to_owned());
+        };
         let Some(status) = &self.group.statuses[leader] else { return Some(String::new()) };
         if status.configuration.is_joint() || status.changing {
-            return Some(format!("the change to {:?} does not end", status.configuration));
+            return Some(format!("the change to {:?} has not completed", status.configuration));
         }
         let reached = self.group.members[leader].machine.index();
         let lags = |id: &MemberId| {
-            let place = id.0 as usize - 1;
+            let member_index = id.0 as usize - 1;
             let at = |s: &Status| s.commit == reached && s.applied == reached && !s.rebuilding;
-            self.group.members[place].machine.index() != reached
-                || !self.group.statuses[place].as_ref().is_some_and(at)
+            self.group.members[member_index].machine.index() != reached
+                || !self.group.statuses[member_index].as_ref().is_some_and(at)
         };
         let lagging: Vec<MemberId> =
             status.configuration.members().into_iter().filter(lags).collect();
         (!lagging.is_empty())
-            .then(|| format!("{lagging:?} are not where {:?} is, at {reached:?}", status.id))
+            .then(|| format!("{lagging:?} have not caught up with {:?} at {reached:?}", status.id))
     }
 
     fn stuck(&self, what: &str) -> Error {
         Error::Stuck { seed: self.seed, step: self.group.events, what: what.to_owned() }
     }
 
-    fn judge_history(&mut self) -> Result<(), Error> {
+    fn check_history(&mut self) -> Result<(), Error> {
         let history = self.sessions.take_history();
         let report = &mut self.group.report;
         report.count("histories judged", 1);
         report.count("operations in them", history.len() as u64);
         report.count("with unknown outcome", sessions::unknown(&history));
-        let what = match linearizability::check(&Store, &history, BUDGET) {
+        let what = match linearizability::check(&Store, &history, SEARCH_BUDGET) {
             Verdict::Linearizable { .. } => return Ok(()),
             Verdict::Violated { report } => report,
             Verdict::Exhausted { key } => {
-                format!("the search for an order on key {key} was given up")
+                format!("the linearizability check ran out of budget on key {key}")
             }
         };
         let step = self.group.events;
@@ -266,59 +276,60 @@ impl Schedule {
     }
 
     fn read_mode(&mut self) -> ReadMode {
-        if self.dice.chance(60) { ReadMode::Quorum } else { ReadMode::Lease }
+        if self.rng.chance(60) { ReadMode::Quorum } else { ReadMode::Lease }
     }
 
-    /// Clients without a session do something, mostly at the member that they take for the leader.
+    /// Sends a burst of sessionless requests, usually to the presumed leader.
     fn burst(&mut self) {
         if self.healed.as_ref().is_some_and(|h| h.wrote && h.read) {
             return;
         }
-        let next = self.group.now + self.dice.millis(1, 25);
+        let next = self.group.now + self.rng.millis(1, 25);
         self.group.at(next, Actor::Burst);
         let count = self.group.members.len();
         let hint = self.group.hint;
-        let place = if self.dice.chance(self.loyal) { hint } else { self.dice.pick(count) };
-        let member = &self.group.members[place];
+        let member_index =
+            if self.rng.chance(self.hint_percent) { hint } else { self.rng.pick(count) };
+        let member = &self.group.members[member_index];
         if member.node.is_none() || member.paused > self.group.now {
-            self.group.hint = self.dice.pick(count);
+            self.group.hint = self.rng.pick(count);
             return;
         }
-        let write = self.dice.chance(60);
+        let write = self.rng.chance(60);
         let mode = self.read_mode();
-        for _ in 0..self.dice.between(1, 6) {
+        for _ in 0..self.rng.between(1, 6) {
             let ticket = self.next_ticket();
             if write {
                 let command = Command { ticket, step: None }.encode();
-                self.group.step(place, Event::Propose { ticket, command });
+                self.group.step(member_index, Event::Propose { ticket, command });
             } else {
-                self.group.read(place, ticket, 0, mode);
+                self.group.read(member_index, ticket, 0, mode);
             }
         }
     }
 }
 
-/// The members of a schedule, and whether their clocks drift apart.
+/// Creates the members of a schedule. Also returns whether their clocks drift.
 pub(crate) fn members(
-    dice: &mut Dice,
+    rng: &mut Rng,
     size: u64,
-    places: u64,
+    total: u64,
     without: &[Fault],
     machine: &dyn Fn(MemberId) -> Box<dyn StateMachine>,
 ) -> (Vec<Member>, bool) {
     let voters: Vec<MemberId> = (1..=size).map(MemberId).collect();
-    // In thousandths, to either side.
-    let drift = if dice.chance(30) { [25, 50, 100][dice.pick(3)] } else { 0 };
+    // The maximum deviation in either direction, in thousandths.
+    let drift = if rng.chance(30) { [25, 50, 100][rng.pick(3)] } else { 0 };
     let drift = if without.contains(&Fault::Drift) { 0 } else { drift };
-    let keep = dice.between(0, 30);
-    let every = dice.between(5, 60);
-    let window = dice.between(1, 9) as usize;
-    // Often one entry a message: then logs differ in more ways.
-    let batch_bytes = if dice.chance(50) { 1 } else { dice.between(1, 400) } as usize;
-    let chunk_bytes = [16, 50, 200, 4000][dice.pick(4)];
-    let chunk_window = dice.between(1, 5);
-    let uncommitted_bytes = if dice.chance(20) { 600 } else { 1 << 20 };
-    let members = (1..=places).map(MemberId).map(|id| {
+    let keep = rng.between(0, 30);
+    let checkpoint_every = rng.between(5, 60);
+    let window = rng.between(1, 9) as usize;
+    // One entry per message produces more kinds of divergence between logs.
+    let batch_bytes = if rng.chance(50) { 1 } else { rng.between(1, 400) } as usize;
+    let chunk_bytes = [16, 50, 200, 4000][rng.pick(4)];
+    let chunk_window = rng.between(1, 5);
+    let uncommitted_bytes = if rng.chance(20) { 600 } else { 1 << 20 };
+    let members = (1..=total).map(MemberId).map(|id| {
         let config = Config {
             election_min: Duration::from_millis(100),
             election_max: Duration::from_millis(200),
@@ -333,8 +344,8 @@ pub(crate) fn members(
             catch_up_patience: Duration::from_millis(1500),
             ..Config::new(id, if id.0 <= size { voters.clone() } else { Vec::new() })
         };
-        let rate = dice.between(1000 - drift, 1001 + drift);
-        Member::new(config, rate, every, machine(id))
+        let rate = rng.between(1000 - drift, 1001 + drift);
+        Member::new(config, rate, checkpoint_every, machine(id))
     });
     (members.collect(), drift > 0)
 }

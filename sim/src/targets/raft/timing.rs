@@ -1,21 +1,16 @@
-//! Trials of time: how fast a killed leader is replaced, and that a flapping follower disturbs nobody.
+//! Timing trials: the failover time after a leader crash, and the effect of a flapping follower.
 //!
-//! Each trial is a group of its own on a healthy network (1 to 4 ms a message, up to 3 ms a sync), with the same checks
-//! after every step as any schedule.
+//! Each trial has its own group on a healthy network, with 1 to 4 ms per message and up to 3 ms per
+//! sync. The usual invariants are checked after every step.
 
 use std::time::Duration;
 
 use raft::{Config, Event, MemberId, Term, Ticket};
 
-use super::faults::Fault;
-use super::group::Group;
-use super::member::Member;
-use super::net::Net;
-use super::{Command, Machine};
-use crate::Error;
-use crate::runtime::rng::Dice;
+use super::{Command, Machine, faults::Fault, group::Group, member::Member, net::Net};
+use crate::{Error, runtime::rng::Rng};
 
-/// The longest election timeout of the trials.
+/// The maximum election timeout in the trials.
 pub const ELECTION_MAX: Duration = Duration::from_millis(300);
 
 enum Actor {
@@ -28,13 +23,13 @@ enum Actor {
 struct Trial {
     seed: u64,
     group: Group<Actor>,
-    dice: Dice,
+    rng: Rng,
     ticket: Ticket,
 }
 
 impl Trial {
     fn new(seed: u64, size: u64) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let voters: Vec<MemberId> = (1..=size).map(MemberId).collect();
         let config = |id: &MemberId| Config {
             election_min: Duration::from_millis(150),
@@ -44,32 +39,33 @@ impl Trial {
         };
         let member = |id| Member::new(config(id), 1000, 200, Box::new(Machine::default()));
         let members = voters.iter().map(member).collect();
-        let net = Net::new(dice.fork(), 4);
-        let group = Group::new(dice.fork(), members, net, None);
-        Self { seed, group, dice, ticket: Ticket::ZERO }
+        let net = Net::new(rng.fork(), 4);
+        let group = Group::new(rng.fork(), members, net, None);
+        Self { seed, group, rng, ticket: Ticket::ZERO }
     }
 
-    /// Commands keep coming, so that logs differ a little when something happens.
+    /// Proposes a command and schedules the next, so that the logs differ slightly when a fault
+    /// occurs.
     fn command(&mut self) {
         self.ticket = self.ticket.next();
         let command = Command { ticket: self.ticket, step: None }.encode();
         if let Some(leader) = self.group.leader() {
             self.group.step(leader, Event::Propose { ticket: self.ticket, command });
         }
-        let at = self.group.now + self.dice.millis(1, 20);
+        let at = self.group.now + self.rng.millis(1, 20);
         self.group.at(at, Actor::Command);
     }
 
     fn next(&mut self) -> Result<Option<Actor>, Error> {
         let Some(actor) = self.group.next() else { return Ok(Some(Actor::End)) };
-        if let Some((invariant, what)) = self.group.wrong.take() {
+        if let Some((invariant, what)) = self.group.violation.take() {
             let step = self.group.events;
             return Err(Error::Violated { seed: self.seed, step, invariant, what });
         }
         Ok(actor)
     }
 
-    /// The term of the leader, if there is one.
+    /// Returns the leader's term, if there is a leader.
     fn term(&self) -> Option<Term> {
         self.group.leader().and_then(|l| self.group.statuses[l].as_ref()).map(|s| s.term)
     }
@@ -79,14 +75,15 @@ impl Trial {
     }
 }
 
-/// Kills the leader of a group of `size` at a random moment; how long it took until another one led.
+/// Kills the leader of a group of `size` at a random time. Returns the time until the next leader
+/// is elected.
 ///
 /// # Errors
-/// An invariant that was violated, or that nobody led within ten seconds.
+/// If an invariant is violated or no leader is elected within ten seconds.
 pub fn kill(seed: u64, size: u64) -> Result<Duration, Error> {
     let mut trial = Trial::new(seed, size);
     trial.group.at(Duration::from_millis(1), Actor::Command);
-    let at = Duration::from_millis(1500) + trial.dice.millis(0, 1000);
+    let at = Duration::from_millis(1500) + trial.rng.millis(0, 1000);
     trial.group.at(at, Actor::Kill);
     trial.group.at(at + Duration::from_secs(10), Actor::End);
     let mut killed = None;
@@ -95,13 +92,13 @@ pub fn kill(seed: u64, size: u64) -> Result<Duration, Error> {
             Some(Actor::Command) => trial.command(),
             Some(Actor::Kill) => {
                 let Some(leader) = trial.group.leader() else {
-                    return Err(trial.stuck("nobody led at first"));
+                    return Err(trial.stuck("no initial leader was elected"));
                 };
                 killed = Some(trial.group.now);
                 trial.group.kill(leader, Fault::Crash);
             }
             Some(Actor::Flap(_)) | None => {}
-            Some(Actor::End) => return Err(trial.stuck("nobody led after the leader was killed")),
+            Some(Actor::End) => return Err(trial.stuck("no leader was elected after the crash")),
         }
         if let Some(killed) = killed
             && trial.group.leader().is_some()
@@ -111,10 +108,11 @@ pub fn kill(seed: u64, size: u64) -> Result<Duration, Error> {
     }
 }
 
-/// One of two followers is cut off and comes back at random times for 20 s; how many elections that caused.
+/// Repeatedly disconnects one of two followers for 20 s. Returns the number of elections that this
+/// caused.
 ///
 /// # Errors
-/// An invariant that was violated, or that nobody led at first.
+/// If an invariant is violated or the group has no leader.
 pub fn flap(seed: u64) -> Result<u64, Error> {
     let mut trial = Trial::new(seed, 3);
     trial.group.at(Duration::from_millis(1), Actor::Command);
@@ -128,11 +126,11 @@ pub fn flap(seed: u64) -> Result<u64, Error> {
             Some(Actor::Flap(down)) => {
                 let first = trial.group.leader().zip(trial.term());
                 let Some((leader, term)) = began.or(first) else {
-                    return Err(trial.stuck("nobody led at first"));
+                    return Err(trial.stuck("no initial leader was elected"));
                 };
                 began = Some((leader, term));
                 let victim = (leader + 1) % 3;
-                let until = trial.group.now + trial.dice.millis(5, 600);
+                let until = trial.group.now + trial.rng.millis(5, 600);
                 for other in (0..3).filter(|o| down && *o != victim) {
                     trial.group.net.block((other, victim), Fault::Flap, until);
                     trial.group.net.block((victim, other), Fault::Flap, until);
@@ -141,7 +139,7 @@ pub fn flap(seed: u64) -> Result<u64, Error> {
             }
             Some(Actor::Kill) | None => {}
             Some(Actor::End) => {
-                let term = trial.term().ok_or_else(|| trial.stuck("nobody leads any more"))?;
+                let term = trial.term().ok_or_else(|| trial.stuck("the group lost its leader"))?;
                 return Ok(began.map_or(0, |(_, first)| term.0 - first.0));
             }
         }

@@ -1,5 +1,5 @@
-//! A client's host: one session after the other that takes locks, uses them for a moment and lets them go, until all is
-//! healed; then it must get every lock once more.
+//! A client host. It acquires and releases locks, opening a new session whenever one is lost. After
+//! healing it must acquire every lock once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,27 +15,23 @@ use wire::{Identity, NodeId, Role};
 use world::{Address, World};
 
 use super::{CLUSTER, PORT, SERVER, Shared, host};
-use crate::runtime::rng::Dice;
+use crate::runtime::rng::Rng;
 
-/// Locks that clients are after.
+/// The number of contended locks.
 const NAMES: u64 = 6;
 
-/// Nothing outlives a client that must be replayed.
-struct Trivial;
+/// A recoverer for clients that have no journal.
+struct NoopRecoverer;
 
 #[async_trait]
-impl Recoverer for Trivial {
+impl Recoverer for NoopRecoverer {
     async fn recover(&self, _: SessionId, _: Vec<Held>) -> Result<(), RecoverError> {
         Ok(())
     }
 }
 
-pub(super) async fn run(
-    number: u64,
-    mut dice: Dice,
-    shared: Arc<Mutex<Shared>>,
-) -> turmoil::Result {
-    let world = host::world(dice.fork());
+pub(super) async fn run(number: u64, mut rng: Rng, shared: Arc<Mutex<Shared>>) -> turmoil::Result {
+    let world = host::world(rng.fork());
     let me = Identity::new(CLUSTER, NodeId(number), Role::Mount);
     let address = Address::Tcp((turmoil::lookup(SERVER), PORT).into());
     let remote: Arc<dyn Service> = Remote::new(&world, me, &address);
@@ -53,40 +49,40 @@ pub(super) async fn run(
             world.clock.sleep(Duration::from_millis(100)).await;
             continue;
         };
-        clerk.attach(Arc::new(Nothing), Some(Arc::new(Trivial)));
+        clerk.attach(Arc::new(Nothing), Some(Arc::new(NoopRecoverer)));
         shared.lock().count("sessions");
         shared.lock().clerks.insert(number, Arc::clone(&clerk));
-        let used = work(&world, &clerk, &mut dice, &shared).await;
+        let used = work(&world, &clerk, &mut rng, &shared).await;
         let closed = if used.is_ok() { clerk.close().await } else { used };
         shared.lock().clerks.remove(&number);
         match closed {
             Ok(()) => return Ok(()),
             Err(error) => {
                 let line = || format!("client {number}: {error}");
-                shared.lock().lines.say_at(world.clock.now().as_duration(), line);
+                shared.lock().trace.log_at(world.clock.now().as_duration(), line);
                 shared.lock().count("sessions that were lost");
             }
         }
     }
 }
 
-/// Takes locks until all is healed, and then each of them.
+/// Uses random locks until the faults are healed, then acquires each lock once.
 async fn work(
     world: &World,
     clerk: &Clerk,
-    dice: &mut Dice,
+    rng: &mut Rng,
     shared: &Mutex<Shared>,
 ) -> Result<(), lockservice::Error> {
     while !shared.lock().healed {
-        let from = dice.between(0, NAMES);
+        let from = rng.between(0, NAMES);
         let need = Span::one(Name(from));
-        let wish = Span::new(Name(from), Name(dice.between(from + 1, NAMES + 1))).unwrap_or(need);
-        let mode = if dice.chance(50) { Mode::Exclusive } else { Mode::Shared };
+        let wish = Span::new(Name(from), Name(rng.between(from + 1, NAMES + 1))).unwrap_or(need);
+        let mode = if rng.chance(50) { Mode::Exclusive } else { Mode::Shared };
         let pin = clerk.acquire(need, wish, mode).await?;
         shared.lock().count("locks that were used");
-        world.clock.sleep(dice.millis(0, 60)).await;
+        world.clock.sleep(rng.millis(0, 60)).await;
         drop(pin);
-        world.clock.sleep(dice.millis(0, 200)).await;
+        world.clock.sleep(rng.millis(0, 200)).await;
     }
     for name in 0..NAMES {
         let need = Span::one(Name(name));

@@ -1,5 +1,5 @@
-//! A host of the simulated network as a [`World`]: turmoil's sockets and clock, seeded dice, tasks on the host's own runtime,
-//! and no disk. What runs there is not known here.
+//! A [`World`] for a turmoil host: simulated sockets and clock, a seeded RNG, tasks on the host's
+//! runtime, and no disk.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -9,24 +9,24 @@ use parking_lot::Mutex;
 use turmoil::net::{TcpListener, TcpStream};
 use world::{Address, Clock, Listener, Net, Stream, Task, Tasks, Time, Wall, World};
 
-use crate::{runtime::executor::Nowhere, runtime::rng::Dice};
+use crate::runtime::{executor::Unsupported, rng::Rng};
 
-/// Clocks do not begin at zero, which stands for never.
-const BEGIN: Duration = Duration::from_secs(1);
+/// The clocks' initial reading. A time of zero would mean "never".
+const START: Duration = Duration::from_secs(1);
 
-/// What clocks show at a time of the simulation.
+/// Converts the simulation's elapsed time to a clock reading.
 pub(super) fn at(elapsed: Duration) -> Time {
-    Time::default() + BEGIN + elapsed
+    Time::default() + START + elapsed
 }
 
-/// The world of the host that runs.
-pub(super) fn world(dice: Dice) -> World {
+/// Returns the world of the current host.
+pub(super) fn world(rng: Rng) -> World {
     World {
         clock: Arc::new(HostClock),
         net: Arc::new(HostNet),
-        disk: Arc::new(Nowhere),
+        disk: Arc::new(Unsupported),
         tasks: Arc::new(HostTasks),
-        dice: Arc::new(Chances(Mutex::new(dice))),
+        dice: Arc::new(HostRng(Mutex::new(rng))),
     }
 }
 
@@ -34,7 +34,7 @@ struct HostClock;
 
 impl Clock for HostClock {
     fn now(&self) -> Time {
-        // Whatever is dropped after the end has no time any more.
+        // Destructors that run after the simulation has ended have no simulated time.
         at(turmoil::sim_elapsed().unwrap_or_default())
     }
 
@@ -63,13 +63,13 @@ impl Tasks for HostTasks {
     }
 
     fn thread(&self, name: &'static str, _: Box<dyn FnOnce() + Send>) {
-        unreachable!("no simulated host has a thread of its own: {name}");
+        unreachable!("simulated hosts cannot start threads: {name}");
     }
 }
 
-struct Chances(Mutex<Dice>);
+struct HostRng(Mutex<Rng>);
 
-impl world::Dice for Chances {
+impl world::Dice for HostRng {
     fn fill(&self, bytes: &mut [u8]) {
         self.0.lock().fill(bytes);
     }
@@ -82,7 +82,7 @@ impl Net for HostNet {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         let Address::Tcp(socket) = address else { return Err(io::ErrorKind::Unsupported.into()) };
         let listener = TcpListener::bind(*socket).await?;
-        Ok(Box::new(Sockets { listener, address: address.clone() }))
+        Ok(Box::new(HostListener { listener, address: address.clone() }))
     }
 
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
@@ -91,13 +91,13 @@ impl Net for HostNet {
     }
 }
 
-struct Sockets {
+struct HostListener {
     listener: TcpListener,
     address: Address,
 }
 
 #[async_trait]
-impl Listener for Sockets {
+impl Listener for HostListener {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         Ok(Box::new(self.listener.accept().await?.0))
     }

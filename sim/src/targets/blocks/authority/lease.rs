@@ -2,45 +2,49 @@
 
 use blockstore::place::{Incarnation, ServerId};
 
-use super::{Claim, Starts};
+use super::{Claim, Incarnations};
 
-/// Its name.
+/// The invariant's name in reports.
 pub(crate) const NAME: &str = "B3 a lease and the chain's version";
 
-/// A server that answers though the map has cut it off, or two that answer for one part under different versions.
-pub(super) fn wrong(
-    starts: &Starts,
+/// Describes a server that serves after the map has expelled it, or two that serve one part with
+/// different chain versions.
+pub(super) fn violation(
+    incarnations: &Incarnations,
     acting: &[(ServerId, Incarnation)],
     claims: &[Claim],
 ) -> Option<String> {
-    let dead = starts.iter().find(|(_, start)| !acting.contains(start));
-    if let Some((server, start)) = dead {
-        return Some(format!("server {server} acts, though the map has cut off {start:?}"));
+    let dead = incarnations.iter().find(|(_, incarnation)| !acting.contains(incarnation));
+    if let Some((server, incarnation)) = dead {
+        return Some(format!(
+            "server {server} still serves, but the map has expelled {incarnation:?}"
+        ));
     }
-    let two = |pair: &&[Claim]| pair[0].part == pair[1].part && pair[0].version != pair[1].version;
-    let pair = claims.windows(2).find(two)?;
-    Some(format!("{:?} and {:?} are of different versions", pair[0], pair[1]))
+    let differ =
+        |pair: &&[Claim]| pair[0].part == pair[1].part && pair[0].version != pair[1].version;
+    let pair = claims.windows(2).find(differ)?;
+    Some(format!("{:?} and {:?} have different chain versions", pair[0], pair[1]))
 }
 
 #[cfg(test)]
 mod tests {
     use blockstore::place::{ChainVersion, Incarnation, ServerId};
 
-    use super::{Claim, wrong};
+    use super::{Claim, violation};
 
     #[test]
-    fn whoever_was_cut_off_and_whoever_has_an_old_version_is_seen() {
-        let start = |server| (server, (ServerId(server), Incarnation(1)));
+    fn detects_expelled_and_stale_servers() {
+        let incarnation = |server| (server, (ServerId(server), Incarnation(1)));
         let claim = |server, version| Claim {
             part: 3,
             server,
             version: ChainVersion(version),
             head: false,
         };
-        let starts = vec![start(1), start(2)];
-        let acting = [start(1).1, start(2).1];
-        assert_eq!(wrong(&starts, &acting, &[claim(1, 5), claim(2, 5)]), None);
-        assert!(wrong(&starts, &acting[..1], &[]).is_some());
-        assert!(wrong(&starts, &acting, &[claim(1, 5), claim(2, 6)]).is_some());
+        let incarnations = vec![incarnation(1), incarnation(2)];
+        let acting = [incarnation(1).1, incarnation(2).1];
+        assert_eq!(violation(&incarnations, &acting, &[claim(1, 5), claim(2, 5)]), None);
+        assert!(violation(&incarnations, &acting[..1], &[]).is_some());
+        assert!(violation(&incarnations, &acting, &[claim(1, 5), claim(2, 6)]).is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! What is judged of the servers, after every turn and at rest.
+//! The checks on the servers' state, during a schedule and at its end.
 
 use blockstore::{
     CHUNK,
@@ -7,7 +7,7 @@ use blockstore::{
     store::{Store, StoreError},
 };
 
-use super::{MOST, Schedule, at};
+use super::{MAX_POLLS, Schedule, at};
 use crate::{
     Error,
     linearizability::{self, Verdict},
@@ -19,12 +19,13 @@ use crate::{
     },
 };
 
-/// Bytes of one.
+/// The sector size in bytes.
 const SECTOR: u32 = 512;
-/// Placements that the search for an order may try on one sector.
-const BUDGET: u64 = 2_000_000;
+/// The linearizability checker's budget per sector.
+const SEARCH_BUDGET: u64 = 2_000_000;
 
-/// What a store has in a sector; `None` if it is damaged there.
+/// Reads a sector directly from a server's engine. Returns `None` if the sector is damaged or the
+/// engine has stopped.
 fn value(running: &Running, sector: Sector) -> Option<Value> {
     match running.engine.read(MAIN, sector, SECTOR) {
         Ok(found) => Some(found.body.first_chunk::<8>().map_or(0, |b| u64::from_le_bytes(*b))),
@@ -33,28 +34,29 @@ fn value(running: &Running, sector: Sector) -> Option<Value> {
 }
 
 impl Schedule {
-    /// After every turn.
+    /// Runs the checks that follow every poll.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         self.steps += 1;
-        if let Some((invariant, what)) = self.shared.lock().wrong.take() {
+        if let Some((invariant, what)) = self.shared.lock().violation.take() {
             return Err(self.violated(invariant, what));
         }
-        if self.steps > MOST {
-            return Err(self.stuck("it takes more turns than any schedule should".to_owned()));
+        if self.steps > MAX_POLLS {
+            return Err(self.stuck("the schedule exceeded its limit of task polls".to_owned()));
         }
         self.check_acknowledged()
     }
 
-    /// B3 and B5, when time is about to pass: two servers that both think that they may act do so for a while.
+    /// Checks B3 and B5 just before time advances. That is often enough, because two servers that
+    /// both claim authority do so for some time.
     pub(super) fn check_authority(&mut self) -> Result<(), Error> {
-        let judged =
-            authority::judge(&self.cluster).map_err(|(name, what)| self.violated(name, what))?;
+        let checked =
+            authority::check(&self.cluster).map_err(|(name, what)| self.violated(name, what))?;
         let mut shared = self.shared.lock();
-        judged.into_iter().flatten().for_each(|name| shared.judge(name));
+        checked.into_iter().flatten().for_each(|name| shared.count_check(name));
         Ok(())
     }
 
-    /// B1: what was acknowledged in this turn is on every member that serves the chain.
+    /// Checks B1: each write acknowledged in this poll is on every serving member of its chain.
     fn check_acknowledged(&mut self) -> Result<(), Error> {
         let acknowledged = std::mem::take(&mut self.shared.lock().acknowledged);
         if acknowledged.is_empty() {
@@ -67,15 +69,18 @@ impl Schedule {
                 let serves = one.server.serves().iter().any(|(hashes, ..)| hashes.contains(hash));
                 let Some(found) = value(one, op.sector()).filter(|_| serves) else { continue };
                 let mut shared = self.shared.lock();
-                shared.judge(history::ACKNOWLEDGED);
+                shared.count_check(history::ACKNOWLEDGED);
                 let seen = (op.sector(), found);
                 let since = now + std::time::Duration::from_nanos(1);
-                // What power loss of all takes is written again by its client: it says when that was.
+                // After a power loss of all servers, clients resend unflushed writes, so only
+                // flushed ones count.
                 let (flushed, own) = (shared.lossy, None);
-                if let Some(missing) = shared.history.is_older(seen, since, (flushed, own)) {
+                if let Some(missing) = shared.history.superseding_write(seen, since, (flushed, own))
+                {
                     drop(shared);
                     let what = format!(
-                        "{}: server {id} has {found}, but {missing} was acknowledged since",
+                        "{}: server {id} has {found}, but the later write {missing} was \
+                         acknowledged",
                         at(op.sector())
                     );
                     return Err(self.violated(history::ACKNOWLEDGED, what));
@@ -85,23 +90,23 @@ impl Schedule {
         Ok(())
     }
 
-    /// B1, when nobody writes any more.
-    pub(super) fn compare(&mut self) -> Result<(), Error> {
+    /// Checks B1 at rest: all replicas are equal.
+    pub(super) fn compare_replicas(&mut self) -> Result<(), Error> {
         let sectors = self.shared.lock().history.sectors();
-        let wrong = replicas::wrong(&self.cluster, sectors, SECTOR);
-        wrong.map_or(Ok(()), |what| Err(self.violated(replicas::NAME, what)))?;
-        self.shared.lock().judge(replicas::NAME);
+        let violation = replicas::violation(&self.cluster, sectors, SECTOR);
+        violation.map_or(Ok(()), |what| Err(self.violated(replicas::NAME, what)))?;
+        self.shared.lock().count_check(replicas::NAME);
         Ok(())
     }
 
-    /// Where nothing can be lost, each sector is one register.
-    pub(super) fn judge_history(&mut self) -> Result<(), Error> {
+    /// Checks that each sector is a linearizable register, unless unflushed writes may be lost.
+    pub(super) fn check_history(&mut self) -> Result<(), Error> {
         if self.lossy {
             return Ok(());
         }
         let mut shared = self.shared.lock();
         let history = shared.history.operations();
-        shared.judge(history::REGISTER);
+        shared.count_check(history::REGISTER);
         shared.report.count("operations judged", history.len() as u64);
         let unknown = |op: &&linearizability::Operation<_, _>| {
             matches!(op.outcome, linearizability::Outcome::Unknown { .. })
@@ -109,11 +114,11 @@ impl Schedule {
         let unknown = history.iter().filter(unknown).count() as u64;
         shared.report.count("with unknown outcome", unknown);
         drop(shared);
-        match linearizability::check(&Registers, &history, BUDGET) {
+        match linearizability::check(&Registers, &history, SEARCH_BUDGET) {
             Verdict::Linearizable { .. } => Ok(()),
             Verdict::Violated { report } => Err(self.violated(history::REGISTER, report)),
             Verdict::Exhausted { key } => {
-                let what = format!("the search for an order at {key} was given up");
+                let what = format!("the linearizability check ran out of budget on sector {key}");
                 Err(self.violated(history::REGISTER, what))
             }
         }

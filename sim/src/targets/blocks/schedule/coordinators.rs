@@ -1,63 +1,63 @@
-//! The coordinators of a schedule: processes that have nothing but the volume map, and end, freeze and come back.
+//! Starts, crashes and pauses the coordinators, which run only the volume map.
 
 use std::time::Duration;
 
 use world::World;
 
-use super::{Later, Schedule};
+use super::{Deferred, Schedule};
 use crate::{
     runtime::executor::MachineId,
     targets::blocks::{faults::Fault, net::COORDINATORS},
 };
 
-/// Where a coordinator runs.
-pub(super) type Seat = (MachineId, World);
+/// A coordinator's machine.
+pub(super) type CoordinatorMachine = (MachineId, World);
 
 impl Schedule {
-    /// All of them begin.
-    pub(super) fn staff(&mut self) {
-        for place in 0..COORDINATORS.len() {
-            let seat = self.cluster.coordinator();
-            self.coordinators.push(seat);
-            self.begin_coordinator(place);
+    /// Creates and starts all coordinators.
+    pub(super) fn start_coordinators(&mut self) {
+        for member_index in 0..COORDINATORS.len() {
+            let machine = self.cluster.coordinator();
+            self.coordinators.push(machine);
+            self.start_coordinator(member_index);
         }
     }
 
-    pub(super) fn begin_coordinator(&self, place: usize) {
-        self.cluster.maps.restart(place, Some(&self.coordinators[place].1));
+    pub(super) fn start_coordinator(&self, member_index: usize) {
+        self.cluster.map_group.restart(member_index, Some(&self.coordinators[member_index].1));
     }
 
-    pub(super) fn thaw_coordinator(&self, place: usize) {
-        self.cluster.executor.thaw(self.coordinators[place].0);
-        self.cluster.maps.freeze(place, false);
+    pub(super) fn thaw_coordinator(&self, member_index: usize) {
+        self.cluster.executor.thaw(self.coordinators[member_index].0);
+        self.cluster.map_group.freeze(member_index, false);
     }
 
-    /// Something happens to a coordinator, rather to the one that leads.
-    pub(super) fn strike_coordinator(&mut self, fault: Fault) {
-        let other = self.dice.pick(COORDINATORS.len());
+    /// Injects a fault into a coordinator, preferring the leader.
+    pub(super) fn inject_coordinator_fault(&mut self, fault: Fault) {
+        let other = self.rng.pick(COORDINATORS.len());
         if fault == Fault::NewLeader {
-            if self.cluster.maps.elect(other, self.clock.now()) {
-                self.cluster.struck().add(fault);
+            if self.cluster.map_group.elect(other, self.clock.now()) {
+                self.cluster.fault_counts().add(fault);
             }
             return;
         }
-        let victim = if self.dice.chance(70) { self.cluster.maps.leader() } else { other };
-        if !self.cluster.maps.is_running(victim) {
+        let victim = if self.rng.chance(70) { self.cluster.map_group.leader() } else { other };
+        if !self.cluster.map_group.is_running(victim) {
             return;
         }
-        self.cluster.struck().add(fault);
-        self.disturbed = self.now();
-        let most = if self.dice.chance(70) { 900 } else { 6000 };
-        let long: Duration = self.dice.millis(5, most);
+        self.cluster.fault_counts().add(fault);
+        self.last_disturbance = self.now();
+        let max_millis = if self.rng.chance(70) { 900 } else { 6000 };
+        let duration: Duration = self.rng.millis(5, max_millis);
         let machine = self.coordinators[victim].0;
         if fault == Fault::CoordinatorCrash {
             self.cluster.executor.kill(machine);
-            self.cluster.maps.restart(victim, None);
-            self.in_a_while(long, Later::BeginCoordinator(victim));
+            self.cluster.map_group.restart(victim, None);
+            self.defer(duration, Deferred::StartCoordinator(victim));
         } else {
             self.cluster.executor.freeze(machine);
-            self.cluster.maps.freeze(victim, true);
-            self.in_a_while(long, Later::ThawCoordinator(victim));
+            self.cluster.map_group.freeze(victim, true);
+            self.defer(duration, Deferred::ThawCoordinator(victim));
         }
     }
 }

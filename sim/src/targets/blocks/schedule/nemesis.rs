@@ -1,4 +1,7 @@
-//! What goes wrong, and when it may: where not everybody may lose power, what was acknowledged must stay on some server.
+//! Chooses and injects the faults of a block store schedule.
+//!
+//! Unless the schedule is lossy, faults are limited so that some server always keeps each
+//! acknowledged write.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
@@ -8,138 +11,140 @@ use blockstore::{
     place::{GroupBits, ServerId},
 };
 
-use super::{Later, Schedule, now};
+use super::{Deferred, Schedule, now};
 use crate::{
-    runtime::disk::Mishap,
+    runtime::disk::DiskFault,
     targets::blocks::{
         cluster::LEASE,
         faults::Fault,
-        net::{COORDINATORS, Place, between},
+        net::{COORDINATORS, NodeAddr, between},
     },
 };
 
-/// The place of an operator.
-const OPERATOR: Place = 900;
-/// How long an operator waits for the map.
-const ORDER: Duration = Duration::from_secs(60);
+/// The operator's network address.
+const OPERATOR: NodeAddr = 900;
+/// The timeout of an operator's request to the map.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// No schedule splits its groups further than this.
-const MOST_BITS: u8 = 4;
+/// The maximum number of group bits that splitting can reach.
+const MAX_GROUP_BITS: u8 = 4;
 
 impl Schedule {
-    /// Something goes wrong, or a session is fenced, or the network is mended.
-    pub(super) fn strike(&mut self) {
-        match self.dice.between(0, 10) {
+    /// Injects a fault, fences a session, or heals the network.
+    pub(super) fn inject_next_fault(&mut self) {
+        match self.rng.between(0, 10) {
             0 | 1 => {
-                if !self.cluster.net.is_whole() {
-                    self.disturbed = self.now();
+                if !self.cluster.net.is_healthy() {
+                    self.last_disturbance = self.now();
                 }
-                self.cluster.net.mend();
-                self.say(|| "the network is mended".to_owned());
+                self.cluster.net.heal();
+                self.log(|| "network healed".to_owned());
             }
             2 => self.fence(),
             _ if self.faults.is_empty() => {}
             _ => {
-                let fault = self.faults[self.dice.pick(self.faults.len())];
+                let fault = self.faults[self.rng.pick(self.faults.len())];
                 let victim = self.pick_server();
-                if self.strikes == 0 || (fault.is_risky() && !self.lossy && !self.is_calm()) {
+                if self.faults_left == 0 || (fault.is_risky() && !self.lossy && !self.is_stable()) {
                     return;
                 }
-                self.strikes -= 1;
-                self.say(|| format!("{} strikes, server {victim} first", fault.name()));
-                self.strike_with(fault, victim);
+                self.faults_left -= 1;
+                self.log(|| format!("injecting {}, victim server {victim}", fault.name()));
+                self.inject(fault, victim);
             }
         }
     }
 
-    /// A fault of messages, whether all is calm or not; the next time another.
-    pub(super) fn strike_surely(&mut self, fault: Fault) {
-        self.sure.rotate_right(1);
+    /// Injects a message fault even if the cluster is degraded. Each call uses the next kind.
+    pub(super) fn inject_fallback_fault(&mut self, fault: Fault) {
+        self.fallback_faults.rotate_right(1);
         if !self.lossy {
-            // It may cost servers their leases, and leave the only copy to one whose disk is about to end it.
+            // Servers may lose their leases, and the last replica must not be on a disk that is
+            // about to fail.
             self.cluster
                 .disks()
                 .filter(|(_, disk)| disk.is_armed())
                 .for_each(|(_, disk)| disk.disarm());
         }
-        self.disturbed = self.now();
-        self.say(|| format!("{} strikes, since so little has", fault.name()));
-        self.strike_with(fault, 1);
+        self.last_disturbance = self.now();
+        self.log(|| format!("injecting {} because too few faults had an effect", fault.name()));
+        self.inject(fault, 1);
     }
 
-    fn pick_server(&mut self) -> Place {
-        let servers: Vec<Place> =
+    fn pick_server(&mut self) -> NodeAddr {
+        let servers: Vec<NodeAddr> =
             self.cluster.servers().into_iter().filter(|id| !self.removed.contains(id)).collect();
-        servers[self.dice.pick(servers.len())]
+        servers[self.rng.pick(servers.len())]
     }
 
-    /// Whether every chain is whole and nobody is about to fail or to be cut off: then one server may, or two of three.
-    fn is_calm(&self) -> bool {
+    /// Returns whether all chains are healthy and no fault is pending. Only then may a server fail,
+    /// or two of three.
+    fn is_stable(&self) -> bool {
         let armed = self.cluster.disks().any(|(_, disk)| disk.is_armed());
-        self.later.is_empty()
+        self.deferred.is_empty()
             && self.stopping.is_empty()
-            && self.now() >= self.disturbed + LEASE * 2
+            && self.now() >= self.last_disturbance + LEASE * 2
             && !armed
-            && self.cluster.net.is_whole()
-            && self.all_run()
-            && self.is_whole()
+            && self.cluster.net.is_healthy()
+            && self.all_running()
+            && self.cluster.is_healthy()
     }
 
-    fn strike_with(&mut self, fault: Fault, victim: Place) {
+    fn inject(&mut self, fault: Fault, victim: NodeAddr) {
         match fault {
-            Fault::Loss => self.cluster.net.lose(self.dice.between(1, 20)),
-            Fault::Delay => self.cluster.net.delay(self.dice.between(1, 20)),
-            Fault::Duplicate => self.cluster.net.repeat(self.dice.between(5, 40)),
-            Fault::Partition | Fault::OneWay | Fault::MapPartition => self.part(fault, victim),
+            Fault::Loss => self.cluster.net.set_loss(self.rng.between(1, 20)),
+            Fault::Delay => self.cluster.net.set_delay(self.rng.between(1, 20)),
+            Fault::Duplicate => self.cluster.net.set_duplication(self.rng.between(5, 40)),
+            Fault::Partition | Fault::OneWay | Fault::MapPartition => self.partition(fault, victim),
             Fault::NewLeader | Fault::CoordinatorCrash | Fault::CoordinatorPause => {
-                self.strike_coordinator(fault);
+                self.inject_coordinator_fault(fault);
             }
-            Fault::Crash => self.strike_down(fault, &[victim], None),
+            Fault::Crash => self.crash_servers(fault, &[victim], None),
             Fault::DoubleCrash => {
                 let other = self.pick_server();
-                let most = if self.copies > 2 { 2 } else { 1 };
-                let both: BTreeSet<Place> = [victim, other].into();
-                let both: Vec<Place> = both.into_iter().take(most).collect();
-                self.strike_down(fault, &both, None);
+                let max_victims = if self.copies > 2 { 2 } else { 1 };
+                let both: BTreeSet<NodeAddr> = [victim, other].into();
+                let both: Vec<NodeAddr> = both.into_iter().take(max_victims).collect();
+                self.crash_servers(fault, &both, None);
             }
             Fault::PowerLoss => {
-                let keeps = self.dice.between(0, 101);
-                self.strike_down(fault, &[victim], Some(keeps));
+                let kept_percent = self.rng.between(0, 101);
+                self.crash_servers(fault, &[victim], Some(kept_percent));
             }
             Fault::PowerLossOfAll => {
-                let keeps = self.dice.between(0, 101);
+                let kept_percent = self.rng.between(0, 101);
                 let all = self.cluster.servers();
-                self.strike_down(fault, &all, Some(keeps));
+                self.crash_servers(fault, &all, Some(kept_percent));
             }
             Fault::CleanStop => {
                 if self.cluster.stop(victim) {
                     self.stopping.insert(victim);
-                    self.cluster.struck().add(fault);
+                    self.cluster.fault_counts().add(fault);
                 }
             }
             Fault::Pause => {
-                self.cluster.struck().add(fault);
+                self.cluster.fault_counts().add(fault);
                 self.cluster.freeze(victim);
-                let time = self.dice.millis(50, 2800);
-                self.in_a_while(time, Later::Thaw(victim));
+                let time = self.rng.millis(50, 2800);
+                self.defer(time, Deferred::Thaw(victim));
             }
             Fault::SlowDisk => {
-                let slow = [0, 10, 200][self.dice.pick(3)];
+                let slow = [0, 10, 200][self.rng.pick(3)];
                 self.cluster.slow_down(victim, slow);
             }
-            Fault::Operator => self.operate(),
+            Fault::Operator => self.change_membership(),
             Fault::Split => self.split(),
-            _ => self.spoil_disk(fault, victim),
+            _ => self.inject_disk_fault(fault, victim),
         }
     }
 
-    fn part(&mut self, fault: Fault, victim: Place) {
+    fn partition(&mut self, fault: Fault, victim: NodeAddr) {
         let other = self.pick_server();
         let links = match fault {
             Fault::OneWay => vec![(victim, other)],
             Fault::MapPartition => between(victim, &COORDINATORS),
-            _ if self.dice.chance(30) => {
-                // A client and a server do not hear each other either.
+            _ if self.rng.chance(30) => {
+                // Also partition a client from the victim.
                 let session = self.sessions.first().map_or(0, |session| 1000 + session.number);
                 between(victim, &[other, session])
             }
@@ -148,76 +153,79 @@ impl Schedule {
         self.cluster.net.cut(&links, fault);
     }
 
-    fn spoil_disk(&mut self, fault: Fault, victim: Place) {
-        let more = self.dice.between(0, 12);
+    fn inject_disk_fault(&mut self, fault: Fault, victim: NodeAddr) {
+        let more = self.rng.between(0, 12);
         let Some(disk) = self.cluster.disk(victim) else { return };
         match fault {
             Fault::PowerCut => disk.cut_after(more),
-            Fault::FailedSync => disk.arrange(Mishap::FailedSync),
-            // Here a server may die while it has the only copy. If its disk has put the last record of the journal elsewhere, nothing
-            // anywhere tells that from a record that was never written.
+            Fault::FailedSync => disk.inject(DiskFault::FailedSync),
+            // In a lossy schedule a server may die with the only copy. A misdirected last journal
+            // record would then be indistinguishable from one that was never written.
             Fault::Misdirected if self.lossy => disk.misdirect_below(Path::new("/data/extents")),
-            Fault::Misdirected => disk.arrange(Mishap::Misdirected),
+            Fault::Misdirected => disk.inject(DiskFault::Misdirected),
             Fault::BitRot => {
-                // One disk only: what rots on all of them is lost, and nobody can do anything about it.
+                // Always the same disk: data that is corrupted on every replica cannot be repaired.
                 let first = self.cluster.servers()[0];
-                let rotten =
-                    self.cluster.disk(first).map(|disk| disk.rot(Path::new("/data/extents")));
-                if let Some(Some((_, byte))) = rotten {
-                    self.cluster.struck().add(fault);
-                    self.say(|| format!("a bit of byte {byte} flips on server {first}"));
+                let flipped = self
+                    .cluster
+                    .disk(first)
+                    .map(|disk| disk.flip_random_bit(Path::new("/data/extents")));
+                if let Some(Some((_, byte))) = flipped {
+                    self.cluster.fault_counts().add(fault);
+                    self.log(|| format!("a bit of byte {byte} flips on server {first}"));
                 }
             }
             _ => {
                 disk.resize(0);
-                self.cluster.struck().add(fault);
-                let time = self.dice.millis(200, 3000);
-                self.in_a_while(time, Later::Refill(victim));
+                self.cluster.fault_counts().add(fault);
+                let time = self.rng.millis(200, 3000);
+                self.defer(time, Deferred::RestoreCapacity(victim));
             }
         }
     }
 
-    /// Counts what went wrong with disks.
-    pub(super) fn count_mishaps(&mut self) {
+    /// Counts the disk faults that took effect.
+    pub(super) fn count_disk_faults(&mut self) {
         for (_, disk) in self.cluster.disks() {
-            for mishap in disk.struck() {
-                self.cluster.struck().add(match mishap {
-                    Mishap::FailedSync => Fault::FailedSync,
-                    Mishap::Misdirected => Fault::Misdirected,
+            for fault in disk.take_triggered() {
+                self.cluster.fault_counts().add(match fault {
+                    DiskFault::FailedSync => Fault::FailedSync,
+                    DiskFault::Misdirected => Fault::Misdirected,
                 });
             }
         }
     }
 
-    fn strike_down(&mut self, fault: Fault, victims: &[Place], power: Option<u64>) {
-        let alive: Vec<Place> =
+    fn crash_servers(&mut self, fault: Fault, victims: &[NodeAddr], power: Option<u64>) {
+        let alive: Vec<NodeAddr> =
             victims.iter().copied().filter(|id| self.cluster.is_running(*id)).collect();
         if !alive.is_empty() {
-            self.cluster.struck().add(fault);
+            self.cluster.fault_counts().add(fault);
         }
         for id in alive {
-            self.down(id, power);
+            self.crash_server(id, power);
         }
     }
 
-    /// A server is gone, and starts again later.
-    pub(super) fn down(&mut self, id: Place, power: Option<u64>) {
-        self.say(|| format!("server {id} dies"));
+    /// Kills a server and schedules its restart.
+    pub(super) fn crash_server(&mut self, id: NodeAddr, power: Option<u64>) {
+        self.log(|| format!("server {id} dies"));
         self.stopping.remove(&id);
-        self.disturbed = self.now();
+        self.last_disturbance = self.now();
         self.cluster.kill(id, power);
-        let soon = self.dice.chance(50);
-        let away = if soon { self.dice.millis(5, 400) } else { self.dice.millis(400, 12_000) };
-        self.later.retain(|what| *what != Later::Start(id) && *what != Later::Thaw(id));
-        self.in_a_while(away, Later::Start(id));
+        let soon = self.rng.chance(50);
+        let downtime = if soon { self.rng.millis(5, 400) } else { self.rng.millis(400, 12_000) };
+        self.deferred
+            .retain(|action| *action != Deferred::Start(id) && *action != Deferred::Thaw(id));
+        self.defer(downtime, Deferred::Start(id));
     }
 
-    /// Another session has one of them fenced; a new one comes in its place.
+    /// Lets one session fence another, and starts a replacement for the fenced one.
     fn fence(&mut self) {
         if self.sessions.len() < 2 || self.sessions.len() > 6 {
             return;
         }
-        let session = self.sessions.remove(self.dice.pick(self.sessions.len()));
+        let session = self.sessions.remove(self.rng.pick(self.sessions.len()));
         let number = session.number;
         let Some(other) = self.sessions.iter().find_map(|other| other.disk.lock().clone()) else {
             self.sessions.push(session);
@@ -226,94 +234,94 @@ impl Schedule {
         let (shared, clock) = (Arc::clone(&self.shared), Arc::clone(&self.clock));
         {
             let mut shared = shared.lock();
-            shared.busy += 1;
-            shared.history.condemned(number);
+            shared.in_flight += 1;
+            shared.history.fencing(number);
         }
-        self.cluster.bystander().spawn("fence", async move {
+        self.cluster.helper_machine().spawn("fence", async move {
             while let Err(error) = other.fence(Fence(number)).await {
-                let told = || format!("session {number} is not fenced: {error}");
-                shared.lock().say(now(&*clock), told);
+                let line = || format!("fencing session {number} failed: {error}");
+                shared.lock().log(now(&*clock), line);
             }
             let mut shared = shared.lock();
             shared.report.count("sessions fenced", 1);
             shared.history.fenced(number, now(&*clock));
-            shared.say(now(&*clock), || format!("session {number} is fenced"));
-            shared.busy -= 1;
-            // Its disk lived until now.
+            shared.log(now(&*clock), || format!("session {number} is fenced"));
+            shared.in_flight -= 1;
+            // The fenced session's client had to stay alive until now.
             drop(session);
         });
-        self.join();
+        self.add_session();
     }
 
-    /// An operator lets a server in, drains one, takes a drained one out, or wants another number of copies.
-    fn operate(&mut self) {
+    /// Adds, drains or removes a server, or changes the replica count.
+    fn change_membership(&mut self) {
         let servers = self.cluster.servers();
         let left = servers.len() - self.removed.len();
-        let change = if self.dice.chance(20) {
-            let copies = self.dice.between(2, 5);
-            // So many may fail at once, whichever number holds at the time.
+        let change = if self.rng.chance(20) {
+            let copies = self.rng.between(2, 5);
+            // Limit simultaneous failures by the lower count, because either may be in effect.
             self.copies = self.copies.min(copies);
             Change::Replicate(copies as u8)
-        } else if left as u64 <= self.copies || self.dice.chance(40) {
+        } else if left as u64 <= self.copies || self.rng.chance(40) {
             let Some(id) = servers.last().map(|last| last + 1).filter(|id| *id < 9) else { return };
             self.cluster.install(id);
-            self.in_a_while(Duration::from_millis(1), Later::Start(id));
+            self.defer(Duration::from_millis(1), Deferred::Start(id));
             Change::Add { server: ServerId(id), weight: 100, domain: String::new() }
         } else {
             let id = self.pick_server();
-            if self.leaving.contains(&id) {
+            if self.draining.contains(&id) {
                 Change::Remove(ServerId(id))
-            } else if left as u64 - self.leaving.len() as u64 > self.copies {
-                self.leaving.insert(id);
+            } else if left as u64 - self.draining.len() as u64 > self.copies {
+                self.draining.insert(id);
                 Change::Drain(ServerId(id))
             } else {
                 return;
             }
         };
-        self.cluster.struck().add(Fault::Operator);
-        self.order(change);
+        self.cluster.fault_counts().add(Fault::Operator);
+        self.submit_change(change);
     }
 
-    /// The map splits the groups, whatever the servers and clients are doing.
+    /// Asks the map to split all groups, concurrently with any other activity.
     fn split(&mut self) {
-        let Some(chart) = self.cluster.chart() else { return };
-        let more = GroupBits(chart.bits.0 + 1);
-        if more.0 > MOST_BITS {
+        let Some(map_view) = self.cluster.map_view() else { return };
+        let more = GroupBits(map_view.bits.0 + 1);
+        if more.0 > MAX_GROUP_BITS {
             return;
         }
-        let Some((world, map)) = self.cluster.maps.leading() else { return };
+        let Some((world, map)) = self.cluster.map_group.leading() else { return };
         let (shared, clock) = (Arc::clone(&self.shared), Arc::clone(&self.clock));
-        let struck = self.cluster.struck().clone();
+        let fault_counts = self.cluster.fault_counts().clone();
         world.clone().spawn("split", async move {
-            let done = map.split(more, world.clock.now() + ORDER).await;
+            let done = map.split(more, world.clock.now() + ADMIN_TIMEOUT).await;
             if done.is_ok() {
-                struck.add(Fault::Split);
+                fault_counts.add(Fault::Split);
             }
-            shared.lock().say(now(&*clock), || format!("{} groups: {done:?}", more.groups()));
+            shared.lock().log(now(&*clock), || format!("{} groups: {done:?}", more.groups()));
         });
     }
 
-    fn order(&mut self, change: Change) {
-        let world = self.cluster.bystander();
+    fn submit_change(&mut self, change: Change) {
+        let world = self.cluster.helper_machine();
         let map = self.cluster.map_client(OPERATOR, &world);
         let (shared, clock) = (Arc::clone(&self.shared), Arc::clone(&self.clock));
-        let told = Arc::clone(&self.taken_out);
-        let deadline = world.clock.now() + ORDER;
+        let removed = Arc::clone(&self.removed_from_map);
+        let deadline = world.clock.now() + ADMIN_TIMEOUT;
         world.spawn("operator", async move {
             let done = map.change(change.clone(), deadline).await;
             if let (Ok(()), Change::Remove(ServerId(id))) = (&done, &change) {
-                told.lock().push(*id);
+                removed.lock().push(*id);
             }
-            shared.lock().say(now(&*clock), || format!("{change:?}: {done:?}"));
+            shared.lock().log(now(&*clock), || format!("{change:?}: {done:?}"));
         });
     }
 
-    /// Servers that the map does not know any more are switched off.
-    pub(super) fn switch_off(&mut self) {
-        let out = std::mem::take(&mut *self.taken_out.lock());
+    /// Powers off the servers that the map has removed.
+    pub(super) fn power_off_removed(&mut self) {
+        let out = std::mem::take(&mut *self.removed_from_map.lock());
         for id in out {
             self.cluster.kill(id, None);
-            self.later.retain(|what| *what != Later::Start(id));
+            self.deferred.retain(|action| *action != Deferred::Start(id));
             self.removed.push(id);
         }
     }

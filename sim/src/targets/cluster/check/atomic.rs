@@ -1,26 +1,30 @@
-//! F3: an operation on names is seen by other mounts whole or not at all. Where [`super::latest`] judges each name by
-//! itself, here all names are one object: what a rename takes from one name it gives to another in the same moment.
+//! F3: other mounts see a namespace operation entirely or not at all.
+//!
+//! [`super::latest`] checks each name separately. Here all names form one object, so a rename must
+//! remove the old name and add the new one at the same instant.
 
 use std::collections::BTreeMap;
 
-use crate::linearizability::{self, Model, Operation, Verdict};
-use crate::targets::cluster::model::{Act, Deed, May, Register, State, Tree};
+use crate::{
+    linearizability::{self, Model, Operation, Verdict},
+    targets::cluster::model::{Access, Candidates, Register, RegisterOp, State, TreeModel},
+};
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "F3 operations on names are whole";
 
-/// Placements that the search may try. A history in which many answers are missing takes more than anybody can wait for;
-/// then nothing is judged.
-const BUDGET: u64 = 60_000;
+/// The linearizability checker's budget. A history with many unknown outcomes can exceed any
+/// practical budget; it then stays unchecked.
+const SEARCH_BUDGET: u64 = 60_000;
 
-/// What one operation of a client did to names, or saw of them, in one moment.
+/// The accesses to names that one operation makes atomically.
 #[derive(Clone, Debug)]
 pub(in crate::targets::cluster) struct Step {
     pub(in crate::targets::cluster) client: u64,
-    pub(in crate::targets::cluster) acts: Vec<(Register, Act)>,
+    pub(in crate::targets::cluster) accesses: Vec<(Register, Access)>,
 }
 
-/// All names of a tree.
+/// The model of the whole namespace.
 struct Names;
 
 impl Model for Names {
@@ -35,17 +39,17 @@ impl Model for Names {
         BTreeMap::new()
     }
 
-    fn step(&self, state: &Self::State, step: &Step, answer: Option<&()>) -> Option<Self::State> {
-        let tree = Tree { syncs: false };
+    fn step(&self, state: &Self::State, step: &Step, output: Option<&()>) -> Option<Self::State> {
+        let tree = TreeModel { syncs: false };
         let mut next = state.clone();
-        let mut taken: Option<May> = None;
-        for (register, act) in &step.acts {
+        let mut taken: Option<Candidates> = None;
+        for (register, access) in &step.accesses {
             let old = next.get(register).cloned().unwrap_or_else(|| tree.initial(register));
-            let deed = Deed { client: step.client, register: *register, act: *act };
-            let mut new = tree.step(&old, &deed, answer)?;
-            match (act, &taken) {
-                (Act::Take, _) => taken = old.may().files(),
-                (Act::PutSome, Some(taken)) => new.becomes(taken.clone()),
+            let op = RegisterOp { client: step.client, register: *register, access: *access };
+            let mut new = tree.step(&old, &op, output)?;
+            match (access, &taken) {
+                (Access::Remove, _) => taken = old.candidates().files(),
+                (Access::WriteAnyFile, Some(taken)) => new.narrow(taken.clone()),
                 _ => {}
             }
             next.insert(*register, new);
@@ -54,53 +58,59 @@ impl Model for Names {
     }
 
     fn observes(&self, _: &Step, (): &()) -> bool {
-        // Even a look says that the name's last change was written out.
+        // Even a lookup changes the state: it proves that the name's last change is durable.
         false
     }
 }
 
-/// Judges all names together.
-pub(in crate::targets::cluster) fn judge(history: &[Operation<Step, ()>]) -> Verdict {
-    linearizability::check(&Names, history, BUDGET)
+/// Checks the history of all names together.
+pub(in crate::targets::cluster) fn check(history: &[Operation<Step, ()>]) -> Verdict {
+    linearizability::check(&Names, history, SEARCH_BUDGET)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Act, Register, Step, judge};
-    use crate::linearizability::{Operation, Outcome, Verdict};
-    use crate::targets::cluster::model::{File, Value};
+    use super::{Access, Register, Step, check};
+    use crate::{
+        linearizability::{Operation, Outcome, Verdict},
+        targets::cluster::model::{File, Value},
+    };
 
     const A: Register = Register::Name(1, 1);
     const B: Register = Register::Name(1, 2);
     const FILE: Value = Value::File(File { ino: 7, generation: 1 });
 
-    fn at(client: u64, when: (u64, u64), acts: &[(Register, Act)]) -> Operation<Step, ()> {
-        let input = Step { client, acts: acts.to_vec() };
+    fn at(client: u64, when: (u64, u64), accesses: &[(Register, Access)]) -> Operation<Step, ()> {
+        let input = Step { client, accesses: accesses.to_vec() };
         let outcome = Outcome::Returned { at: when.1, output: () };
         Operation { client, called: when.0, input, outcome }
     }
 
-    fn holds(history: &[Operation<Step, ()>]) -> bool {
-        matches!(judge(history), Verdict::Linearizable { .. })
+    fn is_linearizable(history: &[Operation<Step, ()>]) -> bool {
+        matches!(check(history), Verdict::Linearizable { .. })
     }
 
     #[test]
-    fn a_rename_that_is_seen_at_its_new_name_is_not_seen_at_its_old_one() {
-        let made = at(1, (0, 1), &[(A, Act::Put(FILE))]);
-        let moved = at(1, (2, 9), &[(A, Act::Take), (B, Act::PutSome)]);
-        let (old, new) = ((A, Act::See(FILE)), (B, Act::See(FILE)));
+    fn detects_half_visible_rename() {
+        let made = at(1, (0, 1), &[(A, Access::Write(FILE))]);
+        let moved = at(1, (2, 9), &[(A, Access::Remove), (B, Access::WriteAnyFile)]);
+        let (old, new) = ((A, Access::Read(FILE)), (B, Access::Read(FILE)));
         let in_order = [made.clone(), moved.clone(), at(2, (3, 4), &[old]), at(2, (5, 6), &[new])];
-        assert!(holds(&in_order));
+        assert!(is_linearizable(&in_order));
         let half = [made, moved, at(2, (3, 4), &[new]), at(2, (5, 6), &[old])];
-        assert!(!holds(&half));
+        assert!(!is_linearizable(&half));
     }
 
     #[test]
-    fn what_is_moved_is_what_was_there() {
+    fn rename_moves_the_same_file() {
         let other = Value::File(File { ino: 8, generation: 1 });
-        let made = at(1, (0, 1), &[(A, Act::Put(FILE))]);
-        let moved = at(1, (2, 3), &[(A, Act::Take), (B, Act::PutSome)]);
-        assert!(holds(&[made.clone(), moved.clone(), at(2, (4, 5), &[(B, Act::See(FILE))])]));
-        assert!(!holds(&[made, moved, at(2, (4, 5), &[(B, Act::See(other))])]));
+        let made = at(1, (0, 1), &[(A, Access::Write(FILE))]);
+        let moved = at(1, (2, 3), &[(A, Access::Remove), (B, Access::WriteAnyFile)]);
+        assert!(is_linearizable(&[
+            made.clone(),
+            moved.clone(),
+            at(2, (4, 5), &[(B, Access::Read(FILE))])
+        ]));
+        assert!(!is_linearizable(&[made, moved, at(2, (4, 5), &[(B, Access::Read(other))])]));
     }
 }

@@ -1,15 +1,15 @@
-//! L3 of whole mounts: when one gives a lock up, nothing that it changed under it is left to be written.
+//! L3: a mount releases a lock only after writing back everything that it changed under the lock.
 
 use fs::Fs;
 use lockservice::Span;
 
-use super::Findings;
+use super::CheckResults;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "L3 nothing dirty under a lock that goes";
 
-/// A mount has given a lock up, or all but the right to read.
-pub(in crate::targets::cluster) fn given_up(findings: &mut Findings, fs: &Fs, span: Span) {
-    let wrong = || format!("{span:?} goes with changes that are not written");
-    findings.judge(NAME, (!fs.is_clean(span)).then(wrong));
+/// Checks a mount that has just prepared `span` for a release or downgrade.
+pub(in crate::targets::cluster) fn check_release(results: &mut CheckResults, fs: &Fs, span: Span) {
+    let violation = || format!("{span:?} is released with unwritten changes");
+    results.record(NAME, (!fs.is_clean(span)).then(violation));
 }

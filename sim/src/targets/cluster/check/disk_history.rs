@@ -1,79 +1,82 @@
-//! What a cluster's mounts wrote to the virtual disk, sector by sector, and what each read found of it. What must hold of that
-//! is judged by [`disk_read`], [`write_once`] and [`fenced`]: a write that is lost, one that happens twice, and one of a fenced session
-//! that lands late all show as an older sector than there should be. Where all servers may lose power, only what was flushed
-//! counts.
+//! Records the mounts' writes to the virtual disk per sector, and checks each read against them.
+//!
+//! A lost write, a repeated write and a late write of a fenced session all make a sector older than
+//! it should be. [`disk_read`], [`write_once`] and [`fenced`] report these cases. If all servers
+//! may lose power, only flushed writes count.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use blockstore::message::checksum;
-use blockstore::{PAGE, SECTOR};
+use blockstore::{PAGE, SECTOR, message::checksum};
 
-use super::{Findings, disk_read, fenced, write_once};
+use super::{CheckResults, disk_read, fenced, write_once};
 
-/// The content of a sector: its checksum, or zero for zeros.
+/// A sector's checksum, or zero if the sector contains only zeros.
 type Value = u32;
 
 /// A write or discard.
 struct Change {
     session: u64,
     start: Duration,
-    /// `None`: nobody was told that it is done.
+    /// `None` until the change is acknowledged.
     end: Option<Duration>,
     durable: bool,
 }
 
-/// Names a change.
+/// Identifies a write or discard.
 #[derive(Clone, Copy)]
 pub(in crate::targets::cluster) struct ChangeId(usize);
 
-/// What a change left in a sector.
+/// The value that a change wrote to one sector.
 struct Written {
     by: ChangeId,
     value: Value,
-    /// A read has shown it.
-    shown: bool,
+    /// Whether any read has returned this value.
+    was_read: bool,
 }
 
-/// A change that a read did not show although it was done before.
-pub(in crate::targets::cluster) struct Missing {
+/// A change that a read missed although it completed before the read began.
+pub(in crate::targets::cluster) struct MissedChange {
     pub(in crate::targets::cluster) session: u64,
     pub(in crate::targets::cluster) began: Duration,
-    /// Another read had shown it.
-    pub(in crate::targets::cluster) shown: bool,
+    /// Whether an earlier read had returned it.
+    pub(in crate::targets::cluster) was_read: bool,
 }
 
-/// What a read found in a sector.
-pub(in crate::targets::cluster) struct Found {
+/// How a read's result relates to the history of one sector.
+pub(in crate::targets::cluster) struct SectorRead {
     pub(in crate::targets::cluster) sector: u64,
     /// When the read began.
     pub(in crate::targets::cluster) began: Duration,
-    /// Until when the latest change that left this could happen; `None` if nobody ever wrote it there.
+    /// The latest time at which a write of this value can have taken effect; `None` if the value
+    /// was never written here.
     pub(in crate::targets::cluster) as_of: Option<Duration>,
-    pub(in crate::targets::cluster) missing: Option<Missing>,
+    pub(in crate::targets::cluster) missing: Option<MissedChange>,
 }
 
-/// All that was written to one virtual disk.
+/// All writes to one virtual disk.
 #[derive(Default)]
-pub(in crate::targets::cluster) struct Blocks {
+pub(in crate::targets::cluster) struct DiskHistory {
     lossy: bool,
     changes: Vec<Change>,
     sectors: BTreeMap<u64, Vec<Written>>,
-    /// By session: when its last flush began that was answered.
+    /// By session: the start of its latest completed flush.
     flushed: BTreeMap<u64, Duration>,
     fenced: BTreeMap<u64, Duration>,
-    pub(in crate::targets::cluster) findings: Findings,
+    pub(in crate::targets::cluster) results: CheckResults,
 }
 
 static ZEROS: [u8; SECTOR as usize] = [0; SECTOR as usize];
 
 fn value(sector: &[u8]) -> Value {
-    // Zeros are what was never written, too.
+    // Unwritten sectors also read as zeros.
     if sector == &ZEROS[..sector.len()] { 0 } else { checksum(sector).max(1) }
 }
 
-impl Blocks {
-    /// A disk on which nothing was written. `lossy`: all servers may lose power at once.
+impl DiskHistory {
+    /// Creates an empty history. `lossy` says that all servers may lose power at once.
     pub(in crate::targets::cluster) fn new(lossy: bool) -> Self {
         Self { lossy, ..Self::default() }
     }
@@ -83,7 +86,7 @@ impl Blocks {
         ChangeId(self.changes.len() - 1)
     }
 
-    /// A write is about to be sent.
+    /// Records a write before it is sent.
     pub(in crate::targets::cluster) fn write(
         &mut self,
         (session, now): (u64, Duration),
@@ -93,13 +96,13 @@ impl Blocks {
     ) -> ChangeId {
         let id = self.begin(session, now, durable);
         for (sector, bytes) in (at..).step_by(SECTOR as usize).zip(bytes.chunks(SECTOR as usize)) {
-            let written = Written { by: id, value: value(bytes), shown: false };
+            let written = Written { by: id, value: value(bytes), was_read: false };
             self.sectors.entry(sector).or_default().push(written);
         }
         id
     }
 
-    /// A discard is about to be sent. What nobody wrote is zeros already.
+    /// Records a discard before it is sent. Unwritten sectors need no entry.
     pub(in crate::targets::cluster) fn discard(
         &mut self,
         (session, now): (u64, Duration),
@@ -108,98 +111,99 @@ impl Blocks {
     ) -> ChangeId {
         let id = self.begin(session, now, false);
         for (_, written) in self.sectors.range_mut(at..at.saturating_add(length)) {
-            written.push(Written { by: id, value: 0, shown: false });
+            written.push(Written { by: id, value: 0, was_read: false });
         }
         id
     }
 
-    /// A change was answered.
+    /// Records the acknowledgement of a change.
     pub(in crate::targets::cluster) fn done(&mut self, id: ChangeId, now: Duration) {
         let change = &mut self.changes[id.0];
         change.end = Some(now);
         let Some(fence) = self.fenced.get(&change.session) else { return };
-        let wrong = fenced::wrong(change.session, (*fence, change.start, now));
-        self.findings.judge(fenced::NAME, wrong);
+        let violation = fenced::violation(change.session, (*fence, change.start, now));
+        self.results.record(fenced::NAME, violation);
     }
 
-    /// A flush that began then was answered.
+    /// Records the completion of a flush that started at `began`.
     pub(in crate::targets::cluster) fn flushed(&mut self, session: u64, began: Duration) {
         let last = self.flushed.entry(session).or_default();
         *last = began.max(*last);
     }
 
-    /// A session is fenced.
+    /// Records that a session is fenced.
     pub(in crate::targets::cluster) fn fence(&mut self, session: u64, now: Duration) {
         self.fenced.entry(session).or_insert(now);
-        self.findings.judge(fenced::NAME, None);
+        self.results.record(fenced::NAME, None);
     }
 
-    /// When a change was over at the latest: what a fenced session was not told of by then never happens.
-    fn over(&self, change: &Change) -> Duration {
+    /// Returns the latest time at which a change can take effect: its acknowledgement or its
+    /// session's fence.
+    fn latest_effect(&self, change: &Change) -> Duration {
         let fence = self.fenced.get(&change.session).copied().unwrap_or(Duration::MAX);
         change.end.unwrap_or(Duration::MAX).min(fence)
     }
 
-    /// Whether it could still happen when it began.
-    fn is_open(&self, id: ChangeId) -> bool {
+    /// Returns whether the change started before its session was fenced.
+    fn can_take_effect(&self, id: ChangeId) -> bool {
         let change = &self.changes[id.0];
-        self.over(change) >= change.start
+        self.latest_effect(change) >= change.start
     }
 
-    fn counts(&self, change: &Change, before: Duration) -> bool {
+    fn must_be_visible(&self, change: &Change, before: Duration) -> bool {
         let flushed = || self.flushed.get(&change.session).copied().unwrap_or_default();
         change
             .end
             .is_some_and(|end| end < before && (!self.lossy || change.durable || end < flushed()))
     }
 
-    /// A read that began then has this answer.
+    /// Checks the result of a read that started at `began`.
     pub(in crate::targets::cluster) fn read(&mut self, began: Duration, at: u64, bytes: &[u8]) {
-        let (mut unknown, mut again) = (None, None);
+        let (mut unknown, mut reverted) = (None, None);
         for (sector, bytes) in (at..).step_by(SECTOR as usize).zip(bytes.chunks(SECTOR as usize)) {
             let seen = value(bytes);
             if self.is_latest(sector, seen) {
                 continue;
             }
-            let found = self.look(sector, seen, began);
-            unknown = unknown.or_else(|| disk_read::wrong(&found));
-            again = again.or_else(|| write_once::wrong(&found));
+            let found = self.analyze(sector, seen, began);
+            unknown = unknown.or_else(|| disk_read::violation(&found));
+            reverted = reverted.or_else(|| write_once::violation(&found));
         }
-        self.findings.judge(disk_read::NAME, unknown);
-        self.findings.judge(write_once::NAME, again);
+        self.results.record(disk_read::NAME, unknown);
+        self.results.record(write_once::NAME, reverted);
     }
 
-    /// Mostly a sector has what was written last, and nothing can be newer.
+    /// The fast path: returns whether `seen` is the sector's most recently written value.
     fn is_latest(&mut self, sector: u64, seen: Value) -> bool {
         let Some(last) = self.sectors.get_mut(&sector).and_then(|all| all.last_mut()) else {
             return seen == 0;
         };
-        last.shown |= last.value == seen;
+        last.was_read |= last.value == seen;
         let (by, value) = (last.by, last.value);
-        value == seen && self.is_open(by)
+        value == seen && self.can_take_effect(by)
     }
 
-    fn look(&mut self, sector: u64, seen: Value, began: Duration) -> Found {
+    fn analyze(&mut self, sector: u64, seen: Value, began: Duration) -> SectorRead {
         let written = self.sectors.get(&sector).map_or(&[][..], Vec::as_slice);
         let changes = || written.iter().map(|one| (&self.changes[one.by.0], one));
         let same = changes().filter(|(_, one)| one.value == seen);
-        let last = same.map(|(change, _)| self.over(change)).max();
-        // Zeros were there before anybody wrote.
+        let last = same.map(|(change, _)| self.latest_effect(change)).max();
+        // Zero is the initial value.
         let as_of = last.or((seen == 0).then_some(Duration::ZERO));
         let newer = changes().find(|(change, one)| {
             one.value != seen
                 && change.start > as_of.unwrap_or_default()
-                && self.counts(change, began)
+                && self.must_be_visible(change, began)
         });
-        let missing = newer.map(|(change, one)| Missing {
+        let missing = newer.map(|(change, one)| MissedChange {
             session: change.session,
             began: change.start,
-            shown: one.shown,
+            was_read: one.was_read,
         });
-        Found { sector, began, as_of, missing }
+        SectorRead { sector, began, as_of, missing }
     }
 
-    /// The pages in which anything was written.
+    /// Returns the offsets of all written pages.
     pub(in crate::targets::cluster) fn pages(&self) -> BTreeSet<u64> {
         self.sectors.keys().map(|sector| sector / PAGE * PAGE).collect()
     }
@@ -207,18 +211,18 @@ impl Blocks {
 
 #[cfg(test)]
 mod tests {
-    use super::{Blocks, Duration, disk_read, fenced, write_once};
+    use super::{DiskHistory, Duration, disk_read, fenced, write_once};
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    fn found(blocks: &Blocks) -> Option<&'static str> {
-        blocks.findings.found.as_ref().map(|(name, _)| *name)
+    fn violated(blocks: &DiskHistory) -> Option<&'static str> {
+        blocks.results.violation.as_ref().map(|(name, _)| *name)
     }
 
-    fn written_twice(lossy: bool) -> Blocks {
-        let mut blocks = Blocks::new(lossy);
+    fn written_twice(lossy: bool) -> DiskHistory {
+        let mut blocks = DiskHistory::new(lossy);
         for (second, byte) in [(1, 7), (3, 8)] {
             let id = blocks.write((1, at(second)), 512, &[byte; 512], false);
             blocks.done(id, at(second + 1));
@@ -227,41 +231,41 @@ mod tests {
     }
 
     #[test]
-    fn what_was_overwritten_may_show_only_where_power_went_before_a_flush() {
+    fn only_unflushed_writes_may_be_lost() {
         let mut strict = written_twice(false);
         strict.read(at(9), 512, &[7; 512]);
-        assert_eq!(found(&strict), Some(disk_read::NAME));
+        assert_eq!(violated(&strict), Some(disk_read::NAME));
         let mut twice = written_twice(false);
         twice.read(at(9), 512, &[8; 512]);
-        assert_eq!(found(&twice), None);
+        assert_eq!(violated(&twice), None);
         twice.read(at(9), 512, &[7; 512]);
-        assert_eq!(found(&twice), Some(write_once::NAME), "it was gone, and came back");
+        assert_eq!(violated(&twice), Some(write_once::NAME), "an overwritten value reappeared");
         let mut lossy = written_twice(true);
         lossy.read(at(9), 512, &[7; 512]);
-        assert_eq!(found(&lossy), None);
+        assert_eq!(violated(&lossy), None);
         lossy.flushed(1, at(8));
         lossy.read(at(9), 512, &[7; 512]);
-        assert_eq!(found(&lossy), Some(disk_read::NAME));
+        assert_eq!(violated(&lossy), Some(disk_read::NAME));
     }
 
     #[test]
-    fn bytes_that_nobody_wrote_there_are_known_for_it() {
+    fn detects_bytes_never_written() {
         let mut blocks = written_twice(true);
         blocks.read(at(9), 0, &[0; 512]);
-        assert_eq!(found(&blocks), None);
+        assert_eq!(violated(&blocks), None);
         blocks.read(at(9), 0, &[8; 512]);
-        assert_eq!(found(&blocks), Some(disk_read::NAME));
+        assert_eq!(violated(&blocks), Some(disk_read::NAME));
     }
 
     #[test]
-    fn who_was_fenced_gets_no_write_done_that_it_asks_for_afterwards() {
+    fn detects_write_acked_after_fence() {
         let mut blocks = written_twice(false);
         let before = blocks.write((1, at(5)), 512, &[9; 512], false);
         blocks.fence(1, at(6));
         blocks.done(before, at(7));
-        assert_eq!(found(&blocks), None);
+        assert_eq!(violated(&blocks), None);
         let after = blocks.write((1, at(8)), 512, &[9; 512], false);
         blocks.done(after, at(9));
-        assert_eq!(found(&blocks), Some(fenced::NAME));
+        assert_eq!(violated(&blocks), Some(fenced::NAME));
     }
 }

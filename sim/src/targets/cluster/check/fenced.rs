@@ -1,15 +1,16 @@
-//! B4: who was fenced before it asked gets no write done.
+//! B4: no write that starts after its session's fence succeeds.
 
 use std::time::Duration;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B4 a fenced session changes nothing";
 
-/// A write of a session that was fenced before it began, and that was answered all the same.
-pub(in crate::targets::cluster) fn wrong(
+/// Describes the violation if an acknowledged write started after the fence.
+pub(in crate::targets::cluster) fn violation(
     session: u64,
     (fence, began, ended): (Duration, Duration, Duration),
 ) -> Option<String> {
-    (began > fence)
-        .then(|| format!("session {session}, fenced at {fence:?}, got a write done at {ended:?}"))
+    (began > fence).then(|| {
+        format!("session {session} was fenced at {fence:?}, but a write succeeded at {ended:?}")
+    })
 }

@@ -1,66 +1,73 @@
-//! F5: no byte of another file, ever. Each value is written once, to one file; a read that shows it elsewhere, or shows
-//! what nobody wrote, is a violation at once.
+//! F5: a read never returns another file's data.
+//!
+//! Each value is written once, to one file. A read that returns it from another file, or returns a
+//! value that was never written, is an immediate violation.
 
 use std::collections::BTreeMap;
 
 use crate::targets::cluster::model::File;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "F5 no byte of another file";
 
-/// Which value was meant for which file.
+/// Tracks the file to which each value was written.
 #[derive(Default)]
-pub(in crate::targets::cluster) struct Foreign {
-    homes: BTreeMap<u64, File>,
-    /// Reads that showed something.
-    pub(in crate::targets::cluster) judged: u64,
-    /// The first that showed what it must not.
-    pub(in crate::targets::cluster) found: Option<String>,
+pub(in crate::targets::cluster) struct ForeignData {
+    owners: BTreeMap<u64, File>,
+    /// The number of reads checked.
+    pub(in crate::targets::cluster) checks: u64,
+    /// The first violation.
+    pub(in crate::targets::cluster) violation: Option<String>,
 }
 
-impl Foreign {
-    /// `value` is about to be written to `file`.
-    pub(in crate::targets::cluster) fn writes(&mut self, value: u64, file: File) {
-        self.homes.insert(value, file);
+impl ForeignData {
+    /// Records that `value` is about to be written to `file`.
+    pub(in crate::targets::cluster) fn record_write(&mut self, value: u64, file: File) {
+        self.owners.insert(value, file);
     }
 
-    /// Sector `at` of `file` was seen to have `value`, or bytes that are no value at all.
-    pub(in crate::targets::cluster) fn saw(&mut self, file: File, at: u64, value: Option<u64>) {
-        self.judged += 1;
-        let home = value.and_then(|value| self.homes.get(&value));
-        if value == Some(0) || home == Some(&file) {
+    /// Checks a read of sector `at`. `value` is `None` if the bytes are not a valid value.
+    pub(in crate::targets::cluster) fn check_read(
+        &mut self,
+        file: File,
+        at: u64,
+        value: Option<u64>,
+    ) {
+        self.checks += 1;
+        let owner = value.and_then(|value| self.owners.get(&value));
+        if value == Some(0) || owner == Some(&file) {
             return;
         }
-        self.found.get_or_insert_with(|| match (value, home) {
-            (Some(value), Some(home)) => {
-                format!("sector {at} of {file:?} has {value}, which was written to {home:?}")
+        self.violation.get_or_insert_with(|| match (value, owner) {
+            (Some(value), Some(owner)) => {
+                format!("sector {at} of {file:?} has {value}, which was written to {owner:?}")
             }
-            _ => format!("sector {at} of {file:?} has bytes that nobody wrote"),
+            _ => format!("sector {at} of {file:?} has bytes that were never written"),
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{File, Foreign};
+    use super::{File, ForeignData};
 
     #[test]
-    fn a_value_of_another_life_of_the_same_inode_is_foreign() {
-        let mut foreign = Foreign::default();
+    fn detects_data_of_earlier_generation() {
+        let mut foreign = ForeignData::default();
         let old = File { ino: 7, generation: 1 };
         let new = File { ino: 7, generation: 2 };
-        foreign.writes(5, old);
-        foreign.saw(old, 0, Some(5));
-        foreign.saw(new, 0, Some(0));
-        assert_eq!(foreign.found, None);
-        foreign.saw(new, 0, Some(5));
-        assert!(foreign.found.is_some());
+        foreign.record_write(5, old);
+        foreign.check_read(old, 0, Some(5));
+        foreign.check_read(new, 0, Some(0));
+        assert_eq!(foreign.violation, None);
+        foreign.check_read(new, 0, Some(5));
+        assert!(foreign.violation.is_some());
     }
 
     #[test]
-    fn bytes_that_nobody_wrote_are_foreign() {
-        let mut foreign = Foreign::default();
-        foreign.saw(File { ino: 7, generation: 1 }, 3, None);
-        assert!(foreign.found.is_some());
+    fn detects_bytes_never_written() {
+        let mut foreign = ForeignData::default();
+        foreign.check_read(File { ino: 7, generation: 1 }, 3, None);
+        assert!(foreign.violation.is_some());
     }
 }

@@ -1,15 +1,16 @@
-//! F2: after any crash the tree is consistent without repair. Judged by fsck, which looks at everything, when all clients
-//! have gone and what the dead left was recovered.
+//! F2: the file system is consistent after any crash, without repair.
+//!
+//! A full fsck runs after all mounts have closed and all dead sessions are recovered.
 
 use std::sync::Arc;
 
 use blockstore::VirtualDisk;
 use fs::check;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "F2 no crash leaves a tree that needs fsck";
 
-/// What is wrong with a volume that nobody uses.
+/// Describes the damage on an unmounted volume, if there is any.
 pub(in crate::targets::cluster) async fn damage(disk: Arc<dyn VirtualDisk>) -> Option<String> {
     match check::check(disk, None).await {
         Ok(report) if report.damage > 0 => Some(format!("{:#?}", report.findings)),

@@ -1,16 +1,20 @@
-//! F4: every read on every mount returns the latest completed write of any mount whose session lives. Judged with syncs
-//! left out: what a dead session had done since another one saw it may be gone.
+//! F4: every read on every mount returns the latest completed write of any mount with a live
+//! session.
+//!
+//! Syncs are ignored here: a dead session may lose any change that no other mount has seen.
 
-use crate::linearizability::{self, Operation, Verdict};
-use crate::targets::cluster::model::{Deed, Tree};
+use crate::{
+    linearizability::{self, Operation, Verdict},
+    targets::cluster::model::{RegisterOp, TreeModel},
+};
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "F4 every read is of the latest write";
 
-/// Placements that the search may try on one register.
-const BUDGET: u64 = 2_000_000;
+/// The linearizability checker's budget per register.
+const SEARCH_BUDGET: u64 = 2_000_000;
 
-/// Judges every register.
-pub(in crate::targets::cluster) fn judge(history: &[Operation<Deed, ()>]) -> Verdict {
-    linearizability::check(&Tree { syncs: false }, history, BUDGET)
+/// Checks the history of every register.
+pub(in crate::targets::cluster) fn check(history: &[Operation<RegisterOp, ()>]) -> Verdict {
+    linearizability::check(&TreeModel { syncs: false }, history, SEARCH_BUDGET)
 }

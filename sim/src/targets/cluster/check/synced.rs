@@ -1,16 +1,19 @@
-//! F1: what a sync acknowledged survives every crash. Judged only where [`super::latest`] holds, so what fails here is what
-//! was synced.
+//! F1: everything that a sync acknowledged survives any crash.
+//!
+//! This runs after [`super::latest`] has passed, so a failure here means that synced data was lost.
 
-use crate::linearizability::{self, Operation, Verdict};
-use crate::targets::cluster::model::{Deed, Tree};
+use crate::{
+    linearizability::{self, Operation, Verdict},
+    targets::cluster::model::{RegisterOp, TreeModel},
+};
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "F1 what was synced survives";
 
-/// Placements that the search may try on one register.
-const BUDGET: u64 = 2_000_000;
+/// The linearizability checker's budget per register.
+const SEARCH_BUDGET: u64 = 2_000_000;
 
-/// Judges every register.
-pub(in crate::targets::cluster) fn judge(history: &[Operation<Deed, ()>]) -> Verdict {
-    linearizability::check(&Tree { syncs: true }, history, BUDGET)
+/// Checks the history of every register.
+pub(in crate::targets::cluster) fn check(history: &[Operation<RegisterOp, ()>]) -> Verdict {
+    linearizability::check(&TreeModel { syncs: true }, history, SEARCH_BUDGET)
 }

@@ -1,15 +1,17 @@
-//! B6: no retried write happens twice. Where one did, what had replaced it, and was read there already, is gone again.
+//! B6: a retried write is not applied twice. A second application would undo a later write that has
+//! already been read.
 
-use super::disk_history::Found;
+use super::disk_history::SectorRead;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B6 what was replaced does not come back";
 
-/// Something old, where something newer was seen before.
-pub(in crate::targets::cluster) fn wrong(found: &Found) -> Option<String> {
-    let newer = found.missing.as_ref().filter(|newer| newer.shown)?;
+/// Describes a read that returned old data after another read had returned newer data.
+pub(in crate::targets::cluster) fn violation(read: &SectorRead) -> Option<String> {
+    let newer = read.missing.as_ref().filter(|newer| newer.was_read)?;
     Some(format!(
-        "the sector at {}, read at {:?}, has again what it had at {:?}; session {} wrote it at {:?}, and that was read",
-        found.sector, found.began, found.as_of, newer.session, newer.began
+        "the sector at {}, read at {:?}, reverted to its content of {:?}; session {} wrote it \
+         at {:?}, and that write had been read",
+        read.sector, read.began, read.as_of, newer.session, newer.began
     ))
 }

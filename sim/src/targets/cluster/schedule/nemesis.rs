@@ -1,63 +1,68 @@
-//! The faults of a schedule, and their end.
+//! Chooses and injects the faults of a cluster schedule, and heals them at the end.
 
-use std::path::Path;
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use super::{Later, Life, Schedule};
-use crate::Error;
-use crate::runtime::disk::Mishap;
-use crate::targets::blocks::faults::Fault as Trouble;
-use crate::targets::blocks::net::{COORDINATORS, Net, Place};
-use crate::targets::cluster::faults::Fault;
-use crate::targets::raft;
+use super::{Deferred, NumberedMount, Schedule};
+use crate::{
+    Error,
+    runtime::disk::DiskFault,
+    targets::{
+        blocks::{
+            faults::Fault as NetFault,
+            net::{COORDINATORS, Net, NodeAddr},
+        },
+        cluster::faults::Fault,
+        raft,
+    },
+};
 
 impl Schedule {
-    /// Lets one fault loose, or ends those of the network.
-    pub(super) fn strike(&mut self) {
-        if self.strikes == 0 || self.faults.is_empty() {
+    /// Injects one fault, or heals the network.
+    pub(super) fn inject_next_fault(&mut self) {
+        if self.faults_left == 0 || self.faults.is_empty() {
             return;
         }
-        self.strikes -= 1;
-        if self.dice.chance(20) {
-            self.servers.net.mend();
-            self.say(|| "the network is mended".to_owned());
+        self.faults_left -= 1;
+        if self.rng.chance(20) {
+            self.servers.net.heal();
+            self.log(|| "network healed".to_owned());
             return;
         }
-        let mut among = self.candidates();
-        while !among.is_empty() {
-            let fault = among.swap_remove(self.dice.pick(among.len()));
-            // With nothing to strike at, another has its turn.
-            if self.let_loose(fault) {
-                self.notes.lock().faults_end = u64::MAX;
+        let mut candidates = self.candidates();
+        while !candidates.is_empty() {
+            let fault = candidates.swap_remove(self.rng.pick(candidates.len()));
+            // If the fault has no possible victim, try another kind.
+            if self.inject(fault) {
+                self.recorder.lock().faults_end = u64::MAX;
                 let name = fault.name();
-                self.say(|| name.to_owned());
+                self.log(|| name.to_owned());
                 if !matches!(fault, Fault::Loss | Fault::Delay | Fault::Duplicate) {
-                    *self.struck.entry(name).or_default() += 1;
+                    *self.fault_counts.entry(name).or_default() += 1;
                 }
                 return;
             }
         }
     }
 
-    /// The faults of which one may strike now. Block servers are rarely all there and equal, so when they are it is the turn
-    /// of those that need it, half of the time.
+    /// Returns the fault kinds to choose from. All servers are rarely healthy at once, so when they
+    /// are, the faults that need this get half of the rounds.
     fn candidates(&mut self) -> Vec<Fault> {
-        let of_one: Vec<Fault> =
-            self.faults.iter().copied().filter(|fault| fault.is_of_one_server()).collect();
-        if !of_one.is_empty() && self.spares_one() && self.dice.chance(50) {
-            return of_one;
+        let single_server: Vec<Fault> =
+            self.faults.iter().copied().filter(|fault| fault.takes_out_one_server()).collect();
+        if !single_server.is_empty() && self.can_spare_a_server() && self.rng.chance(50) {
+            return single_server;
         }
         self.faults.clone()
     }
 
-    /// Whether there was something to strike at.
-    fn let_loose(&mut self, fault: Fault) -> bool {
+    /// Injects `fault`. Returns false if it has no possible victim.
+    fn inject(&mut self, fault: Fault) -> bool {
         let servers = self.servers.servers();
-        let server = servers[self.dice.pick(servers.len())];
+        let server = servers[self.rng.pick(servers.len())];
         match fault {
             Fault::ClientCrash | Fault::AllClientsCrash => {
                 let victims = self.clients(fault == Fault::AllClientsCrash);
-                self.end_clients(&victims)
+                self.kill_clients(&victims)
             }
             Fault::ClientPause => self.pause_client(),
             Fault::ClientFromCoordinators => self.cut_client(&COORDINATORS),
@@ -68,184 +73,199 @@ impl Schedule {
             | Fault::ServerPowerCut
             | Fault::ServerFromMap
             | Fault::ServersApart
-            | Fault::FailedSync => self.spares_one() && self.strike_server(fault, server),
-            // On one disk only: what is damaged on all of them is lost, and nobody can do anything about it.
-            Fault::Misdirected => self.arrange(servers[0], Mishap::Misdirected),
+            | Fault::FailedSync => {
+                self.can_spare_a_server() && self.inject_server_fault(fault, server)
+            }
+            // Always the same disk: data that is corrupted on every replica cannot be repaired.
+            Fault::Misdirected => self.inject_disk_fault(servers[0], DiskFault::Misdirected),
             Fault::FullDisk => self.fill_disk(server),
             Fault::BitRot => {
                 let disk = self.servers.disk(servers[0]);
-                disk.is_some_and(|disk| disk.rot(Path::new("/data/extents")).is_some())
+                disk.is_some_and(|disk| disk.flip_random_bit(Path::new("/data/extents")).is_some())
             }
             Fault::AllServersPower | Fault::AllPower => {
                 if fault == Fault::AllPower {
                     let all = self.clients(true);
-                    self.end_clients(&all);
-                    self.harm(raft::Fault::PowerLoss);
+                    self.kill_clients(&all);
+                    self.inject_raft_fault(raft::Fault::PowerLoss);
                 }
                 for id in servers {
-                    let keeps = self.dice.between(0, 101);
-                    self.end_a_server(id, Some(keeps));
+                    let kept_percent = self.rng.between(0, 101);
+                    self.crash_server(id, Some(kept_percent));
                 }
                 true
             }
             Fault::MapLeader => {
-                let place = self.dice.pick(COORDINATORS.len());
-                self.servers.maps.elect(place, self.clock.now())
+                let member_index = self.rng.pick(COORDINATORS.len());
+                self.servers.map_group.elect(member_index, self.clock.now())
             }
-            Fault::CoordinatorCrash => self.harm(raft::Fault::Crash),
-            Fault::CoordinatorPause => self.harm(raft::Fault::Pause),
+            Fault::CoordinatorCrash => self.inject_raft_fault(raft::Fault::Crash),
+            Fault::CoordinatorPause => self.inject_raft_fault(raft::Fault::Pause),
             Fault::CoordinatorsApart => {
-                let one_way = self.dice.chance(40);
-                self.harm(if one_way { raft::Fault::OneWay } else { raft::Fault::Partition })
+                let one_way = self.rng.chance(40);
+                self.inject_raft_fault(if one_way {
+                    raft::Fault::OneWay
+                } else {
+                    raft::Fault::Partition
+                })
             }
-            Fault::CoordinatorSlowDisk => self.harm(raft::Fault::SlowDisk),
-            Fault::CoordinatorBadDisk => self.harm(raft::Fault::SpoiledChunk),
-            Fault::Loss => self.trouble(raft::Fault::Loss, |net, percent| net.lose(percent)),
-            Fault::Delay => self.trouble(raft::Fault::Delay, |net, percent| net.delay(percent)),
+            Fault::CoordinatorSlowDisk => self.inject_raft_fault(raft::Fault::SlowDisk),
+            Fault::CoordinatorBadDisk => self.inject_raft_fault(raft::Fault::SpoiledChunk),
+            Fault::Loss => {
+                self.inject_message_fault(raft::Fault::Loss, |net, percent| net.set_loss(percent))
+            }
+            Fault::Delay => {
+                self.inject_message_fault(raft::Fault::Delay, |net, percent| net.set_delay(percent))
+            }
             Fault::Duplicate => {
-                self.trouble(raft::Fault::Duplicate, |net, percent| net.repeat(percent))
+                self.inject_message_fault(raft::Fault::Duplicate, |net, percent| {
+                    net.set_duplication(percent);
+                })
             }
             Fault::Drift => false,
         }
     }
 
-    /// Something happens to a block server that all others can do without.
-    fn strike_server(&mut self, fault: Fault, server: Place) -> bool {
+    /// Injects a fault into one block server, which the others can replace.
+    fn inject_server_fault(&mut self, fault: Fault, server: NodeAddr) -> bool {
         match fault {
             Fault::ServerPause => {
-                let long = self.dice.millis(50, 2800);
+                let duration = self.rng.millis(50, 2800);
                 self.servers.freeze(server);
-                self.in_a_while(long, Later::ThawServer(server));
+                self.defer(duration, Deferred::ThawServer(server));
                 true
             }
             Fault::ServerPowerCut => {
-                let more = self.dice.between(0, 12);
+                let more = self.rng.between(0, 12);
                 let disk = self.servers.disk(server);
                 disk.inspect(|disk| disk.cut_after(more)).is_some()
             }
-            Fault::ServerFromMap => self.cut(server, &COORDINATORS, Trouble::MapPartition),
+            Fault::ServerFromMap => self.cut(server, &COORDINATORS, NetFault::MapPartition),
             Fault::ServersApart => {
                 let servers = self.servers.servers();
-                let other = servers[self.dice.pick(servers.len())];
-                other != server && self.cut(server, &[other], Trouble::Partition)
+                let other = servers[self.rng.pick(servers.len())];
+                other != server && self.cut(server, &[other], NetFault::Partition)
             }
-            Fault::FailedSync => self.arrange(server, Mishap::FailedSync),
+            Fault::FailedSync => self.inject_disk_fault(server, DiskFault::FailedSync),
             _ => {
-                let keeps = self.dice.between(0, 101);
-                self.end_a_server(server, (fault == Fault::ServerPower).then_some(keeps))
+                let kept_percent = self.rng.between(0, 101);
+                self.crash_server(server, (fault == Fault::ServerPower).then_some(kept_percent))
             }
         }
     }
 
-    /// Messages are in trouble, those among coordinators for a while.
-    fn trouble(&mut self, fault: raft::Fault, make: impl Fn(&Net, u64)) -> bool {
-        make(&self.servers.net, self.dice.between(1, 16));
-        self.harm(fault)
+    /// Enables a message fault on the cluster network, and for a while between the Raft members.
+    fn inject_message_fault(&mut self, fault: raft::Fault, enable: impl Fn(&Net, u64)) -> bool {
+        enable(&self.servers.net, self.rng.between(1, 16));
+        self.inject_raft_fault(fault)
     }
 
-    /// Something is wrong among the coordinators, half of the time for longer than a lease may last.
-    fn harm(&mut self, fault: raft::Fault) -> bool {
-        let most = if self.dice.chance(50) { 6000 } else { 900 };
-        let long: Duration = self.dice.millis(50, most);
-        self.coordinators.harm(&mut self.dice, fault, long);
+    /// Injects a Raft fault into the coordinators. Half of them can outlast a lease.
+    fn inject_raft_fault(&mut self, fault: raft::Fault) -> bool {
+        let max_millis = if self.rng.chance(50) { 6000 } else { 900 };
+        let duration: Duration = self.rng.millis(50, max_millis);
+        self.coordinators.inject(&mut self.rng, fault, duration);
         true
     }
 
-    fn arrange(&mut self, server: Place, mishap: Mishap) -> bool {
+    fn inject_disk_fault(&mut self, server: NodeAddr, fault: DiskFault) -> bool {
         let disk = self.servers.disk(server);
-        disk.inspect(|disk| disk.arrange(mishap)).is_some()
+        disk.inspect(|disk| disk.inject(fault)).is_some()
     }
 
-    /// A server's disk is full of something else for a while.
-    fn fill_disk(&mut self, server: Place) -> bool {
+    /// Takes away a server's free space for a while.
+    fn fill_disk(&mut self, server: NodeAddr) -> bool {
         let Some(disk) = self.servers.disk(server) else { return false };
         disk.resize(0);
-        let long = self.dice.millis(200, 3000);
-        self.in_a_while(long, Later::Room(server));
+        let duration = self.rng.millis(200, 3000);
+        self.defer(duration, Deferred::RestoreCapacity(server));
         true
     }
 
-    /// One client, or all.
+    /// Returns all clients, or a random one.
     fn clients(&mut self, all: bool) -> Vec<u64> {
-        let mut clients: Vec<u64> = self.lives.iter().map(|(client, _)| *client).collect();
+        let mut clients: Vec<u64> = self.mounts.iter().map(|(client, _)| *client).collect();
         if !all && !clients.is_empty() {
-            clients = vec![clients[self.dice.pick(clients.len())]];
+            clients = vec![clients[self.rng.pick(clients.len())]];
         }
         clients
     }
 
-    fn end_clients(&mut self, clients: &[u64]) -> bool {
+    fn kill_clients(&mut self, clients: &[u64]) -> bool {
         for client in clients {
-            let away = self.dice.millis(0, 3000);
-            self.end_client(*client, away);
+            let downtime = self.rng.millis(0, 3000);
+            self.kill_client(*client, downtime);
         }
         !clients.is_empty()
     }
 
-    fn a_client(&mut self) -> Option<&Life> {
-        let at = self.dice.pick(self.lives.len().max(1));
-        self.lives.get(at)
+    fn random_client(&mut self) -> Option<&NumberedMount> {
+        let at = self.rng.pick(self.mounts.len().max(1));
+        self.mounts.get(at)
     }
 
     fn pause_client(&mut self) -> bool {
-        let Some(machine) = self.a_client().map(|(_, mount)| mount.machine) else { return false };
-        // Half of them longer than a lease may last.
-        let most = if self.dice.chance(50) { 6000 } else { 900 };
-        let long = self.dice.millis(50, most);
+        let Some(machine) = self.random_client().map(|(_, mount)| mount.machine) else {
+            return false;
+        };
+        // Half of the pauses can outlast a lease.
+        let max_millis = if self.rng.chance(50) { 6000 } else { 900 };
+        let duration = self.rng.millis(50, max_millis);
         self.servers.executor.freeze(machine);
-        self.in_a_while(long, Later::Thaw(machine));
+        self.defer(duration, Deferred::Thaw(machine));
         true
     }
 
-    fn cut_client(&mut self, from: &[Place]) -> bool {
-        let Some(place) = self.a_client().map(|(_, mount)| mount.place) else { return false };
-        self.cut(place, from, Trouble::Partition)
+    fn cut_client(&mut self, from: &[NodeAddr]) -> bool {
+        let Some(addr) = self.random_client().map(|(_, mount)| mount.addr) else { return false };
+        self.cut(addr, from, NetFault::Partition)
     }
 
-    /// Cuts one way or both.
-    fn cut(&mut self, one: Place, others: &[Place], fault: Trouble) -> bool {
-        let there: Vec<_> = others.iter().map(|other| (one, *other)).collect();
+    /// Partitions `one` from `others`, in one or both directions.
+    fn cut(&mut self, one: NodeAddr, others: &[NodeAddr], fault: NetFault) -> bool {
+        let remote: Vec<_> = others.iter().map(|other| (one, *other)).collect();
         let back: Vec<_> = others.iter().map(|other| (*other, one)).collect();
-        match self.dice.between(0, 4) {
-            0 => self.servers.net.cut(&there, Trouble::OneWay),
-            1 => self.servers.net.cut(&back, Trouble::OneWay),
-            _ => self.servers.net.cut(&[there, back].concat(), fault),
+        match self.rng.between(0, 4) {
+            0 => self.servers.net.cut(&remote, NetFault::OneWay),
+            1 => self.servers.net.cut(&back, NetFault::OneWay),
+            _ => self.servers.net.cut(&[remote, back].concat(), fault),
         }
         true
     }
 
-    /// Whether a server may be silent without being the only one that has the newest bytes.
-    fn spares_one(&self) -> bool {
+    /// Returns whether one server can fail without taking the only current copy of any data.
+    fn can_spare_a_server(&self) -> bool {
         let armed = self.servers.disks().any(|(_, disk)| disk.is_armed());
-        self.down.is_empty() && !armed && self.servers.net.is_whole() && self.is_whole()
+        self.down.is_empty() && !armed && self.servers.net.is_healthy() && self.servers.is_healthy()
     }
 
-    fn end_a_server(&mut self, id: Place, power: Option<u64>) -> bool {
+    fn crash_server(&mut self, id: NodeAddr, power: Option<u64>) -> bool {
         if self.down.contains(&id) {
             return false;
         }
-        let soon = self.dice.chance(50);
-        let away = if soon { self.dice.millis(5, 400) } else { self.dice.millis(400, 12_000) };
-        self.end_server(id, power, away);
+        let soon = self.rng.chance(50);
+        let downtime = if soon { self.rng.millis(5, 400) } else { self.rng.millis(400, 12_000) };
+        self.kill_server(id, power, downtime);
         true
     }
 
-    /// Ends all faults, and demands that everything comes to rest.
+    /// Ends all faults and waits until all chains are healthy and all operations have ended.
     pub(super) fn heal(&mut self) -> Result<(), Error> {
-        self.say(|| "all is healed".to_owned());
-        self.servers.net.mend();
+        self.log(|| "all faults healed".to_owned());
+        self.servers.net.heal();
         self.coordinators.heal();
-        self.servers.maps.heal();
+        self.servers.map_group.heal();
         self.servers.disks().for_each(|(_, disk)| disk.disarm());
-        for what in self.later.take() {
-            self.do_now(what);
+        for action in self.deferred.drain() {
+            self.run_deferred(action);
         }
-        self.notes.lock().stop = true;
-        self.until("all servers run, and all chains are whole", |schedule| {
+        self.recorder.lock().stop = true;
+        self.until("all servers run and all chains are healthy", |schedule| {
             let servers = &schedule.servers;
-            servers.servers().into_iter().all(|id| servers.is_running(id)) && schedule.is_whole()
+            servers.servers().into_iter().all(|id| servers.is_running(id))
+                && schedule.servers.is_healthy()
         })?;
-        self.notes.lock().faults_end = self.clock.now().0;
-        self.until("every operation has ended", |schedule| schedule.notes.lock().is_idle())
+        self.recorder.lock().faults_end = self.clock.now().0;
+        self.until("every operation has ended", |schedule| schedule.recorder.lock().is_idle())
     }
 }

@@ -1,21 +1,19 @@
 //! After all faults have ended, two clients with tiny caches write, read, truncate and delete files
 //! that are several times as large. No fault is active, so no call may reach its deadline.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fs::{Caller, Error as FsError, Fs, InodeNo, Lookup, SetAttributes};
 use parking_lot::Mutex;
 
 use super::Schedule;
-use crate::Error;
-use crate::targets::cluster::recorder::is_timeout;
+use crate::{Error, targets::cluster::recorder::is_timeout};
 
 const CACHE_BYTES: u64 = 64 << 10;
 const WRITE_BYTES: u64 = 32 << 10;
 const FILE_BYTES: u64 = 4 * CACHE_BYTES;
-/// One schedule in so many has this phase, which costs about as much as the rest of a schedule.
+/// One in this many schedules has this phase, which costs about as much as the rest of a schedule.
 const ONE_IN: u64 = 8;
 
 impl Schedule {
@@ -27,7 +25,7 @@ impl Schedule {
         let results = Arc::new(Mutex::new(Vec::new()));
         let names = [("large-a", "large-b"), ("large-b", "large-a")];
         for (own, other) in names {
-            let (client, mount) = self.begin_client();
+            let (client, mount) = self.start_client();
             let (world, running) = (mount.world.clone(), Arc::clone(&mount.running));
             let results = Arc::clone(&results);
             mount.world.spawn("cache pressure", async move {
@@ -40,11 +38,11 @@ impl Schedule {
                 let result = rewrite(&fs, own, other).await;
                 results.lock().push(result);
             });
-            self.lives.push((client, mount));
+            self.mounts.push((client, mount));
         }
         self.until("large files are rewritten", |_| results.lock().len() == names.len())?;
         self.report.count("schedules with caches smaller than a file", 1);
-        // A fault point may still hold a client up for longer than its lease.
+        // A fault point can still delay a client for longer than its lease.
         let failed = results.lock().drain(..).filter_map(Result::err).find(is_timeout);
         failed.map_or(Ok(()), |error| Err(self.stuck(format!("no fault is active, but: {error}"))))
     }

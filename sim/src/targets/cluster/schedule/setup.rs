@@ -1,25 +1,29 @@
-//! How a schedule begins: the servers start, the volume is formatted, its directories are made.
+//! The start of a schedule: start the servers, format the volume and create the directories.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use blockstore::client::{Client, ClientConfig};
-use blockstore::{Fence, VirtualDisk};
+use blockstore::{
+    Fence, VirtualDisk,
+    client::{Client, ClientConfig},
+};
 use fs::{Caller, Fs, InodeNo, Node, mkfs};
 use parking_lot::Mutex;
 use world::World;
 
-use super::{CLIENTS, MAKER, Schedule};
-use crate::Error;
-use crate::targets::blocks::net::Phone;
-use crate::targets::cluster::observers::Disk;
-use crate::targets::cluster::view::DIRECTORIES;
+use super::{ADMIN, CLIENTS, Schedule};
+use crate::{
+    Error,
+    targets::{
+        blocks::net::Dialer,
+        cluster::{observers::ObservedDisk, view::DIRECTORIES},
+    },
+};
 
-/// No session has this number.
-const NOBODY: Fence = Fence(u64::MAX - 1);
+/// A fence id that no session has.
+const NO_SESSION: Fence = Fence(u64::MAX - 1);
 
 impl Schedule {
-    pub(super) fn begin(&mut self) -> Result<(), Error> {
+    pub(super) fn set_up(&mut self) -> Result<(), Error> {
         for id in self.servers.servers() {
             self.servers.start(id);
         }
@@ -34,32 +38,35 @@ impl Schedule {
         self.make_directories()
     }
 
-    /// Has something done with the virtual disk, by nobody's session, on a machine of its own.
+    /// Runs `work` on a new machine, with a virtual disk that belongs to no session.
     pub(super) fn with_disk<F>(
         &mut self,
         work: impl FnOnce(World, Arc<dyn VirtualDisk>) -> F + Send + 'static,
     ) where
         F: Future<Output = ()> + Send,
     {
-        let world = self.servers.bystander();
-        let map = self.servers.map_client(MAKER, &world);
+        let world = self.servers.helper_machine();
+        let map = self.servers.map_client(ADMIN, &world);
         let net = self.servers.net.clone();
-        let dial = Arc::new(Phone { net, me: MAKER, world: world.clone() });
-        let (own, eyes) = (world.clone(), self.eyes.clone());
+        let dial = Arc::new(Dialer { net, local: ADMIN, world: world.clone() });
+        let (task_world, observers) = (world.clone(), self.observers.clone());
         world.spawn("with disk", async move {
             let disk = loop {
-                let settings = ClientConfig::new(NOBODY);
-                if let Ok(disk) = Client::open(&own, map.clone(), dial.clone(), settings).await {
+                let settings = ClientConfig::new(NO_SESSION);
+                if let Ok(disk) =
+                    Client::open(&task_world, map.clone(), dial.clone(), settings).await
+                {
                     break disk;
                 }
-                own.clock.sleep(Duration::from_millis(50)).await;
+                task_world.clock.sleep(Duration::from_millis(50)).await;
             };
-            work(own, Arc::new(Disk { disk, session: NOBODY.0, eyes })).await;
+            work(task_world, Arc::new(ObservedDisk { disk, session: NO_SESSION.0, observers }))
+                .await;
         });
     }
 
     fn make_directories(&mut self) -> Result<(), Error> {
-        let mount = self.begin_mount(CLIENTS);
+        let mount = self.start_mount(CLIENTS);
         let made = Arc::new(Mutex::new(None));
         let (slot, running) = (Arc::clone(&made), Arc::clone(&mount.running));
         let world = mount.world.clone();
@@ -75,12 +82,13 @@ impl Schedule {
         self.until("the directories are made", |_| made.lock().is_some())?;
         self.servers.executor.kill(mount.machine);
         let dirs = made.lock().take().unwrap_or_else(|| Ok(Vec::new()));
-        self.dirs = dirs.map_err(|error| self.stuck(format!("no directories: {error}")))?;
+        self.dirs =
+            dirs.map_err(|error| self.stuck(format!("cannot create the directories: {error}")))?;
         Ok(())
     }
 }
 
-/// Makes the directories that clients work in, and unmounts.
+/// Creates the workload's directories and unmounts.
 async fn directories(fs: &Arc<Fs>) -> Result<Vec<InodeNo>, fs::Error> {
     let mut dirs = Vec::new();
     for name in DIRECTORIES {

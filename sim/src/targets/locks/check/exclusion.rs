@@ -1,11 +1,12 @@
-//! L1: no two clients may use conflicting locks at one time, each by its own clock.
+//! L1: no two clients can use conflicting locks at the same time, each judging its lease by its own
+//! clock.
 
 use lockservice::{Mode, Span};
 
-/// Its name.
+/// The invariant's name in reports.
 pub(crate) const NAME: &str = "L1 no conflicting locks";
 
-/// Two of the locks that clients may use right now and that do not go together.
+/// Describes a pair of conflicting locks among those that clients can use now.
 pub(crate) fn conflict(mut held: Vec<(Span, Mode, u64)>) -> Option<String> {
     held.sort_unstable_by_key(|(span, _, client)| (*span, *client));
     for (at, (span, mode, client)) in held.iter().enumerate() {
@@ -14,7 +15,8 @@ pub(crate) fn conflict(mut held: Vec<(Span, Mode, u64)>) -> Option<String> {
             let both_shared = *mode == Mode::Shared && *other_mode == Mode::Shared;
             if client != other_client && !both_shared {
                 return Some(format!(
-                    "client {client} has {span:?} {mode:?}, client {other_client} {other:?} {other_mode:?}"
+                    "client {client} holds {span:?} {mode:?} while client {other_client} \
+                     holds {other:?} {other_mode:?}"
                 ));
             }
         }
@@ -29,7 +31,7 @@ mod tests {
     use super::conflict;
 
     #[test]
-    fn a_range_that_another_client_writes_in_is_a_conflict_and_one_that_it_reads_is_none() {
+    fn only_exclusive_overlaps_conflict() {
         let span = |from, to| Span::new(Name(from), Name(to)).unwrap();
         let wide = (span(1, 9), Mode::Shared, 1);
         assert_eq!(conflict(vec![wide, (span(4, 5), Mode::Shared, 2)]), None);

@@ -1,4 +1,4 @@
-//! L5: one session at a time replays a log, counting those whose writes are not fenced.
+//! L5: at most one unfenced session replays a journal at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,15 +6,16 @@ use lockservice::SessionId;
 
 use crate::targets::locks::store::Store;
 
-/// Its name.
+/// The invariant's name in reports.
 pub(crate) const NAME: &str = "L5: one replays a log at a time";
 
-/// Who is at the log of whom.
+/// For each dead session, the sessions that are replaying its journal.
 #[derive(Default)]
 pub(super) struct Replaying(BTreeMap<SessionId, BTreeSet<SessionId>>);
 
 impl Replaying {
-    /// `by` begins; says who else is at it. One that was frozen when it was to begin, and fenced, writes nothing.
+    /// Records that `by` starts a replay, and describes any concurrent one. A fenced recoverer does
+    /// not count, because it cannot write.
     pub(super) fn begin(
         &mut self,
         store: &Store,
@@ -23,16 +24,16 @@ impl Replaying {
         if store.is_fenced(by) {
             return None;
         }
-        let at_it = self.0.entry(dead).or_default();
-        at_it.insert(by);
-        let other = at_it.iter().find(|other| **other != by && !store.is_fenced(**other))?;
-        Some(format!("{by:?} and {other:?} replay {dead:?}"))
+        let recoverers = self.0.entry(dead).or_default();
+        recoverers.insert(by);
+        let other = recoverers.iter().find(|other| **other != by && !store.is_fenced(**other))?;
+        Some(format!("{by:?} and {other:?} both replay the journal of {dead:?}"))
     }
 
-    /// `by` is done, or gave it up.
+    /// Records that `by` finished or abandoned its replay.
     pub(super) fn end(&mut self, dead: SessionId, by: SessionId) {
-        if let Some(at_it) = self.0.get_mut(&dead) {
-            at_it.remove(&by);
+        if let Some(recoverers) = self.0.get_mut(&dead) {
+            recoverers.remove(&by);
         }
     }
 }

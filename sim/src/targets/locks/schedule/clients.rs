@@ -1,4 +1,4 @@
-//! Clients: each seat is taken by one session after the other.
+//! The clients of a schedule. Each client slot runs one session after another.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,188 +7,191 @@ use lockservice::{Clerk, Error, Locks as _, Router, Service, SessionId, clerk, m
 use parking_lot::Mutex;
 use world::World;
 
-use super::{Actor, Schedule, coordinators::pace};
+use super::{Actor, Schedule, coordinators::skew};
 use crate::{
     runtime::executor::MachineId,
     targets::locks::{
-        check::Party,
-        client::{Cache, Mount},
-        net::Wire,
-        workload::{Mark, Stage, Worker},
+        cache::Cache,
+        check::ClientHandle,
+        client::Mount,
+        net::Connection,
+        workload::{SharedStage, Stage, Worker},
     },
 };
 
-/// Operations that a client has under way at a time.
+/// The number of concurrent operations per client.
 const WORKERS: usize = 2;
 
-/// What a client's machine tells the schedule.
+/// The state that a client's task reports to the schedule.
 #[derive(Default)]
-struct Standing {
+struct ClientStatus {
     session: Option<SessionId>,
-    over: Option<Error>,
+    ended: Option<Error>,
 }
 
-/// A client.
-pub(super) struct Seat {
+/// One client slot and its current process.
+pub(super) struct ClientSlot {
     pub(super) machine: MachineId,
-    standing: Arc<Mutex<Standing>>,
-    content: Vec<Arc<Mark>>,
+    status: Arc<Mutex<ClientStatus>>,
+    /// For each worker, the last stage in which it acquired every lock.
+    completed: Vec<Arc<SharedStage>>,
     pub(super) alive: bool,
     pub(super) frozen: bool,
 }
 
-impl Seat {
-    /// Its client got every lock in this stage.
-    pub(super) fn is_content(&self, stage: Stage) -> bool {
-        self.content.iter().all(|content| content.get() >= stage)
+impl ClientSlot {
+    /// Returns whether every worker has acquired every lock in `stage`.
+    pub(super) fn has_completed(&self, stage: Stage) -> bool {
+        self.completed.iter().all(|completed| completed.get() >= stage)
     }
 }
 
 impl Schedule {
-    /// One more client.
-    pub(super) fn take_seat(&mut self) {
-        let seat = self.seats.len();
-        let taken = self.sit(seat);
-        self.seats.push(taken);
+    /// Adds a slot and starts its client.
+    pub(super) fn add_client(&mut self) {
+        let slot = self.slots.len();
+        let client = self.start_client(slot);
+        self.slots.push(client);
     }
 
-    /// A new session takes the seat of one that is over.
-    pub(super) fn join(&mut self, seat: usize) {
-        if !self.seats[seat].alive {
-            self.seats[seat] = self.sit(seat);
-            self.judge.lock().count("clients that came back");
+    /// Starts a new client in a slot whose client has ended.
+    pub(super) fn join(&mut self, slot: usize) {
+        if !self.slots[slot].alive {
+            self.slots[slot] = self.start_client(slot);
+            self.checker.lock().count("clients that came back");
         }
     }
 
-    /// All coordinators, as the client in a seat reaches them.
-    pub(super) fn router(&self, seat: usize, world: &World) -> Arc<Router> {
-        let wire = |place| Wire {
-            near: world.clone(),
-            ether: self.ether.clone(),
+    /// Returns a router to all coordinators for the client with index `slot`.
+    pub(super) fn router(&self, slot: usize, world: &World) -> Arc<Router> {
+        let connection = |member_index| Connection {
+            client_world: world.clone(),
+            network: self.network.clone(),
             links: Arc::clone(&self.links),
-            judge: Arc::clone(&self.judge),
-            link: (seat, place),
+            checker: Arc::clone(&self.checker),
+            link: (slot, member_index),
             shard: 0,
             renewal: false,
         };
-        let member = |place| {
-            let service: Arc<dyn Service> = Arc::new(wire(place));
-            (place as u64 + 1, service)
+        let member = |member_index| {
+            let service: Arc<dyn Service> = Arc::new(connection(member_index));
+            (member_index as u64 + 1, service)
         };
         Router::new(world.clone(), (0..self.quorum.replicas.len()).map(member).collect())
     }
 
-    fn sit(&mut self, seat: usize) -> Seat {
-        let pace = pace(&mut self.dice);
-        let (machine, world) = self.executor.machine(pace);
-        let router = self.router(seat, &world);
+    fn start_client(&mut self, slot: usize) -> ClientSlot {
+        let skew = skew(&mut self.rng);
+        let (machine, world) = self.executor.machine(skew);
+        let router = self.router(slot, &world);
         let (renewals, service) = (Arc::clone(&router), Arc::clone(&router));
         let config = clerk::Config {
-            owner: format!("seat {seat}"),
+            owner: format!("client {slot}"),
             host: String::new(),
             kind: Kind::Mount,
             replace: false,
             patience: None,
         };
-        let standing = Arc::new(Mutex::new(Standing::default()));
-        let content: Vec<Arc<Mark>> = (0..WORKERS).map(|_| Arc::default()).collect();
-        let (mut own, mount_dice) = (self.dice.fork(), self.dice.fork());
-        let (told, judge, ether) =
-            (Arc::clone(&standing), Arc::clone(&self.judge), self.ether.clone());
-        let spread = !self.sides.is_empty();
-        let (stage, got_all) = (Arc::clone(&self.stage), content.clone());
+        let status = Arc::new(Mutex::new(ClientStatus::default()));
+        let completed: Vec<Arc<SharedStage>> = (0..WORKERS).map(|_| Arc::default()).collect();
+        let (mut worker_rng, mount_rng) = (self.rng.fork(), self.rng.fork());
+        let (reported, checker, network) =
+            (Arc::clone(&status), Arc::clone(&self.checker), self.network.clone());
+        let sharded = !self.extra_shards.is_empty();
+        let (stage, stages) = (Arc::clone(&self.stage), completed.clone());
         let tasks = world.clone();
         tasks.spawn("client", async move {
-            let apart = move |_: &World| -> Arc<dyn Service> { renewals };
-            let clerk = match Clerk::open_apart(world.clone(), router, config, apart).await {
-                Ok(clerk) => clerk,
-                Err(error) => {
-                    told.lock().over = Some(error);
-                    return;
-                }
-            };
+            let renewal_service = move |_: &World| -> Arc<dyn Service> { renewals };
+            let clerk =
+                match Clerk::open_apart(world.clone(), router, config, renewal_service).await {
+                    Ok(clerk) => clerk,
+                    Err(error) => {
+                        reported.lock().ended = Some(error);
+                        return;
+                    }
+                };
             let session = clerk.session();
             let cache = Arc::new(Mutex::new(Cache::default()));
             let mount = Arc::new(Mount {
                 world: world.clone(),
-                ether,
+                network,
                 session,
-                judge: Arc::clone(&judge),
+                checker: Arc::clone(&checker),
                 cache: Arc::clone(&cache),
-                dice: Mutex::new(mount_dice),
+                rng: Mutex::new(mount_rng),
             });
             clerk.attach(Arc::clone(&mount) as _, Some(Arc::clone(&mount) as _));
-            let party = Party { clerk: Arc::clone(&clerk), world: world.clone(), cache };
-            let cache = Arc::clone(&party.cache);
-            judge.lock().parties.insert(session, party);
-            told.lock().session = Some(session);
-            let workers = got_all.into_iter().zip(0..).map(|(content, number)| {
+            let client = ClientHandle { clerk: Arc::clone(&clerk), world: world.clone(), cache };
+            let cache = Arc::clone(&client.cache);
+            checker.lock().clients.insert(session, client);
+            reported.lock().session = Some(session);
+            let workers = stages.into_iter().zip(0..).map(|(completed, number)| {
                 let worker = Worker {
                     number,
-                    asked: 0,
-                    apart: spread,
+                    private_offset: 0,
+                    sharded,
                     world: world.clone(),
                     clerk: Arc::clone(&clerk),
                     service: Arc::clone(&service) as _,
                     mount: Arc::clone(&mount),
-                    judge: Arc::clone(&judge),
+                    checker: Arc::clone(&checker),
                     cache: Arc::clone(&cache),
-                    dice: own.fork(),
+                    rng: worker_rng.fork(),
                     stage: Arc::clone(&stage),
-                    content,
+                    completed,
                 };
                 worker.run()
             });
-            let over = join_all(workers).await.into_iter().next();
-            told.lock().over = Some(over.unwrap_or(Error::Closed));
+            let ended = join_all(workers).await.into_iter().next();
+            reported.lock().ended = Some(ended.unwrap_or(Error::Closed));
         });
-        Seat { machine, standing, content, alive: true, frozen: false }
+        ClientSlot { machine, status, completed, alive: true, frozen: false }
     }
 
-    /// Seats whose session is over are taken anew after a while.
-    pub(super) fn look_after_seats(&mut self) {
-        for seat in 0..self.seats.len() {
-            let over = self.seats[seat].standing.lock().over.take();
-            if let Some(error) = over {
+    /// Replaces the clients whose session has ended.
+    pub(super) fn reap_clients(&mut self) {
+        for slot in 0..self.slots.len() {
+            let ended = self.slots[slot].status.lock().ended.take();
+            if let Some(error) = ended {
                 let what = match error {
                     Error::Closed => "sessions closed",
                     Error::Expired => "sessions that found themselves expired",
                     _ => "clients that gave up",
                 };
-                self.judge.lock().count(what);
-                self.leave(seat);
+                self.checker.lock().count(what);
+                self.kill_client(slot);
             }
         }
     }
 
-    /// The client of a seat is no more; another comes.
-    pub(super) fn leave(&mut self, seat: usize) {
-        self.seats[seat].alive = false;
-        let session = self.seats[seat].standing.lock().session;
-        let party = session.and_then(|session| self.judge.lock().parties.remove(&session));
-        self.executor.kill(self.seats[seat].machine);
-        drop(party);
-        let most = if self.healed.is_some() { 20 } else { 3_000 };
-        let at = self.quorum.group.now + self.dice.millis(1, most);
-        self.quorum.group.at(at, Actor::Join(seat));
+    /// Kills a slot's client and schedules its replacement.
+    pub(super) fn kill_client(&mut self, slot: usize) {
+        self.slots[slot].alive = false;
+        let session = self.slots[slot].status.lock().session;
+        let client = session.and_then(|session| self.checker.lock().clients.remove(&session));
+        self.executor.kill(self.slots[slot].machine);
+        drop(client);
+        let max_millis = if self.healed.is_some() { 20 } else { 3_000 };
+        let at = self.quorum.group.now + self.rng.millis(1, max_millis);
+        self.quorum.group.at(at, Actor::Join(slot));
     }
 
-    /// A client goes on, if it is still the one that was frozen.
-    pub(super) fn thaw(&mut self, seat: usize, machine: MachineId) {
-        if self.seats[seat].machine == machine && self.seats[seat].frozen {
-            self.seats[seat].frozen = false;
+    /// Resumes a client, unless it has been replaced since it was frozen.
+    pub(super) fn thaw(&mut self, slot: usize, machine: MachineId) {
+        if self.slots[slot].machine == machine && self.slots[slot].frozen {
+            self.slots[slot].frozen = false;
             self.executor.thaw(machine);
         }
     }
 
-    /// A client does nothing for a while.
-    pub(super) fn freeze(&mut self, seat: usize, takes: Duration) {
-        if self.seats[seat].alive && !self.seats[seat].frozen {
-            self.seats[seat].frozen = true;
-            let machine = self.seats[seat].machine;
+    /// Freezes a client for `duration`.
+    pub(super) fn freeze(&mut self, slot: usize, duration: Duration) {
+        if self.slots[slot].alive && !self.slots[slot].frozen {
+            self.slots[slot].frozen = true;
+            let machine = self.slots[slot].machine;
             self.executor.freeze(machine);
-            self.links.lock().strike("client frozen");
-            self.quorum.group.at(self.quorum.group.now + takes, Actor::Thaw(seat, machine));
+            self.links.lock().count_fault("client frozen");
+            self.quorum.group.at(self.quorum.group.now + duration, Actor::Thaw(slot, machine));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What each coordinator runs: a server of the home shard on its member of the group, and those of the other shards.
+//! Starts and stops each coordinator's lock servers: one for the home shard, on its Raft member,
+//! and one for each other shard.
 
 use std::sync::Arc;
 
@@ -7,59 +8,62 @@ use world::World;
 
 use super::{LEASE, Schedule};
 use crate::{
-    runtime::executor::Pace,
-    runtime::rng::Dice,
+    runtime::{executor::ClockSkew, rng::Rng},
     targets::locks::{
         engine::MemberEngine,
-        quorum::Turn,
-        shards::{Side, SideEngine},
+        quorum::ProcessChange,
+        shards::{ExtraShard, ExtraShardEngine},
     },
 };
 
-/// Coordinators as clients of each other have links from here on.
-const PEERS: usize = 1_000;
+/// The first client index used for calls between coordinators.
+const FIRST_PEER: usize = 1_000;
 
-/// A clock that keeps to the stated drift, measured against any other.
-pub(super) fn pace(dice: &mut Dice) -> Pace {
-    let fast = i64::try_from(dice.between(0, 18_000)).unwrap_or_default() - 9_000;
-    Pace { offset: dice.millis(1, 1_000_000), fast }
+/// Returns a random clock skew. Any two such clocks stay within the drift that leases allow.
+pub(super) fn skew(rng: &mut Rng) -> ClockSkew {
+    let fast = i64::try_from(rng.between(0, 18_000)).unwrap_or_default() - 9_000;
+    ClockSkew { offset: rng.millis(1, 1_000_000), fast }
 }
 
 impl Schedule {
-    /// Servers follow their members.
-    pub(super) fn follow(&mut self) {
-        for (place, turn) in self.quorum.follow(&self.executor) {
-            match turn {
-                Turn::Restarts(process) => self.restart(place, process),
-                Turn::Freezes(frozen) => {
-                    self.sides.iter().for_each(|side| side.lock().freeze(place, frozen));
+    /// Applies the members' restarts, pauses and role changes to their servers.
+    pub(super) fn sync_coordinators(&mut self) {
+        for (member_index, change) in self.quorum.sync_machines(&self.executor) {
+            match change {
+                ProcessChange::Restarted(process) => self.restart(member_index, process),
+                ProcessChange::Frozen(frozen) => {
+                    self.extra_shards
+                        .iter()
+                        .for_each(|extra_shard| extra_shard.lock().freeze(member_index, frozen));
                 }
             }
         }
-        let now = self.ether.clock.now();
-        for side in &self.sides {
-            side.lock().follow(now);
+        let now = self.network.clock.now();
+        for extra_shard in &self.extra_shards {
+            extra_shard.lock().update_roles(now);
         }
     }
 
-    fn restart(&mut self, place: usize, process: Option<(World, MemberEngine)>) {
-        let before = self.links.lock().up[place].take();
-        self.sides.iter().for_each(|side| side.lock().restart(place, process.is_some()));
+    fn restart(&mut self, member_index: usize, process: Option<(World, MemberEngine)>) {
+        let before = self.links.lock().running[member_index].take();
+        self.extra_shards
+            .iter()
+            .for_each(|extra_shard| extra_shard.lock().restart(member_index, process.is_some()));
         drop(before);
         let Some((world, engine)) = process else { return };
         let config = server::Config { lease: LEASE };
         let mut servers = vec![Server::start(world.clone(), Arc::new(engine), config)];
-        for side in &self.sides {
-            let engine = SideEngine(Side::member(side, &world, place));
+        for extra_shard in &self.extra_shards {
+            let engine = ExtraShardEngine(ExtraShard::member(extra_shard, &world, member_index));
             servers.push(Server::start(world.clone(), Arc::new(engine), config));
         }
         if servers.len() > 1 {
-            let home = self.router(PEERS + place, &world);
+            let home = self.router(FIRST_PEER + member_index, &world);
             let others = (1..servers.len()).filter_map(|k| home.shard(Shard(k as u32)));
             let home: Arc<dyn Service> = home.clone();
             let peers: Vec<_> = std::iter::once(home).chain(others).collect();
             Server::join(&servers, &peers);
         }
-        self.links.lock().up[place] = Some((world, servers));
+        self.links.lock().running[member_index] = Some((world, servers));
     }
 }

@@ -1,4 +1,5 @@
-//! What goes wrong, and when: the faults of consensus, and those between clients and coordinators.
+//! Chooses and injects the faults of a lock service schedule: those of Raft, and those between
+//! clients and coordinators.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,185 +10,197 @@ use lockservice::{
 
 use super::{Actor, LEASE, LEASE_MILLIS, Schedule};
 use crate::{
-    runtime::rng::Dice,
-    targets::locks::{
-        history::JUDGED,
-        workload::{NAMES, name},
-    },
-    targets::raft::{
-        Options,
-        faults::{Fault, choose},
+    runtime::rng::Rng,
+    targets::{
+        locks::{
+            history::CHECKED_NAMES,
+            names::{NAMES, name},
+        },
+        raft::{
+            Options,
+            faults::{Fault, choose},
+        },
     },
 };
 
-/// The link of whoever moves lock groups.
+/// The client index of the operator that moves lock groups.
 const OPERATOR: usize = 2_000;
 
-/// Which faults a schedule has.
-pub(super) struct Trouble {
-    chosen: Vec<Fault>,
-    /// Percent of clients' messages that are in trouble when nothing special is up.
-    pub(super) base: u64,
-    /// The longest time between two faults, in milliseconds.
-    pause: u64,
-    /// Faults that may still strike.
-    strikes: u64,
-    /// Only streams are in trouble, so that one leader sees for long that a holder does not answer.
+/// The fault settings of one schedule.
+pub(super) struct FaultPlan {
+    raft_faults: Vec<Fault>,
+    /// The percentage of client messages with faults between bursts.
+    pub(super) base_percent: u64,
+    /// The maximum time between two faults, in milliseconds.
+    max_gap_millis: u64,
+    /// How many more faults may be injected.
+    faults_left: u64,
+    /// Inject only stream faults, so that one leader lasts long enough to fence an unresponsive
+    /// holder.
     streams_only: bool,
 }
 
-impl Trouble {
-    pub(super) fn new(dice: &mut Dice, coordinators: usize, options: &Options) -> Self {
-        let mut chosen = choose(dice, coordinators, false);
-        // An emptied disk, and a link that flaps, are left to the schedules of consensus.
-        chosen.retain(|fault| ![Fault::EmptyDisk, Fault::Flap].contains(fault));
-        chosen.retain(|fault| !options.without.contains(fault));
+impl FaultPlan {
+    pub(super) fn new(rng: &mut Rng, coordinators: usize, options: &Options) -> Self {
+        let mut raft_faults = choose(rng, coordinators, false);
+        // Wiped disks and flapping links are covered by the Raft target.
+        raft_faults.retain(|fault| ![Fault::EmptyDisk, Fault::Flap].contains(fault));
+        raft_faults.retain(|fault| !options.without.contains(fault));
         Self {
-            chosen,
-            base: dice.between(0, 6),
-            pause: [400, 900, 2_000][dice.pick(3)],
-            strikes: options.strikes.unwrap_or(u64::MAX),
-            streams_only: dice.chance(15),
+            raft_faults,
+            base_percent: rng.between(0, 6),
+            max_gap_millis: [400, 900, 2_000][rng.pick(3)],
+            faults_left: options.strikes.unwrap_or(u64::MAX),
+            streams_only: rng.chance(15),
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.strikes == 0
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.faults_left == 0
     }
 }
 
 impl Schedule {
-    /// One more fault, and the next one later.
-    pub(super) fn strike(&mut self) {
-        if self.healed.is_some() || self.trouble.is_over() {
+    /// Injects one fault and schedules the next.
+    pub(super) fn inject_next_fault(&mut self) {
+        if self.healed.is_some() || self.plan.is_exhausted() {
             return;
         }
-        self.trouble.strikes -= 1;
+        self.plan.faults_left -= 1;
         let now = self.quorum.group.now;
-        let next = now + self.dice.millis(20, self.trouble.pause);
+        let next = now + self.rng.millis(20, self.plan.max_gap_millis);
         self.quorum.group.at(next, Actor::Fault);
-        let seat = self.dice.pick(self.seats.len());
-        if self.trouble.streams_only {
-            return if self.dice.chance(70) { self.deafen(seat) } else { self.hinder(seat) };
+        let slot = self.rng.pick(self.slots.len());
+        if self.plan.streams_only {
+            return if self.rng.chance(70) {
+                self.blackhole(slot);
+            } else {
+                self.inject_stream_fault(slot);
+            };
         }
-        if !self.sides.is_empty() && self.dice.chance(30) {
-            self.disturb_shards();
+        if !self.extra_shards.is_empty() && self.rng.chance(30) {
+            self.inject_shard_fault();
             return;
         }
-        match self.dice.between(0, 100) {
-            0..36 => self.harm_the_group(),
+        match self.rng.between(0, 100) {
+            0..36 => self.inject_raft_fault(),
             36..41 => self.stall(),
-            41..47 => self.hinder(seat),
+            41..47 => self.inject_stream_fault(slot),
             47..60 => {
-                let most =
-                    if self.dice.chance(40) { LEASE_MILLIS * 5 / 2 } else { LEASE_MILLIS / 2 };
-                let takes = self.dice.millis(20, most);
-                self.freeze(seat, takes);
+                let max_millis =
+                    if self.rng.chance(40) { LEASE_MILLIS * 5 / 2 } else { LEASE_MILLIS / 2 };
+                let duration = self.rng.millis(20, max_millis);
+                self.freeze(slot, duration);
             }
             60..78 => {
-                let most = if self.dice.chance(40) { LEASE_MILLIS * 2 } else { LEASE_MILLIS / 2 };
-                let until = self.ether.clock.now() + self.dice.millis(20, most);
-                let all = self.dice.chance(60);
-                let only = self.dice.pick(self.quorum.replicas.len());
-                for place in (0..self.quorum.replicas.len()).filter(|place| all || *place == only) {
-                    self.links.lock().cut(seat, place, until);
+                let max_millis =
+                    if self.rng.chance(40) { LEASE_MILLIS * 2 } else { LEASE_MILLIS / 2 };
+                let until = self.network.clock.now() + self.rng.millis(20, max_millis);
+                let all = self.rng.chance(60);
+                let only = self.rng.pick(self.quorum.replicas.len());
+                for member_index in (0..self.quorum.replicas.len())
+                    .filter(|member_index| all || *member_index == only)
+                {
+                    self.links.lock().cut(slot, member_index, until);
                 }
             }
             78..88 => {
-                self.links.lock().trouble = self.dice.between(10, 50);
-                let until = now + self.dice.millis(200, 3_000);
-                self.quorum.group.at(until, Actor::Fair);
+                self.links.lock().fault_percent = self.rng.between(10, 50);
+                let until = now + self.rng.millis(200, 3_000);
+                self.quorum.group.at(until, Actor::EndFaultBurst);
             }
             _ => {
-                if self.seats[seat].alive {
-                    self.links.lock().strike("client killed");
-                    self.leave(seat);
+                if self.slots[slot].alive {
+                    self.links.lock().count_fault("client killed");
+                    self.kill_client(slot);
                 }
             }
         }
     }
 
-    /// A lock group is to be moved, or another coordinator comes to lead a shard.
-    fn disturb_shards(&mut self) {
-        if self.dice.chance(40) {
-            let side = self.dice.pick(self.sides.len());
-            let place = self.dice.pick(self.quorum.replicas.len());
-            self.sides[side].lock().elect(place, self.ether.clock.now());
-            self.links.lock().strike("shard under another leader");
+    /// Moves a lock group or changes a shard's leader.
+    fn inject_shard_fault(&mut self) {
+        if self.rng.chance(40) {
+            let extra_shard = self.rng.pick(self.extra_shards.len());
+            let member_index = self.rng.pick(self.quorum.replicas.len());
+            self.extra_shards[extra_shard].lock().elect(member_index, self.network.clock.now());
+            self.links.lock().count_fault("shard under another leader");
             return;
         }
-        self.move_some();
+        self.move_random_group();
     }
 
-    /// A lock group is to be moved.
-    pub(super) fn move_some(&mut self) {
-        let shards = self.sides.len() as u64 + 1;
-        let number = self.dice.between(0, NAMES + JUDGED.end - JUDGED.start);
-        let number = if number < NAMES { number } else { JUDGED.start };
+    /// Asks the home shard to move a random lock group.
+    pub(super) fn move_random_group(&mut self) {
+        let shards = self.extra_shards.len() as u64 + 1;
+        let number = self.rng.between(0, NAMES + CHECKED_NAMES.end - CHECKED_NAMES.start);
+        let number = if number < NAMES { number } else { CHECKED_NAMES.start };
         let group = LockGroup::of(name(true, number));
-        let to = Shard(u32::try_from(self.dice.between(0, shards)).unwrap_or_default());
-        let (ether, home) = (self.ether.clone(), self.router(OPERATOR, &self.ether));
-        let judge = Arc::clone(&self.judge);
-        self.links.lock().strike("lock group moved");
-        if self.healed.is_none() && self.dice.chance(50) {
-            // What the loser has said of it arrives after what the gainer says.
-            let place = self.dice.pick(self.quorum.replicas.len());
-            let until = self.ether.clock.now() + self.dice.millis(300, 2_500);
-            (0..self.seats.len()).for_each(|seat| self.links.lock().slow(seat, place, until));
+        let to = Shard(u32::try_from(self.rng.between(0, shards)).unwrap_or_default());
+        let (network, home) = (self.network.clone(), self.router(OPERATOR, &self.network));
+        let checker = Arc::clone(&self.checker);
+        self.links.lock().count_fault("lock group moved");
+        if self.healed.is_none() && self.rng.chance(50) {
+            // Make the old shard's events arrive after those of the new shard.
+            let member_index = self.rng.pick(self.quorum.replicas.len());
+            let until = self.network.clock.now() + self.rng.millis(300, 2_500);
+            (0..self.slots.len())
+                .for_each(|slot| self.links.lock().slow(slot, member_index, until));
         }
-        ether.clone().spawn("move", async move {
-            let deadline = ether.clock.now() + LEASE;
+        network.clone().spawn("move", async move {
+            let deadline = network.clock.now() + LEASE;
             let asked = home.direct(GroupCommand::Move { group, to }, deadline).await;
             if asked == Ok(GroupReply::Done) {
-                judge.lock().count("moves of lock groups recorded");
+                checker.lock().count("moves of lock groups recorded");
             }
         });
     }
 
-    /// The consensus of a coordinator gets nothing done, its disk perhaps, while its servers answer.
+    /// Pauses a coordinator's Raft member while its servers keep running.
     fn stall(&mut self) {
-        let place = self.quorum.group.victim(&mut self.dice);
-        if self.quorum.group.members[place].node.is_some() {
-            let until = self.quorum.group.now + self.dice.millis(200, 12_000);
-            self.quorum.stall(place, until);
-            self.links.lock().strike("consensus stalled");
+        let member_index = self.quorum.group.victim(&mut self.rng);
+        if self.quorum.group.members[member_index].node.is_some() {
+            let until = self.quorum.group.now + self.rng.millis(200, 12_000);
+            self.quorum.stall(member_index, until);
+            self.links.lock().count_fault("consensus stalled");
         }
     }
 
-    /// Streams that are slow or swallow all, or a renewal that is answered late and then silence.
-    fn hinder(&mut self, seat: usize) {
-        match self.dice.between(0, 3) {
+    /// Holds back or drops a client's streams, or delays its next renewal and then partitions it.
+    fn inject_stream_fault(&mut self, slot: usize) {
+        match self.rng.between(0, 3) {
             0 => {
-                let place = self.dice.pick(self.quorum.replicas.len());
-                let until = self.ether.clock.now() + self.dice.millis(100, 2_500);
-                self.links.lock().slow(seat, place, until);
+                let member_index = self.rng.pick(self.quorum.replicas.len());
+                let until = self.network.clock.now() + self.rng.millis(100, 2_500);
+                self.links.lock().slow(slot, member_index, until);
             }
-            1 => self.deafen(seat),
-            _ => self.links.lock().waylay(seat, LEASE * 2),
+            1 => self.blackhole(slot),
+            _ => self.links.lock().delay_renewal(slot, LEASE * 2),
         }
     }
 
-    /// Streams swallow all. Twice the lease is what a holder has that hears nothing, so at times it must be fenced;
-    /// and at times nothing passes that it says when that is decided.
-    fn deafen(&mut self, seat: usize) {
-        let least = if self.dice.chance(50) { LEASE * 3 } else { Duration::ZERO };
-        let takes = least + self.dice.millis(100, LEASE_MILLIS * 3);
-        self.links.lock().deafen(seat, self.ether.clock.now() + takes);
-        if self.dice.chance(50) {
-            let mute = self.quorum.group.now + LEASE * 2 + self.dice.millis(0, LEASE_MILLIS);
-            self.quorum.group.at(mute, Actor::Mute(seat));
+    /// Makes a client's streams drop everything. A holder that misses revocations for two leases is
+    /// fenced, so some faults last longer than that. In half of the cases the client is also cut
+    /// off at about the time of the fencing.
+    fn blackhole(&mut self, slot: usize) {
+        let minimum = if self.rng.chance(50) { LEASE * 3 } else { Duration::ZERO };
+        let duration = minimum + self.rng.millis(100, LEASE_MILLIS * 3);
+        self.links.lock().blackhole(slot, self.network.clock.now() + duration);
+        if self.rng.chance(50) {
+            let cut_off_at = self.quorum.group.now + LEASE * 2 + self.rng.millis(0, LEASE_MILLIS);
+            self.quorum.group.at(cut_off_at, Actor::CutOff(slot));
         }
     }
 
-    fn harm_the_group(&mut self) {
-        if self.trouble.chosen.is_empty() {
+    fn inject_raft_fault(&mut self) {
+        if self.plan.raft_faults.is_empty() {
             return;
         }
-        let fault = self.trouble.chosen[self.dice.pick(self.trouble.chosen.len())];
-        let victim = self.quorum.group.victim(&mut self.dice);
-        // Long enough, at times, for a deposed leader to be asked by clients that do not know.
-        let most = if self.dice.chance(40) { 6_000 } else { 900 };
-        let until: Duration = self.quorum.group.now + self.dice.millis(20, most);
-        self.quorum.group.harm(&mut self.dice, fault, victim, until);
+        let fault = self.plan.raft_faults[self.rng.pick(self.plan.raft_faults.len())];
+        let victim = self.quorum.group.victim(&mut self.rng);
+        // Some faults last long enough for clients to send requests to a deposed leader.
+        let max_millis = if self.rng.chance(40) { 6_000 } else { 900 };
+        let until: Duration = self.quorum.group.now + self.rng.millis(20, max_millis);
+        self.quorum.group.inject(&mut self.rng, fault, victim, until);
     }
 }

@@ -1,4 +1,4 @@
-//! No lost acknowledged command: what a client was told to be done stays done, on every member.
+//! No lost acknowledged command: every member applies an acknowledged command at its index.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use raft::{Index, Term, Ticket};
 use super::{Invariant, Step};
 use crate::targets::raft::Command;
 
-/// Acknowledged commands stay.
+/// Checks that acknowledged commands are never replaced.
 #[derive(Debug, Default)]
 pub struct Acknowledged {
-    told: BTreeMap<Index, Ticket>,
+    tickets: BTreeMap<Index, Ticket>,
     terms: BTreeMap<Index, Term>,
 }
 
@@ -20,21 +20,23 @@ impl Invariant for Acknowledged {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        for told in &step.seen.acknowledged {
-            if let Some(other) = self.told.insert(told.index, told.ticket) {
-                return Err(format!("{told:?} and {other:?} were both acknowledged"));
+        for ack in &step.seen.acknowledged {
+            if let Some(other) = self.tickets.insert(ack.index, ack.ticket) {
+                return Err(format!("{ack:?} and {other:?} were both acknowledged"));
             }
-            // Another member may have applied this index before.
-            if let Some(term) = self.terms.get(&told.index).filter(|term| **term != told.term) {
-                return Err(format!("{told:?} was acknowledged; applied before with {term:?}"));
+            // Another member may already have applied this index.
+            if let Some(term) = self.terms.get(&ack.index).filter(|term| **term != ack.term) {
+                return Err(format!(
+                    "{ack:?} was acknowledged, but its index was applied with {term:?}"
+                ));
             }
         }
         for entry in &step.seen.applied {
             self.terms.insert(entry.index, entry.term);
-            if let Some(told) = self.told.get(&entry.index)
-                && Command::ticket_of(&entry.payload) != Some(*told)
+            if let Some(ack) = self.tickets.get(&entry.index)
+                && Command::ticket_of(&entry.payload) != Some(*ack)
             {
-                return Err(format!("{:?} applied {entry:?} in place of {told:?}", step.id()));
+                return Err(format!("{:?} applied {entry:?} in place of {ack:?}", step.id()));
             }
         }
         Ok(!step.seen.acknowledged.is_empty() || !step.seen.applied.is_empty())

@@ -2,7 +2,7 @@
 
 use super::{Invariant, Step};
 
-/// A leader only appends.
+/// Checks that a leader only appends to its log.
 #[derive(Debug, Default)]
 pub struct LeaderAppendOnly;
 
@@ -12,10 +12,13 @@ impl Invariant for LeaderAppendOnly {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        let (Some(status), Some(before)) = (step.leads(), step.led()) else { return Ok(false) };
+        let (Some(status), Some(before)) = (step.leader_status(), step.previous_leader_status())
+        else {
+            return Ok(false);
+        };
         if step.delta.kept < before.last {
             return Err(format!(
-                "{:?} leads {:?}, had a log up to {:?} and kept it only up to {:?}",
+                "{:?} leads {:?} and truncated its log from {:?} to {:?}",
                 status.id, status.term, before.last, step.delta.kept
             ));
         }

@@ -1,5 +1,5 @@
-//! No duplicate apply: a session's command is performed at one place of the log only, however often it was retried, and
-//! a session's commands are performed in their order.
+//! No duplicate apply: a session's command is executed at one log index, however often it is
+//! retried, and a session's commands are executed in order.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use raft::Index;
 
 use super::{Invariant, Step};
 
-/// Each command once.
+/// Checks that session commands are executed once and in order.
 #[derive(Debug, Default)]
 pub struct AppliedOnce {
-    /// By client and sequence.
-    places: BTreeMap<(u32, u32), Index>,
+    /// The log index of each command, by client and sequence number.
+    indexes: BTreeMap<(u32, u32), Index>,
 }
 
 impl Invariant for AppliedOnce {
@@ -21,13 +21,13 @@ impl Invariant for AppliedOnce {
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
         for executed in &step.seen.executed {
-            let name = (executed.client, executed.sequence);
-            let first = *self.places.entry(name).or_insert(executed.index);
+            let key = (executed.client, executed.sequence);
+            let first = *self.indexes.entry(key).or_insert(executed.index);
             if first != executed.index {
-                return Err(format!("{executed:?}, which was performed at {first:?}"));
+                return Err(format!("{executed:?} was already executed at {first:?}"));
             }
-            let session = (executed.client, 0)..name;
-            if let Some((earlier, at)) = self.places.range(session).next_back()
+            let session = (executed.client, 0)..key;
+            if let Some((earlier, at)) = self.indexes.range(session).next_back()
                 && *at >= executed.index
             {
                 return Err(format!("{executed:?} before {earlier:?} at {at:?}"));

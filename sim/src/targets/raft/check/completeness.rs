@@ -1,6 +1,7 @@
-//! Leader completeness: an entry committed in some term is in the log of the leader of every later term.
+//! Leader completeness: an entry committed in some term is in the log of the leader of every later
+//! term.
 //!
-//! Committed is what a member believes to be; the term is the one in which it first did.
+//! An entry counts as committed in the term in which any member first reports it as committed.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,21 @@ use raft::{Index, Role, Status, Term};
 
 use super::{Invariant, Step};
 
-/// Leaders have everything that was committed before.
+/// Checks that leaders hold all previously committed entries.
 #[derive(Debug, Default)]
 pub struct LeaderCompleteness {
-    /// The term of the entry, and the term in which it was first known to be committed.
+    /// By index: the entry's term, and the term in which it was first seen committed.
     committed: BTreeMap<Index, (Term, Term)>,
 }
 
 impl LeaderCompleteness {
-    /// Notes what this member newly holds for committed; the first index of what nobody knew before.
-    fn note(&mut self, step: &Step<'_>, status: &Status) -> Result<Option<Index>, String> {
+    /// Records the member's newly committed entries. Returns the first index that no member had
+    /// committed before.
+    fn record_commits(
+        &mut self,
+        step: &Step<'_>,
+        status: &Status,
+    ) -> Result<Option<Index>, String> {
         let base = step.logs.base(step.moved).index;
         let from = step.before.map_or(Index::ZERO, |b| b.commit).max(base);
         let mut new = None;
@@ -30,21 +36,22 @@ impl LeaderCompleteness {
             if term != own {
                 let id = status.id;
                 return Err(format!(
-                    "{id:?} committed {own:?} at {index:?}; before it was {term:?}"
+                    "{id:?} committed {own:?} at {index:?}, but {term:?} was committed there \
+                     earlier"
                 ));
             }
         }
         Ok(new)
     }
 
-    fn judge(&self, step: &Step<'_>, leader: &Status, from: Index) -> Result<(), String> {
-        let place = leader.id.0 as usize - 1;
-        let base = step.logs.base(place).index;
-        for (index, (term, within)) in self.committed.range(from.max(base)..) {
-            let own = step.logs.term(place, *index);
-            if *within < leader.term && own != Some(*term) {
+    fn check_leader(&self, step: &Step<'_>, leader: &Status, from: Index) -> Result<(), String> {
+        let member_index = leader.id.0 as usize - 1;
+        let base = step.logs.base(member_index).index;
+        for (index, (term, commit_term)) in self.committed.range(from.max(base)..) {
+            let own = step.logs.term(member_index, *index);
+            if *commit_term < leader.term && own != Some(*term) {
                 return Err(format!(
-                    "{:?} leads {:?} and has {own:?} at {index:?}, where {term:?} was committed in {within:?}",
+                    "{:?} leads {:?} and has {own:?} at {index:?}, where {term:?} was committed in {commit_term:?}",
                     leader.id, leader.term
                 ));
             }
@@ -60,20 +67,22 @@ impl Invariant for LeaderCompleteness {
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
         let Some(status) = step.status() else { return Ok(false) };
-        let new = self.note(step, status)?;
-        let mut judged = false;
-        if let Some(leader) = step.leads().filter(|_| step.led().is_none()) {
-            self.judge(step, leader, Index::ZERO)?;
-            judged = true;
+        let new = self.record_commits(step, status)?;
+        let mut checked = false;
+        if let Some(leader) =
+            step.leader_status().filter(|_| step.previous_leader_status().is_none())
+        {
+            self.check_leader(step, leader, Index::ZERO)?;
+            checked = true;
         }
         if let Some(from) = new {
             for leader in step.statuses.iter().flatten() {
                 if matches!(leader.role, Role::Leader { .. }) {
-                    self.judge(step, leader, from)?;
-                    judged = true;
+                    self.check_leader(step, leader, from)?;
+                    checked = true;
                 }
             }
         }
-        Ok(judged)
+        Ok(checked)
     }
 }

@@ -1,13 +1,13 @@
-//! Durable commitment: what a leader holds for committed is on the stable storage of a majority at that moment.
+//! Durable commitment: when a leader commits an entry, a majority has it on stable storage.
 //!
-//! Not one of the paper's five, but what they rest on: it catches an acknowledgement before a sync without waiting for
-//! the crash that would make it matter.
+//! The paper's five properties depend on this one. Checking it directly detects an acknowledgement
+//! before a sync without waiting for a crash to expose it.
 
 use raft::{MemberId, Position};
 
-use super::{Invariant, Step, carried};
+use super::{Invariant, Step, has_quorum};
 
-/// Committed means synced by a majority.
+/// Checks that committed entries are synced on a majority.
 #[derive(Debug, Default)]
 pub struct DurableCommitment;
 
@@ -17,16 +17,19 @@ impl Invariant for DurableCommitment {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        let (Some(status), Some(before)) = (step.leads(), step.before) else { return Ok(false) };
-        if status.commit == before.commit || step.members.iter().any(|m| m.disk.is_emptied()) {
-            // What an emptied member promised before is made good by its not voting.
+        let (Some(status), Some(before)) = (step.leader_status(), step.before) else {
+            return Ok(false);
+        };
+        if status.commit == before.commit || step.members.iter().any(|m| m.disk.is_rebuilding()) {
+            // A rebuilding member has lost entries that it acknowledged. That is safe because it
+            // does not vote.
             return Ok(false);
         }
         let Some(term) = step.logs.term(step.moved, status.commit) else { return Ok(false) };
         let at = Position { index: status.commit, term };
         let holds = |id: MemberId| step.members[id.0 as usize - 1].disk.holds(at);
-        // In the same step it may have moved on to the next configuration.
-        if carried(&before.configuration, holds) || carried(&status.configuration, holds) {
+        // The leader may have switched to the next configuration in the same step.
+        if has_quorum(&before.configuration, holds) || has_quorum(&status.configuration, holds) {
             return Ok(true);
         }
         let holders: Vec<MemberId> =

@@ -6,7 +6,7 @@ use raft::{MemberId, Term};
 
 use super::{Invariant, Step};
 
-/// At most one leader a term.
+/// Checks that each term has at most one leader.
 #[derive(Debug, Default)]
 pub struct ElectionSafety {
     leaders: BTreeMap<Term, MemberId>,
@@ -18,7 +18,7 @@ impl Invariant for ElectionSafety {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        let Some(status) = step.leads() else { return Ok(false) };
+        let Some(status) = step.leader_status() else { return Ok(false) };
         let first = *self.leaders.entry(status.term).or_insert(status.id);
         if first == status.id {
             Ok(true)

@@ -1,12 +1,13 @@
-//! No leader beside a lease: while a leader has a lease, by its own clock, nobody becomes leader of a newer term (thesis,
-//! section 6.4.1). One of an older term, who hears late that he won, can commit nothing and answer nobody.
+//! Lease exclusivity: while a leader's lease is valid by its own clock, no member becomes leader of
+//! a later term (thesis, section 6.4.1). A member that learns late that it won an earlier term is
+//! harmless, because it cannot commit or serve reads.
 //!
-//! A read by lease that shows the past needs a second leader, a command and a read in that very moment; this looks at what
-//! makes it possible. Leadership that is handed on ends the lease first.
+//! A stale lease read needs a second leader, a write and a read at just the right time. This check
+//! detects the precondition instead. A leadership transfer ends the lease first.
 
 use super::{Invariant, Step};
 
-/// Leases exclude other leaders.
+/// Checks that no leader is elected during another leader's lease.
 #[derive(Debug)]
 pub struct SoleLease;
 
@@ -16,14 +17,18 @@ impl Invariant for SoleLease {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        let Some(new) = step.leads().filter(|_| step.led().is_none()) else { return Ok(false) };
+        let Some(new) = step.leader_status().filter(|_| step.previous_leader_status().is_none())
+        else {
+            return Ok(false);
+        };
         for (member, status) in step.members.iter().zip(step.statuses) {
             let Some(status) = status.as_ref().filter(|s| s.term < new.term) else { continue };
             let now = member.local(step.now);
             if let Some(end) = status.lease.filter(|end| now < *end) {
-                let (id, term, by) = (new.id, new.term, status.id);
+                let (id, term, holder) = (new.id, new.term, status.id);
                 return Err(format!(
-                    "{id:?} leads in {term:?}; {by:?} has a lease to {end:?}, its time is {now:?}"
+                    "{id:?} leads in {term:?}, but {holder:?} has a lease until {end:?} and its \
+                     clock reads {now:?}"
                 ));
             }
         }

@@ -1,7 +1,8 @@
-//! Log matching: if two logs contain an entry with the same index and term, then they are identical up to it.
+//! Log matching: if two logs contain an entry with the same index and term, they are identical up
+//! to that entry.
 //!
-//! Proven by induction: an entry of a given index and term always has the same payload and stands after an entry of
-//! the same term. So each entry is held against the first of its name ever seen, in any log.
+//! By induction it is enough that an index and term always have the same payload and the same
+//! preceding term. Each new entry is compared with the first one seen at its position in any log.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use raft::{Index, Payload, Term};
 
 use super::{Invariant, Step};
 
-/// Logs that agree on an entry agree up to it.
+/// Checks that logs with a common entry have a common prefix.
 #[derive(Debug, Default)]
 pub struct LogMatching {
-    /// What stood before it, and what it carries.
+    /// By position: the term of the preceding entry, and the payload.
     entries: BTreeMap<(Index, Term), (Term, Payload)>,
 }
 
@@ -34,7 +35,7 @@ impl Invariant for LogMatching {
                 .or_insert_with(|| (before, entry.payload.clone()));
             if first.0 != before || first.1 != entry.payload {
                 return Err(format!(
-                    "{:?} has {at:?} as {:?} after {before:?}, seen as {first:?}",
+                    "{:?} has {at:?} as {:?} after {before:?}, but it was first seen as {first:?}",
                     step.id(),
                     entry.payload
                 ));

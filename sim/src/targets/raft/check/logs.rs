@@ -1,21 +1,22 @@
-//! The positions in every member's log, followed step by step, so that no check has to read a whole log again.
+//! An incremental copy of the entry positions in each member's log, so that checks need not scan
+//! whole logs.
 //!
-//! What changed is found from the log's end; now and then the whole is compared, since a change in the middle alone would
-//! be missed. It judges nothing else.
+//! Changes are found by scanning back from the end of a log. That would miss a change in the
+//! middle, so the whole log is compared periodically.
 
 use std::collections::VecDeque;
 
 use raft::{Index, Node, Position, Term};
 
-/// Steps between two comparisons of a whole log.
-const WHOLE: u64 = 61;
+/// Steps between full comparisons of a log.
+const FULL_COMPARE_INTERVAL: u64 = 61;
 
-/// What a step changed in a log.
+/// The change that one step made to a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Delta {
-    /// The log is the same as before up to here.
+    /// The last index of the unchanged prefix.
     pub kept: Index,
-    /// So many entries follow that were not there.
+    /// The number of new entries after that prefix.
     pub added: usize,
 }
 
@@ -26,7 +27,7 @@ struct Log {
     entries: VecDeque<Position>,
 }
 
-/// The logs, by place.
+/// The logs of all members, by member index.
 #[derive(Debug)]
 pub struct Logs(Vec<Log>);
 
@@ -35,16 +36,16 @@ impl Logs {
         Self((0..members).map(|_| Log::default()).collect())
     }
 
-    /// Where a member's log begins: the position before its first entry.
+    /// Returns the position before the first entry of a member's log.
     #[must_use]
-    pub fn base(&self, place: usize) -> Position {
-        self.0[place].base
+    pub fn base(&self, member_index: usize) -> Position {
+        self.0[member_index].base
     }
 
-    /// The term of an entry in a member's log, or of the position before its first.
+    /// Returns the term at `index` in a member's log, including its base position.
     #[must_use]
-    pub fn term(&self, place: usize, index: Index) -> Option<Term> {
-        let log = &self.0[place];
+    pub fn term(&self, member_index: usize, index: Index) -> Option<Term> {
+        let log = &self.0[member_index];
         if index == log.base.index {
             return Some(log.base.term);
         }
@@ -52,15 +53,15 @@ impl Logs {
         log.entries.get(offset as usize).map(|p| p.term)
     }
 
-    /// Follows the member at `place`.
-    pub(crate) fn look(
+    /// Updates the copy of a member's log and returns the change.
+    pub(crate) fn update(
         &mut self,
-        place: usize,
+        member_index: usize,
         life: u64,
         node: Option<&Node>,
         step: u64,
     ) -> Result<Delta, String> {
-        let log = &mut self.0[place];
+        let log = &mut self.0[member_index];
         let Some(node) = node else {
             *log = Log::default();
             return Ok(Delta::default());
@@ -71,33 +72,36 @@ impl Logs {
         }
         while log.entries.pop_front_if(|p| p.index <= base.index).is_some() {}
         log.base = base;
-        let mut fresh = Vec::new();
+        let mut added = Vec::new();
         for entry in node.entries().rev() {
             let at = entry.position();
             while log.entries.pop_back_if(|p| p.index > at.index).is_some() {}
             if log.entries.back() == Some(&at) {
                 break;
             }
-            fresh.push(at);
+            added.push(at);
         }
-        if let Some(first) = fresh.last() {
+        if let Some(first) = added.last() {
             while log.entries.pop_back_if(|p| p.index >= first.index).is_some() {}
         } else if node.entries().next().is_none() {
             log.entries.clear();
         }
         let kept = log.entries.back().map_or(base.index, |p| p.index);
-        for at in fresh.iter().rev() {
+        for at in added.iter().rev() {
             let before = log.entries.back().map_or(base.index, |p| p.index);
             if at.index != before.next() {
                 return Err(format!("{:?} has {at:?} after {before:?}", node.status().id));
             }
             log.entries.push_back(*at);
         }
-        if step.is_multiple_of(WHOLE)
+        if step.is_multiple_of(FULL_COMPARE_INTERVAL)
             && !node.entries().map(|e| e.position()).eq(log.entries.iter().copied())
         {
-            return Err(format!("the log of {:?} changed in its middle", node.status().id));
+            return Err(format!(
+                "an entry in the middle of the log of {:?} changed",
+                node.status().id
+            ));
         }
-        Ok(Delta { kept, added: fresh.len() })
+        Ok(Delta { kept, added: added.len() })
     }
 }

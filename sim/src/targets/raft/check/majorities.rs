@@ -1,31 +1,33 @@
-//! Never two disjoint majorities: whoever elects a leader, and whoever holds what was committed, have somebody in common
-//! (section 6; thesis, 4.1 and 4.3).
+//! Quorum intersection: the voters that elect a leader overlap the members that hold a committed
+//! entry (section 6; thesis, sections 4.1 and 4.3).
 //!
-//! Judged from three sides. A leader has the stored votes of a majority of the configuration that it is in, and no vote
-//! is ever changed within a term. Those voters include one that holds the newest committed entry. And when a leader
-//! changes the configuration, the one before is committed, and no majority of the one can avoid all majorities of the
-//! other: that is tried out for every set of members.
+//! Three conditions are checked:
+//! - A leader has stored votes from a majority of its configuration, and no vote changes within a
+//!   term.
+//! - At least one of those voters holds the latest committed entry.
+//! - When a leader changes the configuration, the previous one is committed, and the two have no
+//!   disjoint majorities. This is tested for every subset of the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{Configuration, MemberId, Position, Status, Term};
 
-use super::{Invariant, Step, carried};
+use super::{Invariant, Step, has_quorum};
 
-/// Majorities meet.
+/// Checks that majorities intersect.
 #[derive(Debug, Default)]
 pub struct Majorities {
-    /// Every stored vote ever seen.
+    /// Every stored vote so far: term, voter, candidate.
     votes: BTreeMap<Term, BTreeMap<MemberId, MemberId>>,
     leaders: BTreeMap<Term, MemberId>,
-    /// Members whose disk was emptied at some time.
-    emptied: BTreeSet<MemberId>,
-    /// The newest entry that a leader committed, and the term in which it led.
+    /// Members whose disk was ever wiped.
+    wiped: BTreeSet<MemberId>,
+    /// The latest entry that a leader committed, and that leader's term.
     committed: (Position, Term),
 }
 
-/// A set of members whose complement could decide too, if there is one.
-fn apart(old: &Configuration, new: &Configuration) -> Option<Vec<MemberId>> {
+/// Returns a majority of `old` whose complement is a majority of `new`, if one exists.
+fn disjoint_quorum(old: &Configuration, new: &Configuration) -> Option<Vec<MemberId>> {
     let mut members = old.members();
     members.extend(new.members());
     members.sort_unstable();
@@ -34,22 +36,22 @@ fn apart(old: &Configuration, new: &Configuration) -> Option<Vec<MemberId>> {
         let inside = |id: MemberId| {
             members.iter().position(|m| *m == id).is_some_and(|bit| set & (1 << bit) != 0)
         };
-        let both = carried(old, inside) && carried(new, |id| !inside(id));
+        let both = has_quorum(old, inside) && has_quorum(new, |id| !inside(id));
         both.then(|| members.iter().copied().filter(|m| inside(*m)).collect())
     })
 }
 
 impl Majorities {
-    fn note_votes(&mut self, step: &Step<'_>) -> Result<(), String> {
+    fn record_votes(&mut self, step: &Step<'_>) -> Result<(), String> {
         let member = step.member();
-        if member.disk.is_emptied() {
-            self.emptied.insert(member.id);
+        if member.disk.is_rebuilding() {
+            self.wiped.insert(member.id);
         }
         for (term, vote) in member.disk.votes().iter().rev().take(2) {
             let first = *self.votes.entry(*term).or_default().entry(member.id).or_insert(*vote);
-            // One that forgot its vote counts as having voted for whom the others elected.
-            let filled = self.emptied.contains(&member.id) && self.leaders.get(term) == Some(vote);
-            if first != *vote && !filled {
+            // A member that lost its vote with its disk records the elected leader as its vote.
+            let restored = self.wiped.contains(&member.id) && self.leaders.get(term) == Some(vote);
+            if first != *vote && !restored {
                 return Err(format!(
                     "{:?} voted for {first:?} and {vote:?} in {term:?}",
                     member.id
@@ -59,26 +61,27 @@ impl Majorities {
         Ok(())
     }
 
-    fn judge_election(&self, step: &Step<'_>, status: &Status) -> Result<(), String> {
-        let nobody = BTreeMap::new();
-        let votes = self.votes.get(&status.term).unwrap_or(&nobody);
+    fn check_election(&self, step: &Step<'_>, status: &Status) -> Result<(), String> {
+        let no_votes = BTreeMap::new();
+        let votes = self.votes.get(&status.term).unwrap_or(&no_votes);
         let voted = |id: MemberId| votes.get(&id) == Some(&status.id);
-        let before = step.before.is_some_and(|b| carried(&b.configuration, voted));
-        if !before && !carried(&status.configuration, voted) {
+        let before = step.before.is_some_and(|b| has_quorum(&b.configuration, voted));
+        if !before && !has_quorum(&status.configuration, voted) {
             let (id, term, group) = (status.id, status.term, &status.configuration);
             return Err(format!("{id:?} leads {term:?} of {group:?}, elected by {votes:?}"));
         }
-        let (committed, within) = self.committed;
+        let (committed, commit_term) = self.committed;
         let holds = |id: MemberId| step.members[id.0 as usize - 1].disk.holds(committed);
-        // Late votes can make a leader of a term that is over. What an emptied member held is made good by its not
-        // voting.
-        let over = within == Term::ZERO || within >= status.term;
-        let emptied = step.members.iter().any(|m| m.disk.is_emptied());
-        if over || emptied || votes.keys().any(|id| voted(*id) && holds(*id)) {
+        // Delayed votes can elect a leader for a term that is already over. A rebuilding member's
+        // lost entries are harmless because it does not vote.
+        let obsolete = commit_term == Term::ZERO || commit_term >= status.term;
+        let wiped = step.members.iter().any(|m| m.disk.is_rebuilding());
+        if obsolete || wiped || votes.keys().any(|id| voted(*id) && holds(*id)) {
             return Ok(());
         }
         Err(format!(
-            "{:?} leads {:?}, elected by {votes:?}, none of whom holds {committed:?}, committed in {within:?}",
+            "{:?} leads {:?}, elected by {votes:?}, but no voter holds {committed:?}, \
+             committed in {commit_term:?}",
             status.id, status.term
         ))
     }
@@ -90,29 +93,30 @@ impl Invariant for Majorities {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        self.note_votes(step)?;
-        let Some(status) = step.leads() else { return Ok(false) };
-        let mut judged = false;
-        match step.led() {
+        self.record_votes(step)?;
+        let Some(status) = step.leader_status() else { return Ok(false) };
+        let mut checked = false;
+        match step.previous_leader_status() {
             None => {
-                self.judge_election(step, status)?;
+                self.check_election(step, status)?;
                 self.leaders.insert(status.term, status.id);
-                judged = true;
+                checked = true;
             }
             Some(before) if before.configured != status.configured => {
                 if status.commit < before.configured {
                     return Err(format!(
-                        "{:?} went on to {:?} while {:?} at {:?} is not committed",
+                        "{:?} switched to {:?} before {:?} at {:?} was committed",
                         status.id, status.configuration, before.configuration, before.configured
                     ));
                 }
-                if let Some(set) = apart(&before.configuration, &status.configuration) {
+                if let Some(set) = disjoint_quorum(&before.configuration, &status.configuration) {
                     return Err(format!(
-                        "{:?} went from {:?} to {:?}: {set:?} can decide alone, and so can the others",
+                        "{:?} switched from {:?} to {:?}: {set:?} and the remaining members \
+                         both form a quorum",
                         status.id, before.configuration, status.configuration
                     ));
                 }
-                judged = true;
+                checked = true;
             }
             Some(_) => {}
         }
@@ -122,7 +126,7 @@ impl Invariant for Majorities {
         {
             self.committed = (Position { index: status.commit, term }, status.term);
         }
-        Ok(judged)
+        Ok(checked)
     }
 }
 
@@ -136,13 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn majorities_of_unlike_groups_can_be_apart_and_a_joint_one_stands_between() {
+    fn joint_config_prevents_disjoint_quorums() {
         let (old, new) = (of(&[1, 2, 3], &[]), of(&[3, 4, 5], &[]));
-        assert!(apart(&old, &new).is_some());
+        assert!(disjoint_quorum(&old, &new).is_some());
         let joint = of(&[3, 4, 5], &[1, 2, 3]);
-        assert_eq!(apart(&old, &joint), None);
-        assert_eq!(apart(&joint, &new), None);
-        assert_eq!(apart(&old, &of(&[1, 2, 3, 4], &[])), None, "one more member is safe");
-        assert!(apart(&of(&[1], &[]), &of(&[1, 2, 3], &[])).is_some());
+        assert_eq!(disjoint_quorum(&old, &joint), None);
+        assert_eq!(disjoint_quorum(&joint, &new), None);
+        assert_eq!(
+            disjoint_quorum(&old, &of(&[1, 2, 3, 4], &[])),
+            None,
+            "adding one member is safe"
+        );
+        assert!(disjoint_quorum(&of(&[1], &[]), &of(&[1, 2, 3], &[])).is_some());
     }
 }

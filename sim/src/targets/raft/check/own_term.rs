@@ -1,11 +1,12 @@
-//! Own-term commitment: a leader commits by counting only what it appended itself (section 5.4.2); older entries only along
-//! with that.
+//! Own-term commitment: a leader counts replicas only for entries of its own term (section 5.4.2).
+//! Older entries commit indirectly.
 //!
-//! Figure 8 shows what happens otherwise, after a rare chain of crashes; this check needs no chain.
+//! Figure 8 of the paper shows the rare sequence of crashes that loses data otherwise. This check
+//! does not need that sequence.
 
 use super::{Invariant, Step};
 
-/// Only the leader's own entries are counted.
+/// Checks that a leader's commit index advances only to entries of its own term.
 #[derive(Debug, Default)]
 pub struct OwnTermCommitment;
 
@@ -15,13 +16,16 @@ impl Invariant for OwnTermCommitment {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        let (Some(status), Some(before)) = (step.leads(), step.led()) else { return Ok(false) };
+        let (Some(status), Some(before)) = (step.leader_status(), step.previous_leader_status())
+        else {
+            return Ok(false);
+        };
         if status.commit == before.commit {
             return Ok(false);
         }
         match step.logs.term(step.moved, status.commit) {
             Some(term) if term != status.term => Err(format!(
-                "{:?} leads {:?} and committed {:?} of {term:?} by counting",
+                "{:?} leads {:?} and committed {:?} of {term:?} by counting replicas",
                 status.id, status.term, status.commit
             )),
             _ => Ok(true),

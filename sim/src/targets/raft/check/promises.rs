@@ -1,7 +1,6 @@
-//! Durable promises: a vote that was told, and an entry that was acknowledged, are on stable storage when the message
-//! leaves (section 5.2, "persistent state"), and an acknowledged entry stays for as long as the leader may count it.
-//!
-//! A member that crashes right then must stand by what it said.
+//! Durable promises: a granted vote or an acknowledged entry is on stable storage before the
+//! message is sent (section 5.2, "persistent state"), because the sender may crash right after. An
+//! acknowledged entry stays in the log for as long as the leader may count it.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +8,10 @@ use raft::{Index, Term};
 
 use super::{Invariant, Step};
 
-/// What is told is synced, and stays.
+/// Checks that votes and acknowledgements are synced and kept.
 #[derive(Debug, Default)]
 pub struct DurablePromises {
-    /// By place: up to where it acknowledged the log of the leader of that term.
+    /// By member index: the leader's term and the last index acknowledged to that leader.
     acknowledged: BTreeMap<usize, (Term, Index)>,
 }
 
@@ -23,22 +22,28 @@ impl Invariant for DurablePromises {
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
         if let Some(broken) = step.seen.promised.iter().find(|p| !p.kept) {
-            return Err(format!("{:?} promised {} that its disk lacks", step.id(), broken.what));
+            return Err(format!(
+                "{:?} promised {} that its disk does not hold",
+                step.id(),
+                broken.what
+            ));
         }
         let Some(status) = step.status() else { return Ok(false) };
-        let (term, upto) = self.acknowledged.entry(step.moved).or_default();
+        let (term, last_acked) = self.acknowledged.entry(step.moved).or_default();
         if status.rebuilding || status.term > *term {
-            // It was emptied and says so, or follows another leader, whose log it takes.
-            (*term, *upto) = (status.term, Index::ZERO);
+            // The member is rebuilding, or follows a new leader that may truncate its log.
+            (*term, *last_acked) = (status.term, Index::ZERO);
         }
-        // It may have told an older leader something before, in the same step.
-        let told = step.seen.promised.iter().filter_map(|p| p.acknowledged);
-        let told = told.filter(|(told, _)| told == term).map(|(_, index)| index).max();
-        *upto = (*upto).max(told.unwrap_or_default());
-        if status.last < *upto {
+        // The same step may include an earlier reply to an older leader.
+        let acked = step.seen.promised.iter().filter_map(|p| p.acknowledged);
+        let acked = acked.filter(|(acked, _)| acked == term).map(|(_, index)| index).max();
+        *last_acked = (*last_acked).max(acked.unwrap_or_default());
+        if status.last < *last_acked {
             let (id, last) = (step.id(), status.last);
-            return Err(format!("{id:?} acknowledged {upto:?} in {term:?} and has {last:?} left"));
+            return Err(format!(
+                "{id:?} acknowledged {last_acked:?} in {term:?}, but its log ends at {last:?}"
+            ));
         }
-        Ok(*upto > Index::ZERO || !step.seen.promised.is_empty())
+        Ok(*last_acked > Index::ZERO || !step.seen.promised.is_empty())
     }
 }

@@ -1,71 +1,74 @@
-//! Reads proven by a round of their own: before a quorum read is answered, a majority has heard the leader by messages
-//! that it sent *after* the read was asked for (thesis, section 6.4).
+//! Read confirmation: before a quorum read is answered, a majority has received a message that the
+//! leader sent *after* the read arrived (thesis, section 6.4).
 //!
-//! A read that joins a round already under way breaks this at once; that its answer is stale shows only after a rare
-//! chain of delays. Reads by lease rest on clocks and are not judged here.
+//! A read that joins a heartbeat round already in flight violates this at once, whereas a stale
+//! result needs a rare sequence of delays. Lease reads rely on clocks and are not checked here.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use raft::{Configuration, MemberId, ReadMode, Term, Ticket};
 
-use super::{Invariant, Step, carried};
+use super::{Invariant, Step, has_quorum};
 
-/// Terms that are remembered.
-const TERMS: usize = 8;
+/// The number of recent terms that are tracked.
+const MAX_TERMS: usize = 8;
 
 #[derive(Debug)]
-struct Led {
+struct Leadership {
     term: Term,
     leader: MemberId,
-    /// Every configuration that it had.
-    groups: Vec<Arc<Configuration>>,
-    /// The step in which the newest message was sent that a member took.
+    /// Every configuration used during the term.
+    configurations: Vec<Arc<Configuration>>,
+    /// By member: the step in which the latest message that it received was sent.
     heard: BTreeMap<MemberId, u64>,
 }
 
-/// Reads have rounds.
+/// Checks that each quorum read is confirmed by its own heartbeat round.
 #[derive(Debug, Default)]
 pub struct ReadRounds {
-    /// The step in which each open quorum read was asked for.
-    open: BTreeMap<Ticket, u64>,
-    terms: VecDeque<Led>,
+    /// The step in which each pending quorum read arrived.
+    pending: BTreeMap<Ticket, u64>,
+    terms: VecDeque<Leadership>,
 }
 
 impl ReadRounds {
-    fn led(&mut self, term: Term) -> Option<&mut Led> {
-        self.terms.iter_mut().find(|led| led.term == term)
+    fn leadership(&mut self, term: Term) -> Option<&mut Leadership> {
+        self.terms.iter_mut().find(|leadership| leadership.term == term)
     }
 
-    fn follow(&mut self, step: &Step<'_>) {
-        if let Some(status) = step.leads() {
-            if self.led(status.term).is_none() {
-                self.terms.push_front(Led {
+    fn track(&mut self, step: &Step<'_>) {
+        if let Some(status) = step.leader_status() {
+            if self.leadership(status.term).is_none() {
+                self.terms.push_front(Leadership {
                     term: status.term,
                     leader: status.id,
-                    groups: Vec::new(),
+                    configurations: Vec::new(),
                     heard: BTreeMap::new(),
                 });
-                self.terms.truncate(TERMS);
+                self.terms.truncate(MAX_TERMS);
             }
-            if let Some(led) = self.led(status.term)
-                && led.groups.last() != Some(&status.configuration)
+            if let Some(leadership) = self.leadership(status.term)
+                && leadership.configurations.last() != Some(&status.configuration)
             {
-                led.groups.push(status.configuration.clone());
+                leadership.configurations.push(status.configuration.clone());
             }
         }
         if let Some(heard) = step.seen.heard
-            && took(step, heard.term)
-            && let Some(led) = self.led(heard.term)
+            && accepted(step, heard.term)
+            && let Some(leadership) = self.leadership(heard.term)
         {
-            let newest = led.heard.entry(step.id()).or_default();
+            let newest = leadership.heard.entry(step.id()).or_default();
             *newest = heard.sent.max(*newest);
         }
     }
 }
 
-/// Whether the member that moved took a message of this term. It may have crashed right after it answered.
-fn took(step: &Step<'_>, term: Term) -> bool {
+/// Returns whether the active member accepted a message of `term`. It may have crashed right after
+/// its reply.
+fn accepted(step: &Step<'_>, term: Term) -> bool {
     match (step.status(), step.before) {
         (Some(status), _) => status.term == term,
         (None, Some(before)) => before.term <= term,
@@ -79,29 +82,31 @@ impl Invariant for ReadRounds {
     }
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
-        self.follow(step);
+        self.track(step);
         let quorum = step.seen.asked.iter().filter(|(_, mode)| *mode == ReadMode::Quorum);
-        self.open.extend(quorum.map(|(ticket, _)| (*ticket, step.number)));
-        let mut judged = false;
+        self.pending.extend(quorum.map(|(ticket, _)| (*ticket, step.number)));
+        let mut checked = false;
         for answer in &step.seen.answered {
-            let Some(asked) = self.open.remove(&answer.ticket) else { continue };
-            judged = true;
-            let proven = self.terms.iter().any(|led| {
+            let Some(asked) = self.pending.remove(&answer.ticket) else { continue };
+            checked = true;
+            let confirmed = self.terms.iter().any(|leadership| {
                 let heard = |id: MemberId| {
-                    id == led.leader || led.heard.get(&id).is_some_and(|sent| *sent >= asked)
+                    id == leadership.leader
+                        || leadership.heard.get(&id).is_some_and(|sent| *sent >= asked)
                 };
-                led.groups.iter().any(|group| carried(group, heard))
+                leadership.configurations.iter().any(|group| has_quorum(group, heard))
             });
-            if !proven {
+            if !confirmed {
                 let (id, ticket) = (step.id(), answer.ticket);
                 return Err(format!(
-                    "{id:?} answered {ticket:?}, asked in step {asked}, with no majority heard since"
+                    "{id:?} answered {ticket:?}, requested in step {asked}, but no majority \
+                     has heard from the leader since"
                 ));
             }
         }
         for (ticket, _) in &step.seen.refused {
-            self.open.remove(ticket);
+            self.pending.remove(ticket);
         }
-        Ok(judged)
+        Ok(checked)
     }
 }

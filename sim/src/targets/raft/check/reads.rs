@@ -1,21 +1,22 @@
-//! No stale linearizable read: a read sees everything that any client was told before the read was asked for, be it an
-//! acknowledgement or the answer of an earlier read.
+//! No stale linearizable read: a read sees every write that was acknowledged, and every state that
+//! was read, before it began.
 //!
-//! The state of the machine is named by its index, so this is linearizability of a register, exactly.
+//! The applied index identifies the machine's state, so this is exactly the linearizability of a
+//! register.
 
 use std::collections::BTreeMap;
 
 use raft::{Index, Ticket};
 
-use super::{Answer, Invariant, Step};
+use super::{Invariant, ReadReply, Step};
 
-/// Reads see what was told before.
+/// Checks that reads are linearizable.
 #[derive(Debug, Default)]
 pub struct LinearizableReads {
-    /// The newest state that any client knows of.
-    told: Index,
-    /// What each open read must see.
-    open: BTreeMap<Ticket, Index>,
+    /// The highest index that any client has observed.
+    observed: Index,
+    /// The lowest index that each pending read may return.
+    pending: BTreeMap<Ticket, Index>,
 }
 
 impl Invariant for LinearizableReads {
@@ -25,23 +26,24 @@ impl Invariant for LinearizableReads {
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
         for (ticket, _) in &step.seen.asked {
-            self.open.insert(*ticket, self.told);
+            self.pending.insert(*ticket, self.observed);
         }
-        let mut told = self.told;
-        for Answer { ticket, index, .. } in &step.seen.answered {
-            let Some(least) = self.open.remove(ticket) else {
-                return Err(format!("read {ticket:?} was answered but not asked, or twice"));
+        let mut observed = self.observed;
+        for ReadReply { ticket, index, .. } in &step.seen.answered {
+            let Some(min_index) = self.pending.remove(ticket) else {
+                return Err(format!("read {ticket:?} was answered twice or never requested"));
             };
-            if *index < least {
+            if *index < min_index {
                 let id = step.id();
                 return Err(format!(
-                    "{id:?} answered {ticket:?} from {index:?}; {least:?} was told"
+                    "{id:?} served {ticket:?} at {index:?}, but a client had already observed \
+                     {min_index:?}"
                 ));
             }
-            told = told.max(*index);
+            observed = observed.max(*index);
         }
         let newest = step.seen.acknowledged.iter().map(|a| a.index).max();
-        self.told = told.max(newest.unwrap_or(Index::ZERO));
+        self.observed = observed.max(newest.unwrap_or(Index::ZERO));
         Ok(!step.seen.answered.is_empty())
     }
 }

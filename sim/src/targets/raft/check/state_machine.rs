@@ -1,5 +1,5 @@
-//! State machine safety: no two members ever apply different entries at the same index; each applies in order, once;
-//! and no command is applied at two places.
+//! State machine safety: no two members apply different entries at the same index. Also, each
+//! member applies entries once and in order, and no proposal is applied at two indexes.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use raft::{Entry, Index, Term, Ticket};
 use super::{Invariant, Step};
 use crate::targets::raft::Command;
 
-/// State machines agree.
+/// Checks that all state machines agree.
 #[derive(Debug, Default)]
 pub struct StateMachineSafety {
     applied: BTreeMap<Index, Entry>,
-    /// What any machine was like at an index.
+    /// The first state digest seen at each index.
     digests: BTreeMap<Index, u64>,
-    places: BTreeMap<Ticket, (Index, Term)>,
-    /// By place: life and last index.
-    reached: BTreeMap<usize, (u64, Index)>,
+    positions: BTreeMap<Ticket, (Index, Term)>,
+    /// By member index: its incarnation and last applied index.
+    progress: BTreeMap<usize, (u64, Index)>,
 }
 
 impl Invariant for StateMachineSafety {
@@ -26,33 +26,36 @@ impl Invariant for StateMachineSafety {
 
     fn check(&mut self, step: &Step<'_>) -> Result<bool, String> {
         let member = step.member();
-        let reached = self.reached.entry(step.moved).or_insert((0, Index::ZERO));
-        if reached.0 != member.life {
-            *reached = (member.life, member.began);
+        let progress = self.progress.entry(step.moved).or_insert((0, Index::ZERO));
+        if progress.0 != member.life {
+            *progress = (member.life, member.began);
         }
         for entry in &step.seen.applied {
             let restored = step.seen.restored.as_ref().map(|c| c.last.index.next());
-            if entry.index != reached.1.next() && Some(entry.index) != restored {
+            if entry.index != progress.1.next() && Some(entry.index) != restored {
                 return Err(format!(
                     "{:?} applied {:?} after {:?}",
-                    member.id, entry.index, reached.1
+                    member.id, entry.index, progress.1
                 ));
             }
-            reached.1 = entry.index;
+            progress.1 = entry.index;
             let first = self.applied.entry(entry.index).or_insert_with(|| entry.clone());
             if first != entry {
-                return Err(format!("{:?} applied {entry:?}; before it was {first:?}", member.id));
+                return Err(format!(
+                    "{:?} applied {entry:?}, but {first:?} was applied at that index earlier",
+                    member.id
+                ));
             }
             if let Some(ticket) = Command::ticket_of(&entry.payload) {
                 let at = (entry.index, entry.term);
-                let first = *self.places.entry(ticket).or_insert(at);
+                let first = *self.positions.entry(ticket).or_insert(at);
                 if first != at {
                     return Err(format!("command {ticket:?} applied at {first:?} and {at:?}"));
                 }
             }
         }
         if let Some(checkpoint) = &step.seen.restored {
-            reached.1 = reached.1.max(checkpoint.last.index);
+            progress.1 = progress.1.max(checkpoint.last.index);
         }
         if member.node.is_none() || (step.seen.applied.is_empty() && step.seen.restored.is_none()) {
             return Ok(false);
@@ -63,7 +66,7 @@ impl Invariant for StateMachineSafety {
             Ok(true)
         } else {
             Err(format!(
-                "{:?} has another state at {:?} than seen before",
+                "{:?} has a different state at {:?} than was seen earlier",
                 member.id,
                 machine.index()
             ))

@@ -1,40 +1,38 @@
-//! The part of a schedule that does harm, and at the end heals.
-//!
-//! What a fault does to the group is in `harm`; here is which of them strikes, and when.
+//! Decides which fault a Raft schedule injects and when, and heals all faults at the end.
 
 use super::{Actor, Healed, Schedule};
 use crate::targets::raft::faults::Fault;
 
 impl Schedule {
-    /// One more fault, and the next one later.
-    pub(super) fn strike(&mut self) {
-        if self.healed.is_some() || self.strikes == 0 || self.chosen.is_empty() {
+    /// Injects one fault and schedules the next.
+    pub(super) fn inject_next_fault(&mut self) {
+        if self.healed.is_some() || self.faults_left == 0 || self.fault_kinds.is_empty() {
             return;
         }
-        self.strikes -= 1;
+        self.faults_left -= 1;
         let now = self.group.now;
-        let next = now + self.dice.millis(5, self.calm);
+        let next = now + self.rng.millis(5, self.max_fault_gap_millis);
         self.group.at(next, Actor::Fault);
-        let fault = self.chosen[self.dice.pick(self.chosen.len())];
-        let until = now + self.dice.millis(20, 700);
-        let victim = self.group.victim(&mut self.dice);
+        let fault = self.fault_kinds[self.rng.pick(self.fault_kinds.len())];
+        let until = now + self.rng.millis(20, 700);
+        let victim = self.group.victim(&mut self.rng);
         match fault {
             Fault::Flap => {
-                let other = self.dice.pick(self.group.members.len());
-                let times = self.dice.between(4, 30);
+                let other = self.rng.pick(self.group.members.len());
+                let times = self.rng.between(4, 30);
                 self.flap(victim, other, times);
             }
-            Fault::EmptyDisk => self.empty(victim),
-            other => self.group.harm(&mut self.dice, other, victim, until),
+            Fault::EmptyDisk => self.wipe_disk(victim),
+            other => self.group.inject(&mut self.rng, other, victim, until),
         }
     }
 
-    /// A link goes down or comes back, and will again.
+    /// Toggles a link and schedules the next toggle.
     pub(super) fn flap(&mut self, one: usize, other: usize, times: u64) {
         if times == 0 || one == other || self.healed.is_some() {
             return;
         }
-        let until = self.group.now + self.dice.millis(5, 60);
+        let until = self.group.now + self.rng.millis(5, 60);
         if times.is_multiple_of(2) {
             self.group.net.block((one, other), Fault::Flap, until);
             self.group.net.block((other, one), Fault::Flap, until);
@@ -42,17 +40,17 @@ impl Schedule {
         self.group.at(until, Actor::Flap(one, other, times - 1));
     }
 
-    /// A member loses all it had, unless another one is still without.
-    fn empty(&mut self, victim: usize) {
+    /// Crashes a member and wipes its disk, unless another member is still rebuilding.
+    fn wipe_disk(&mut self, victim: usize) {
         let members = &self.group.members;
-        if members[victim].node.is_none() || members.iter().any(|m| m.disk.is_emptied()) {
+        if members[victim].node.is_none() || members.iter().any(|m| m.disk.is_rebuilding()) {
             return;
         }
         self.group.crash(victim, Fault::EmptyDisk);
         self.group.members[victim].disk.replace();
     }
 
-    /// No more faults; from here on there must be progress.
+    /// Ends all faults. From now on the group must make progress.
     pub(super) fn heal(&mut self) {
         self.group.heal();
         let first = self.ticket.next();

@@ -1,43 +1,46 @@
-//! Clients with sessions: each has one operation open at a time, repeats it until it is answered, sometimes gives up, and
-//! writes down when it asked and when it was answered.
+//! Clients with sessions, which record the history for the linearizability check.
 //!
-//! A retry goes to another member under the same sequence, so the operation happens once. What was given up may have
-//! happened or not; it cannot happen any more when the session's next command was answered, since the machine refuses
-//! sequences that are past.
+//! Each session has one operation in flight, retries it until it gets a reply, and sometimes
+//! abandons it. A retry keeps its sequence number, so the operation takes effect once. An abandoned
+//! operation has an unknown outcome. It can no longer take effect after the session's next command
+//! completes, because the store rejects old sequence numbers.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use raft::{Event, MemberId, ReadMode, Ticket};
 
 use super::{Actor, Schedule};
-use crate::linearizability::{Operation, Outcome};
-use crate::runtime::rng::Dice;
-use crate::targets::raft::command::{Command, Reply, Request, Step, Value};
-use crate::targets::raft::group::Told;
-use crate::targets::raft::model::History;
+use crate::{
+    linearizability::{Operation, Outcome},
+    runtime::rng::Rng,
+    targets::raft::{
+        command::{Command, Reply, Request, Step, Value},
+        group::ClientReply,
+        model::History,
+    },
+};
 
-/// The longest value that is appended to.
-const LONG: usize = 6;
+/// Values of this length are not appended to.
+const MAX_VALUE_LEN: usize = 6;
 
-/// What a session sends.
+/// One attempt of a session's operation.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct Attempt {
     ticket: Ticket,
-    what: What,
+    payload: Payload,
 }
 
 #[derive(Clone, Debug)]
-enum What {
-    /// A command for the log.
+enum Payload {
+    /// A command that goes through the log.
     Command(Step),
-    /// A read beside the log.
+    /// A read that bypasses the log.
     Read(u8, ReadMode),
 }
 
-struct Open {
+struct Pending {
     called: u64,
-    what: What,
+    payload: Payload,
     tickets: Vec<Ticket>,
     since: Duration,
 }
@@ -46,15 +49,15 @@ struct Session {
     client: u32,
     sequence: u32,
     hint: usize,
-    /// It was told whom to ask.
-    told: bool,
-    /// Timers of earlier turns mean nothing.
+    /// Whether `hint` comes from a redirect and should be used for the next attempt.
+    redirected: bool,
+    /// The timer generation. Timers of earlier generations are ignored.
     turn: u64,
-    open: Option<Open>,
-    /// Values that it saw.
+    pending: Option<Pending>,
+    /// The last value read from each key.
     known: BTreeMap<u8, Option<Value>>,
-    /// What it gave up since its last answered command, by place in the history.
-    lost: Vec<usize>,
+    /// History indexes of the commands abandoned since the last completed one.
+    abandoned: Vec<usize>,
 }
 
 /// All sessions of a schedule.
@@ -62,30 +65,32 @@ pub(super) struct Sessions {
     sessions: Vec<Session>,
     tickets: BTreeMap<Ticket, usize>,
     history: History,
-    moment: u64,
+    /// The logical clock of the history.
+    clock: u64,
+    /// The id of the last write.
     number: u32,
     keys: u64,
 }
 
 impl Sessions {
-    pub(super) fn new(dice: &mut Dice, places: usize) -> Self {
-        let sessions = (1..=dice.between(2, 6)).map(|client| Session {
+    pub(super) fn new(rng: &mut Rng, members: usize) -> Self {
+        let sessions = (1..=rng.between(2, 6)).map(|client| Session {
             client: client as u32,
             sequence: 0,
-            hint: dice.pick(places),
-            told: false,
+            hint: rng.pick(members),
+            redirected: false,
             turn: 0,
-            open: None,
+            pending: None,
             known: BTreeMap::new(),
-            lost: Vec::new(),
+            abandoned: Vec::new(),
         });
         Self {
             sessions: sessions.collect(),
             tickets: BTreeMap::new(),
             history: Vec::new(),
-            moment: 0,
+            clock: 0,
             number: 0,
-            keys: dice.between(1, 4),
+            keys: rng.between(1, 4),
         }
     }
 
@@ -97,46 +102,46 @@ impl Sessions {
         self.tickets.contains_key(&ticket)
     }
 
-    /// Whether every operation was answered or given up.
-    pub(super) fn are_quiet(&self) -> bool {
-        self.sessions.iter().all(|s| s.open.is_none())
+    /// Returns whether no operation is in flight.
+    pub(super) fn are_idle(&self) -> bool {
+        self.sessions.iter().all(|s| s.pending.is_none())
     }
 
-    fn next_moment(&mut self) -> u64 {
-        self.moment += 1;
-        self.moment
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
     }
 
-    /// What to do next.
-    fn invent(&mut self, session: usize, dice: &mut Dice, mode: ReadMode) -> What {
-        let key = dice.between(0, self.keys) as u8;
+    /// Generates the session's next operation.
+    fn generate(&mut self, session: usize, rng: &mut Rng, mode: ReadMode) -> Payload {
+        let key = rng.between(0, self.keys) as u8;
         self.number += 1;
         let number = self.number;
         let Session { known, sequence, client, .. } = &mut self.sessions[session];
-        let seen = known.get(&key).cloned().flatten();
-        let request = match dice.pick(10) {
-            0..=4 => return What::Read(key, mode),
+        let output = known.get(&key).cloned().flatten();
+        let request = match rng.pick(10) {
+            0..=4 => return Payload::Read(key, mode),
             5 => Request::Get,
-            6 => Request::Cas(seen, number),
-            7 if seen.as_ref().is_none_or(|v| v.len() < LONG) => Request::Append(number),
+            6 => Request::Cas(output, number),
+            7 if output.as_ref().is_none_or(|v| v.len() < MAX_VALUE_LEN) => Request::Append(number),
             8 => Request::Delete,
             _ => Request::Put(number),
         };
         *sequence += 1;
-        What::Command(Step { client: *client, sequence: *sequence, key, request })
+        Payload::Command(Step { client: *client, sequence: *sequence, key, request })
     }
 
-    /// The open operation ends; with no output it is given up.
+    /// Completes the pending operation, or abandons it if `output` is `None`.
     fn close(&mut self, session: usize, output: Option<Reply>) {
-        let at = self.next_moment();
+        let at = self.tick();
         let session = &mut self.sessions[session];
-        let Some(open) = session.open.take() else { return };
-        for ticket in &open.tickets {
+        let Some(pending) = session.pending.take() else { return };
+        for ticket in &pending.tickets {
             self.tickets.remove(ticket);
         }
-        let (key, request, logged) = match open.what {
-            What::Command(step) => (step.key, step.request, true),
-            What::Read(key, _) => (key, Request::Get, false),
+        let (key, request, logged) = match pending.payload {
+            Payload::Command(step) => (step.key, step.request, true),
+            Payload::Read(key, _) => (key, Request::Get, false),
         };
         if let Some(Reply::Value(value)) = &output {
             session.known.insert(key, value.clone());
@@ -144,24 +149,24 @@ impl Sessions {
         let outcome = match output {
             Some(output) => {
                 if logged {
-                    for lost in session.lost.drain(..) {
-                        self.history[lost].outcome = Outcome::Unknown { until: Some(at) };
+                    for abandoned in session.abandoned.drain(..) {
+                        self.history[abandoned].outcome = Outcome::Unknown { until: Some(at) };
                     }
                 }
                 Outcome::Returned { at, output }
             }
-            // An unanswered read says nothing.
+            // An abandoned read constrains nothing.
             None if !logged || request == Request::Get => return,
             None => {
-                session.lost.push(self.history.len());
+                session.abandoned.push(self.history.len());
                 Outcome::Unknown { until: None }
             }
         };
-        let (client, called) = (u64::from(session.client), open.called);
+        let (client, called) = (u64::from(session.client), pending.called);
         self.history.push(Operation { client, called, input: (key, request), outcome });
     }
 
-    /// What was asked and answered; what is still open counts as given up.
+    /// Returns the history. Operations still in flight count as abandoned.
     pub(super) fn take_history(&mut self) -> History {
         for session in 0..self.count() {
             self.close(session, None);
@@ -170,126 +175,126 @@ impl Sessions {
     }
 }
 
-/// How many operations have no answer.
+/// Counts the operations with an unknown outcome.
 pub(super) fn unknown(history: &History) -> u64 {
     history.iter().filter(|o| matches!(o.outcome, Outcome::Unknown { .. })).count() as u64
 }
 
 impl Schedule {
-    /// A session's timer: it begins something, or asks again, or gives up.
+    /// Handles a session's timer: starts, retries or abandons an operation.
     pub(super) fn session(&mut self, session: usize, turn: u64) {
         if self.sessions.sessions[session].turn != turn {
             return;
         }
         let now = self.group.now;
-        let ends = self.healed.as_ref().is_some_and(|h| h.wrote && h.read);
-        match &self.sessions.sessions[session].open {
-            None if ends => return,
+        let finished = self.healed.as_ref().is_some_and(|h| h.wrote && h.read);
+        match &self.sessions.sessions[session].pending {
+            None if finished => return,
             None => {
                 let mode = self.read_mode();
-                let what = self.sessions.invent(session, &mut self.dice, mode);
-                let called = self.sessions.next_moment();
-                let open = Open { called, what, tickets: Vec::new(), since: now };
-                self.sessions.sessions[session].open = Some(open);
+                let payload = self.sessions.generate(session, &mut self.rng, mode);
+                let called = self.sessions.tick();
+                let pending = Pending { called, payload, tickets: Vec::new(), since: now };
+                self.sessions.sessions[session].pending = Some(pending);
             }
-            Some(open) => {
-                let tired = now > open.since + Duration::from_millis(1500);
-                // Every unknown outcome doubles the orders to be tried.
-                let may = self.sessions.sessions[session].lost.len() < 2;
-                if tired && may && self.healed.is_none() && self.dice.chance(50) {
+            Some(pending) => {
+                let overdue = now > pending.since + Duration::from_millis(1500);
+                // Each unknown outcome doubles the checker's search space.
+                let may_abandon = self.sessions.sessions[session].abandoned.len() < 2;
+                if overdue && may_abandon && self.healed.is_none() && self.rng.chance(50) {
                     self.sessions.close(session, None);
-                    return self.rest(session, 20);
+                    return self.set_timer(session, 20);
                 }
-                let any = self.dice.pick(self.group.members.len());
+                let any = self.rng.pick(self.group.members.len());
                 let state = &mut self.sessions.sessions[session];
-                if !std::mem::take(&mut state.told) {
+                if !std::mem::take(&mut state.redirected) {
                     state.hint = any;
                 }
             }
         }
-        self.ask(session);
+        self.send_attempt(session);
     }
 
-    /// The session does something again within so many milliseconds.
-    fn rest(&mut self, session: usize, most: u64) {
-        let at = self.group.now + self.dice.millis(1, most);
+    /// Sets the session's timer to fire within `max_millis`.
+    fn set_timer(&mut self, session: usize, max_millis: u64) {
+        let at = self.group.now + self.rng.millis(1, max_millis);
         let state = &mut self.sessions.sessions[session];
         state.turn += 1;
         let turn = state.turn;
         self.group.at(at, Actor::Session { session, turn });
     }
 
-    /// Sends the open operation to the member that the session takes for the leader.
-    fn ask(&mut self, session: usize) {
+    /// Sends the pending operation to the presumed leader.
+    fn send_attempt(&mut self, session: usize) {
         let ticket = self.next_ticket();
-        let patience = self.dice.between(40, 400);
+        let timeout_millis = self.rng.between(40, 400);
         let state = &mut self.sessions.sessions[session];
-        let Some(open) = &mut state.open else { return };
-        open.tickets.push(ticket);
-        let asked = Box::new(Asked { ticket, what: open.what.clone() });
-        let place = state.hint;
+        let Some(pending) = &mut state.pending else { return };
+        pending.tickets.push(ticket);
+        let asked = Box::new(Attempt { ticket, payload: pending.payload.clone() });
+        let member_index = state.hint;
         self.sessions.tickets.insert(ticket, session);
-        if !self.loses() {
-            let at = self.group.now + self.group.net.client();
-            self.group.at(at, Actor::Ask { place, asked });
+        if !self.drops_message() {
+            let at = self.group.now + self.group.net.client_latency();
+            self.group.at(at, Actor::Request { member_index, asked });
         }
-        self.rest(session, patience);
+        self.set_timer(session, timeout_millis);
     }
 
-    /// A session's message arrives, perhaps long after the session has gone on.
-    pub(super) fn arrive(&mut self, place: usize, asked: Box<Asked>) {
-        let member = &mut self.group.members[place];
+    /// Delivers a session's request, which may be long obsolete.
+    pub(super) fn deliver_request(&mut self, member_index: usize, asked: Box<Attempt>) {
+        let member = &mut self.group.members[member_index];
         if member.paused > self.group.now {
             let at = member.paused;
-            return self.group.at(at, Actor::Ask { place, asked });
+            return self.group.at(at, Actor::Request { member_index, asked });
         }
         if member.node.is_none() {
             return;
         }
         let ticket = asked.ticket;
-        let event = match asked.what {
-            What::Command(step) => {
+        let event = match asked.payload {
+            Payload::Command(step) => {
                 let command = Command { ticket, step: Some(step) }.encode();
                 Event::Propose { ticket, command }
             }
-            What::Read(key, mode) => {
+            Payload::Read(key, mode) => {
                 member.reading.insert(ticket, key);
                 Event::Read { ticket, mode }
             }
         };
-        self.group.step(place, event);
+        self.group.step(member_index, event);
     }
 
-    /// A member's answer arrives; an answer to any try of the open operation is an answer to it.
-    pub(super) fn answer(&mut self, told: Told) {
-        let (ticket, reply) = match told {
-            Told::Refused(ticket, leader) => return self.redirect(ticket, leader),
-            Told::Done(ticket, reply) => (ticket, reply),
-            Told::Value(ticket, value) => (ticket, Some(Reply::Value(value))),
+    /// Delivers a reply. A reply to any attempt completes the pending operation.
+    pub(super) fn deliver_reply(&mut self, message: ClientReply) {
+        let (ticket, reply) = match message {
+            ClientReply::Refused(ticket, leader) => return self.redirect(ticket, leader),
+            ClientReply::Done(ticket, reply) => (ticket, reply),
+            ClientReply::Value(ticket, value) => (ticket, Some(Reply::Value(value))),
         };
         let Some(session) = self.sessions.tickets.get(&ticket).copied() else { return };
         if reply.is_none() || reply == Some(Reply::Stale) {
-            let what = format!("{ticket:?}, an open command, was answered {reply:?}");
-            self.group.wrong.get_or_insert(("no duplicate apply", what));
+            let payload = format!("pending command {ticket:?} got the reply {reply:?}");
+            self.group.violation.get_or_insert(("no duplicate apply", payload));
             return;
         }
         self.sessions.close(session, reply);
-        self.rest(session, 30);
+        self.set_timer(session, 30);
     }
 
     fn redirect(&mut self, ticket: Ticket, leader: Option<MemberId>) {
         let Some(session) = self.sessions.tickets.get(&ticket).copied() else { return };
         let state = &mut self.sessions.sessions[session];
-        if state.open.as_ref().and_then(|open| open.tickets.last()) != Some(&ticket) {
+        if state.pending.as_ref().and_then(|pending| pending.tickets.last()) != Some(&ticket) {
             return;
         }
         let known = leader.map(|l| l.0 as usize - 1).filter(|l| *l < self.group.members.len());
-        let elsewhere = self.dice.pick(self.group.members.len());
-        state.hint = known.unwrap_or(elsewhere);
-        state.told = true;
-        // A leader that is not known yet is asked for a little later.
-        let most = if known.is_some() { 3 } else { 60 };
-        let at = self.group.now + self.dice.millis(1, most);
+        let fallback = self.rng.pick(self.group.members.len());
+        state.hint = known.unwrap_or(fallback);
+        state.redirected = true;
+        // Back off for longer if the leader is unknown.
+        let max_millis = if known.is_some() { 3 } else { 60 };
+        let at = self.group.now + self.rng.millis(1, max_millis);
         state.turn += 1;
         let turn = state.turn;
         self.group.at(at, Actor::Session { session, turn });
