@@ -1,7 +1,7 @@
-//! A candidate: asks first whether it could win, then for votes.
+//! The candidate role: a pre-vote, then an election (section 5.2).
 //!
-//! Section 5.2; the pre-vote is the thesis' section 9.6: a member that was cut off comes back without raising the
-//! term, so without deposing the leader. Its own vote counts like any other, when it is on stable storage.
+//! Pre-vote (thesis, section 9.6) lets a partitioned member rejoin without raising the term and
+//! deposing the leader. A candidate's own vote counts only once it is durable, like any other.
 
 use std::collections::BTreeSet;
 
@@ -13,85 +13,92 @@ use crate::node::{Node, State};
 
 pub(crate) struct Candidate {
     stage: Stage,
+    /// The members that granted their vote or pre-vote in the current stage.
     granted: BTreeSet<MemberId>,
 }
 
 enum Stage {
-    /// Nothing has changed yet, in term or on disk.
+    /// Collecting pre-votes. The term and the stored state are unchanged.
     PreVote,
-    /// Campaigns; its own vote is in this persist.
+    /// Collecting votes. The candidate's own vote is durable once this persist completes.
     Vote(Sequence),
 }
 
 impl Node {
-    /// The election timer ran out.
+    /// Starts a pre-vote after an election timeout.
     pub(crate) fn pre_campaign(&mut self) {
-        self.arm();
+        self.reset_election_timer();
         let granted = BTreeSet::from([self.config.id]);
         self.state = State::Candidate(Candidate { stage: Stage::PreVote, granted });
-        self.refuse_asks(None, true);
-        if self.alone() {
+        self.refuse_follower_reads(None, true);
+        if self.is_sole_voter() {
             return self.campaign(false);
         }
         let last = self.log.last();
-        self.ask(self.hard.term.next(), &Body::PreVote { last }, self.need_hard());
+        self.broadcast_to_voters(
+            self.hard.term.next(),
+            &Body::PreVote { last },
+            self.persist_for_hard(),
+        );
     }
 
-    /// Votes for itself in a new term and asks the others to do so; with `transfer` because the leader wants it.
+    /// Starts an election in a new term. `transfer` is set if the leader requested the election.
     pub(crate) fn campaign(&mut self, transfer: bool) {
-        self.refuse_asks(None, true);
+        self.refuse_follower_reads(None, true);
         let (term, vote) = (self.hard.term.next(), Some(self.config.id));
         self.set_hard(HardState { term, vote, ..self.hard });
-        self.arm();
-        let mut need = self.need_all();
-        let stage = Stage::Vote(need);
+        self.reset_election_timer();
+        let mut after = self.persist_for_all();
+        let stage = Stage::Vote(after);
         let mut granted = BTreeSet::new();
         if bug::is_enabled(Bug::OwnVoteUnsynced) {
-            need = Sequence::ZERO;
+            after = Sequence::ZERO;
             granted.insert(self.config.id);
         }
         self.state = State::Candidate(Candidate { stage, granted });
         let last = self.log.last();
-        self.ask(self.hard.term, &Body::Vote { last, transfer }, need);
+        self.broadcast_to_voters(self.hard.term, &Body::Vote { last, transfer }, after);
     }
 
-    fn ask(&mut self, term: Term, body: &Body, need: Sequence) {
+    fn broadcast_to_voters(&mut self, term: Term, body: &Body, after: Sequence) {
         let others: Vec<MemberId> = self.voters.others(self.config.id).collect();
         for to in others {
-            self.send_as(term, to, body.clone(), need);
+            self.send_as(term, to, body.clone(), after);
         }
     }
 
-    pub(crate) fn pre_vote_answered(&mut self, from: MemberId, term: Term, granted: bool) {
+    pub(crate) fn handle_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool) {
         let current = self.hard.term;
-        if let State::Candidate(Candidate { stage: Stage::PreVote, granted: all }) = &mut self.state
+        if let State::Candidate(Candidate { stage: Stage::PreVote, granted: votes }) =
+            &mut self.state
             && granted
             && term == current.next()
         {
-            all.insert(from);
-            if self.voters.carried(|m| all.contains(&m)) {
+            votes.insert(from);
+            if self.voters.has_quorum(|m| votes.contains(&m)) {
                 self.campaign(false);
             }
         }
     }
 
-    pub(crate) fn vote_answered(&mut self, from: MemberId, granted: bool) {
-        if let State::Candidate(Candidate { stage: Stage::Vote(_), granted: all }) = &mut self.state
+    pub(crate) fn handle_vote_reply(&mut self, from: MemberId, granted: bool) {
+        if let State::Candidate(Candidate { stage: Stage::Vote(_), granted: votes }) =
+            &mut self.state
             && granted
         {
-            all.insert(from);
-            if self.voters.carried(|m| all.contains(&m)) {
-                self.lead();
+            votes.insert(from);
+            if self.voters.has_quorum(|m| votes.contains(&m)) {
+                self.become_leader();
             }
         }
     }
 
-    /// The disk moved on; perhaps this node's own vote is there now.
-    pub(crate) fn own_vote_stored(&mut self) {
+    /// Counts the candidate's own vote if it has become durable.
+    pub(crate) fn count_own_vote(&mut self) {
         if let State::Candidate(Candidate { stage: Stage::Vote(own), .. }) = &self.state
             && self.outbox.is_done(*own)
         {
-            self.vote_answered(self.config.id, true);
+            self.handle_vote_reply(self.config.id, true);
         }
     }
 }

@@ -1,102 +1,106 @@
-//! A checkpoint on its way in, chunk by chunk.
+//! Receives a checkpoint from the leader in chunks (figure 13 of the paper).
 //!
-//! Figure 13 of the paper, with chunks that are acknowledged when they are on stable storage, so that a transfer that
-//! broke (here, at the leader or between) goes on where it stopped. Nothing of the bytes is held: a chunk goes straight
-//! into a persist. It does not know when a checkpoint is worth taking; that is `checkpoint`'s business.
+//! A chunk is acknowledged once it is durable, so an interrupted transfer resumes where it stopped.
+//! Each chunk goes directly into a persist. `checkpoint` decides whether to accept a checkpoint.
 
 use crate::bug::{self, Bug};
 use crate::ids::{Sequence, Term};
 use crate::message::{Checkpoint, Chunk};
 
-pub(crate) struct Incoming {
+/// The follower's state of one checkpoint transfer.
+pub(crate) struct CheckpointReceiver {
     pub(crate) checkpoint: Checkpoint,
-    /// Of the leader that sends it.
+    /// The term of the leader that sends the checkpoint.
     term: Term,
-    /// Bytes from its beginning, given out to be written or written.
+    /// The length of the prefix that is written or queued for writing.
     received: u64,
-    /// To be part of the next persist.
-    fresh: Vec<Chunk>,
-    /// The persist with the last chunk.
-    whole: Option<Sequence>,
+    /// Chunks for the next persist.
+    unpersisted: Vec<Chunk>,
+    /// The persist that contains the last chunk, once that chunk has arrived.
+    last_persist: Option<Sequence>,
 }
 
-/// What became of a chunk.
+/// The result of receiving a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
-    /// It goes to disk, or was there before.
-    Yes,
-    /// It does not follow what is there.
-    Again,
-    /// It is of a checkpoint that the leader gave up for a newer one.
-    Old,
+pub(crate) enum ChunkResult {
+    /// The chunk will be written, or is a duplicate.
+    Accepted,
+    /// The chunk does not continue the received prefix. The leader must resend from its end.
+    OutOfOrder,
+    /// The chunk belongs to a checkpoint that a newer one has superseded.
+    Superseded,
 }
 
-impl Incoming {
-    /// What was collected in an earlier life.
+impl CheckpointReceiver {
+    /// Resumes a transfer that a restart interrupted.
     pub(crate) fn resumed(checkpoint: Checkpoint, received: u64) -> Self {
-        // The last chunk comes again, so that the driver looks at the digest again.
+        // A complete checkpoint is fetched again, so that the driver verifies its digest.
         let received = if received >= checkpoint.size { 0 } else { received };
-        Self { checkpoint, term: Term::ZERO, received, fresh: Vec::new(), whole: None }
+        Self { checkpoint, term: Term::ZERO, received, unpersisted: Vec::new(), last_persist: None }
     }
 
     pub(crate) fn new(checkpoint: Checkpoint, term: Term) -> Self {
-        Self { checkpoint, term, received: 0, fresh: Vec::new(), whole: None }
+        Self { checkpoint, term, received: 0, unpersisted: Vec::new(), last_persist: None }
     }
 
-    /// Whether a chunk of `other` from the leader of `term` takes the place of this.
-    pub(crate) fn yields(&self, other: &Checkpoint, term: Term) -> bool {
+    /// Returns whether `other`, sent by the leader of `term`, replaces this transfer.
+    pub(crate) fn is_superseded_by(&self, other: &Checkpoint, term: Term) -> bool {
         *other != self.checkpoint
             && (term > self.term || other.last.index > self.checkpoint.last.index)
     }
 
-    /// Takes a chunk that arrived; `sequence` is the persist that will carry it.
-    pub(crate) fn take(&mut self, chunk: Chunk, term: Term, sequence: Sequence) -> Taken {
+    /// Receives a chunk. `sequence` is the persist that will write it.
+    pub(crate) fn receive(&mut self, chunk: Chunk, term: Term, sequence: Sequence) -> ChunkResult {
         if chunk.checkpoint != self.checkpoint {
-            return Taken::Old;
+            return ChunkResult::Superseded;
         }
         self.term = self.term.max(term);
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         let size = self.checkpoint.size;
         if end > size || (chunk.offset > self.received && !bug::is_enabled(Bug::WrongOffset)) {
-            return Taken::Again;
+            return ChunkResult::OutOfOrder;
         }
-        let question = chunk.data.is_empty() && (size > 0 || self.whole.is_some());
+        let is_probe = chunk.data.is_empty() && (size > 0 || self.last_persist.is_some());
         let follows = chunk.offset == self.received
             || (chunk.offset > self.received && bug::is_enabled(Bug::WrongOffset));
-        if follows && !question {
+        if follows && !is_probe {
             self.received = end;
-            self.whole = (end == size).then_some(sequence);
-            self.fresh.push(chunk);
-            return Taken::Yes;
+            self.last_persist = (end == size).then_some(sequence);
+            self.unpersisted.push(chunk);
+            return ChunkResult::Accepted;
         }
-        let repeated = !question && end <= self.received;
-        if repeated || chunk.offset == self.received { Taken::Yes } else { Taken::Again }
+        let duplicate = !is_probe && end <= self.received;
+        if duplicate || chunk.offset == self.received {
+            ChunkResult::Accepted
+        } else {
+            ChunkResult::OutOfOrder
+        }
     }
 
-    /// Bytes from its beginning that are written, or will be by the persist that the answer waits for.
+    /// Returns the length of the prefix that is durable once the pending persists complete.
     pub(crate) fn received(&self) -> u64 {
         self.received
     }
 
-    /// Whether something is to be written.
+    /// Returns whether chunks are waiting for a persist.
     pub(crate) fn dirty(&self) -> bool {
-        !self.fresh.is_empty()
+        !self.unpersisted.is_empty()
     }
 
-    /// What the next persist is to write.
-    pub(crate) fn hand_out(&mut self) -> Vec<Chunk> {
-        std::mem::take(&mut self.fresh)
+    /// Takes the chunks for the next persist.
+    pub(crate) fn submit(&mut self) -> Vec<Chunk> {
+        std::mem::take(&mut self.unpersisted)
     }
 
-    /// The persist after which the checkpoint is whole.
-    pub(crate) fn whole(&self) -> Option<Sequence> {
-        self.whole
+    /// Returns the persist that completes the checkpoint.
+    pub(crate) fn last_persist(&self) -> Option<Sequence> {
+        self.last_persist
     }
 
-    /// The bytes were not what they should be.
+    /// Discards everything received, after a digest mismatch.
     pub(crate) fn restart(&mut self) {
         self.received = 0;
-        self.whole = None;
-        self.fresh.clear();
+        self.last_persist = None;
+        self.unpersisted.clear();
     }
 }

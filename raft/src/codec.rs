@@ -1,15 +1,15 @@
-//! Messages and entries as bytes.
+//! The binary encoding of messages and entries.
 //!
-//! Written by hand, because a message is a dozen shapes of numbers and a list of byte strings, and because the decoder
-//! must stand any bytes: every length is checked against what is left before it is used. Numbers are LEB128; the first
-//! byte is the format version. It knows nothing of what a message does.
+//! The codec is hand-written because a message is only integers and byte strings, and because the
+//! decoder must accept arbitrary input safely: every length is checked against the remaining bytes
+//! before use. Integers are LEB128. The first byte is the format version.
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::Error;
 use crate::configuration::Configuration;
+use crate::error::Error;
 use crate::ids::{Index, MemberId, Round, Serial, Term};
 use crate::message::{
     Append, AppendReply, Body, Checkpoint, Chunk, Conflict, Entry, Install, InstallReply, Message,
@@ -17,8 +17,9 @@ use crate::message::{
 };
 
 const VERSION: u8 = 2;
-/// Larger indexes, terms and rounds come from no honest sender; below it, counting on cannot overflow.
-const MAX: u64 = 1 << 60;
+/// The largest accepted index, term or round. No correct sender exceeds it, and incrementing a
+/// value below it cannot overflow.
+const MAX_COUNTER: u64 = 1 << 60;
 
 const PRE_VOTE: u8 = 1;
 const PRE_VOTE_REPLY: u8 = 2;
@@ -38,10 +39,10 @@ const NOOP: u8 = 0;
 const COMMAND: u8 = 1;
 const CONFIGURATION: u8 = 2;
 
-/// Turns a message into bytes.
+/// Encodes a message.
 #[must_use]
 pub fn encode(message: &Message) -> Bytes {
-    let mut out = BytesMut::with_capacity(size(&message.body));
+    let mut out = BytesMut::with_capacity(estimate_size(&message.body));
     out.put_u8(VERSION);
     let kind = match &message.body {
         Body::PreVote { .. } => PRE_VOTE,
@@ -59,14 +60,14 @@ pub fn encode(message: &Message) -> Bytes {
         Body::Rebuilt { .. } => REBUILT,
     };
     out.put_u8(kind);
-    put(&mut out, message.from.0);
-    put(&mut out, message.to.0);
-    put(&mut out, message.term.0);
+    put_varint(&mut out, message.from.0);
+    put_varint(&mut out, message.to.0);
+    put_varint(&mut out, message.term.0);
     put_body(&mut out, &message.body);
     out.freeze()
 }
 
-/// Reads a message; commands and chunks are slices of `bytes`, not copies.
+/// Decodes a message. Commands and chunks are slices of `bytes`, not copies.
 ///
 /// # Errors
 /// [`Error::Malformed`] if the bytes are not exactly one message.
@@ -75,33 +76,33 @@ pub fn decode(mut bytes: Bytes) -> Result<Message, Error> {
         return Err(Error::Malformed("unknown format version"));
     }
     let kind = byte(&mut bytes)?;
-    let from = MemberId(any(&mut bytes)?);
-    let to = MemberId(any(&mut bytes)?);
-    let term = Term(take(&mut bytes)?);
+    let from = MemberId(take_varint(&mut bytes)?);
+    let to = MemberId(take_varint(&mut bytes)?);
+    let term = Term(take_counter(&mut bytes)?);
     let body = take_body(kind, &mut bytes)?;
     if bytes.has_remaining() {
-        return Err(Error::Malformed("bytes after its end"));
+        return Err(Error::Malformed("trailing bytes"));
     }
     Ok(Message { from, to, term, body })
 }
 
-/// Adds one entry, index included, to `out` (for logs on disk).
+/// Appends one entry, including its index, to `out`. Used for logs on disk.
 pub fn encode_entry(entry: &Entry, out: &mut BytesMut) {
-    put(out, entry.index.0);
+    put_varint(out, entry.index.0);
     put_entry(out, entry);
 }
 
-/// Takes one entry off the front of `bytes`; its command is a slice, not a copy.
+/// Decodes one entry from the front of `bytes`. Its command is a slice, not a copy.
 ///
 /// # Errors
 /// [`Error::Malformed`] if the bytes do not begin with an entry.
 pub fn decode_entry(bytes: &mut Bytes) -> Result<Entry, Error> {
-    let index = Index(take(bytes)?);
+    let index = Index(take_counter(bytes)?);
     take_entry(bytes, index)
 }
 
-/// About how many bytes a message takes.
-fn size(body: &Body) -> usize {
+/// Estimates the encoded size of a message.
+fn estimate_size(body: &Body) -> usize {
     96 + match body {
         Body::Append(append) => append.entries.iter().map(|e| e.payload.size() + 20).sum(),
         Body::Install(install) => {
@@ -123,57 +124,57 @@ fn put_body(out: &mut BytesMut, body: &Body) {
         }
         Body::Append(append) => {
             put_position(out, append.prev);
-            put(out, append.commit.0);
-            put(out, append.round.0);
-            put(out, append.entries.len() as u64);
+            put_varint(out, append.commit.0);
+            put_varint(out, append.round.0);
+            put_varint(out, append.entries.len() as u64);
             for entry in &append.entries {
                 put_entry(out, entry);
             }
         }
         Body::AppendReply(reply) => put_reply(out, reply),
         Body::Install(install) => {
-            put(out, install.round.0);
+            put_varint(out, install.round.0);
             put_checkpoint(out, &install.chunk.checkpoint);
-            put(out, install.chunk.offset);
+            put_varint(out, install.chunk.offset);
             put_bytes(out, &install.chunk.data);
         }
         Body::InstallReply(reply) => {
-            put(out, reply.round.0);
+            put_varint(out, reply.round.0);
             put_position(out, reply.last);
-            put(out, reply.digest);
-            put(out, reply.received);
+            put_varint(out, reply.digest);
+            put_varint(out, reply.received);
             out.put_u8(u8::from(reply.again));
         }
         Body::TimeoutNow => {}
         Body::ReadIndex { serial, mode } => {
-            put(out, serial.0);
+            put_varint(out, serial.0);
             out.put_u8(u8::from(*mode == ReadMode::Lease));
         }
         Body::ReadIndexReply { serial, index } => {
-            put(out, serial.0);
+            put_varint(out, serial.0);
             out.put_u8(u8::from(index.is_some()));
-            put(out, index.unwrap_or_default().0);
+            put_varint(out, index.unwrap_or_default().0);
         }
         Body::Rebuilt { upto, life } => {
-            put(out, upto.0);
-            put(out, life.0);
+            put_varint(out, upto.0);
+            put_varint(out, life.0);
         }
     }
 }
 
 fn put_reply(out: &mut BytesMut, reply: &AppendReply) {
-    put(out, reply.round.0);
+    put_varint(out, reply.round.0);
     out.put_u8(u8::from(reply.rebuilding.is_some()));
     if let Some(life) = reply.rebuilding {
-        put(out, life.0);
+        put_varint(out, life.0);
     }
     match &reply.outcome {
-        Outcome::Accepted { matched } => put(out, matched.0),
+        Outcome::Accepted { matched } => put_varint(out, matched.0),
         Outcome::Rejected { prev, conflict } => {
-            put(out, prev.0);
-            // Terms of entries are above zero, so zero can say "none".
-            put(out, conflict.term.map_or(0, |term| term.0));
-            put(out, conflict.first.0);
+            put_varint(out, prev.0);
+            // Entry terms start at 1, so zero encodes `None`.
+            put_varint(out, conflict.term.map_or(0, |term| term.0));
+            put_varint(out, conflict.first.0);
         }
     }
 }
@@ -187,65 +188,68 @@ fn take_body(kind: u8, bytes: &mut Bytes) -> Result<Body, Error> {
         APPEND => Body::Append(take_append(bytes)?),
         ACCEPTED | REJECTED => take_reply(kind, bytes)?,
         INSTALL => {
-            let round = Round(take(bytes)?);
+            let round = Round(take_counter(bytes)?);
             let checkpoint = take_checkpoint(bytes)?;
-            let chunk = Chunk { checkpoint, offset: take(bytes)?, data: take_bytes(bytes)? };
+            let chunk =
+                Chunk { checkpoint, offset: take_counter(bytes)?, data: take_bytes(bytes)? };
             Body::Install(Install { chunk, round })
         }
         INSTALL_REPLY => Body::InstallReply(InstallReply {
-            round: Round(take(bytes)?),
+            round: Round(take_counter(bytes)?),
             last: take_position(bytes)?,
-            digest: any(bytes)?,
-            received: take(bytes)?,
+            digest: take_varint(bytes)?,
+            received: take_counter(bytes)?,
             again: take_bool(bytes)?,
         }),
         TIMEOUT_NOW => Body::TimeoutNow,
         READ_INDEX => Body::ReadIndex {
-            serial: Serial(any(bytes)?),
+            serial: Serial(take_varint(bytes)?),
             mode: if take_bool(bytes)? { ReadMode::Lease } else { ReadMode::Quorum },
         },
         READ_INDEX_REPLY => {
-            let serial = Serial(any(bytes)?);
+            let serial = Serial(take_varint(bytes)?);
             let known = take_bool(bytes)?;
-            let index = Index(take(bytes)?);
+            let index = Index(take_counter(bytes)?);
             if !known && index > Index::ZERO {
-                return Err(Error::Malformed("an index that is not known"));
+                return Err(Error::Malformed("read index is present but marked absent"));
             }
             Body::ReadIndexReply { serial, index: known.then_some(index) }
         }
-        REBUILT => Body::Rebuilt { upto: Index(take(bytes)?), life: Serial(any(bytes)?) },
+        REBUILT => {
+            Body::Rebuilt { upto: Index(take_counter(bytes)?), life: Serial(take_varint(bytes)?) }
+        }
         _ => return Err(Error::Malformed("unknown kind")),
     })
 }
 
 fn take_reply(kind: u8, bytes: &mut Bytes) -> Result<Body, Error> {
-    let round = Round(take(bytes)?);
-    let rebuilding = if take_bool(bytes)? { Some(Serial(any(bytes)?)) } else { None };
+    let round = Round(take_counter(bytes)?);
+    let rebuilding = if take_bool(bytes)? { Some(Serial(take_varint(bytes)?)) } else { None };
     let outcome = if kind == ACCEPTED {
-        Outcome::Accepted { matched: Index(take(bytes)?) }
+        Outcome::Accepted { matched: Index(take_counter(bytes)?) }
     } else {
-        let prev = Index(take(bytes)?);
-        let term = Some(Term(take(bytes)?)).filter(|term| *term > Term::ZERO);
-        let conflict = Conflict { term, first: Index(take(bytes)?) };
+        let prev = Index(take_counter(bytes)?);
+        let term = Some(Term(take_counter(bytes)?)).filter(|term| *term > Term::ZERO);
+        let conflict = Conflict { term, first: Index(take_counter(bytes)?) };
         Outcome::Rejected { prev, conflict }
     };
     Ok(Body::AppendReply(AppendReply { round, outcome, rebuilding }))
 }
 
-/// Adds a configuration to `out` (for checkpoints on disk).
+/// Appends a configuration to `out`. Used for checkpoints on disk.
 pub fn encode_configuration(configuration: &Configuration, out: &mut BytesMut) {
     for list in [&configuration.voters, &configuration.outgoing, &configuration.learners] {
-        put(out, list.len() as u64);
+        put_varint(out, list.len() as u64);
         for id in list {
-            put(out, id.0);
+            put_varint(out, id.0);
         }
     }
 }
 
-/// Takes a configuration off the front of `bytes`.
+/// Decodes a configuration from the front of `bytes`.
 ///
 /// # Errors
-/// [`Error::Malformed`] if the bytes do not begin with one that a group can have.
+/// [`Error::Malformed`] if the bytes do not begin with a valid configuration.
 pub fn decode_configuration(bytes: &mut Bytes) -> Result<Configuration, Error> {
     let configuration = Configuration {
         voters: take_members(bytes)?,
@@ -257,40 +261,40 @@ pub fn decode_configuration(bytes: &mut Bytes) -> Result<Configuration, Error> {
 }
 
 fn take_members(bytes: &mut Bytes) -> Result<Vec<MemberId>, Error> {
-    let count = take(bytes)?;
-    // An id takes a byte at least.
+    let count = take_counter(bytes)?;
+    // An id takes at least one byte.
     if count > bytes.remaining() as u64 {
         return Err(Error::Malformed("more members than bytes"));
     }
     let mut members = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        members.push(MemberId(any(bytes)?));
+        members.push(MemberId(take_varint(bytes)?));
     }
     Ok(members)
 }
 
 fn put_checkpoint(out: &mut BytesMut, checkpoint: &Checkpoint) {
     put_position(out, checkpoint.last);
-    put(out, checkpoint.size);
-    put(out, checkpoint.digest);
+    put_varint(out, checkpoint.size);
+    put_varint(out, checkpoint.digest);
     encode_configuration(&checkpoint.configuration, out);
 }
 
 fn take_checkpoint(bytes: &mut Bytes) -> Result<Checkpoint, Error> {
     Ok(Checkpoint {
         last: take_position(bytes)?,
-        size: take(bytes)?,
-        digest: any(bytes)?,
+        size: take_counter(bytes)?,
+        digest: take_varint(bytes)?,
         configuration: Arc::new(decode_configuration(bytes)?),
     })
 }
 
 fn take_append(bytes: &mut Bytes) -> Result<Append, Error> {
     let prev = take_position(bytes)?;
-    let commit = Index(take(bytes)?);
-    let round = Round(take(bytes)?);
-    let count = take(bytes)?;
-    // An entry takes two bytes at least.
+    let commit = Index(take_counter(bytes)?);
+    let round = Round(take_counter(bytes)?);
+    let count = take_counter(bytes)?;
+    // An entry takes at least two bytes.
     if count > bytes.remaining() as u64 / 2 {
         return Err(Error::Malformed("more entries than bytes"));
     }
@@ -302,7 +306,7 @@ fn take_append(bytes: &mut Bytes) -> Result<Append, Error> {
 }
 
 fn put_entry(out: &mut BytesMut, entry: &Entry) {
-    put(out, entry.term.0);
+    put_varint(out, entry.term.0);
     match &entry.payload {
         Payload::Noop => out.put_u8(NOOP),
         Payload::Command(command) => {
@@ -317,7 +321,7 @@ fn put_entry(out: &mut BytesMut, entry: &Entry) {
 }
 
 fn take_entry(bytes: &mut Bytes, index: Index) -> Result<Entry, Error> {
-    let term = Term(take(bytes)?);
+    let term = Term(take_counter(bytes)?);
     let payload = match byte(bytes)? {
         NOOP => Payload::Noop,
         COMMAND => Payload::Command(take_bytes(bytes)?),
@@ -325,29 +329,29 @@ fn take_entry(bytes: &mut Bytes, index: Index) -> Result<Entry, Error> {
         _ => return Err(Error::Malformed("unknown payload")),
     };
     if term == Term::ZERO {
-        return Err(Error::Malformed("an entry without a term"));
+        return Err(Error::Malformed("entry has term zero"));
     }
     Ok(Entry { index, term, payload })
 }
 
 fn put_position(out: &mut BytesMut, position: Position) {
-    put(out, position.index.0);
-    put(out, position.term.0);
+    put_varint(out, position.index.0);
+    put_varint(out, position.term.0);
 }
 
 fn take_position(bytes: &mut Bytes) -> Result<Position, Error> {
-    Ok(Position { index: Index(take(bytes)?), term: Term(take(bytes)?) })
+    Ok(Position { index: Index(take_counter(bytes)?), term: Term(take_counter(bytes)?) })
 }
 
 fn put_bytes(out: &mut BytesMut, bytes: &Bytes) {
-    put(out, bytes.len() as u64);
+    put_varint(out, bytes.len() as u64);
     out.put_slice(bytes);
 }
 
 fn take_bytes(bytes: &mut Bytes) -> Result<Bytes, Error> {
-    let length = take(bytes)?;
+    let length = take_counter(bytes)?;
     if length > bytes.remaining() as u64 {
-        return Err(Error::Malformed("a length beyond its end"));
+        return Err(Error::Malformed("length exceeds the remaining bytes"));
     }
     Ok(bytes.split_to(length as usize))
 }
@@ -356,11 +360,11 @@ fn take_bool(bytes: &mut Bytes) -> Result<bool, Error> {
     match byte(bytes)? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Error::Malformed("neither yes nor no")),
+        _ => Err(Error::Malformed("invalid boolean")),
     }
 }
 
-fn put(out: &mut BytesMut, mut number: u64) {
+fn put_varint(out: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
         number >>= 7;
@@ -368,14 +372,14 @@ fn put(out: &mut BytesMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// A number that is counted with.
-fn take(bytes: &mut Bytes) -> Result<u64, Error> {
-    let number = any(bytes)?;
-    if number > MAX { Err(Error::Malformed("a number out of range")) } else { Ok(number) }
+/// Decodes an integer that is used in arithmetic and must not exceed `MAX_COUNTER`.
+fn take_counter(bytes: &mut Bytes) -> Result<u64, Error> {
+    let number = take_varint(bytes)?;
+    if number > MAX_COUNTER { Err(Error::Malformed("integer out of range")) } else { Ok(number) }
 }
 
-/// Any number.
-fn any(bytes: &mut Bytes) -> Result<u64, Error> {
+/// Decodes an integer of any value.
+fn take_varint(bytes: &mut Bytes) -> Result<u64, Error> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = byte(bytes)?;
@@ -387,9 +391,9 @@ fn any(bytes: &mut Bytes) -> Result<u64, Error> {
             return Ok(number);
         }
     }
-    Err(Error::Malformed("a number too long"))
+    Err(Error::Malformed("varint is too long"))
 }
 
 fn byte(bytes: &mut Bytes) -> Result<u8, Error> {
-    bytes.try_get_u8().map_err(|_| Error::Malformed("it ends too early"))
+    bytes.try_get_u8().map_err(|_| Error::Malformed("unexpected end of input"))
 }

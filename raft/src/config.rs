@@ -1,56 +1,58 @@
-//! What a node is told once, at its start.
-//!
-//! Kept apart so that drivers can build it without seeing the machine. Knows nothing of files or command lines.
+//! The static settings of a node.
 
 use std::time::Duration;
 
-use crate::Error;
-use crate::configuration::{Configuration, MOST_VOTERS};
+use crate::configuration::{Configuration, MAX_VOTERS};
+use crate::error::Error;
 use crate::ids::MemberId;
 
 /// The settings of one member of a group.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's id.
     pub id: MemberId,
-    /// The voting members with which the group began, this one included; the same on every one of them, for good. A
-    /// member that joins later has an **empty** list and waits to be told. It counts only until the log or a checkpoint
-    /// says otherwise: the first leader makes it the first entry. One alone leads at once.
+    /// The initial voters, including this member. The list must be identical on all of them and
+    /// never change. A member that joins later has an **empty** list and learns the group from the
+    /// leader. The first leader writes the list as the first log entry; after that, the log and
+    /// checkpoints take precedence. A sole voter becomes leader immediately.
     pub voters: Vec<MemberId>,
-    /// The shortest election timeout. Also how long a member that heard its leader refuses to vote for another.
+    /// The shortest election timeout. Also how long a member refuses to vote after contact with a
+    /// leader.
     pub election_min: Duration,
-    /// Election timeouts are drawn from `election_min..election_max`. Also how long a leader goes on without hearing
-    /// its majority, and how long it tries to hand leadership on.
+    /// Election timeouts are drawn from `election_min..election_max`. Also the check-quorum timeout
+    /// and the timeout of a leadership transfer.
     pub election_max: Duration,
-    /// The time between heartbeats; well below `election_min`.
+    /// The heartbeat interval. At most half of `election_min`.
     pub heartbeat: Duration,
-    /// By how many thousandths the clocks of two members may differ in speed, at the most. A leader's lease is shorter
-    /// than `election_min` by that share. Clocks must go on while a machine sleeps.
+    /// The maximum difference in clock rate between two members, in thousandths. A leader's lease
+    /// is shorter than `election_min` by this fraction. Clocks must keep running during suspend.
     pub drift: u32,
-    /// Bytes of commands in one append; one larger command travels alone.
+    /// The maximum bytes of entries in one append. A larger entry is sent alone.
     pub batch_bytes: usize,
-    /// Appends on their way to one follower before an answer is awaited.
+    /// The maximum number of unacknowledged appends per follower (etcd's `MaxInflightMsgs`).
     pub window: usize,
-    /// Bytes of one chunk of a checkpoint.
+    /// The size of a checkpoint chunk, in bytes.
     pub chunk_bytes: u64,
-    /// Chunks on their way to one follower. With `chunk_bytes` it bounds the memory of a transfer on both sides.
+    /// The maximum number of unacknowledged chunks per follower. With `chunk_bytes` this bounds the
+    /// memory of a transfer on both sides.
     pub chunk_window: u64,
-    /// Entries kept in the log below a checkpoint, for followers that lag only a little.
+    /// Entries retained below a checkpoint, so that slightly lagging followers need no checkpoint.
     pub keep: u64,
-    /// The most bytes of entries that are kept there, also while a checkpoint travels.
+    /// The maximum bytes of entries retained below a checkpoint, even during a transfer.
     pub keep_bytes: usize,
-    /// A leader refuses proposals while so many bytes are not committed.
+    /// A leader refuses proposals that would raise its uncommitted bytes above this limit.
     pub uncommitted_bytes: usize,
-    /// A leader refuses proposals while its log in memory holds so many bytes: the driver's checkpoints lag.
+    /// A leader refuses proposals while its in-memory log exceeds this many bytes, which means that
+    /// the driver's checkpoints lag.
     pub log_bytes: usize,
-    /// A new voter must get one round of what came meanwhile within `election_min`; it has so many tries.
+    /// The number of catch-up rounds that a new voter gets to finish one within `election_min`.
     pub catch_up_rounds: u32,
-    /// A new voter that gets nothing done for so long is given up.
+    /// A membership change fails if a new voter makes no progress for this long.
     pub catch_up_patience: Duration,
 }
 
 impl Config {
-    /// Settings for a local network: elections within a third of a second.
+    /// Returns settings for a local network, where an election starts within 300 ms.
     #[must_use]
     pub fn new(id: MemberId, voters: Vec<MemberId>) -> Self {
         Self {
@@ -73,23 +75,25 @@ impl Config {
         }
     }
 
-    /// How long a lease lasts, from the sending of the round that confirms it (thesis, section 6.4.1).
+    /// Returns the lease duration, measured from when the confirming heartbeat round was sent
+    /// (thesis, section 6.4.1).
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.election_min * 1000u32.saturating_sub(self.drift) / 1000
     }
 
-    /// Refuses settings under which the protocol would not work.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// Names the setting and what it must be.
+    /// [`Error::Config`] names the invalid setting and its constraint.
     pub fn check(&self) -> Result<(), Error> {
         let group = Configuration::of(self.voters.clone());
-        let wrong = if group.voters.windows(2).any(|pair| pair[0] == pair[1]) {
-            "voters name a member twice; name each once"
+        let problem = if group.voters.windows(2).any(|pair| pair[0] == pair[1]) {
+            "voters lists a member twice; list each once"
         } else if !group.voters.is_empty() && !self.voters.contains(&self.id) {
-            "voters lack this member; add its id, or name none if it joins a group"
-        } else if group.voters.len() > MOST_VOTERS {
+            "voters does not include this member; add its id, or leave voters empty to join a \
+             group"
+        } else if group.voters.len() > MAX_VOTERS {
             "there are more than 7 voters; use 1, 3 or 5"
         } else if self.heartbeat.is_zero() || self.heartbeat * 2 > self.election_min {
             "heartbeat must be above zero and at most half of election_min"
@@ -106,7 +110,7 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(Error::Config(wrong))
+        Err(Error::Config(problem))
     }
 }
 
@@ -114,29 +118,29 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn refusal(change: impl FnOnce(&mut Config)) -> String {
+    fn check_error(change: impl FnOnce(&mut Config)) -> String {
         let mut config = Config::new(MemberId(1), [1, 2, 3].map(MemberId).to_vec());
         change(&mut config);
         config.check().map_or_else(|error| error.to_string(), |()| "none".to_owned())
     }
 
     #[test]
-    fn settings_that_break_the_protocol_are_refused_by_name() {
-        assert_eq!(refusal(|_| {}), "none");
-        assert_eq!(refusal(|c| c.voters.clear()), "none", "one that joins");
-        assert!(refusal(|c| c.voters.push(MemberId(2))).contains("twice"));
-        assert!(refusal(|c| c.id = MemberId(4)).contains("lack this member"));
-        assert!(refusal(|c| c.voters.extend((4..=8).map(MemberId))).contains("7 voters"));
-        assert!(refusal(|c| c.heartbeat = c.election_min).contains("heartbeat"));
-        assert!(refusal(|c| c.election_max = c.election_min).contains("election_max"));
-        assert!(refusal(|c| c.drift = 1000).contains("drift"));
-        assert!(refusal(|c| c.window = 0).contains("window"));
-        assert!(refusal(|c| c.chunk_bytes = 0).contains("chunk_bytes"));
-        assert!(refusal(|c| c.catch_up_rounds = 0).contains("catch_up_rounds"));
+    fn invalid_settings_are_named() {
+        assert_eq!(check_error(|_| {}), "none");
+        assert_eq!(check_error(|c| c.voters.clear()), "none", "a joining member");
+        assert!(check_error(|c| c.voters.push(MemberId(2))).contains("twice"));
+        assert!(check_error(|c| c.id = MemberId(4)).contains("does not include this member"));
+        assert!(check_error(|c| c.voters.extend((4..=8).map(MemberId))).contains("7 voters"));
+        assert!(check_error(|c| c.heartbeat = c.election_min).contains("heartbeat"));
+        assert!(check_error(|c| c.election_max = c.election_min).contains("election_max"));
+        assert!(check_error(|c| c.drift = 1000).contains("drift"));
+        assert!(check_error(|c| c.window = 0).contains("window"));
+        assert!(check_error(|c| c.chunk_bytes = 0).contains("chunk_bytes"));
+        assert!(check_error(|c| c.catch_up_rounds = 0).contains("catch_up_rounds"));
     }
 
     #[test]
-    fn a_lease_is_shorter_than_the_election_timeout_by_the_drift() {
+    fn lease_is_shortened_by_drift() {
         let mut config = Config::new(MemberId(1), vec![MemberId(1)]);
         config.election_min = Duration::from_millis(200);
         config.drift = 100;

@@ -1,53 +1,53 @@
-//! Who belongs to a group: voters, the voters that are being replaced, learners.
+//! Group membership: voters, outgoing voters and learners.
 //!
-//! A configuration is an entry of the log (section 6). It knows which lists make sense; what a majority of it agrees on
-//! is `quorum`'s business, how one follows another `membership`'s.
+//! A configuration is a log entry (section 6). `quorum` computes its majorities, and `membership`
+//! moves from one configuration to the next.
 
 use crate::ids::MemberId;
 
-/// The most voters that a group may have.
-pub(crate) const MOST_VOTERS: usize = 7;
-/// The most learners.
-const MOST_LEARNERS: usize = 16;
+pub(crate) const MAX_VOTERS: usize = 7;
+const MAX_LEARNERS: usize = 16;
 
-/// The members of a group. Lists are sorted and name nobody twice.
+/// The members of a group. Each list is sorted and has no duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// Those whose majority decides. Empty only at a member that was told nothing yet.
+    /// The voters. Empty only on a joining member that has not received a configuration yet.
     pub voters: Vec<MemberId>,
-    /// While the group changes (*joint*), the voters of before, whose majority is needed too; else empty.
+    /// In a joint configuration, the previous voters, whose majority is also required. Otherwise
+    /// empty.
     pub outgoing: Vec<MemberId>,
-    /// Those that get everything and decide nothing. One who is an outgoing voter votes until the change is done.
+    /// Members that replicate the log but do not vote. A learner that is also an outgoing voter
+    /// votes until the change completes.
     pub learners: Vec<MemberId>,
 }
 
 impl Configuration {
-    /// A group of these voters. Sorts them.
+    /// Creates a configuration with only these voters, in any order.
     #[must_use]
     pub fn of(mut voters: Vec<MemberId>) -> Self {
         voters.sort_unstable();
         Self { voters, ..Self::default() }
     }
 
-    /// Whether two majorities are needed.
+    /// Returns whether this is a joint configuration, which needs two majorities.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether the vote of `id` counts.
+    /// Returns whether `id` is a voter or an outgoing voter.
     #[must_use]
     pub fn votes(&self, id: MemberId) -> bool {
         self.voters.binary_search(&id).is_ok() || self.outgoing.binary_search(&id).is_ok()
     }
 
-    /// Whether `id` is a member in any way.
+    /// Returns whether `id` is a voter, an outgoing voter or a learner.
     #[must_use]
     pub fn contains(&self, id: MemberId) -> bool {
         self.votes(id) || self.learners.binary_search(&id).is_ok()
     }
 
-    /// All members, each once, in order.
+    /// Returns all members, sorted and without duplicates.
     #[must_use]
     pub fn members(&self) -> Vec<MemberId> {
         let lists = [&self.voters, &self.outgoing, &self.learners];
@@ -57,25 +57,25 @@ impl Configuration {
         all
     }
 
-    /// Bytes that it takes in memory and on the wire, about.
+    /// Returns the approximate size in bytes, in memory or encoded.
     #[must_use]
     pub fn size(&self) -> usize {
         (self.voters.len() + self.outgoing.len() + self.learners.len()) * 8
     }
 
-    /// Refuses what no leader may append.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// A description of the violated constraint.
     pub fn check(&self) -> Result<(), &'static str> {
         let lists = [&self.voters, &self.outgoing, &self.learners];
         if lists.iter().any(|list| !list.windows(2).all(|pair| pair[0] < pair[1])) {
             Err("a list of members must be sorted and name each once")
         } else if self.voters.is_empty() {
             Err("a group needs a voter")
-        } else if self.voters.len() > MOST_VOTERS || self.outgoing.len() > MOST_VOTERS {
+        } else if self.voters.len() > MAX_VOTERS || self.outgoing.len() > MAX_VOTERS {
             Err("a group has 7 voters at most")
-        } else if self.learners.len() > MOST_LEARNERS {
+        } else if self.learners.len() > MAX_LEARNERS {
             Err("a group has 16 learners at most")
         } else if self.learners.iter().any(|id| self.voters.binary_search(id).is_ok()) {
             Err("a member is either a voter or a learner")

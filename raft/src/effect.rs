@@ -1,7 +1,6 @@
-//! What goes into a node and what comes out of it: the border between the pure machine and its driver.
+//! The interface between a node and its driver: events go in, effects come out.
 //!
-//! Why a file of its own: this is all that a driver (a real host, a simulator, a transcript) needs to know. It does
-//! not say how the effects come about. What a node shows of itself is in `status`.
+//! A driver (the real host, the simulator or a transcript test) needs only these types.
 
 use bytes::Bytes;
 
@@ -10,238 +9,244 @@ use crate::ids::{Index, MemberId, Sequence, Term, Ticket};
 use crate::message::{Checkpoint, Chunk, Entry, Message, ReadMode};
 use crate::status::Role;
 
-/// Something that happened outside.
+/// An input to a node.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A message arrived. Messages that are not for this member are ignored. The driver lets in only members of the
-    /// same cluster, and knows the sender.
+    /// A message arrived. Messages addressed to another member are ignored. The driver must verify
+    /// the sender and that it belongs to the same cluster.
     Received(Message),
-    /// Everything up to and with this [`Persist`] is on stable storage. One report may cover many.
+    /// All [`Persist`] effects up to and including this one are durable.
     Persisted(Sequence),
-    /// A command for the state machine; answered by [`Effect::Accepted`] or [`Effect::ProposalRefused`].
+    /// Proposes a command. The reply is [`Effect::Accepted`] or [`Effect::ProposalRefused`].
     Propose {
-        /// Names the proposal in the answer.
+        /// Identifies the proposal in the reply.
         ticket: Ticket,
-        /// Opaque to this room.
+        /// Opaque to this crate.
         command: Bytes,
     },
-    /// A linearizable read is wanted, at whatever member; answered by [`Effect::ReadReady`] or [`Effect::ReadRefused`].
+    /// Requests a linearizable read on any member. The reply is [`Effect::ReadReady`] or
+    /// [`Effect::ReadRefused`].
     Read {
-        /// Names the read in the answer.
+        /// Identifies the read in the reply.
         ticket: Ticket,
-        /// How the leader makes sure that it still leads.
+        /// How the leader confirms its leadership.
         mode: ReadMode,
     },
-    /// The group is to be these voters and learners: learners first are brought up to date, then the group goes through
-    /// a joint configuration (section 6). Answered, at the end, by [`Effect::Changed`] or [`Effect::ChangeRefused`].
+    /// Requests a membership change. New voters first catch up as learners, then the group passes
+    /// through a joint configuration (section 6). The reply, sent when the change ends, is
+    /// [`Effect::Changed`] or [`Effect::ChangeRefused`].
     Change {
-        /// Names the change in the answer.
+        /// Identifies the change in the reply.
         ticket: Ticket,
-        /// The whole new group; `outgoing` must be empty. Lists need not be sorted.
+        /// The complete new configuration. `outgoing` must be empty. The lists need not be sorted.
         target: Configuration,
     },
-    /// Another member is to lead (thesis, section 3.10). Answered by [`Effect::Transferred`] or
-    /// [`Effect::TransferRefused`].
+    /// Requests a leadership transfer (thesis, section 3.10). The reply is [`Effect::Transferred`]
+    /// or [`Effect::TransferRefused`].
     Transfer {
-        /// Names the transfer in the answer.
+        /// Identifies the transfer in the reply.
         ticket: Ticket,
-        /// A voter.
+        /// The new leader, which must be a voter.
         to: MemberId,
     },
-    /// The driver has this checkpoint of the state machine, which it made itself, **on stable storage**. It must be able
-    /// to read it until it has reported a newer one, and should as long as reads of it come, so that a long transfer need
-    /// not begin anew; else it answers with [`Event::ChunkGone`].
+    /// The driver took this checkpoint, and the checkpoint is **durable**. The driver must keep it
+    /// readable until it reports a newer one. It should keep it readable while chunk reads arrive,
+    /// so that a long transfer need not restart; otherwise it replies with [`Event::ChunkGone`].
     CheckpointTaken(Checkpoint),
-    /// The answer to [`Effect::ReadChunk`].
+    /// The reply to [`Effect::ReadChunk`].
     ChunkRead {
-        /// As asked.
+        /// Copied from the request.
         to: MemberId,
-        /// What was read. Never longer than was asked for.
+        /// The data read, at most the requested length.
         chunk: Chunk,
     },
-    /// The answer to [`Effect::ReadChunk`] for a checkpoint that is no more, or cannot be read now.
+    /// The reply to [`Effect::ReadChunk`] if the checkpoint was deleted or is unreadable.
     ChunkGone {
-        /// As asked.
+        /// Copied from the request.
         to: MemberId,
-        /// As asked.
+        /// Copied from the request.
         checkpoint: Checkpoint,
     },
-    /// All chunks of this checkpoint were written, and its bytes do not have its digest: reported **before** the
-    /// [`Event::Persisted`] that covers its last chunk. It is then fetched anew.
+    /// All chunks of this checkpoint were written, but its digest does not match. Must be reported
+    /// **before** the [`Event::Persisted`] that covers the last chunk. The transfer then restarts.
     CheckpointDamaged(Checkpoint),
-    /// The time of [`Node::deadline`](crate::Node::deadline) has come. Harmless when early.
+    /// [`Node::deadline`](crate::Node::deadline) has passed. An early wake-up is harmless.
     Wake,
 }
 
-/// Something to be done, in this order.
+/// An action for the driver. Effects must be handled in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Write this and, once it is on stable storage, report [`Event::Persisted`]. Messages that depend on it come
-    /// out only after the report, so a driver may put several into one sync, and may send while it writes.
+    /// Write this state and report [`Event::Persisted`] once it is durable. The node withholds
+    /// dependent messages until then, so a driver may batch several persists into one sync and may
+    /// send while it writes.
     Persist(Persist),
-    /// Send this message; losing it is allowed.
+    /// Send this message. The message may be lost.
     Send(Message),
-    /// Apply these committed entries, in order, each once. They are consecutive from one effect to the next, and
-    /// on stable storage here.
+    /// Apply these committed entries, in order and once each. Entries are consecutive across
+    /// effects and are durable on this member.
     Apply(Vec<Entry>),
-    /// Replace the state machine by this checkpoint (already persisted by an earlier [`Persist`]).
+    /// Restore the state machine from this checkpoint, which an earlier [`Persist`] made durable.
     Restore(Checkpoint),
-    /// Read a piece of a checkpoint that a member needs; answered by [`Event::ChunkRead`] or [`Event::ChunkGone`]. At
-    /// most [`Config::chunk_window`](crate::Config::chunk_window) are open for a member. Not answering is allowed: it
-    /// is asked again.
+    /// Read a checkpoint chunk for a follower, and reply with [`Event::ChunkRead`] or
+    /// [`Event::ChunkGone`]. At most [`Config::chunk_window`](crate::Config::chunk_window) reads
+    /// are outstanding per follower. The node retries a read that gets no reply.
     ReadChunk {
-        /// The member.
+        /// The follower.
         to: MemberId,
-        /// One that the driver reported or was told to restore.
+        /// A checkpoint that the driver reported or restored.
         checkpoint: Checkpoint,
-        /// Where to begin.
+        /// The byte offset within the checkpoint.
         offset: u64,
-        /// Bytes to read; never beyond the end.
+        /// The number of bytes to read. Never reaches past the end.
         limit: u64,
     },
     /// Entries up to this index are no longer needed on disk.
     Trim(Index),
-    /// The proposal is in the leader's log. It is done when an [`Effect::Apply`] brings the entry with this index
-    /// *and* term; another term at the index means that it was lost; after a change of role the outcome is unknown
-    /// until then.
+    /// The proposal was appended to the leader's log. It succeeded when an [`Effect::Apply`]
+    /// delivers an entry with this index *and* term, and was lost if that entry has another term.
+    /// After a role change the outcome is unknown until then.
     Accepted {
-        /// As in the proposal.
+        /// Copied from the proposal.
         ticket: Ticket,
-        /// The place that it got.
+        /// The index of the entry.
         index: Index,
-        /// The term that it was proposed in.
+        /// The term of the entry.
         term: Term,
     },
-    /// The proposal was not taken. It will never happen.
+    /// The proposal was refused and will never be applied.
     ProposalRefused {
-        /// As in the proposal.
+        /// Copied from the proposal.
         ticket: Ticket,
-        /// Whom to ask, if known.
+        /// The leader, if known.
         leader: Option<MemberId>,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
-    /// The read may be answered from the state machine as it is after all [`Effect::Apply`] before this effect.
+    /// The read may be served once all preceding [`Effect::Apply`] effects have been applied.
     ReadReady {
-        /// As in the read.
+        /// Copied from the read.
         ticket: Ticket,
-        /// The index that the state machine has reached or passed.
+        /// The read index, which the state machine has reached or passed.
         index: Index,
     },
-    /// The read cannot be answered here.
+    /// This member cannot serve the read.
     ReadRefused {
-        /// As in the read.
+        /// Copied from the read.
         ticket: Ticket,
-        /// Whom to ask, if known.
+        /// The leader, if known.
         leader: Option<MemberId>,
     },
-    /// The change is done: this is the group, committed.
+    /// The membership change is complete and committed.
     Changed {
-        /// As in the change.
+        /// Copied from the request.
         ticket: Ticket,
-        /// Where it stands in the log.
+        /// The index of the final configuration entry.
         index: Index,
     },
-    /// The change was not begun, was given up, or (see the reason) has an outcome that is unknown here.
+    /// The membership change was refused or aborted. With [`Refusal::Deposed`] its outcome is
+    /// unknown.
     ChangeRefused {
-        /// As in the change.
+        /// Copied from the request.
         ticket: Ticket,
-        /// Whom to ask, if known.
+        /// The leader, if known.
         leader: Option<MemberId>,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
-    /// This node told the other to take over and leads no more. Who leads is told by [`Effect::Role`].
+    /// This node sent `TimeoutNow` and has stepped down. [`Effect::Role`] reports the new leader.
     Transferred {
-        /// As in the transfer.
+        /// Copied from the request.
         ticket: Ticket,
     },
-    /// The transfer was not begun or was given up.
+    /// The leadership transfer was refused or aborted.
     TransferRefused {
-        /// As in the transfer.
+        /// Copied from the request.
         ticket: Ticket,
-        /// Whom to ask, if known.
+        /// The leader, if known.
         leader: Option<MemberId>,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
     /// The role or the known leader changed.
     Role {
         /// The current term.
         term: Term,
-        /// What this node is now.
+        /// The new role.
         role: Role,
     },
-    /// The group asks for what cannot be: a committed entry would have to be undone. The node does nothing more.
+    /// A safety violation: a leader asked to overwrite a committed entry. The node has stopped.
     Halted(&'static str),
 }
 
-/// Why something was refused.
+/// The reason why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This node does not lead.
+    /// This node is not the leader.
     NotLeader,
-    /// It stopped leading while this was under way. A change may yet be finished by the next leader, or be undone.
+    /// The leader stepped down during the request. The next leader may complete or revert a
+    /// membership change.
     Deposed,
-    /// Too many bytes wait to be committed, or to become part of a checkpoint. Try again later.
+    /// Too many bytes are uncommitted or not yet checkpointed. Retry later.
     Busy,
-    /// Leadership is being handed on. Try again at the next leader.
+    /// A leadership transfer is in progress. Retry at the next leader.
     Transferring,
-    /// The leader has not committed an entry of its own term yet. Try again soon.
+    /// The leader has not yet committed an entry of its own term. Retry soon.
     NotReady,
-    /// Another change of the group is not done yet.
+    /// Another membership change is in progress.
     Changing,
-    /// It makes no sense; says why.
+    /// The request is invalid for the given reason.
     Invalid(&'static str),
-    /// This new voter did not catch up; it was taken out again.
+    /// This new voter did not catch up and was removed again.
     Behind(MemberId),
-    /// The other member did not take over within an election timeout.
+    /// The transferee did not become leader within an election timeout.
     GaveUp,
 }
 
-/// Something to be made durable. After a crash a *prefix* of the parts of unreported persists may be on disk, in the
-/// order of the fields: `hard`, `chunks`, `checkpoint`, `truncate`, `entries`.
+/// State to make durable. After a crash, the disk may hold any *prefix* of the unreported persists,
+/// with the parts of each in field order: `hard`, `chunks`, `checkpoint`, `truncate`, `entries`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Persist {
-    /// To be reported back.
+    /// The number to report in [`Event::Persisted`].
     pub sequence: Sequence,
     /// Term and vote, if they changed.
     pub hard: Option<HardState>,
-    /// Pieces of a checkpoint from the leader, to be kept beside the one in use. A piece at offset 0 begins a new one,
-    /// and what was collected before can go; any other follows what was collected of its checkpoint.
+    /// Chunks of the leader's checkpoint, to store separately from the current checkpoint. A chunk
+    /// at offset 0 starts a new checkpoint and discards earlier chunks. Any other chunk continues
+    /// the stored ones.
     pub chunks: Vec<Chunk>,
-    /// The collected checkpoint, whole and sound, takes the place of the one in use and of the **whole** log (with it
-    /// goes every stored entry).
+    /// The received checkpoint, complete and verified. It replaces the current checkpoint and
+    /// **all** stored entries.
     pub checkpoint: Option<Checkpoint>,
-    /// Drop stored entries from this index on before `entries` are added.
+    /// Remove stored entries from this index on, before appending `entries`.
     pub truncate: Option<Index>,
-    /// Entries to add, consecutive.
+    /// Consecutive entries to append.
     pub entries: Vec<Entry>,
 }
 
-/// Term and vote (section 5.2): forgetting them would let a member vote twice.
+/// Term and vote (section 5.2). Both must be durable, or a member could vote twice in one term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The newest term seen.
     pub term: Term,
-    /// Who got this member's vote in that term.
+    /// The candidate that this member voted for in `term`.
     pub vote: Option<MemberId>,
-    /// The member was emptied, or found a hole in its log: it receives, but neither votes nor counts, until it was told
-    /// that it may. A driver sets it when it starts a voter from less than it had stored, and it comes back in
-    /// [`Persist::hard`] when it ends.
+    /// The member lost stored state. It replicates the log, but neither votes nor counts towards a
+    /// quorum until the leader has rebuilt it. A driver sets this flag when it starts a voter with
+    /// less state than it had stored. The node clears the flag through [`Persist::hard`].
     pub rebuilding: bool,
 }
 
-/// What a driver found on its disk at start. All empty for a new member. The driver restores the state machine from
-/// `checkpoint` by itself; applying begins after it.
+/// The state that a driver recovered from disk; empty for a new member. The driver restores the
+/// state machine from `checkpoint` itself, and the node applies the entries after it.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     /// Term and vote.
     pub hard: HardState,
-    /// The newest checkpoint, taken here or installed.
+    /// The newest checkpoint, taken locally or installed.
     pub checkpoint: Option<Checkpoint>,
-    /// A checkpoint of which only the first bytes were collected, and how many; `None` is always allowed.
+    /// A partly received checkpoint and the number of bytes received. `None` is always allowed.
     pub partial: Option<(Checkpoint, u64)>,
-    /// Consecutive entries. They may begin before the end of the checkpoint; a gap after it is refused.
+    /// Consecutive entries. They may overlap the checkpoint, but must leave no gap after it.
     pub entries: Vec<Entry>,
 }

@@ -1,7 +1,7 @@
-//! A follower: takes the leader's entries and gives votes.
+//! The follower role: accepts the leader's entries and grants votes (sections 5.2 to 5.4).
 //!
-//! Sections 5.2 to 5.4. Every answer that promises something waits for the disk; which part of it, is said where the
-//! answer is made. It never starts anything; that its timer ran out is the candidate's affair.
+//! A reply that acknowledges state is withheld until that state is durable. Each call site names
+//! the persist that its reply depends on.
 
 use crate::bug::{self, Bug};
 use crate::effect::HardState;
@@ -15,99 +15,109 @@ pub(crate) struct Follower {
 }
 
 impl Node {
-    /// Whether a leader is known to be alive, so that nobody else should be voted for.
-    pub(crate) fn hears_leader(&self) -> bool {
-        let heard = match &self.state {
-            State::Leader(leader) => Some(leader.heard(self)),
-            _ => self.heard,
+    /// Returns whether a leader was active within `election_min`. If so, this member grants no
+    /// vote.
+    pub(crate) fn has_active_leader(&self) -> bool {
+        let contact = match &self.state {
+            State::Leader(leader) => Some(leader.last_quorum_contact(self)),
+            _ => self.last_leader_contact,
         };
         !bug::is_enabled(Bug::DisregardLeader)
-            && heard.is_some_and(|heard| self.now < heard + self.config.election_min)
+            && contact.is_some_and(|contact| self.now < contact + self.config.election_min)
     }
 
-    /// Somebody asks whether it would win in `term`.
-    pub(crate) fn pre_vote_asked(&mut self, from: MemberId, term: Term, last: Position) {
+    /// Handles a pre-vote request for `term`.
+    pub(crate) fn handle_pre_vote(&mut self, from: MemberId, term: Term, last: Position) {
         let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
-        let free = !self.hears_leader() && !rebuilding;
-        let granted = term > self.hard.term && free && last.covers(self.log.last());
-        // A refusal bears this node's term, so that one who lags can catch up with it.
+        let can_vote = !self.has_active_leader() && !rebuilding;
+        let granted = term > self.hard.term && can_vote && last.covers(self.log.last());
+        // A rejection carries this node's term, so that a lagging candidate learns it.
         let reply_term = if granted { term } else { self.hard.term };
-        self.send_as(reply_term, from, Body::PreVoteReply { granted }, self.need_hard());
+        self.send_as(reply_term, from, Body::PreVoteReply { granted }, self.persist_for_hard());
     }
 
-    /// Somebody campaigns in this term.
-    pub(crate) fn vote_asked(&mut self, from: MemberId, last: Position) {
-        let free =
+    /// Handles a vote request for the current term.
+    pub(crate) fn handle_vote(&mut self, from: MemberId, last: Position) {
+        let can_vote =
             self.hard.vote.is_none_or(|vote| vote == from || bug::is_enabled(Bug::VoteTwice));
-        let waits = matches!(self.state, State::Follower(Follower { leader: None, .. }));
+        let leaderless = matches!(self.state, State::Follower(Follower { leader: None, .. }));
         let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
-        let granted = free && waits && !rebuilding && last.covers(self.log.last());
+        let granted = can_vote && leaderless && !rebuilding && last.covers(self.log.last());
         if granted {
             if self.hard.vote != Some(from) {
                 self.set_hard(HardState { vote: Some(from), ..self.hard });
             }
-            self.arm();
+            self.reset_election_timer();
         }
-        let need =
-            if bug::is_enabled(Bug::VoteUnsynced) { Sequence::ZERO } else { self.need_all() };
-        self.send(from, Body::VoteReply { granted }, need);
+        let after = if bug::is_enabled(Bug::VoteUnsynced) {
+            Sequence::ZERO
+        } else {
+            self.persist_for_all()
+        };
+        self.send(from, Body::VoteReply { granted }, after);
     }
 
-    /// A message of an older term: its sender learns the newer one, if it claims anything.
-    pub(crate) fn answer_stale(&mut self, from: MemberId, body: &Body) {
-        let need = self.need_hard();
+    /// Rejects a request from an older term, so that its sender learns the current term.
+    pub(crate) fn reject_stale(&mut self, from: MemberId, body: &Body) {
+        let after = self.persist_for_hard();
         match body {
-            Body::Vote { .. } => self.send(from, Body::VoteReply { granted: false }, need),
+            Body::Vote { .. } => self.send(from, Body::VoteReply { granted: false }, after),
             Body::Append(_) | Body::Install(_) => {
-                // No round: this answers nothing that the sender asked in the newer term.
+                // Round zero: the reply must not confirm a round that the sender began in the newer
+                // term.
                 let conflict = Conflict { term: None, first: Index::ZERO };
                 let outcome = Outcome::Rejected { prev: Index::ZERO, conflict };
-                self.send_reply(from, Round::ZERO, outcome, need);
+                self.send_reply(from, Round::ZERO, outcome, after);
             }
-            Body::ReadIndex { serial, .. } => self.tell_index(from, *serial, None),
+            Body::ReadIndex { serial, .. } => self.send_read_index(from, *serial, None),
             _ => {}
         }
     }
 
-    /// Notes that the leader of this term spoke; false if it cannot be the leader.
-    pub(crate) fn hear(&mut self, from: MemberId) -> bool {
+    /// Records contact with this term's leader. Returns false if `from` cannot be that leader.
+    pub(crate) fn record_leader_contact(&mut self, from: MemberId) -> bool {
         match &mut self.state {
-            // There is one leader in a term (election safety), and it is this node.
+            // A term has one leader (election safety), and this node is that leader.
             State::Leader(_) => return false,
-            State::Candidate(_) => self.follow(self.hard.term, Some(from)),
+            State::Candidate(_) => self.become_follower(self.hard.term, Some(from)),
             State::Follower(follower) => follower.leader = Some(from),
         }
-        self.heard = Some(self.now);
-        self.arm();
+        self.last_leader_contact = Some(self.now);
+        self.reset_election_timer();
         true
     }
 
-    /// AppendEntries.
-    pub(crate) fn append_asked(&mut self, from: MemberId, append: Append) {
-        if !self.hear(from) {
+    /// Handles AppendEntries.
+    pub(crate) fn handle_append(&mut self, from: MemberId, append: Append) {
+        if !self.record_leader_contact(from) {
             return;
         }
         let Append { prev, entries, commit, round } = append;
         let heartbeat = entries.is_empty();
-        let Some(outcome) = self.accept(prev, entries, commit) else { return };
+        let Some(outcome) = self.try_append(prev, entries, commit) else { return };
         let stable = self.log.stable();
         match outcome {
-            // A heartbeat is answered at once with what is stable: the quorum round need not wait for a sync.
+            // Acknowledge only the durable prefix, at once: a heartbeat round need not wait for a
+            // sync.
             Outcome::Accepted { matched } if heartbeat || matched <= stable => {
                 let outcome = Outcome::Accepted { matched: matched.min(stable) };
-                self.send_reply(from, round, outcome, self.need_hard());
+                self.send_reply(from, round, outcome, self.persist_for_hard());
             }
             Outcome::Accepted { .. } if bug::is_enabled(Bug::AckUnsynced) => {
-                self.send_reply(from, round, outcome, self.need_hard());
+                self.send_reply(from, round, outcome, self.persist_for_hard());
             }
-            Outcome::Accepted { .. } => self.send_reply(from, round, outcome, self.need_all()),
-            Outcome::Rejected { .. } => self.send_reply(from, round, outcome, self.need_hard()),
+            Outcome::Accepted { .. } => {
+                self.send_reply(from, round, outcome, self.persist_for_all())
+            }
+            Outcome::Rejected { .. } => {
+                self.send_reply(from, round, outcome, self.persist_for_hard())
+            }
         }
     }
 
-    /// Brings the log in line with the leader's. `None` if that cannot be done without undoing a commitment, or if
-    /// the entries are not what any leader sends.
-    fn accept(
+    /// Runs the consistency check and appends `entries`. Returns `None` if the entries are
+    /// malformed or conflict with a committed entry.
+    fn try_append(
         &mut self,
         prev: Position,
         mut entries: Vec<Entry>,
@@ -116,7 +126,7 @@ impl Node {
         let terms = entries.iter().map(|e| e.term).chain([self.hard.term]);
         if entries.iter().zip(prev.index.0 + 1..).any(|(e, i)| e.index.0 != i)
             || entries.first().is_some_and(|e| e.term == Term::ZERO)
-            || entries.iter().any(|e| !sound(&e.payload))
+            || entries.iter().any(|e| !is_valid(&e.payload))
             || !std::iter::once(prev.term).chain(terms).is_sorted()
         {
             return None;
@@ -125,30 +135,30 @@ impl Node {
         let base = self.log.base();
         let mut prev = prev;
         if prev.index < base.index {
-            // What lies below the base is committed, hence equal.
+            // Entries up to the base are committed and therefore match.
             entries.retain(|e| e.index > base.index);
             if end <= base.index {
                 return Some(Outcome::Accepted { matched: end });
             }
             prev = base;
         }
-        let fits = if bug::is_enabled(Bug::MatchByIndex) {
+        let matches = if bug::is_enabled(Bug::MatchByIndex) {
             self.log.term(prev.index).is_some()
         } else {
             self.log.has(prev)
         };
-        if !fits {
+        if !matches {
             let conflict = self.log.conflict(prev.index);
             return Some(Outcome::Rejected { prev: prev.index, conflict });
         }
         for entry in entries {
             match self.log.term(entry.index) {
-                // A repeated or late message; what came after these entries must stay.
+                // A duplicate or delayed append must not truncate the entries that follow.
                 Some(term) if term == entry.term && !bug::is_enabled(Bug::TruncateAlways) => {
                     continue;
                 }
                 Some(term) if entry.index <= self.commit && term != entry.term => {
-                    self.halt("a leader lacks an entry that was committed");
+                    self.halt("the leader's log conflicts with a committed entry");
                     return None;
                 }
                 Some(_) => self.log.truncate(entry.index),
@@ -167,14 +177,14 @@ impl Node {
         to: MemberId,
         round: Round,
         outcome: Outcome,
-        need: Sequence,
+        after: Sequence,
     ) {
-        let rebuilding = self.hard.rebuilding.then_some(self.life);
-        self.send(to, Body::AppendReply(AppendReply { round, outcome, rebuilding }), need);
+        let rebuilding = self.hard.rebuilding.then_some(self.incarnation);
+        self.send(to, Body::AppendReply(AppendReply { round, outcome, rebuilding }), after);
     }
 }
 
-fn sound(payload: &Payload) -> bool {
+fn is_valid(payload: &Payload) -> bool {
     match payload {
         Payload::Configuration(configuration) => configuration.check().is_ok(),
         Payload::Noop | Payload::Command(_) => true,

@@ -1,7 +1,4 @@
-//! The numbers that cross the border of this room, each with a type of its own.
-//!
-//! Why: a term passed where an index belongs is a data loss that no test of the happy path finds. This file knows
-//! nothing of what the numbers are used for.
+//! Newtypes for the integers of the protocol, so that a term cannot be passed as an index.
 
 use std::fmt;
 
@@ -12,16 +9,16 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// Before the first.
+            /// The value before the first.
             pub const ZERO: Self = Self(0);
 
-            /// The one after this.
+            /// Returns the next value.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }
 
-            /// The one before this; zero stays zero.
+            /// Returns the previous value, saturating at zero.
             #[must_use]
             pub const fn back(self) -> Self {
                 Self(self.0.saturating_sub(1))
@@ -43,31 +40,32 @@ macro_rules! number {
 }
 
 number!(
-    /// A period with at most one leader. Zero before the first election.
+    /// An election term, which has at most one leader. Zero before the first election.
     Term, "t"
 );
 number!(
-    /// The place of an entry in the log. The first entry has index 1; zero is the place before it.
+    /// A log index. The first entry has index 1.
     Index, "i"
 );
 number!(
-    /// A member of the group, by the number that the configuration gives it.
+    /// The id of a group member.
     MemberId, "n"
 );
 number!(
-    /// Numbers the [`Persist`](crate::Persist) effects of one node since its start; the first is 1.
+    /// The sequence number of a [`Persist`](crate::Persist) effect. Starts at 1 when a node starts.
     Sequence, "s"
 );
 number!(
-    /// Numbers the quorum rounds of one leader in one term.
+    /// The number of a leader's heartbeat round within its term. Replies from a quorum confirm the
+    /// round, and with it reads and the lease.
     Round, "r"
 );
 number!(
-    /// What a member draws so that nothing said to an earlier life of it is taken for its own: names its questions about
-    /// reads, and its rebuilding.
+    /// An id derived from a random value chosen at start, so that a member ignores replies meant
+    /// for an earlier incarnation. Identifies ReadIndex requests and rebuilds.
     Serial, "q"
 );
 number!(
-    /// The driver's own name for a proposal or a read; it comes back in the effect that answers it.
+    /// The driver's id for a request. The effect that completes the request carries it.
     Ticket, "#"
 );

@@ -1,7 +1,8 @@
-//! A leader: appends, replicates, commits, and steps down when it is alone.
+//! The leader role: appends, replicates and commits entries (sections 5.3, 5.4.2 and 8), and steps
+//! down without a quorum (check-quorum; thesis, section 6.2).
 //!
-//! Sections 5.3, 5.4.2 and 8; check-quorum is the thesis' section 6.2. It only ever appends to its own log. What is sent
-//! to one follower is `progress`' business, which reads may be answered `read`'s, how the group changes `membership`'s.
+//! A leader only appends to its own log. `progress` decides what to send to each follower, `read`
+//! serves reads, and `membership` changes the group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,72 +10,77 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::bug::{self, Bug};
-use crate::checkpoint_sender::Read;
+use crate::checkpoint_sender::{Action, ChunkRequest};
 use crate::effect::{Effect, Refusal};
 use crate::ids::{Index, MemberId, Round, Sequence, Ticket};
 use crate::lease::Lease;
 use crate::membership::Change;
 use crate::message::{AppendReply, Entry, Outcome, Payload};
 use crate::node::{Node, State};
-use crate::progress::{Next, Progress, View};
+use crate::progress::{LeaderView, Progress};
 use crate::read::Reads;
 use crate::transfer::Transfer;
 
+/// The state that a node has only while it is the leader.
 pub(crate) struct Leader {
-    /// The entry with which it began its term.
+    /// The index of the leader's first entry in this term.
     pub(crate) first: Index,
+    /// The replication state of every other member.
     pub(crate) progress: BTreeMap<MemberId, Progress>,
     pub(crate) reads: Reads,
+    /// The newest heartbeat round.
     pub(crate) round: Round,
     pub(crate) lease: Lease,
+    /// The membership change in progress, if it was requested from this leader.
     pub(crate) change: Option<Change>,
     pub(crate) transfer: Option<Transfer>,
-    /// Bytes in the log that are not committed.
+    /// Bytes of uncommitted entries in the log.
     pub(crate) uncommitted: usize,
     /// When the next heartbeat is due.
-    beat: Duration,
-    /// Every follower is to hear something now.
-    pub(crate) urgent: bool,
+    next_heartbeat: Duration,
+    /// Forces a message to every follower at the next `replicate`, if only a heartbeat.
+    pub(crate) force_heartbeat: bool,
 }
 
 impl Leader {
-    /// What a majority has reached, if this node has reached `own`. A member that was emptied counts for nothing.
-    pub(crate) fn agreed<T: Ord + Default + Copy>(
+    /// Returns the highest value that a quorum has reached, given this node's value `own`. Members
+    /// that are rebuilding do not count.
+    pub(crate) fn quorum_value<T: Ord + Default + Copy>(
         &self,
         node: &Node,
         own: T,
         value: impl Fn(&Progress) -> T,
     ) -> T {
-        node.voters.agreed(|m| match self.progress.get(&m) {
+        node.voters.quorum_value(|m| match self.progress.get(&m) {
             None => own,
             Some(progress) if progress.rebuilding.is_some() => T::default(),
             Some(progress) => value(progress),
         })
     }
 
-    /// Since when a majority has not been heard; this node hears itself now.
-    pub(crate) fn heard(&self, node: &Node) -> Duration {
-        self.agreed(node, node.now, |p| p.heard)
+    /// Returns the latest time by which a quorum was in contact, counting this node as of now.
+    pub(crate) fn last_quorum_contact(&self, node: &Node) -> Duration {
+        self.quorum_value(node, node.now, |p| p.last_contact)
     }
 
     pub(crate) fn deadline(&self, node: &Node) -> Option<Duration> {
         if self.progress.is_empty() {
             return None;
         }
-        let alone = self.heard(node) + node.config.election_max;
-        let transfer = self.transfer.as_ref().map_or(Duration::MAX, |t| t.until);
-        Some(self.beat.min(alone).min(transfer))
+        let quorum_deadline = self.last_quorum_contact(node) + node.config.election_max;
+        let transfer = self.transfer.as_ref().map_or(Duration::MAX, |t| t.deadline);
+        Some(self.next_heartbeat.min(quorum_deadline).min(transfer))
     }
 
-    /// Begins a quorum round with the messages that are sent next, at this time of the clock.
+    /// Starts a heartbeat round, which the next messages carry. `sent` is the raw clock reading.
     pub(crate) fn begin_round(&mut self, sent: Duration) -> Round {
         self.round = self.round.next();
         self.lease.begin(self.round, sent);
         self.round
     }
 
-    /// A follower spoke, in answer to this round.
-    pub(crate) fn heard_from(
+    /// Records a follower's reply to `round`, and returns its progress.
+    pub(crate) fn record_reply(
         &mut self,
         from: MemberId,
         round: Round,
@@ -82,17 +88,17 @@ impl Leader {
     ) -> Option<&mut Progress> {
         let newest = self.round;
         let progress = self.progress.get_mut(&from)?;
-        progress.heard = now;
+        progress.last_contact = now;
         progress.round = progress.round.max(round.min(newest));
         Some(progress)
     }
 }
 
 impl Node {
-    /// Won the election.
-    pub(crate) fn lead(&mut self) {
+    /// Becomes the leader after winning an election.
+    pub(crate) fn become_leader(&mut self) {
         let first = self.log.last().index.next();
-        self.refuse_asks(Some(self.config.id), true);
+        self.refuse_follower_reads(Some(self.config.id), true);
         self.state = State::Leader(Box::new(Leader {
             first,
             progress: BTreeMap::new(),
@@ -102,95 +108,103 @@ impl Node {
             change: None,
             transfer: None,
             uncommitted: self.log.bytes_between(self.commit, self.log.last().index),
-            beat: self.now + self.config.heartbeat,
-            urgent: false,
+            next_heartbeat: self.now + self.config.heartbeat,
+            force_heartbeat: false,
         }));
-        // Until an entry of its own term is committed, a leader does not know what is (section 8). The very first entry
-        // says who founded the group (thesis, 4.4), so that one who joins by the log alone learns it too.
+        // A leader learns the commit index only by committing an entry of its own term (section 8).
+        // The first entry of a log holds the initial configuration (thesis, 4.4), so that a member
+        // that joins by log replication alone learns it too.
         let payload = match self.log.last().index {
             Index::ZERO => Payload::Configuration(self.group.clone()),
             _ => Payload::Noop,
         };
         self.log.append(Entry { index: first, term: self.hard.term, payload });
-        self.regroup();
+        self.update_progress();
     }
 
-    /// The group in force may be another one: who is sent to follows it.
-    pub(crate) fn regroup(&mut self) {
+    /// Updates the set of replicated followers to match the current configuration.
+    pub(crate) fn update_progress(&mut self) {
         let me = self.config.id;
         let last = self.log.last().index;
-        let (now, until) = (self.now, self.now + self.config.election_max * 4);
+        let (now, removal_deadline) = (self.now, self.now + self.config.election_max * 4);
         let mut members = self.log.configuration().1.members();
         members.retain(|id| *id != me);
-        let possible = self.log.possible(self.commit).iter().flat_map(|(_, c)| c.members());
-        let leaving: Vec<MemberId> = possible.filter(|id| *id != me).collect();
+        let possible_configurations =
+            self.log.possible_configurations(self.commit).iter().flat_map(|(_, c)| c.members());
+        let removed: Vec<MemberId> = possible_configurations.filter(|id| *id != me).collect();
         if let State::Leader(leader) = &mut self.state {
-            leader.regroup(&members, &leaving, last, (now, until));
+            leader.update_progress(&members, &removed, last, (now, removal_deadline));
         }
     }
 
-    pub(crate) fn leader_wake(&mut self) {
+    pub(crate) fn tick_leader(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        if self.now >= leader.heard(self) + self.config.election_max && !self.alone() {
-            self.follow(self.hard.term, None);
+        if self.now >= leader.last_quorum_contact(self) + self.config.election_max
+            && !self.is_sole_voter()
+        {
+            self.become_follower(self.hard.term, None);
             return;
         }
-        let (beat, now, sent) = (self.config.heartbeat, self.now, self.clock);
+        let (interval, now, sent) = (self.config.heartbeat, self.now, self.clock);
         if let State::Leader(leader) = &mut self.state
-            && now >= leader.beat
+            && now >= leader.next_heartbeat
         {
-            leader.beat = now + beat;
-            leader.urgent = true;
+            leader.next_heartbeat = now + interval;
+            leader.force_heartbeat = true;
             leader.begin_round(sent);
-            leader.progress.retain(|_, p| p.leaves.is_none_or(|until| now < until));
+            leader.progress.retain(|_, p| {
+                p.removal_deadline.is_none_or(|removal_deadline| now < removal_deadline)
+            });
         }
     }
 
-    pub(crate) fn append_answered(&mut self, from: MemberId, reply: &AppendReply) {
-        if !self.note_rebuilding(from, reply.round, reply.rebuilding) {
+    pub(crate) fn handle_append_reply(&mut self, from: MemberId, reply: &AppendReply) {
+        if !self.track_rebuilding(from, reply.round, reply.rebuilding) {
             return;
         }
         let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(progress) = leader.heard_from(from, reply.round, self.now) else { return };
+        let Some(progress) = leader.record_reply(from, reply.round, self.now) else { return };
         match reply.outcome {
             Outcome::Accepted { matched } if matched <= last => {
-                progress.accepted(matched, self.log.base().index);
-                self.advance();
+                progress.handle_accepted(matched, self.log.base().index);
+                self.maybe_commit();
             }
             Outcome::Accepted { .. } => {}
-            Outcome::Rejected { prev, conflict } => progress.rejected(prev, conflict, &self.log),
+            Outcome::Rejected { prev, conflict } => {
+                progress.handle_rejected(prev, conflict, &self.log)
+            }
         }
-        self.tell_rebuilt(from);
+        self.maybe_send_rebuilt(from);
         self.confirm_reads();
     }
 
-    /// Commits what a majority has on stable storage, if it is of this term: older entries are committed only along
-    /// with one of this term (section 5.4.2, figure 8).
-    pub(crate) fn advance(&mut self) {
+    /// Commits the entries that are durable on a quorum, if the last one is of this term. Older
+    /// entries commit only indirectly (section 5.4.2, figure 8).
+    pub(crate) fn maybe_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let own = if bug::is_enabled(Bug::CountUnsynced) {
             self.log.last().index
         } else {
             self.log.stable()
         };
-        let held = leader.agreed(self, own, |p| p.matched);
-        let own_term =
-            bug::is_enabled(Bug::CommitOldTerm) || self.log.term(held) == Some(self.hard.term);
-        if held > self.commit && own_term {
-            let done = self.log.bytes_between(self.commit, held);
-            self.commit = held;
+        let quorum_match = leader.quorum_value(self, own, |p| p.matched);
+        let own_term = bug::is_enabled(Bug::CommitOldTerm)
+            || self.log.term(quorum_match) == Some(self.hard.term);
+        if quorum_match > self.commit && own_term {
+            let committed_bytes = self.log.bytes_between(self.commit, quorum_match);
+            self.commit = quorum_match;
             if let State::Leader(leader) = &mut self.state {
-                leader.uncommitted = leader.uncommitted.saturating_sub(done);
+                leader.uncommitted = leader.uncommitted.saturating_sub(committed_bytes);
             }
         }
     }
 
-    /// Sends every follower what it may get now.
+    /// Sends each follower whatever its progress allows.
     pub(crate) fn replicate(&mut self) {
         self.begin_reads();
         let State::Leader(leader) = &mut self.state else { return };
-        let view = View {
+        let view = LeaderView {
             log: &self.log,
             now: self.now,
             commit: self.commit,
@@ -199,25 +213,25 @@ impl Node {
             window: self.config.window,
             chunk_bytes: self.config.chunk_bytes,
             chunk_window: self.config.chunk_window,
-            patience: self.config.election_max,
+            chunk_timeout: self.config.election_max,
         };
-        let urgent = std::mem::take(&mut leader.urgent);
+        let force_heartbeat = std::mem::take(&mut leader.force_heartbeat);
         let mut steps = Vec::new();
         for (to, progress) in &mut leader.progress {
-            let mut said = false;
-            while let Some(next) = progress.send(&view) {
-                said |= matches!(next, Next::Say(_));
+            let mut sent_any = false;
+            while let Some(next) = progress.next_action(&view) {
+                sent_any |= matches!(next, Action::Send(_));
                 steps.push((*to, next));
             }
-            if urgent && !said {
-                steps.extend(progress.heartbeat(&view).map(|body| (*to, Next::Say(body))));
+            if force_heartbeat && !sent_any {
+                steps.extend(progress.heartbeat(&view).map(|body| (*to, Action::Send(body))));
             }
         }
         for (to, next) in steps {
             match next {
-                // What a leader says depends on its vote and term, stable since before it was elected.
-                Next::Say(body) => self.send(to, body, Sequence::ZERO),
-                Next::Read(Read { checkpoint, offset, limit }) => {
+                // A leader's messages depend only on its term and vote, which are already durable.
+                Action::Send(body) => self.send(to, body, Sequence::ZERO),
+                Action::Read(ChunkRequest { checkpoint, offset, limit }) => {
                     self.outbox.push(Effect::ReadChunk { to, checkpoint, offset, limit });
                 }
             }
@@ -225,15 +239,15 @@ impl Node {
         self.confirm_reads();
     }
 
-    /// Says how far is committed, to all.
+    /// Sends the commit index to all followers.
     pub(crate) fn send_commit(&mut self) {
         if let State::Leader(leader) = &mut self.state {
-            leader.urgent = true;
+            leader.force_heartbeat = true;
         }
         self.replicate();
     }
 
-    /// Takes a command into the log.
+    /// Appends a command to the log, or refuses it.
     pub(crate) fn propose(&mut self, ticket: Ticket, command: Bytes) {
         let payload = Payload::Command(command);
         let index = self.log.last().index.next();
@@ -248,7 +262,8 @@ impl Node {
         self.outbox.push(Effect::Accepted { ticket, index, term });
     }
 
-    /// Whether a proposal may be taken now. One is always taken when nothing else waits.
+    /// Applies flow control to a proposal. The limit on uncommitted bytes always admits the first
+    /// entry, however large.
     fn admit(&mut self, entry: &Entry) -> Result<(), Refusal> {
         let State::Leader(leader) = &mut self.state else { return Err(Refusal::NotLeader) };
         if leader.transfer.is_some() {

@@ -1,9 +1,11 @@
-//! A leader's lease: for how long nobody else can have been elected, by this leader's clock alone.
+//! The leader lease: a period, on the leader's own clock, in which no other leader can be elected
+//! (thesis, section 6.4.1).
 //!
-//! Thesis, section 6.4.1. A member that answers a round has heard the leader after the round was *sent*, and from then on
-//! votes for no other for `election_min` by its own clock (also across a restart, a change of term, and at the leader
-//! itself). So the lease runs from the sending, and is shorter by the share that clocks may differ. It ends when
-//! leadership is handed on, since that campaign is not refused, and when the clock was seen to go back.
+//! A member that replies to a round received it after the round was *sent*. From then on the member
+//! grants no vote for `election_min` on its own clock, even across a restart or a term change; the
+//! same holds for the leader. The lease therefore starts at the send time and is shortened by the
+//! allowed clock drift. A leadership transfer revokes the lease, because members grant that vote at
+//! once. A clock that goes backwards resets the lease.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,41 +14,41 @@ use crate::ids::Round;
 
 #[derive(Default)]
 pub(crate) struct Lease {
-    /// When each round that is not confirmed was sent.
+    /// The send time of each unconfirmed round.
     sent: VecDeque<(Round, Duration)>,
-    /// When the newest confirmed round was sent.
-    from: Option<Duration>,
-    /// None is granted in this term any more.
+    /// The send time of the newest confirmed round.
+    start: Option<Duration>,
+    /// No lease is granted for the rest of this term.
     revoked: bool,
 }
 
 impl Lease {
-    /// A round begins.
+    /// Records the send time of a new round.
     pub(crate) fn begin(&mut self, round: Round, sent: Duration) {
         self.sent.push_back((round, sent));
     }
 
-    /// A majority answered this round.
+    /// Extends the lease after a quorum has replied to `round`.
     pub(crate) fn confirm(&mut self, round: Round) {
         while let Some((_, sent)) = self.sent.pop_front_if(|(begun, _)| *begun <= round) {
-            self.from = Some(sent);
+            self.start = Some(sent);
         }
     }
 
-    /// When it ends, if it lasts for `length`.
+    /// Returns the expiry time of a lease of duration `length`.
     pub(crate) fn end(&self, length: Duration) -> Option<Duration> {
-        self.from.filter(|_| !self.revoked).map(|from| from + length)
+        self.start.filter(|_| !self.revoked).map(|start| start + length)
     }
 
-    /// Leadership may pass to another at any time from here on.
+    /// Disables leases for this term, because another member may now become leader at any time.
     pub(crate) fn revoke(&mut self) {
         self.revoked = true;
     }
 
-    /// The clock cannot be trusted: times noted before mean nothing.
-    pub(crate) fn forget(&mut self) {
+    /// Discards all recorded times, after the clock went backwards.
+    pub(crate) fn reset(&mut self) {
         self.sent.clear();
-        self.from = None;
+        self.start = None;
     }
 }
 
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     impl Lease {
-        fn runs(&self, now: Duration, length: Duration) -> bool {
+        fn is_valid(&self, now: Duration, length: Duration) -> bool {
             self.end(length).is_some_and(|end| now < end)
         }
     }
@@ -63,24 +65,24 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_lease_runs_from_the_sending_of_the_newest_confirmed_round() {
+    fn lease_starts_when_round_is_sent() {
         let mut lease = Lease::default();
         lease.begin(Round(1), 100 * MS);
         lease.begin(Round(2), 140 * MS);
-        assert!(!lease.runs(150 * MS, 100 * MS));
+        assert!(!lease.is_valid(150 * MS, 100 * MS));
         lease.confirm(Round(1));
-        assert!(lease.runs(199 * MS, 100 * MS));
-        assert!(!lease.runs(200 * MS, 100 * MS));
+        assert!(lease.is_valid(199 * MS, 100 * MS));
+        assert!(!lease.is_valid(200 * MS, 100 * MS));
         lease.confirm(Round(2));
-        assert!(lease.runs(239 * MS, 100 * MS));
+        assert!(lease.is_valid(239 * MS, 100 * MS));
         lease.begin(Round(3), 180 * MS);
-        lease.forget();
+        lease.reset();
         lease.confirm(Round(3));
-        assert!(!lease.runs(181 * MS, 100 * MS), "sent by a clock that jumped");
+        assert!(!lease.is_valid(181 * MS, 100 * MS), "the round was sent before the clock jumped");
         lease.begin(Round(4), 190 * MS);
         lease.confirm(Round(4));
-        assert!(lease.runs(191 * MS, 100 * MS));
+        assert!(lease.is_valid(191 * MS, 100 * MS));
         lease.revoke();
-        assert!(!lease.runs(191 * MS, 100 * MS));
+        assert!(!lease.is_valid(191 * MS, 100 * MS));
     }
 }

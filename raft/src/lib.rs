@@ -1,44 +1,46 @@
-//! The `raft` room: Raft as a pure machine. Events go in, effects come out.
+//! Raft as a pure state machine: events go in, effects come out.
 //!
-//! It knows the protocol of *In Search of an Understandable Consensus Algorithm* (Ongaro and Ousterhout, 2014;
-//! "section" below) and of Ongaro's thesis. It may not know I/O, async, a clock, chance other than its seed, or what a
-//! command means: a [`Node`] is told the time, and told when the disk has what it asked to be written. Given the same
-//! seed and events it does the same, so that a whole group can be simulated, and a failure replayed.
+//! The protocol follows *In Search of an Understandable Consensus Algorithm* (Ongaro and
+//! Ousterhout, 2014; cited as "section") and Ongaro's thesis. A [`Node`] does no I/O, reads no clock
+//! and treats commands as opaque. Its *driver* passes in the time and reports completed writes. The
+//! same seed and events give the same effects, so a whole group can be simulated and a failure
+//! replayed. A *checkpoint* is what the paper and etcd call a snapshot.
 //!
-//! # What is here
-//! | part | after | file |
+//! # Features
+//! | Feature | Source | Modules |
 //! |---|---|---|
-//! | election with randomized timeouts | section 5.2 | `candidate`, `follower` |
-//! | pre-vote; no vote while a leader is heard | thesis 9.6, 4.2.3 | `candidate`, `follower`, `receive` |
-//! | a leader without its majority steps down | thesis 6.2 | `leader` |
-//! | replication: probe, pipelined stream, window, back-up by terms | section 5.3; thesis 10.2.1 | `leader`, `progress`, `log` |
-//! | commitment, only of the leader's own term; no-op at its start | sections 5.4.2, 8 | `leader` |
-//! | a bound on what is not committed, and on the log in memory | | `leader`, `checkpoint` |
-//! | reads by a quorum round, one for all that wait | thesis 6.4 | `read` |
-//! | reads by lease | thesis 6.4.1 | `lease`, `read` |
-//! | reads at followers and learners | thesis 6.4 | `ask`, `read` |
-//! | checkpoints in chunks, resumed where they broke | section 7, figure 13 | `checkpoint`, `sending`, `incoming` |
-//! | change of the group by joint consensus; new voters catch up first; learners | section 6; thesis 4.2, 4.3 | `membership`, `configuration`, `quorum` |
-//! | leadership handed on | thesis 3.10 | `transfer` |
-//! | a member that was emptied comes back without a wrong vote | | `rebuild` |
-//! | what waits for the disk | section 5.2, "persistent state" | `outbox`, `log` |
-//! | messages as bytes | | [`codec`] |
+//! | Election with randomized timeouts | section 5.2 | `candidate`, `follower` |
+//! | Pre-vote, leader stickiness | thesis 9.6, 4.2.3 | `candidate`, `follower`, `receive` |
+//! | Check-quorum | thesis 6.2 | `leader` |
+//! | Pipelined replication, fast backup | section 5.3; thesis 10.2.1 | `progress`, `log` |
+//! | Commit rule, initial no-op | sections 5.4.2, 8 | `leader` |
+//! | Limits on uncommitted and in-memory entries | | `leader`, `checkpoint` |
+//! | Batched ReadIndex | thesis 6.4 | `read` |
+//! | Lease reads | thesis 6.4.1 | `lease`, `read` |
+//! | Follower and learner reads | thesis 6.4 | `follower_read` |
+//! | Resumable checkpoint transfer | section 7, figure 13 | `checkpoint*` |
+//! | Joint consensus, catch-up, learners | section 6; thesis 4.2, 4.3 | `membership`, `quorum` |
+//! | Leadership transfer | thesis 3.10 | `transfer` |
+//! | Rebuilding a member that lost its disk | | `rebuild` |
+//! | Persist before send | section 5.2 | `outbox`, `log` |
+//! | Message encoding | | [`codec`] |
 //!
-//! # What always holds
-//! The names are those of the paper's figure 3; the room `sim` checks each after every step.
-//! - *Election safety*: two members never lead in the same term. A vote is on disk before it is told.
-//! - *Leader append-only*: a leader never changes or drops an entry of its own log.
-//! - *Log matching*: logs that agree on index and term of an entry agree up to it.
-//! - *Leader completeness*: what is committed is in the log of every later leader. An entry counts for a member only
-//!   after that member's own sync, and an older term's entry never by counting alone.
-//! - *State machine safety*: no two members apply different entries at one index.
-//! - A read sees all that was acknowledged, to anyone, before it was asked for, at whatever member and in whatever mode; by
-//!   lease only as long as clocks keep to [`Config::drift`].
+//! # Invariants
+//! The names are from figure 3 of the paper. The `sim` crate checks each one after every step.
+//! - *Election safety*: a term has at most one leader. A vote is durable before it is sent.
+//! - *Leader append-only*: a leader never changes or removes an entry of its own log.
+//! - *Log matching*: logs that agree on an entry's index and term agree up to that entry.
+//! - *Leader completeness*: a committed entry is in the log of every later leader. A member counts
+//!   for an entry only after syncing it, and an older term's entry never commits by count alone.
+//! - *State machine safety*: no two members apply different entries at the same index.
+//! - *Linearizable reads*: a read on any member sees every write acknowledged before the read
+//!   began. Lease reads also require clocks that stay within [`Config::drift`].
 //!
-//! # What is the driver's
-//! Client sessions (section 8, thesis 6.3); the bytes of checkpoints, of which this room holds at most the chunks of one
-//! window; when to take a checkpoint; to say, with [`HardState::rebuilding`], that a disk holds less than was promised.
-//! Network members are known to be of the same cluster; messages may otherwise say anything.
+//! # The driver's responsibilities
+//! - Client sessions (section 8; thesis 6.3).
+//! - Taking and storing checkpoints. A node holds at most one window of chunks.
+//! - Setting [`HardState::rebuilding`] when the disk has lost acknowledged state.
+//! - Admitting only messages from the same cluster. Their contents may be arbitrary.
 
 mod bug;
 mod candidate;
@@ -50,6 +52,7 @@ mod compat;
 mod config;
 mod configuration;
 mod effect;
+mod error;
 mod follower;
 mod follower_read;
 mod ids;
@@ -73,6 +76,7 @@ pub use bug::Bug;
 pub use config::Config;
 pub use configuration::Configuration;
 pub use effect::{Effect, Event, HardState, Persist, Refusal, Stored};
+pub use error::Error;
 pub use ids::{Index, MemberId, Round, Sequence, Serial, Term, Ticket};
 pub use message::{
     Append, AppendReply, Body, Checkpoint, Chunk, Conflict, Entry, Install, InstallReply, Message,
@@ -80,19 +84,3 @@ pub use message::{
 };
 pub use node::Node;
 pub use status::{FollowerStatus, Role, Status};
-
-/// What this room can refuse.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The settings make no sense.
-    #[error("raft settings: {0}")]
-    Config(&'static str),
-    /// What the disk holds cannot come from this protocol; the member must be rebuilt from the others.
-    #[error(
-        "stored raft state: {0}; restore it from a copy, or leave this member stopped: an emptied one may not vote again"
-    )]
-    Stored(&'static str),
-    /// Bytes that are not a message.
-    #[error("malformed raft message: {0}")]
-    Malformed(&'static str),
-}

@@ -1,58 +1,61 @@
-//! The log in memory, and how much of it is on stable storage.
+//! The in-memory log, and the record of how much of it is durable.
 //!
-//! It holds the entries after `base`; older ones are in a checkpoint. It also knows what was handed out to be written
-//! and what of that is known to be written, because a truncation in between must not be forgotten: an entry counts as
-//! stable only if the very entry that stands there now was written. And it knows which configuration is in force, since
-//! that is whatever stands last in the log. It knows nothing of roles or of commitment.
+//! The log holds the entries after `base`; a checkpoint covers older ones. It tracks persists in
+//! flight so that a truncation during a write is handled correctly: an index is *stable* only if
+//! the entry that is now at that index was written. It also tracks the current configuration, which
+//! is the last one in the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::Error;
 use crate::configuration::Configuration;
 use crate::effect::{Persist, Stored};
+use crate::error::Error;
 use crate::ids::{Index, Sequence, Term};
 use crate::message::{Checkpoint, Conflict, Entry, Payload, Position};
 
-/// Room for so many entries is made at once.
-const SLICE: u64 = 1024;
+/// The maximum number of entries for which `slice` preallocates.
+const MAX_PREALLOCATED_ENTRIES: u64 = 1024;
 
 pub(crate) struct Log {
+    /// The position before the first entry.
     base: Position,
     entries: VecDeque<Entry>,
-    /// Bytes of the entries.
+    /// The total size of `entries`, in bytes.
     bytes: usize,
-    /// Where each configuration stands, oldest first; the first is that at `base`. Never empty.
+    /// Each configuration and its index, oldest first. The first is the one in effect at `base`.
+    /// Never empty.
     configurations: Vec<(Index, Arc<Configuration>)>,
+    /// The newest checkpoint. Its last index is at or after `base`.
     checkpoint: Option<Checkpoint>,
-    /// The last index handed out in a persist, if nothing was truncated since.
-    handed: Index,
-    /// Stored entries from here on are to be dropped by the next persist.
-    cut: Option<Index>,
-    /// The checkpoint came from the leader and is to be part of the next persist.
+    /// The last index submitted in a persist and not truncated since.
+    submitted: Index,
+    /// The next persist must remove the stored entries from this index on.
+    truncate_from: Option<Index>,
+    /// The next persist must install `checkpoint`, which came from the leader.
     installing: bool,
+    /// The last durable index.
     stable: Index,
-    /// Persists on their way to the disk, each with the last index that it makes stable.
-    flights: VecDeque<(Sequence, Index)>,
+    /// Incomplete persists, each with the last index that it makes stable.
+    in_flight: VecDeque<(Sequence, Index)>,
 }
 
 impl Log {
-    /// The log as found on disk, or the reason why it cannot be one.
-    /// The group was `first` before its first entry.
+    /// Validates and loads the stored log. `first` is the configuration before the first entry.
     pub(crate) fn new(stored: Stored, first: Configuration) -> Result<Self, Error> {
         let base = stored.checkpoint.as_ref().map_or(Position::default(), |c| c.last);
         check(&stored, base)?;
         let covered = stored.checkpoint.as_ref().map(|c| c.configuration.clone());
         let mut configurations = vec![(Index::ZERO, covered.unwrap_or(Arc::new(first)))];
         let first = stored.entries.first().map(|e| e.index);
-        let mut cut = None;
+        let mut truncate_from = None;
         let mut entries: VecDeque<Entry> = stored.entries.into();
         let last = entries.back().map_or(Index::ZERO, |e| e.index);
         let fits = first == Some(base.index.next())
             || entries.iter().find(|e| e.index == base.index).is_some_and(|e| e.term == base.term);
         if last < base.index || !fits {
-            // The checkpoint was installed, and the crash came before the old log was dropped.
-            cut = first;
+            // A crash came between installing the checkpoint and removing the old log.
+            truncate_from = first;
             entries.clear();
         }
         entries.retain(|e| e.index > base.index);
@@ -64,15 +67,15 @@ impl Log {
             entries,
             configurations,
             checkpoint: stored.checkpoint,
-            handed: last,
-            cut,
+            submitted: last,
+            truncate_from,
             installing: false,
             stable: last,
-            flights: VecDeque::new(),
+            in_flight: VecDeque::new(),
         })
     }
 
-    /// The position before the first entry that is still here.
+    /// Returns the position before the first retained entry.
     pub(crate) fn base(&self) -> Position {
         self.base
     }
@@ -93,7 +96,7 @@ impl Log {
         self.checkpoint.as_ref()
     }
 
-    /// The last index of the newest checkpoint.
+    /// Returns the last index of the newest checkpoint.
     pub(crate) fn checkpointed(&self) -> Index {
         self.checkpoint.as_ref().map_or(Index::ZERO, |c| c.last.index)
     }
@@ -103,7 +106,7 @@ impl Log {
         usize::try_from(offset).ok().filter(|o| *o < self.entries.len())
     }
 
-    /// The term of the entry at `index`, if that is known here.
+    /// Returns the term at `index`, or `None` if the index is compacted or past the end.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -111,17 +114,17 @@ impl Log {
         self.offset(index).map(|o| self.entries[o].term)
     }
 
-    /// Whether there is an entry of this term in this place.
+    /// Returns whether the log has an entry with this index and term.
     pub(crate) fn has(&self, position: Position) -> bool {
         self.term(position.index) == Some(position.term)
     }
 
-    /// Why `index` is not what a leader thought (it has another term, or is missing).
+    /// Returns the backup hint for a failed consistency check at `index`.
     pub(crate) fn conflict(&self, index: Index) -> Conflict {
         let Some(term) = self.term(index) else {
             return Conflict { term: None, first: self.last().index.next() };
         };
-        // Terms never fall along a log.
+        // Terms never decrease along a log.
         let before = self.entries.partition_point(|e| e.term < term);
         let first = match self.entries.get(before) {
             _ if self.base.term == term => self.base.index,
@@ -131,7 +134,7 @@ impl Log {
         Conflict { term: Some(term), first }
     }
 
-    /// The last index before `below` whose entry has this term.
+    /// Returns the last index before `below` whose entry has this term.
     pub(crate) fn last_of(&self, term: Term, below: Index) -> Option<Index> {
         let after = self.entries.partition_point(|e| e.term <= term);
         let last = after.checked_sub(1).map_or(self.base.index, |at| self.entries[at].index);
@@ -139,16 +142,17 @@ impl Log {
         (index > Index::ZERO && self.term(index) == Some(term)).then_some(index)
     }
 
-    /// Entries from `from` to `to`, both included, stopping before `bytes` are passed but never empty-handed.
+    /// Returns the entries in `from..=to`, up to `bytes` in total but at least one.
     pub(crate) fn slice(&self, from: Index, to: Index, bytes: usize) -> Vec<Entry> {
         let Some(start) = self.offset(from) else { return Vec::new() };
-        let mut all = 0;
-        let most = to.0.saturating_sub(from.0) + 1;
-        let room = (most.min(SLICE) as usize).min(self.entries.len() - start);
-        let mut slice = Vec::with_capacity(room);
+        let mut total = 0;
+        let count = to.0.saturating_sub(from.0) + 1;
+        let capacity =
+            (count.min(MAX_PREALLOCATED_ENTRIES) as usize).min(self.entries.len() - start);
+        let mut slice = Vec::with_capacity(capacity);
         for entry in self.entries.range(start..) {
-            all += entry.size();
-            if entry.index > to || (all > bytes && !slice.is_empty()) {
+            total += entry.size();
+            if entry.index > to || (total > bytes && !slice.is_empty()) {
                 break;
             }
             slice.push(entry.clone());
@@ -156,7 +160,7 @@ impl Log {
         slice
     }
 
-    /// Adds an entry that follows the last one.
+    /// Appends an entry, which must follow the last one.
     pub(crate) fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last().index.next());
         self.bytes += entry.size();
@@ -164,42 +168,43 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Drops the entries from `from` on.
+    /// Removes the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
         let Some(offset) = self.offset(from) else { return };
         self.bytes -= self.entries.range(offset..).map(Entry::size).sum::<usize>();
         self.entries.truncate(offset);
         self.configurations.retain(|(index, _)| *index < from || *index == Index::ZERO);
-        if self.handed >= from {
-            self.cut = Some(self.cut.map_or(from, |cut| cut.min(from)));
-            self.handed = from.back();
+        if self.submitted >= from {
+            self.truncate_from =
+                Some(self.truncate_from.map_or(from, |truncate_from| truncate_from.min(from)));
+            self.submitted = from.back();
         }
-        self.unstable(from.back());
+        self.limit_stable(from.back());
     }
 
-    /// Starts again from the leader's checkpoint.
+    /// Replaces the whole log with the leader's checkpoint.
     pub(crate) fn reset(&mut self, checkpoint: Checkpoint) {
         self.entries.clear();
         self.bytes = 0;
         self.configurations = vec![(Index::ZERO, checkpoint.configuration.clone())];
         self.base = checkpoint.last;
-        self.handed = checkpoint.last.index;
+        self.submitted = checkpoint.last.index;
         self.checkpoint = Some(checkpoint);
         self.installing = true;
-        self.cut = None;
-        self.unstable(Index::ZERO);
+        self.truncate_from = None;
+        self.limit_stable(Index::ZERO);
     }
 
-    /// What lies above `index` is not what is being written, or was.
-    fn unstable(&mut self, index: Index) {
+    /// Ensures that no completed or pending write makes an index above `index` stable.
+    fn limit_stable(&mut self, index: Index) {
         self.stable = self.stable.min(index);
-        for (_, last) in &mut self.flights {
+        for (_, last) in &mut self.in_flight {
             *last = (*last).min(index);
         }
     }
 
-    /// Takes a checkpoint made here. What is after `keep` stays in the log, up to so many bytes below the checkpoint;
-    /// gives the new base if entries can go.
+    /// Records a local checkpoint and compacts the log. Entries after `keep` are retained, up to
+    /// `keep_bytes` below the checkpoint. Returns the new base if entries were removed.
     pub(crate) fn checkpoint_taken(
         &mut self,
         checkpoint: Checkpoint,
@@ -219,55 +224,56 @@ impl Log {
         }
         self.base = self.entries[offset].position();
         self.bytes -= self.entries.drain(..=offset).map(|e| e.size()).sum::<usize>();
-        // The newest at or below the base is the base's.
+        // Keep the newest configuration at or below the base.
         let below = self.configurations.partition_point(|(index, _)| *index <= self.base.index);
         self.configurations.drain(..below - 1);
         Some(self.base.index)
     }
 
-    /// Bytes of the entries in memory.
+    /// Returns the size of the in-memory entries, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes of the entries after `index`, up to and with `to`.
+    /// Returns the size of the entries after `index`, up to and including `to`.
     pub(crate) fn bytes_between(&self, index: Index, to: Index) -> usize {
         let from = self.offset(index.next()).unwrap_or(self.entries.len());
         let end = self.offset(to.next()).unwrap_or(self.entries.len());
         self.entries.range(from..end.max(from)).map(Entry::size).sum()
     }
 
-    /// The configuration in force, and where it stands.
+    /// Returns the current configuration and its index.
     pub(crate) fn configuration(&self) -> &(Index, Arc<Configuration>) {
         &self.configurations[self.configurations.len() - 1]
     }
 
-    /// Configurations in force or to be in force again if entries after `commit` are undone.
-    pub(crate) fn possible(&self, commit: Index) -> &[(Index, Arc<Configuration>)] {
+    /// Returns the configurations that can still take effect: the one at `commit` and all later
+    /// ones.
+    pub(crate) fn possible_configurations(&self, commit: Index) -> &[(Index, Arc<Configuration>)] {
         let after = self.configurations.partition_point(|(at, _)| *at <= commit);
         &self.configurations[after.saturating_sub(1)..]
     }
 
-    /// Whether the disk differs from what is here.
+    /// Returns whether the log has changes that no persist contains yet.
     pub(crate) fn dirty(&self) -> bool {
-        self.installing || self.cut.is_some() || self.handed < self.last().index
+        self.installing || self.truncate_from.is_some() || self.submitted < self.last().index
     }
 
-    /// Fills in what the disk lacks.
-    pub(crate) fn hand_out(&mut self, persist: &mut Persist) {
+    /// Moves all unsubmitted changes into `persist`.
+    pub(crate) fn submit(&mut self, persist: &mut Persist) {
         if self.installing {
             persist.checkpoint.clone_from(&self.checkpoint);
         }
-        persist.truncate = self.cut.take();
-        persist.entries = self.slice(self.handed.next(), self.last().index, usize::MAX);
+        persist.truncate = self.truncate_from.take();
+        persist.entries = self.slice(self.submitted.next(), self.last().index, usize::MAX);
         self.installing = false;
-        self.handed = self.last().index;
-        self.flights.push_back((persist.sequence, self.handed));
+        self.submitted = self.last().index;
+        self.in_flight.push_back((persist.sequence, self.submitted));
     }
 
-    /// The disk has everything up to and with this persist.
+    /// Advances the stable index after all persists up to `sequence` have completed.
     pub(crate) fn persisted(&mut self, sequence: Sequence) {
-        while let Some((_, last)) = self.flights.pop_front_if(|(s, _)| *s <= sequence) {
+        while let Some((_, last)) = self.in_flight.pop_front_if(|(s, _)| *s <= sequence) {
             self.stable = self.stable.max(last);
         }
     }
@@ -280,7 +286,7 @@ fn configuration(entry: &Entry) -> Option<(Index, Arc<Configuration>)> {
     }
 }
 
-/// Refuses what no run of this protocol can have left on a disk.
+/// Rejects stored state that the protocol cannot have produced.
 fn check(stored: &Stored, base: Position) -> Result<(), Error> {
     let mut newest = Term::ZERO;
     let mut next = None;
@@ -289,7 +295,7 @@ fn check(stored: &Stored, base: Position) -> Result<(), Error> {
             return Err(Error::Stored("entries are not consecutive"));
         }
         if entry.term < newest || entry.term == Term::ZERO {
-            return Err(Error::Stored("terms of entries fall"));
+            return Err(Error::Stored("entry terms decrease"));
         }
         if let Payload::Configuration(configuration) = &entry.payload {
             configuration.check().map_err(Error::Stored)?;
@@ -301,7 +307,7 @@ fn check(stored: &Stored, base: Position) -> Result<(), Error> {
         return Err(Error::Stored("entries are missing after the checkpoint"));
     }
     if stored.checkpoint.as_ref().is_some_and(|c| c.configuration.check().is_err()) {
-        return Err(Error::Stored("the checkpoint does not say who belongs to the group"));
+        return Err(Error::Stored("the checkpoint has an invalid configuration"));
     }
     if newest.max(base.term) > stored.hard.term {
         return Err(Error::Stored("the term is older than the log"));

@@ -1,9 +1,10 @@
-//! A change of the group: new voters first as learners, then both groups at once, then the new one.
+//! Membership changes by joint consensus (section 6).
 //!
-//! Section 6 (joint consensus) and the thesis' section 4.2.1 (a new server catches up in rounds before it counts). One
-//! change at a time, each configuration committed before the next is appended, and none before this leader has
-//! committed an entry of its own term. A leader that does not belong to the new group leads until it is committed, without
-//! counting itself. Which configuration is in force is the log's business.
+//! New voters first catch up as learners, in rounds (thesis, section 4.2.1). The group then enters
+//! a joint configuration, and finally the new one. One change runs at a time. Each configuration
+//! commits before the next is appended, and none is appended before the leader has committed an
+//! entry of its own term. A leader that is being removed leads, without counting itself, until the
+//! new configuration commits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::node::{Node, State};
 use crate::progress::Progress;
 use crate::quorum::Voters;
 
-/// A change that was asked for here.
+/// A membership change that was requested from this leader.
 pub(crate) struct Change {
     ticket: Ticket,
     target: Configuration,
@@ -27,64 +28,70 @@ pub(crate) struct Change {
 }
 
 enum Stage {
-    /// New voters are learners and must catch up; what was before comes back if they do not.
-    CatchUp { races: BTreeMap<MemberId, Race>, before: Arc<Configuration> },
-    /// A new voter did not; it is taken out again.
-    Undo(Refusal),
-    /// The group is on its way to the target.
-    Going,
+    /// New voters are catching up as learners. If one fails, `before` is restored.
+    CatchUp { catch_ups: BTreeMap<MemberId, CatchUp>, before: Arc<Configuration> },
+    /// A new voter failed to catch up and is being removed again.
+    Aborting(Refusal),
+    /// The joint or the target configuration has been appended.
+    Committing,
 }
 
-/// How a new voter catches up: rounds, each to where the log ended when it began.
+/// The catch-up of one new voter. Each round replicates up to the last index at the round's start.
 #[derive(Clone, Copy)]
-struct Race {
+struct CatchUp {
+    /// The index that ends the current round.
     goal: Index,
-    since: Duration,
+    round_start: Duration,
     rounds: u32,
-    /// What it had when it last got anything done, and when that was.
-    had: (Index, u64),
-    moved: Duration,
+    /// The match index and checkpoint bytes at the last progress.
+    reached: (Index, u64),
+    progressed_at: Duration,
 }
 
-/// How a race stands.
-enum Standing {
-    Runs,
+enum CatchUpState {
+    Running,
     Done,
-    Lost,
+    Failed,
 }
 
-impl Race {
+impl CatchUp {
     fn new(last: Index, now: Duration) -> Self {
-        Self { goal: last, since: now, rounds: 1, had: (Index::ZERO, 0), moved: now }
+        Self {
+            goal: last,
+            round_start: now,
+            rounds: 1,
+            reached: (Index::ZERO, 0),
+            progressed_at: now,
+        }
     }
 
-    fn judge(&mut self, progress: &Progress, last: Index, node: &Node) -> Standing {
+    fn update(&mut self, progress: &Progress, last: Index, node: &Node) -> CatchUpState {
         let now = node.now;
-        let has = (progress.matched, progress.chunks().map_or(0, |(done, _)| done));
-        if has > self.had {
-            self.had = has;
-            self.moved = now;
+        let current = (progress.matched, progress.transfer_progress().map_or(0, |(done, _)| done));
+        if current > self.reached {
+            self.reached = current;
+            self.progressed_at = now;
         }
         if progress.matched >= self.goal && progress.rebuilding.is_none() {
-            if now <= self.since + node.config.election_min {
-                return Standing::Done;
+            if now <= self.round_start + node.config.election_min {
+                return CatchUpState::Done;
             }
             if self.rounds >= node.config.catch_up_rounds {
-                return Standing::Lost;
+                return CatchUpState::Failed;
             }
             self.rounds += 1;
-            (self.goal, self.since) = (last, now);
+            (self.goal, self.round_start) = (last, now);
         }
-        if now >= self.moved + node.config.catch_up_patience {
-            return Standing::Lost;
+        if now >= self.progressed_at + node.config.catch_up_patience {
+            return CatchUpState::Failed;
         }
-        Standing::Runs
+        CatchUpState::Running
     }
 }
 
 impl Node {
-    /// The group is to become `target`.
-    pub(crate) fn change_asked(&mut self, ticket: Ticket, mut target: Configuration) {
+    /// Starts a change to `target`, or refuses it.
+    pub(crate) fn handle_change(&mut self, ticket: Ticket, mut target: Configuration) {
         for list in [&mut target.voters, &mut target.outgoing, &mut target.learners] {
             list.sort_unstable();
         }
@@ -100,31 +107,31 @@ impl Node {
         if leader.transfer.is_some() {
             return Err(Refusal::Transferring);
         } else if self.commit < leader.first {
-            // A change by a leader that has committed nothing yet may overlap one that an earlier leader began
-            // (Ongaro's correction of the single-server algorithm, 2015).
+            // Before its first commit, a leader's change could overlap one that an earlier leader
+            // began (Ongaro's 2015 correction to the single-server algorithm).
             return Err(Refusal::NotReady);
         } else if leader.change.is_some() || configured > self.commit || current.is_joint() {
             return Err(Refusal::Changing);
         } else if target.is_joint() {
-            return Err(Refusal::Invalid("a change names voters and learners, nothing else"));
+            return Err(Refusal::Invalid("the target configuration must not be joint"));
         }
         target.check().map_err(Refusal::Invalid)?;
         let new = target.voters.iter().copied().filter(|id| !current.votes(*id));
         let new: Vec<MemberId> = new.collect();
-        let mut stage = Stage::Going;
+        let mut stage = Stage::Committing;
         if !new.is_empty() {
-            let mut with = (*current).clone();
-            with.learners.extend(new.iter().filter(|id| !current.contains(**id)));
-            with.learners.sort_unstable();
-            with.check().map_err(Refusal::Invalid)?;
-            if with != *current {
-                self.configure(with);
+            let mut with_learners = (*current).clone();
+            with_learners.learners.extend(new.iter().filter(|id| !current.contains(**id)));
+            with_learners.learners.sort_unstable();
+            with_learners.check().map_err(Refusal::Invalid)?;
+            if with_learners != *current {
+                self.append_configuration(with_learners);
             }
             let last = self.log.last().index;
-            let races = new.iter().map(|id| (*id, Race::new(last, self.now))).collect();
-            stage = Stage::CatchUp { races, before: current };
+            let catch_ups = new.iter().map(|id| (*id, CatchUp::new(last, self.now))).collect();
+            stage = Stage::CatchUp { catch_ups, before: current };
         } else if target != *current {
-            self.go_to(&target);
+            self.append_transition(&target);
         }
         if let State::Leader(leader) = &mut self.state {
             leader.change = Some(Change { ticket, target, stage });
@@ -132,25 +139,26 @@ impl Node {
         Ok(())
     }
 
-    /// Appends the configuration that leads to `target`: a joint one, unless the same members vote.
-    fn go_to(&mut self, target: &Configuration) {
+    /// Appends the next configuration towards `target`: a joint one, unless the voters are
+    /// unchanged.
+    fn append_transition(&mut self, target: &Configuration) {
         let current = self.log.configuration().1.clone();
         let mut next = target.clone();
         if next.voters != current.voters && !bug::is_enabled(Bug::NoJoint) {
             next.outgoing.clone_from(&current.voters);
         }
-        self.configure(next);
+        self.append_configuration(next);
     }
 
-    /// Appends a configuration, which is in force from now on.
-    fn configure(&mut self, configuration: Configuration) {
+    /// Appends a configuration, which takes effect immediately.
+    fn append_configuration(&mut self, configuration: Configuration) {
         let (index, term) = (self.log.last().index.next(), self.hard.term);
         let payload = Payload::Configuration(Arc::new(configuration));
         self.log.append(Entry { index, term, payload });
         self.reconfigure();
     }
 
-    /// Goes on with a change, this leader's or one that it found in its log.
+    /// Advances a change, whether this leader started it or found it in the log.
     pub(crate) fn advance_change(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let (configured, current) = self.log.configuration().clone();
@@ -159,14 +167,18 @@ impl Node {
             return;
         }
         if current.is_joint() {
-            // Both majorities have it: the old one is needed no more.
+            // The joint configuration is committed, so the old majority is no longer needed.
             let Configuration { voters, learners, .. } = (*current).clone();
-            self.configure(Configuration { voters, learners, ..Configuration::default() });
+            self.append_configuration(Configuration {
+                voters,
+                learners,
+                ..Configuration::default()
+            });
             return;
         }
         self.advance_own_change(configured, &current);
         if !current.votes(self.config.id) && *self.log.configuration() == (configured, current) {
-            self.retire();
+            self.step_down_after_removal();
         }
     }
 
@@ -175,26 +187,26 @@ impl Node {
         let Some(mut change) = leader.change.take() else { return };
         let ticket = change.ticket;
         match &mut change.stage {
-            Stage::Going if change.target == **current => {
+            Stage::Committing if change.target == **current => {
                 self.outbox.push(Effect::Changed { ticket, index: configured });
                 return;
             }
-            Stage::Going => {}
-            Stage::Undo(why) => {
+            Stage::Committing => {}
+            Stage::Aborting(why) => {
                 let (leader, why) = (Some(self.config.id), *why);
                 self.outbox.push(Effect::ChangeRefused { ticket, leader, why });
                 return;
             }
-            Stage::CatchUp { races, before } => match self.judge(races) {
+            Stage::CatchUp { catch_ups, before } => match self.check_catch_up(catch_ups) {
                 Some(Ok(())) => {
-                    self.go_to(&change.target);
-                    change.stage = Stage::Going;
+                    self.append_transition(&change.target);
+                    change.stage = Stage::Committing;
                 }
                 Some(Err(id)) => {
                     if before != current {
-                        self.configure((**before).clone());
+                        self.append_configuration((**before).clone());
                     }
-                    change.stage = Stage::Undo(Refusal::Behind(id));
+                    change.stage = Stage::Aborting(Refusal::Behind(id));
                 }
                 None => {}
             },
@@ -204,86 +216,91 @@ impl Node {
         }
     }
 
-    /// Whether all new voters have caught up, or who never will.
-    fn judge(&self, races: &mut BTreeMap<MemberId, Race>) -> Option<Result<(), MemberId>> {
+    /// Returns `Ok` once all new voters have caught up, or the first one that has failed.
+    fn check_catch_up(
+        &self,
+        catch_ups: &mut BTreeMap<MemberId, CatchUp>,
+    ) -> Option<Result<(), MemberId>> {
         let State::Leader(leader) = &self.state else { return None };
         let last = self.log.last().index;
         let mut all = true;
-        for (id, race) in races {
-            match leader.progress.get(id).map(|p| race.judge(p, last, self)) {
-                Some(Standing::Done) => {}
-                Some(Standing::Runs) => all = false,
-                Some(Standing::Lost) | None => return Some(Err(*id)),
+        for (id, catch_up) in catch_ups {
+            match leader.progress.get(id).map(|p| catch_up.update(p, last, self)) {
+                Some(CatchUpState::Done) => {}
+                Some(CatchUpState::Running) => all = false,
+                Some(CatchUpState::Failed) | None => return Some(Err(*id)),
             }
         }
         all.then_some(Ok(()))
     }
 
-    /// The new group is committed, and this leader is not in it.
-    fn retire(&mut self) {
+    /// Steps down after committing a configuration in which this leader does not vote.
+    fn step_down_after_removal(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let voters = leader.progress.iter().filter(|(id, _)| self.voters.contains(**id));
         let next = voters.max_by_key(|(_, p)| p.matched).map(|(id, _)| *id);
         self.send_commit();
         if let Some(to) = next {
-            // So that the group need not wait for a timeout.
+            // Spares the group an election timeout.
             self.send(to, Body::TimeoutNow, Sequence::ZERO);
         }
-        self.follow(self.hard.term, None);
+        self.become_follower(self.hard.term, None);
     }
 }
 
-/// Who belongs to the group, as this node's log says.
+/// Membership according to this node's log.
 impl Node {
-    /// Whether it needs nobody else to lead.
-    pub(crate) fn alone(&self) -> bool {
-        self.voters.alone(self.config.id) && !self.hard.rebuilding
+    /// Returns whether this node is a quorum by itself.
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        self.voters.is_sole_voter(self.config.id) && !self.hard.rebuilding
     }
 
-    /// Whether this member may lead: it votes in the configuration in force, or in the one that comes back if that is
-    /// undone. A member that is being removed is sometimes the only one with a log that can win (thesis, 4.2.2).
+    /// Returns whether this member votes in a configuration that can still take effect. A member
+    /// that is being removed may be the only one whose log can win an election (thesis, 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
-        let possible = self.log.possible(self.commit);
-        !self.hard.rebuilding && possible.iter().any(|(_, c)| c.votes(self.config.id))
+        let possible_configurations = self.log.possible_configurations(self.commit);
+        !self.hard.rebuilding
+            && possible_configurations.iter().any(|(_, c)| c.votes(self.config.id))
     }
 
-    /// Whether `id` belongs to the group, or will again if the newest configuration is undone.
+    /// Returns whether `id` belongs to a configuration that can still take effect.
     pub(crate) fn is_member(&self, id: MemberId) -> bool {
-        self.log.possible(self.commit).iter().any(|(_, c)| c.contains(id))
+        self.log.possible_configurations(self.commit).iter().any(|(_, c)| c.contains(id))
     }
 
-    /// The log changed: perhaps another configuration is in force.
+    /// Adopts the log's current configuration. Must be called after the log changes.
     pub(crate) fn reconfigure(&mut self) {
         let configuration = &self.log.configuration().1;
-        // Not by its place: another one may stand where one was undone.
+        // Compare by identity, not by index: another configuration may replace a truncated one.
         if !Arc::ptr_eq(configuration, &self.group) {
             self.group = configuration.clone();
             self.voters = Voters::new(configuration);
-            self.regroup();
+            self.update_progress();
         }
     }
 }
 
 impl Leader {
-    /// The group is another one: begins with new members, and goes on for a while with those that left, so that they learn
-    /// of it.
-    pub(crate) fn regroup(
+    /// Starts tracking new members. Removed members stay tracked until `removal_deadline`, so that
+    /// they learn of their removal.
+    pub(crate) fn update_progress(
         &mut self,
         members: &[MemberId],
-        leaving: &[MemberId],
+        removed: &[MemberId],
         last: Index,
-        (now, until): (Duration, Duration),
+        (now, removal_deadline): (Duration, Duration),
     ) {
-        for id in members.iter().chain(leaving) {
+        for id in members.iter().chain(removed) {
             self.progress.entry(*id).or_insert_with(|| Progress::new(last, now));
         }
         for (id, progress) in &mut self.progress {
             let stays = members.contains(id);
-            progress.leaves = if stays { None } else { progress.leaves.or(Some(until)) };
+            progress.removal_deadline =
+                if stays { None } else { progress.removal_deadline.or(Some(removal_deadline)) };
         }
     }
 
-    /// The change that was under way is not this node's any more.
+    /// Drops the change in progress and returns its ticket.
     pub(crate) fn abandon_change(&mut self) -> Option<Ticket> {
         self.change.take().map(|change| change.ticket)
     }

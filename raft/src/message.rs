@@ -1,7 +1,6 @@
-//! What members say to each other, and what the log is made of.
+//! Messages between members, and log entries.
 //!
-//! Messages may be lost, repeated, delayed and reordered; the protocol needs nothing else of a network. How they are
-//! turned into bytes is `codec`'s business, when they are sent is the roles'.
+//! The protocol tolerates lost, duplicated, delayed and reordered messages. `codec` encodes them.
 
 use std::sync::Arc;
 
@@ -11,18 +10,19 @@ use crate::bug::{self, Bug};
 use crate::configuration::Configuration;
 use crate::ids::{Index, MemberId, Round, Serial, Term};
 
-/// A place in the log together with the term of the entry there. Two logs that agree on a position agree on
+/// A log index and the term of the entry at that index. Two logs that agree on a position agree on
 /// everything before it (the log matching property).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// The place.
+    /// The log index.
     pub index: Index,
-    /// The term of the entry there; zero at index zero.
+    /// The term of the entry; zero at index zero.
     pub term: Term,
 }
 
 impl Position {
-    /// Whether a log that ends here is at least as up to date as one that ends at `other` (section 5.4.1).
+    /// Returns whether a log that ends here is at least as up to date as one that ends at `other`
+    /// (section 5.4.1).
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         if bug::is_enabled(Bug::ShortLogElected) {
@@ -35,21 +35,21 @@ impl Position {
     }
 }
 
-/// What an entry carries.
+/// The contents of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// The entry with which a leader begins its term; the state machine does not see it. The first leader of all begins
-    /// with the configuration of the founders instead.
+    /// The entry that starts a leader's term; not applied to the state machine. A group's first
+    /// leader appends the initial configuration instead.
     Noop,
     /// A command of the state machine.
     Command(Bytes),
-    /// The group from here on: in force at a member as soon as it stands in its log (section 6). The state machine does
-    /// not see it; the driver notes it for its checkpoints.
+    /// A new configuration, which takes effect on a member as soon as it is appended (section 6).
+    /// It is not applied to the state machine, but the driver records it for its checkpoints.
     Configuration(Arc<Configuration>),
 }
 
 impl Payload {
-    /// Bytes carried, for batching.
+    /// Returns the payload size in bytes, for batching.
     #[must_use]
     pub fn size(&self) -> usize {
         match self {
@@ -63,51 +63,52 @@ impl Payload {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place.
+    /// The log index.
     pub index: Index,
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// What it carries.
+    /// The contents.
     pub payload: Payload,
 }
 
 impl Entry {
-    /// What it counts for in every bound on bytes: its payload and a fixed part, so that empty commands are bounded too.
+    /// Returns the size that all byte limits use: the payload plus a fixed overhead, so that empty
+    /// commands are limited too.
     #[must_use]
     pub fn size(&self) -> usize {
         self.payload.size() + 16
     }
 
-    /// Where this entry stands.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn position(&self) -> Position {
         Position { index: self.index, term: self.term }
     }
 }
 
-/// Names the state machine as it was after the entry at `last`; it stands for all entries up to it. The bytes are the
-/// driver's: this room sees them only in passing, a chunk at a time. Two checkpoints that are equal have equal bytes.
+/// The metadata of a checkpoint (a Raft snapshot): the state machine after applying the entry at
+/// `last`. The driver stores the bytes. Checkpoints with equal metadata have equal bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last entry that it contains.
+    /// The last entry that the checkpoint covers.
     pub last: Position,
     /// The newest configuration at or before `last`.
     pub configuration: Arc<Configuration>,
-    /// Bytes of the encoding.
+    /// The encoded size in bytes.
     pub size: u64,
-    /// Of these bytes, by a function that all drivers of the group agree on; it tells two encodings of one state apart,
-    /// and a damaged copy from a sound one.
+    /// A hash of the bytes; all drivers of a group must use the same function. It distinguishes two
+    /// encodings of one state, and detects corruption.
     pub digest: u64,
 }
 
-/// A piece of a checkpoint.
+/// A byte range of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Of which one.
+    /// The checkpoint that the chunk belongs to.
     pub checkpoint: Checkpoint,
-    /// Where in its bytes the piece begins.
+    /// The byte offset within the checkpoint.
     pub offset: u64,
-    /// The piece. Empty only for a checkpoint without any bytes.
+    /// The bytes. Empty only in a progress probe or for an empty checkpoint.
     pub data: Bytes,
 }
 
@@ -120,76 +121,78 @@ pub struct Message {
     pub to: MemberId,
     /// The sender's term; for [`Body::PreVote`] and its granted reply the term that the sender would campaign in.
     pub term: Term,
-    /// What it says.
+    /// The contents.
     pub body: Body,
 }
 
-/// What a message says.
+/// The type and contents of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// "Would you vote for me?" Changes nobody's term (thesis, section 9.6).
+    /// Asks whether the receiver would grant a vote. Changes no term (thesis, section 9.6).
     PreVote {
-        /// Where the sender's log ends.
+        /// The last position in the sender's log.
         last: Position,
     },
-    /// The answer to [`Body::PreVote`].
+    /// The reply to [`Body::PreVote`].
     PreVoteReply {
         /// Whether the sender would vote.
         granted: bool,
     },
     /// RequestVote.
     Vote {
-        /// Where the sender's log ends.
+        /// The last position in the sender's log.
         last: Position,
-        /// The leader itself asked the sender to take over: that the leader is heard is no reason to refuse (thesis,
-        /// section 4.2.3).
+        /// The election is part of a leadership transfer, so an active leader is no reason to
+        /// refuse the vote (thesis, section 4.2.3).
         transfer: bool,
     },
-    /// The answer to [`Body::Vote`].
+    /// The reply to [`Body::Vote`].
     VoteReply {
-        /// Whether the vote was given.
+        /// Whether the vote was granted.
         granted: bool,
     },
-    /// AppendEntries; without entries it is the heartbeat.
+    /// AppendEntries. A heartbeat is an append without entries.
     Append(Append),
-    /// The answer to [`Body::Append`], and to the last [`Body::Install`] of a checkpoint.
+    /// The reply to [`Body::Append`], and to the last [`Body::Install`] of a checkpoint.
     AppendReply(AppendReply),
-    /// InstallSnapshot, here called a checkpoint: one chunk of it.
+    /// One chunk of InstallSnapshot.
     Install(Install),
-    /// How much of a checkpoint has arrived.
+    /// The progress of a checkpoint transfer.
     InstallReply(InstallReply),
-    /// "Campaign now": the leader hands leadership on to one that has its whole log (thesis, section 3.10).
+    /// Tells an up-to-date follower to campaign immediately, to transfer leadership (thesis,
+    /// section 3.10).
     TimeoutNow,
-    /// A follower asks which index its readers must wait for (thesis, section 6.4).
+    /// A follower's request for a read index (thesis, section 6.4).
     ReadIndex {
-        /// Names the question; no two of one member are equal, not even across its restarts.
+        /// Identifies the request. Unique per member, even across restarts.
         serial: Serial,
-        /// How the leader is to make sure that it still leads.
+        /// How the leader confirms its leadership.
         mode: ReadMode,
     },
-    /// The answer to [`Body::ReadIndex`].
+    /// The reply to [`Body::ReadIndex`].
     ReadIndexReply {
-        /// As in the question.
+        /// Copied from the request.
         serial: Serial,
-        /// Where the state machine must be; `None` if the leader could not find out.
+        /// The index that the follower must apply first; `None` if leadership was not confirmed.
         index: Option<Index>,
     },
-    /// To a member that was emptied: a majority without it has committed an entry that was made after its return, so it
-    /// may vote again.
+    /// Allows a rebuilding member to vote again: a quorum without that member has committed an
+    /// entry that was appended after the member returned.
     Rebuilt {
-        /// That entry.
+        /// The index of that entry.
         upto: Index,
-        /// The life that is meant, as its answers named it.
+        /// The member's incarnation, from [`AppendReply::rebuilding`].
         life: Serial,
     },
 }
 
-/// How a leader makes sure that it still leads when it answers a read.
+/// How a leader confirms its leadership before it serves a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReadMode {
-    /// By a round of answers from a majority (ReadIndex). Needs no clock.
+    /// By a heartbeat round that a quorum acknowledges (ReadIndex). Does not depend on clocks.
     Quorum,
-    /// By its lease, if it has one, and else by a round. Needs clocks that keep to [`Config::drift`](crate::Config).
+    /// By a valid lease, falling back to a heartbeat round. Requires clocks that stay within
+    /// [`Config::drift`](crate::Config).
     Lease,
 }
 
@@ -200,69 +203,69 @@ pub struct Append {
     pub prev: Position,
     /// Consecutive entries, the first at `prev.index + 1`.
     pub entries: Vec<Entry>,
-    /// How far the leader has committed.
+    /// The leader's commit index.
     pub commit: Index,
-    /// The leader's newest quorum round; the reply echoes it.
+    /// The leader's newest heartbeat round, which the reply echoes.
     pub round: Round,
 }
 
-/// The answer to an append or to a whole checkpoint.
+/// The reply to an append or to a complete checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendReply {
-    /// The round of the message that is answered.
+    /// The round of the request.
     pub round: Round,
-    /// Whether it fitted.
+    /// The result of the consistency check.
     pub outcome: Outcome,
-    /// The sender was emptied, and takes no part in any majority until it is told that it may; this names its life.
+    /// The sender's incarnation, if the sender is rebuilding and must not count towards a quorum.
     pub rebuilding: Option<Serial>,
 }
 
-/// Whether an append fitted the follower's log.
+/// The result of an append's consistency check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The follower's log equals the leader's up to `matched`, on stable storage.
+    /// The follower's log matches the leader's up to `matched`, and that prefix is durable.
     Accepted {
-        /// The last index known to be equal.
+        /// The last index known to match.
         matched: Index,
     },
-    /// The follower has no such entry as `prev`.
+    /// The follower has no entry that matches `prev`.
     Rejected {
-        /// The index of the `prev` that did not fit.
+        /// The index of the rejected append's `prev`.
         prev: Index,
-        /// Where to try next.
+        /// A hint for the next attempt.
         conflict: Conflict,
     },
 }
 
-/// What the follower has in place of the entry that it was asked for (section 5.3, fast back-up).
+/// What the follower has at the rejected index (section 5.3, fast backup).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The term of the entry in that place; `None` if the log ends before it.
+    /// The term of the conflicting entry; `None` if the log is too short.
     pub term: Option<Term>,
-    /// The first index of that term in the follower's log, or the place after its last entry.
+    /// The follower's first index of that term, or the index after its last entry.
     pub first: Index,
 }
 
-/// InstallSnapshot, one chunk.
+/// One chunk of InstallSnapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
-    /// A piece of what the follower is to start from. With no data it only asks how far the follower is.
+    /// The chunk. A chunk without data is a probe for the follower's progress.
     pub chunk: Chunk,
     /// As in [`Append::round`].
     pub round: Round,
 }
 
-/// How much of a checkpoint is on the follower's stable storage.
+/// Reports how much of a checkpoint is durable on the follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallReply {
     /// As in [`AppendReply::round`].
     pub round: Round,
-    /// The last entry of the checkpoint that this is about.
+    /// The last entry of the checkpoint.
     pub last: Position,
-    /// Its digest.
+    /// The digest of the checkpoint.
     pub digest: u64,
-    /// Bytes from its beginning.
+    /// The length of the durable prefix, in bytes.
     pub received: u64,
-    /// The chunk that is answered did not follow the bytes before it: go on from `received`.
+    /// The chunk was out of order. The leader must resend from `received`.
     pub again: bool,
 }

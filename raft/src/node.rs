@@ -1,34 +1,35 @@
-//! One member: what all roles share, and where events come in and effects go out.
+//! A Raft member: the state that all roles share, and the event and effect loop.
 //!
-//! `handle` changes the state in memory and queues answers; `poll` adds, once nothing is queued, what follows from the
-//! state: appends to followers, the persist of what the disk lacks, committed entries to apply, reads that can be
-//! answered. So several events handled before a poll share one persist and one append per follower. What each role
-//! does is in the file of that name.
+//! `handle` updates the in-memory state and queues replies. When the queue is empty, `poll` derives
+//! further effects from the state: appends to followers, a persist, entries to apply, and completed
+//! reads. Events handled between two polls therefore share one persist and one append per follower.
+//! Each role's behaviour is in the module of that name.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Error;
 use crate::bug::{self, Bug};
 use crate::candidate::Candidate;
-use crate::checkpoint_receiver::Incoming;
+use crate::checkpoint_receiver::CheckpointReceiver;
 use crate::config::Config;
 use crate::configuration::Configuration;
 use crate::effect::{Effect, Event, HardState, Persist, Stored};
+use crate::error::Error;
 use crate::follower::Follower;
-use crate::follower_read::Asks;
+use crate::follower_read::FollowerReads;
 use crate::ids::{Index, MemberId, Sequence, Serial, Term};
 use crate::leader::Leader;
 use crate::log::Log;
 use crate::message::{Body, Entry, Message};
 use crate::outbox::Outbox;
 use crate::quorum::Voters;
-use crate::rng::Dice;
+use crate::rng::Rng;
 use crate::status::{FollowerStatus, Role, Status};
 
-/// Entries in one [`Effect::Apply`], so that a long log does not become one long step.
-const APPLY: u64 = 1024;
+/// The maximum number of entries in one [`Effect::Apply`], which bounds the length of one step.
+const MAX_APPLY_ENTRIES: u64 = 1024;
 
+/// The current role and its state.
 pub(crate) enum State {
     Follower(Follower),
     Candidate(Candidate),
@@ -38,48 +39,56 @@ pub(crate) enum State {
 /// One member of a group.
 pub struct Node {
     pub(crate) config: Config,
-    /// Those of the configuration in force; see `reconfigure`.
+    /// The voters of `group`. Kept up to date by `reconfigure`.
     pub(crate) voters: Voters,
-    /// That configuration.
+    /// The current configuration.
     pub(crate) group: Arc<Configuration>,
-    dice: Dice,
-    /// The latest time that it was told; never falls.
+    rng: Rng,
+    /// The highest time passed to `handle`. Never decreases.
     pub(crate) now: Duration,
-    /// The time that it was told last. Only for what must not seem to have happened later than it did.
+    /// The last time passed to `handle`, even if it went backwards. Used for lease start times,
+    /// which must never be later than the real send time.
     pub(crate) clock: Duration,
-    begun: bool,
+    /// Whether the first event has been handled.
+    started: bool,
+    /// Set after a safety violation. A halted node ignores all events.
     halted: bool,
     pub(crate) hard: HardState,
+    /// Whether `hard` has changed since the last persist.
     hard_dirty: bool,
     pub(crate) log: Log,
+    /// The highest index known to be committed.
     pub(crate) commit: Index,
+    /// The highest index emitted in an [`Effect::Apply`] or covered by a checkpoint.
     pub(crate) applied: Index,
     pub(crate) state: State,
-    /// A checkpoint that a leader sends.
-    pub(crate) incoming: Option<Incoming>,
-    /// The persist after which the state machine is replaced; before it, it is not where `applied` says.
+    /// The checkpoint that is being received from a leader.
+    pub(crate) incoming: Option<CheckpointReceiver>,
+    /// The persist after which the state machine is restored from a checkpoint. Until then the
+    /// state machine is behind `applied`.
     pub(crate) restoring: Sequence,
-    /// When a leader, of whatever term, was last heard: for a while no other gets a vote (thesis, 4.2.3). Outlives a
-    /// change of term, because a leader's lease rests on it.
-    pub(crate) heard: Option<Duration>,
-    /// Names this life to others while it is rebuilt.
-    pub(crate) life: Serial,
-    /// Names its last question.
+    /// The last contact with a leader of any term. No vote is granted for `election_min` after it
+    /// (thesis, 4.2.3). Survives a term change, because the leader's lease depends on it.
+    pub(crate) last_leader_contact: Option<Duration>,
+    /// Identifies this run of the member while it is rebuilding.
+    pub(crate) incarnation: Serial,
+    /// The id of the last ReadIndex request.
     pub(crate) serial: Serial,
-    /// Reads that the leader is asked about.
-    pub(crate) asks: Asks,
-    /// When a follower or candidate campaigns.
-    pub(crate) due: Duration,
+    pub(crate) follower_reads: FollowerReads,
+    /// When a follower or candidate starts its next campaign.
+    pub(crate) election_deadline: Duration,
     pub(crate) outbox: Outbox,
-    told: (Term, Role),
+    /// The term and role in the last [`Effect::Role`].
+    reported_role: (Term, Role),
 }
 
 impl Node {
-    /// A member that starts from what its disk holds. The seed must be another one at each start: with it go the names
-    /// that tell one life of a member from the next.
+    /// Creates a member from its stored state. `seed` must differ at each start, because the
+    /// member's incarnation and request ids derive from it.
     ///
     /// # Errors
-    /// [`Error::Config`] if the settings make no sense, [`Error::Stored`] if no run can have left such a state.
+    /// [`Error::Config`] for invalid settings, and [`Error::Stored`] for stored state that the
+    /// protocol cannot have produced.
     pub fn new(config: Config, seed: u64, stored: Stored) -> Result<Self, Error> {
         config.check()?;
         let mut hard = stored.hard;
@@ -89,18 +98,18 @@ impl Node {
         let partial = stored.partial.clone();
         let log = Log::new(stored, Configuration::of(config.voters.clone()))?;
         let group = log.configuration().1.clone();
-        // Members are often given the same seed; their timeouts must differ.
-        let mut dice = Dice::new(seed ^ config.id.0.rotate_left(32));
+        // Members often get the same seed, but their election timeouts must differ.
+        let mut rng = Rng::new(seed ^ config.id.0.rotate_left(32));
         Ok(Self {
             voters: Voters::new(&group),
             group,
-            life: Serial(dice.roll()),
-            serial: Serial(dice.roll()),
-            asks: Asks::default(),
-            dice,
+            incarnation: Serial(rng.next_u64()),
+            serial: Serial(rng.next_u64()),
+            follower_reads: FollowerReads::default(),
+            rng,
             now: Duration::ZERO,
             clock: Duration::ZERO,
-            begun: false,
+            started: false,
             halted: false,
             hard,
             hard_dirty: false,
@@ -108,17 +117,18 @@ impl Node {
             applied: log.checkpointed(),
             log,
             state: State::Follower(Follower::default()),
-            incoming: partial.map(|(checkpoint, received)| Incoming::resumed(checkpoint, received)),
+            incoming: partial
+                .map(|(checkpoint, received)| CheckpointReceiver::resumed(checkpoint, received)),
             restoring: Sequence::ZERO,
-            heard: None,
-            due: Duration::ZERO,
+            last_leader_contact: None,
+            election_deadline: Duration::ZERO,
             outbox: Outbox::default(),
-            told: (hard.term, Role::Follower { leader: None }),
+            reported_role: (hard.term, Role::Follower { leader: None }),
             config,
         })
     }
 
-    /// Takes an event. `now` is the time since an origin of the driver's choice and never falls.
+    /// Handles an event. `now` is monotonic time since an origin that the driver chooses.
     pub fn handle(&mut self, now: Duration, event: Event) {
         if self.halted {
             return;
@@ -126,31 +136,32 @@ impl Node {
         if now < self.clock
             && let State::Leader(leader) = &mut self.state
         {
-            // It never should. Whatever was measured by this clock is worth nothing.
-            leader.lease.forget();
+            // The clock went backwards, so the recorded send times are invalid.
+            leader.lease.reset();
         }
         self.clock = now;
         self.now = self.now.max(now);
-        if !self.begun {
-            self.begin();
+        if !self.started {
+            self.start();
         }
         match event {
             Event::Received(message) => self.receive(message),
-            Event::Persisted(sequence) => self.persisted(sequence),
+            Event::Persisted(sequence) => self.handle_persisted(sequence),
             Event::Propose { ticket, command } => self.propose(ticket, command),
-            Event::Read { ticket, mode } => self.read_asked(ticket, mode),
-            Event::Change { ticket, target } => self.change_asked(ticket, target),
-            Event::Transfer { ticket, to } => self.transfer_asked(ticket, to),
+            Event::Read { ticket, mode } => self.handle_read(ticket, mode),
+            Event::Change { ticket, target } => self.handle_change(ticket, target),
+            Event::Transfer { ticket, to } => self.handle_transfer(ticket, to),
             Event::CheckpointTaken(checkpoint) => self.checkpoint_taken(checkpoint),
             Event::ChunkRead { to, chunk } => self.chunk_read(to, chunk),
             Event::ChunkGone { to, checkpoint } => self.chunk_gone(to, &checkpoint),
             Event::CheckpointDamaged(checkpoint) => self.checkpoint_damaged(&checkpoint),
             Event::Wake => self.wake(),
         }
-        self.tell_role();
+        self.report_role();
     }
 
-    /// The next thing to do; call until `None`. Several events may be handled before: they share one persist.
+    /// Returns the next effect; call until `None`. Events handled since the last poll share one
+    /// persist.
     pub fn poll(&mut self) -> Option<Effect> {
         if let Some(effect) = self.outbox.pop() {
             return Some(effect);
@@ -161,23 +172,23 @@ impl Node {
         self.outbox.pop()
     }
 
-    /// When to send [`Event::Wake`] if nothing else happens; `None` if the node waits for nothing but events.
+    /// Returns when the driver must send [`Event::Wake`], or `None` if no timer is running.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         match &self.state {
             _ if self.halted => None,
-            _ if !self.begun => Some(Duration::ZERO),
+            _ if !self.started => Some(Duration::ZERO),
             State::Leader(leader) => leader.deadline(self),
-            // Alone it leads as soon as its own vote is stored.
-            State::Candidate(_) if self.alone() => None,
+            // A sole voter becomes leader as soon as its own vote is durable.
+            State::Candidate(_) if self.is_sole_voter() => None,
             _ => {
-                let due = self.may_campaign().then_some(self.due);
-                due.into_iter().chain(self.asks.deadline(self)).min()
+                let election_deadline = self.may_campaign().then_some(self.election_deadline);
+                election_deadline.into_iter().chain(self.follower_reads.deadline(self)).min()
             }
         }
     }
 
-    /// A look at the node.
+    /// Returns the node's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         let followers = match &self.state {
@@ -189,7 +200,7 @@ impl Node {
                     voter: self.voters.contains(*id),
                     matched: p.matched,
                     next: p.next,
-                    chunks: p.chunks(),
+                    chunks: p.transfer_progress(),
                     rebuilding: p.rebuilding.is_some(),
                 })
                 .collect(),
@@ -210,41 +221,41 @@ impl Node {
             configuration: configuration.clone(),
             configured: *configured,
             rebuilding: self.hard.rebuilding,
-            lease: self.leased(),
-            transfer: self.leading().and_then(|l| l.transfer.as_ref()).map(|t| t.to),
-            changing: self.leading().is_some_and(|l| l.change.is_some()),
+            lease: self.lease_expiry(),
+            transfer: self.leader_state().and_then(|l| l.transfer.as_ref()).map(|t| t.to),
+            changing: self.leader_state().is_some_and(|l| l.change.is_some()),
             followers,
         }
     }
 
-    /// The entries in the log, for checkers and tools.
+    /// Returns the in-memory log entries, for checkers and tools.
     pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.log.entries()
     }
 
-    /// Where the log begins: the position before its first entry.
+    /// Returns the position before the first in-memory entry.
     #[must_use]
     pub fn base(&self) -> crate::Position {
         self.log.base()
     }
 
-    fn begin(&mut self) {
-        self.begun = true;
+    fn start(&mut self) {
+        self.started = true;
         if self.hard.term > Term::ZERO {
-            // It may have heard a leader a moment before it stopped.
-            self.heard = Some(self.now);
+            // A leader may hold a lease that rests on a reply sent just before the restart.
+            self.last_leader_contact = Some(self.now);
         }
-        if self.alone() {
+        if self.is_sole_voter() {
             self.campaign(false);
         } else {
-            self.arm();
+            self.reset_election_timer();
         }
     }
 
-    /// Puts the next campaign off by a new random timeout.
-    pub(crate) fn arm(&mut self) {
-        let wait = self.dice.between(self.config.election_min, self.config.election_max);
-        self.due = self.now + wait;
+    /// Restarts the election timer with a new random timeout.
+    pub(crate) fn reset_election_timer(&mut self) {
+        let wait = self.rng.between(self.config.election_min, self.config.election_max);
+        self.election_deadline = self.now + wait;
     }
 
     pub(crate) fn role(&self) -> Role {
@@ -255,7 +266,7 @@ impl Node {
         }
     }
 
-    fn leading(&self) -> Option<&Leader> {
+    fn leader_state(&self) -> Option<&Leader> {
         match &self.state {
             State::Leader(leader) => Some(leader),
             _ => None,
@@ -270,11 +281,11 @@ impl Node {
         }
     }
 
-    fn tell_role(&mut self) {
-        let now = (self.hard.term, self.role());
-        if now != self.told && !self.halted {
-            self.told = now;
-            self.outbox.push(Effect::Role { term: now.0, role: now.1 });
+    fn report_role(&mut self) {
+        let current = (self.hard.term, self.role());
+        if current != self.reported_role && !self.halted {
+            self.reported_role = current;
+            self.outbox.push(Effect::Role { term: current.0, role: current.1 });
         }
     }
 
@@ -283,90 +294,91 @@ impl Node {
         self.hard_dirty = true;
     }
 
-    /// What a message depends on that speaks of everything this node has in memory.
-    pub(crate) fn need_all(&self) -> Sequence {
-        self.outbox.need(self.dirty())
+    /// Returns the persist that makes all current in-memory state durable.
+    pub(crate) fn persist_for_all(&self) -> Sequence {
+        self.outbox.persist_for(self.dirty())
     }
 
     fn dirty(&self) -> bool {
-        let chunks = self.incoming.as_ref().is_some_and(Incoming::dirty);
+        let chunks = self.incoming.as_ref().is_some_and(CheckpointReceiver::dirty);
         self.hard_dirty || self.log.dirty() || chunks
     }
 
-    /// What a message depends on that speaks of term and vote only.
-    pub(crate) fn need_hard(&self) -> Sequence {
-        self.outbox.need_hard(self.hard_dirty)
+    /// Returns the persist that makes the current term and vote durable.
+    pub(crate) fn persist_for_hard(&self) -> Sequence {
+        self.outbox.persist_for_hard(self.hard_dirty)
     }
 
-    /// Sends a message of the current term when `need` is stable.
-    pub(crate) fn send(&mut self, to: MemberId, body: Body, need: Sequence) {
-        self.send_as(self.hard.term, to, body, need);
+    /// Sends a message of the current term once the persist `after` has completed.
+    pub(crate) fn send(&mut self, to: MemberId, body: Body, after: Sequence) {
+        self.send_as(self.hard.term, to, body, after);
     }
 
-    pub(crate) fn send_as(&mut self, term: Term, to: MemberId, body: Body, need: Sequence) {
+    pub(crate) fn send_as(&mut self, term: Term, to: MemberId, body: Body, after: Sequence) {
         let message = Message { from: self.config.id, to, term, body };
-        self.outbox.hold(need, Effect::Send(message));
+        self.outbox.hold(after, Effect::Send(message));
     }
 
-    /// The protocol asks for what cannot be; going on could only spread it.
+    /// Stops the node after a safety violation, so that the damage does not spread.
     pub(crate) fn halt(&mut self, why: &'static str) {
         self.halted = true;
         self.outbox.clear();
         self.outbox.push(Effect::Halted(why));
     }
 
-    fn persisted(&mut self, sequence: Sequence) {
+    fn handle_persisted(&mut self, sequence: Sequence) {
         if !self.outbox.persisted(sequence) {
             return;
         }
         self.log.persisted(sequence);
-        self.install_stored();
+        self.finish_install();
         match self.state {
             State::Follower(_) => {}
-            State::Candidate(_) => self.own_vote_stored(),
-            State::Leader(_) => self.advance(),
+            State::Candidate(_) => self.count_own_vote(),
+            State::Leader(_) => self.maybe_commit(),
         }
     }
 
     fn wake(&mut self) {
         match self.state {
-            State::Leader(_) => self.leader_wake(),
-            State::Candidate(_) if self.alone() => {}
+            State::Leader(_) => self.tick_leader(),
+            State::Candidate(_) if self.is_sole_voter() => {}
             _ => {
-                self.ask_again();
-                if self.now >= self.due && self.may_campaign() {
+                self.retry_read_index();
+                if self.now >= self.election_deadline && self.may_campaign() {
                     self.pre_campaign();
                 }
             }
         }
     }
 
-    /// Brings out what follows from the state. Doing it twice changes nothing.
+    /// Queues the effects that follow from the current state. Idempotent.
     fn flush(&mut self) {
-        // Before the persist: a leader may send while it writes (thesis, 10.2.1), since it counts itself only when
-        // its own write is done.
+        // Replicate before persisting. A leader may send while it writes (thesis, 10.2.1), because
+        // it counts itself only once its own write has completed.
         self.advance_change();
         self.advance_transfer();
         self.replicate();
-        self.ask_leader();
+        self.request_read_index();
         if self.dirty() {
             let mut persist =
                 Persist { sequence: self.outbox.issue(self.hard_dirty), ..Persist::default() };
             persist.hard = std::mem::take(&mut self.hard_dirty).then_some(self.hard);
-            persist.chunks = self.incoming.as_mut().map(Incoming::hand_out).unwrap_or_default();
-            self.log.hand_out(&mut persist);
+            persist.chunks =
+                self.incoming.as_mut().map(CheckpointReceiver::submit).unwrap_or_default();
+            self.log.submit(&mut persist);
             self.outbox.push(Effect::Persist(persist));
         }
         self.apply();
         self.release_reads();
-        self.tell_role();
+        self.report_role();
     }
 
     fn apply(&mut self) {
-        // What is not stable here may be committed elsewhere, but a checkpoint of it would outrun this log.
+        // Apply only locally stable entries, or a checkpoint could get ahead of the stored log.
         let to = self.commit.min(self.log.stable());
         while self.applied < to {
-            let end = to.min(Index(self.applied.0 + APPLY));
+            let end = to.min(Index(self.applied.0 + MAX_APPLY_ENTRIES));
             let entries = self.log.slice(self.applied.next(), end, usize::MAX);
             self.applied = end;
             self.outbox.push(Effect::Apply(entries));

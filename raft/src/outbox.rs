@@ -1,7 +1,6 @@
-//! Effects on their way out, and those that wait for the disk.
+//! The effect queue, which withholds effects until the state they depend on is durable.
 //!
-//! The rule that this file keeps: a message leaves only after everything it depends on is on stable storage. The
-//! roles say what a message depends on; the driver says what is stable. It does not know what the messages mean.
+//! A role names the persist that a message depends on, and the driver reports completed persists.
 
 use std::collections::VecDeque;
 
@@ -10,28 +9,30 @@ use crate::ids::Sequence;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
+    /// Effects that `poll` can return.
     ready: VecDeque<Effect>,
+    /// Effects that wait for a persist.
     held: Vec<(Sequence, Effect)>,
-    /// The last persist given out.
+    /// The last persist issued.
     issued: Sequence,
-    /// The last persist known to be on stable storage.
+    /// The last persist completed.
     done: Sequence,
-    /// The last persist that carried term and vote.
+    /// The last persist that contained term and vote.
     hard: Sequence,
 }
 
 impl Outbox {
-    /// Sends an effect out at once.
+    /// Queues an effect immediately.
     pub(crate) fn push(&mut self, effect: Effect) {
         self.ready.push_back(effect);
     }
 
-    /// Sends an effect out when `need` is stable.
-    pub(crate) fn hold(&mut self, need: Sequence, effect: Effect) {
-        if need <= self.done {
+    /// Queues an effect once the persist `after` has completed.
+    pub(crate) fn hold(&mut self, after: Sequence, effect: Effect) {
+        if after <= self.done {
             self.ready.push_back(effect);
         } else {
-            self.held.push((need, effect));
+            self.held.push((after, effect));
         }
     }
 
@@ -39,17 +40,18 @@ impl Outbox {
         self.ready.pop_front()
     }
 
-    /// The persist that will carry what changed, if `dirty`; else the last one given out.
-    pub(crate) fn need(&self, dirty: bool) -> Sequence {
+    /// Returns the persist that covers the current state: the next one if `dirty`, else the last
+    /// one.
+    pub(crate) fn persist_for(&self, dirty: bool) -> Sequence {
         if dirty { self.issued.next() } else { self.issued }
     }
 
-    /// The persist that carries term and vote as they are now.
-    pub(crate) fn need_hard(&self, dirty: bool) -> Sequence {
+    /// Returns the persist that covers the current term and vote.
+    pub(crate) fn persist_for_hard(&self, dirty: bool) -> Sequence {
         if dirty { self.issued.next() } else { self.hard }
     }
 
-    /// A number for the next persist.
+    /// Allocates the number of the next persist. `hard` is set if it contains term and vote.
     pub(crate) fn issue(&mut self, hard: bool) -> Sequence {
         self.issued = self.issued.next();
         if hard {
@@ -58,24 +60,25 @@ impl Outbox {
         self.issued
     }
 
-    /// Everything up to and with `sequence` is stable; false if that is no news.
+    /// Releases the effects that waited for persists up to `sequence`. Returns false if `sequence`
+    /// is stale or was never issued.
     pub(crate) fn persisted(&mut self, sequence: Sequence) -> bool {
         if sequence <= self.done || sequence > self.issued {
             return false;
         }
         self.done = sequence;
-        for (need, effect) in std::mem::take(&mut self.held) {
-            self.hold(need, effect);
+        for (after, effect) in std::mem::take(&mut self.held) {
+            self.hold(after, effect);
         }
         true
     }
 
-    /// Whether this persist is stable.
+    /// Returns whether this persist has completed.
     pub(crate) fn is_done(&self, sequence: Sequence) -> bool {
         sequence <= self.done
     }
 
-    /// Forgets everything that was to be done.
+    /// Discards all queued and withheld effects.
     pub(crate) fn clear(&mut self) {
         self.ready.clear();
         self.held.clear();

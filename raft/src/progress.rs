@@ -1,69 +1,85 @@
-//! What a leader knows of one follower, and what it sends next.
-//!
-//! Three modes: *probe* (one append at a time until one fits), *stream* (appends in flight up to a window, `next` moves
-//! on as they leave), *install* (the follower needs what only the checkpoint has, see `sending`). Commitment is not
-//! decided here.
+//! The leader's replication state for one follower. The leader decides commits elsewhere.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::checkpoint_sender::{Read, Sending};
+use crate::checkpoint_sender::{Action, CheckpointSender, TransferContext};
 use crate::ids::{Index, Round, Serial};
 use crate::log::Log;
 use crate::message::{Append, Body, Checkpoint, Chunk, Conflict, InstallReply, Position};
-use crate::rebuild::Rebuilding;
 
+/// How the leader replicates to a follower. The modes match etcd's probe, replicate and snapshot.
 #[derive(Debug)]
 pub(crate) enum Mode {
+    /// The follower's last matching index is unknown. One append is sent at a time.
     Probe {
-        /// An append was sent and not answered; the next heartbeat repeats the question.
-        asked: bool,
+        /// An append is unacknowledged. The next heartbeat repeats the consistency check.
+        probe_sent: bool,
     },
-    Stream {
+    /// The logs match. Appends are pipelined up to `Config::window`, and `next` advances as they
+    /// are sent.
+    Replicate {
         /// The last index of each append in flight.
-        flights: VecDeque<Index>,
+        inflights: VecDeque<Index>,
     },
-    Install(Sending),
+    /// The follower needs compacted entries, so it is sent a checkpoint.
+    Install(CheckpointSender),
 }
 
+/// The leader's view of one follower.
 #[derive(Debug)]
 pub(crate) struct Progress {
+    /// The highest index known to match the leader's log and to be durable on the follower.
     pub(crate) matched: Index,
+    /// The next index to send. Entries between `matched` and `next` may be in flight.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
-    /// When the follower was last heard in this term.
-    pub(crate) heard: Duration,
-    /// The newest quorum round that it answered.
+    /// When the follower last replied in this term.
+    pub(crate) last_contact: Duration,
+    /// The newest heartbeat round that the follower has acknowledged.
     pub(crate) round: Round,
-    /// It said that it was emptied.
+    /// Set while the follower is rebuilding after the loss of its state.
     pub(crate) rebuilding: Option<Rebuilding>,
-    /// The life in which it was last told that it may vote again.
+    /// The follower's last incarnation that finished rebuilding.
     pub(crate) rebuilt: Option<Serial>,
-    /// It is no member any more, and is told so until then.
-    pub(crate) leaves: Option<Duration>,
+    /// Set once the follower is removed from the group. The leader keeps contacting it until this
+    /// deadline so that it learns of its removal.
+    pub(crate) removal_deadline: Option<Duration>,
 }
 
-/// What is the same for all followers at one moment.
-pub(crate) struct View<'a> {
+/// The leader's state and limits, shared by all followers during one `replicate` call.
+pub(crate) struct LeaderView<'a> {
     pub(crate) log: &'a Log,
     pub(crate) now: Duration,
     pub(crate) commit: Index,
     pub(crate) round: Round,
     pub(crate) batch_bytes: usize,
+    /// The maximum number of appends in flight.
     pub(crate) window: usize,
     pub(crate) chunk_bytes: u64,
     pub(crate) chunk_window: u64,
-    /// How long an unanswered chunk is waited for.
-    pub(crate) patience: Duration,
+    /// How long a checkpoint transfer may stall before the follower is probed again.
+    pub(crate) chunk_timeout: Duration,
 }
 
-/// What a leader does next for a follower.
-pub(crate) enum Next {
-    Say(Body),
-    Read(Read),
+/// The leader's record of a rebuilding member. See `rebuild`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rebuilding {
+    pub(crate) incarnation: Serial,
+    /// The newest round when the leader learned of the rebuild.
+    pub(crate) round: Round,
+    /// The index of the barrier entry.
+    pub(crate) barrier: Index,
+    /// Whether `Rebuilt` has been sent.
+    pub(crate) notified: bool,
 }
 
-impl View<'_> {
+impl LeaderView<'_> {
+    fn transfer_context(&self) -> TransferContext {
+        let Self { now, round, chunk_bytes, chunk_window, chunk_timeout, .. } = *self;
+        TransferContext { now, round, chunk_bytes, chunk_window, chunk_timeout }
+    }
+
     fn append(&self, before: Index, entries: bool) -> Option<Body> {
         let prev = Position { index: before, term: self.log.term(before)? };
         let entries = if entries {
@@ -80,96 +96,98 @@ impl Progress {
         Self {
             matched: Index::ZERO,
             next,
-            mode: Mode::Probe { asked: false },
-            heard: now,
+            mode: Mode::Probe { probe_sent: false },
+            last_contact: now,
             round: Round::ZERO,
             rebuilding: None,
             rebuilt: None,
-            leaves: None,
+            removal_deadline: None,
         }
     }
 
-    /// The follower was emptied: what it had does not count any more.
-    pub(crate) fn forget(&mut self) {
+    /// Discards the match index after the follower has lost its state.
+    pub(crate) fn reset_match(&mut self) {
         self.matched = Index::ZERO;
-        self.mode = Mode::Stream { flights: VecDeque::new() };
+        self.mode = Mode::Replicate { inflights: VecDeque::new() };
     }
 
-    /// The next thing that carries something, if it may be done now.
-    pub(crate) fn send(&mut self, view: &View<'_>) -> Option<Next> {
+    /// Returns the next append or checkpoint action that flow control allows.
+    pub(crate) fn next_action(&mut self, view: &LeaderView<'_>) -> Option<Action> {
         if self.next <= view.log.base().index {
             return self.install(view);
         }
         let last = view.log.last().index;
         match &mut self.mode {
-            Mode::Probe { asked: true } => None,
-            Mode::Stream { flights } => {
-                if self.next > last || flights.len() >= view.window {
+            Mode::Probe { probe_sent: true } => None,
+            Mode::Replicate { inflights } => {
+                if self.next > last || inflights.len() >= view.window {
                     return None;
                 }
                 let body = view.append(self.next.back(), true)?;
                 if let Body::Append(append) = &body {
                     self.next = append.entries.last().map_or(self.next, |e| e.index.next());
-                    flights.push_back(self.next.back());
+                    inflights.push_back(self.next.back());
                 }
-                Some(Next::Say(body))
+                Some(Action::Send(body))
             }
             Mode::Probe { .. } | Mode::Install(_) => {
-                self.mode = Mode::Probe { asked: true };
-                view.append(self.next.back(), true).map(Next::Say)
+                self.mode = Mode::Probe { probe_sent: true };
+                view.append(self.next.back(), true).map(Action::Send)
             }
         }
     }
 
-    fn install(&mut self, view: &View<'_>) -> Option<Next> {
+    fn install(&mut self, view: &LeaderView<'_>) -> Option<Action> {
         if !matches!(self.mode, Mode::Install(_)) {
             let checkpoint = view.log.checkpoint()?.clone();
-            self.mode = Mode::Install(Sending::new(checkpoint, view.now));
+            self.mode = Mode::Install(CheckpointSender::new(checkpoint, view.now));
         }
-        let Mode::Install(sending) = &mut self.mode else { return None };
-        sending.send(view)
+        let Mode::Install(sender) = &mut self.mode else { return None };
+        sender.next_action(&view.transfer_context())
     }
 
-    /// A message that carries nothing but the leader's claim, its commit index and its round. It also asks whether
-    /// what was sent before has arrived.
-    pub(crate) fn heartbeat(&self, view: &View<'_>) -> Option<Body> {
+    /// Returns an append without entries, which carries the commit index and the round. Its
+    /// consistency check also detects lost appends.
+    pub(crate) fn heartbeat(&self, view: &LeaderView<'_>) -> Option<Body> {
         view.append(self.next.back().max(view.log.base().index), false)
     }
 
-    /// The follower's stable log equals the leader's up to `matched`; the leader's begins after `base`.
-    pub(crate) fn accepted(&mut self, matched: Index, base: Index) {
+    /// Handles an acknowledgement up to `matched`. The leader's log starts after `base`.
+    pub(crate) fn handle_accepted(&mut self, matched: Index, base: Index) {
         self.matched = self.matched.max(matched);
         let after = self.matched.next();
-        let answers = match &mut self.mode {
-            Mode::Stream { flights } => {
-                while flights.pop_front_if(|last| *last <= matched).is_some() {}
+        let caught_up = match &mut self.mode {
+            Mode::Replicate { inflights } => {
+                while inflights.pop_front_if(|last| *last <= matched).is_some() {}
                 self.next = self.next.max(after);
                 return;
             }
-            // An answer to something older says nothing of the question now open.
+            // A reply to an older append says nothing about the probe in flight.
             Mode::Probe { .. } => after >= self.next,
             Mode::Install(_) => self.matched >= base,
         };
-        if answers {
+        if caught_up {
             self.next = after;
-            self.mode = Mode::Stream { flights: VecDeque::new() };
-        } else if let Mode::Install(sending) = &self.mode
-            && self.matched >= sending.checkpoint().last.index
+            self.mode = Mode::Replicate { inflights: VecDeque::new() };
+        } else if let Mode::Install(sender) = &self.mode
+            && self.matched >= sender.checkpoint().last.index
         {
-            // It has the one that was sent, and needs a newer one already.
+            // The follower has installed the checkpoint, but already needs a newer one.
             self.next = after;
-            self.mode = Mode::Probe { asked: false };
+            self.mode = Mode::Probe { probe_sent: false };
         }
     }
 
-    /// The follower has no such entry as the one at `prev` (section 5.3: back up by a term at a time).
-    pub(crate) fn rejected(&mut self, prev: Index, conflict: Conflict, log: &Log) {
-        let open = match self.mode {
-            Mode::Stream { .. } => prev > self.matched,
+    /// Handles a failed consistency check at `prev` by backing up one term (section 5.3).
+    pub(crate) fn handle_rejected(&mut self, prev: Index, conflict: Conflict, log: &Log) {
+        // A delayed or duplicated rejection may refer to an index that has matched since, or to an
+        // earlier probe. Such a rejection is ignored.
+        let is_current = match self.mode {
+            Mode::Replicate { .. } => prev > self.matched,
             Mode::Probe { .. } => prev == self.next.back(),
             Mode::Install(_) => false,
         };
-        if !open {
+        if !is_current {
             return;
         }
         let hint = conflict
@@ -178,43 +196,48 @@ impl Progress {
             .map_or(conflict.first, Index::next);
         let end = log.last().index.next();
         self.next = hint.min(prev).min(end).max(self.matched.next());
-        self.mode = Mode::Probe { asked: false };
+        self.mode = Mode::Probe { probe_sent: false };
     }
 
-    /// How far the follower is with the checkpoint that it is sent.
-    pub(crate) fn received(&mut self, reply: &InstallReply, now: Duration) {
-        if let Mode::Install(sending) = &mut self.mode {
-            sending.received(reply, now);
+    pub(crate) fn handle_install_reply(&mut self, reply: &InstallReply, now: Duration) {
+        if let Mode::Install(sender) = &mut self.mode {
+            sender.handle_reply(reply, now);
         }
     }
 
-    /// Bytes of a checkpoint that it has, and of how many.
-    pub(crate) fn chunks(&self) -> Option<(u64, u64)> {
+    /// Returns the acknowledged and total bytes of the checkpoint transfer, if one is running.
+    pub(crate) fn transfer_progress(&self) -> Option<(u64, u64)> {
         match &self.mode {
-            Mode::Install(sending) => Some(sending.done()),
+            Mode::Install(sender) => Some(sender.progress()),
             _ => None,
         }
     }
 
-    /// Whether a chunk that was read is still to be sent.
-    pub(crate) fn awaits(&mut self, chunk: &Chunk) -> bool {
-        matches!(&self.mode, Mode::Install(sending) if sending.awaits(chunk))
+    /// Returns whether a chunk that the driver has read must still be sent.
+    pub(crate) fn needs_chunk(&mut self, chunk: &Chunk) -> bool {
+        matches!(&self.mode, Mode::Install(sender) if sender.needs_chunk(chunk))
     }
 
-    /// The checkpoint that is being sent is no more.
-    pub(crate) fn gone(&mut self, gone: &Checkpoint, newest: Option<&Checkpoint>, now: Duration) {
-        if let Mode::Install(sending) = &mut self.mode
-            && sending.checkpoint() == gone
-            && let Some(newest) = newest.filter(|newest| *newest != gone)
+    /// Restarts the transfer with the `newest` checkpoint if it was sending the `lost` one.
+    pub(crate) fn replace_lost_checkpoint(
+        &mut self,
+        lost: &Checkpoint,
+        newest: Option<&Checkpoint>,
+        now: Duration,
+    ) {
+        if let Mode::Install(sender) = &mut self.mode
+            && sender.checkpoint() == lost
+            && let Some(newest) = newest.filter(|newest| *newest != lost)
         {
-            *sending = Sending::new(newest.clone(), now);
+            *sender = CheckpointSender::new(newest.clone(), now);
         }
     }
 
-    /// The end of the checkpoint that travels, while it makes progress.
-    pub(crate) fn sending(&self, now: Duration) -> Option<Index> {
+    /// Returns the last index of the checkpoint that is being sent, unless the transfer is
+    /// abandoned.
+    pub(crate) fn active_transfer_index(&self, now: Duration) -> Option<Index> {
         match &self.mode {
-            Mode::Install(sending) if sending.moves(now) => Some(sending.checkpoint().last.index),
+            Mode::Install(sender) if sender.is_active(now) => Some(sender.checkpoint().last.index),
             _ => None,
         }
     }

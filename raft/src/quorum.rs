@@ -1,18 +1,17 @@
-//! Who votes, and what a majority of them agrees on.
+//! Quorum arithmetic.
 //!
-//! Every "a majority has ..." of the protocol goes through [`Voters::agreed`], so that joint consensus (section 6: both
-//! majorities, the old and the new) has one place. Knows nothing of logs or roles.
+//! Every majority decision goes through [`Voters::quorum_value`], so joint consensus (section 6),
+//! which needs a majority of both the old and the new voters, is implemented once.
 
 use crate::bug::{self, Bug};
-use crate::configuration::{Configuration, MOST_VOTERS};
+use crate::configuration::{Configuration, MAX_VOTERS};
 use crate::ids::MemberId;
 
-/// The voting members of a group, in the order of their ids, so that no behaviour depends on how a configuration was
-/// written.
+/// The voters of a configuration, sorted by id so that behaviour does not depend on input order.
 #[derive(Clone, Debug)]
 pub(crate) struct Voters {
     voters: Vec<MemberId>,
-    /// Empty, unless the group changes.
+    /// Empty unless the configuration is joint.
     outgoing: Vec<MemberId>,
 }
 
@@ -30,19 +29,20 @@ impl Voters {
         self.voters.binary_search(&id).is_ok() || self.outgoing.binary_search(&id).is_ok()
     }
 
-    /// Whether `id` needs nobody else.
-    pub(crate) fn alone(&self, id: MemberId) -> bool {
+    /// Returns whether `id` is the only voter.
+    pub(crate) fn is_sole_voter(&self, id: MemberId) -> bool {
         self.voters == [id] && self.outgoing.is_empty()
     }
 
-    /// All but `id`, each once.
+    /// Returns every voter except `id`, once each.
     pub(crate) fn others(&self, id: MemberId) -> impl Iterator<Item = MemberId> + '_ {
         let only_old = self.outgoing.iter().filter(|m| self.voters.binary_search(m).is_err());
         self.voters.iter().chain(only_old).copied().filter(move |m| *m != id)
     }
 
-    /// The largest value that a majority has reached, of the old and of the new group. Nobody agrees on nothing.
-    pub(crate) fn agreed<T: Ord + Default + Copy>(&self, value: impl Fn(MemberId) -> T) -> T {
+    /// Returns the highest value that a majority of both voter sets has reached, or the default if
+    /// there are no voters.
+    pub(crate) fn quorum_value<T: Ord + Default + Copy>(&self, value: impl Fn(MemberId) -> T) -> T {
         let new = majority(&self.voters, &value);
         if self.outgoing.is_empty() || bug::is_enabled(Bug::NewMajorityOnly) {
             new
@@ -51,15 +51,15 @@ impl Voters {
         }
     }
 
-    /// Whether a majority says yes.
-    pub(crate) fn carried(&self, yes: impl Fn(MemberId) -> bool) -> bool {
-        self.agreed(yes)
+    /// Returns whether `yes` holds for a quorum.
+    pub(crate) fn has_quorum(&self, yes: impl Fn(MemberId) -> bool) -> bool {
+        self.quorum_value(yes)
     }
 }
 
 fn majority<T: Ord + Default + Copy>(members: &[MemberId], value: impl Fn(MemberId) -> T) -> T {
-    // In place, because this is done for every answer of a follower.
-    let mut all = [T::default(); MOST_VOTERS];
+    // A stack array, because this runs for every reply of a follower.
+    let mut all = [T::default(); MAX_VOTERS];
     let mut count = 0;
     for (slot, id) in all.iter_mut().zip(members) {
         *slot = value(*id);
@@ -86,36 +86,36 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_more_than_half() {
+    fn majority_is_more_than_half() {
         for (n, need) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
             for yes in 0..=n {
-                assert_eq!(voters(n).carried(|m| m.0 <= yes), yes >= need, "{yes} of {n}");
+                assert_eq!(voters(n).has_quorum(|m| m.0 <= yes), yes >= need, "{yes} of {n}");
             }
         }
     }
 
     #[test]
-    fn agreed_is_the_value_that_a_majority_reached() {
-        assert_eq!(voters(3).agreed(|m| m.0 * 10), 20);
-        assert_eq!(voters(5).agreed(|m| m.0 * 10), 30);
-        assert_eq!(voters(4).agreed(|m| m.0 * 10), 20);
-        assert_eq!(voters(1).agreed(|m| m.0 * 10), 10);
+    fn quorum_value_is_reached_by_majority() {
+        assert_eq!(voters(3).quorum_value(|m| m.0 * 10), 20);
+        assert_eq!(voters(5).quorum_value(|m| m.0 * 10), 30);
+        assert_eq!(voters(4).quorum_value(|m| m.0 * 10), 20);
+        assert_eq!(voters(1).quorum_value(|m| m.0 * 10), 10);
     }
 
     #[test]
-    fn a_joint_group_needs_both_majorities() {
+    fn joint_quorum_needs_both_majorities() {
         let group = joint(&[3, 4, 5], &[1, 2, 3]);
-        assert!(!group.carried(|m| m.0 >= 3), "the new majority alone");
-        assert!(!group.carried(|m| m.0 <= 3), "the old majority alone");
-        assert!(group.carried(|m| [2, 3, 4].contains(&m.0)));
-        assert_eq!(group.agreed(|m| m.0), 2);
+        assert!(!group.has_quorum(|m| m.0 >= 3), "the new majority alone");
+        assert!(!group.has_quorum(|m| m.0 <= 3), "the old majority alone");
+        assert!(group.has_quorum(|m| [2, 3, 4].contains(&m.0)));
+        assert_eq!(group.quorum_value(|m| m.0), 2);
         let others: Vec<u64> = group.others(MemberId(3)).map(|m| m.0).collect();
         assert_eq!(others, [4, 5, 1, 2]);
     }
 
     #[test]
-    fn nobody_agrees_on_nothing() {
-        assert!(!voters(0).carried(|_| true));
-        assert_eq!(voters(0).agreed(|m| m.0), 0);
+    fn no_voters_form_no_quorum() {
+        assert!(!voters(0).has_quorum(|_| true));
+        assert_eq!(voters(0).quorum_value(|m| m.0), 0);
     }
 }

@@ -1,9 +1,9 @@
-//! Reads at the leader: those that wait for proof that it still led when they were asked (thesis, section 6.4).
+//! Linearizable reads at the leader (ReadIndex; thesis, section 6.4).
 //!
-//! One quorum round serves all reads that were waiting when it began; reads that come during a round wait for the next
-//! one, since a round begun before a read proves nothing for it. A read by lease needs no round while the lease runs
-//! (section 6.4.1), and is one like all others when it does not. What a follower asks for its readers is answered with the
-//! index; a reader of this node waits until the state machine is there.
+//! One heartbeat round confirms all reads that were waiting when it began. A read that arrives
+//! during a round waits for the next one, because an earlier round does not prove leadership at the
+//! time of the read. A lease read needs no round while the lease is valid (section 6.4.1). A
+//! follower gets the read index in a reply; a local read waits until that index is applied.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,107 +14,110 @@ use crate::ids::{Index, MemberId, Round, Sequence, Serial, Ticket};
 use crate::message::{Body, ReadMode};
 use crate::node::{Node, State};
 
-/// Who wants to know.
+/// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// A client of this node.
-    Here(Ticket),
-    /// A follower, for its clients.
-    There(MemberId, Serial),
+    Local(Ticket),
+    /// A follower's ReadIndex request.
+    Follower(MemberId, Serial),
 }
 
+/// The reads of a leader, by stage.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// No round was begun for these.
-    waiting: Vec<Asker>,
-    asked: Option<Batch>,
-    /// Led by a quorum; what is missing is the state machine.
+    /// Reads that wait for the next round.
+    waiting: Vec<Requester>,
+    /// Reads that the round in flight will confirm.
+    in_flight: Option<Batch>,
+    /// Confirmed local reads that wait for the state machine to reach their index.
     confirmed: VecDeque<(Index, Ticket)>,
 }
 
 struct Batch {
     round: Round,
     index: Index,
-    askers: Vec<Asker>,
+    requesters: Vec<Requester>,
 }
 
 impl Reads {
-    pub(crate) fn add(&mut self, asker: Asker) {
-        match &mut self.asked {
-            Some(batch) if bug::is_enabled(Bug::ReadJoinsRound) => batch.askers.push(asker),
-            _ => self.waiting.push(asker),
+    pub(crate) fn add(&mut self, requester: Requester) {
+        match &mut self.in_flight {
+            Some(batch) if bug::is_enabled(Bug::ReadJoinsRound) => batch.requesters.push(requester),
+            _ => self.waiting.push(requester),
         }
     }
 
-    /// Whether a round should begin.
+    /// Returns whether reads are waiting and no round is in flight for reads.
     pub(crate) fn wants_round(&self) -> bool {
-        self.asked.is_none() && !self.waiting.is_empty()
+        self.in_flight.is_none() && !self.waiting.is_empty()
     }
 
-    /// A round begins; the reads in it see what is committed now.
+    /// Assigns the waiting reads to `round`, with the commit index `index` as their read index.
     pub(crate) fn begin(&mut self, round: Round, index: Index) {
-        let askers = std::mem::take(&mut self.waiting);
-        self.asked = Some(Batch { round, index, askers });
+        let requesters = std::mem::take(&mut self.waiting);
+        self.in_flight = Some(Batch { round, index, requesters });
     }
 
-    /// A quorum answered this round: gives the followers to be told, and the index.
+    /// Confirms the batch in flight if `round` covers it. Returns the read index and the follower
+    /// requests to reply to.
     pub(crate) fn confirm(&mut self, round: Round) -> Option<(Index, Vec<(MemberId, Serial)>)> {
-        let Batch { index, askers, .. } = self
-            .asked
+        let Batch { index, requesters, .. } = self
+            .in_flight
             .take_if(|batch| batch.round <= round || bug::is_enabled(Bug::ReadUnproven))?;
         let mut others = Vec::new();
-        for asker in askers {
-            match asker {
-                Asker::Here(ticket) => self.confirmed.push_back((index, ticket)),
-                Asker::There(member, serial) => others.push((member, serial)),
+        for requester in requesters {
+            match requester {
+                Requester::Local(ticket) => self.confirmed.push_back((index, ticket)),
+                Requester::Follower(member, serial) => others.push((member, serial)),
             }
         }
         Some((index, others))
     }
 
-    /// The next read that may be answered, if the state machine is at `applied`.
-    fn ready(&mut self, applied: Index) -> Option<(Index, Ticket)> {
+    /// Removes the next confirmed read whose index is at most `applied`.
+    fn pop_ready(&mut self, applied: Index) -> Option<(Index, Ticket)> {
         self.confirmed.pop_front_if(|(index, _)| *index <= applied)
     }
 
-    /// Everyone who was not answered.
-    pub(crate) fn abandon(self) -> impl Iterator<Item = Asker> {
-        let asked = self.asked.into_iter().flat_map(|b| b.askers);
-        let confirmed = self.confirmed.into_iter().map(|(_, ticket)| Asker::Here(ticket));
-        confirmed.chain(asked).chain(self.waiting)
+    /// Returns all incomplete reads.
+    pub(crate) fn abandon(self) -> impl Iterator<Item = Requester> {
+        let in_flight = self.in_flight.into_iter().flat_map(|b| b.requesters);
+        let confirmed = self.confirmed.into_iter().map(|(_, ticket)| Requester::Local(ticket));
+        confirmed.chain(in_flight).chain(self.waiting)
     }
 }
 
 impl Node {
-    /// Somebody wants an index from this leader.
-    pub(crate) fn read_at_leader(&mut self, asker: Asker, mode: ReadMode) {
-        let runs = self
-            .leased()
+    /// Serves a read from the lease if allowed, and otherwise queues it for a round.
+    pub(crate) fn read_at_leader(&mut self, requester: Requester, mode: ReadMode) {
+        let lease_valid = self
+            .lease_expiry()
             .is_some_and(|end| self.now < end || bug::is_enabled(Bug::LeaseWithoutEnd));
-        let leased = mode == ReadMode::Lease && runs;
+        let use_lease = mode == ReadMode::Lease && lease_valid;
         let (commit, State::Leader(leader)) = (self.commit, &mut self.state) else { return };
-        match asker {
-            _ if !leased => leader.reads.add(asker),
-            Asker::Here(ticket) => leader.reads.confirmed.push_back((commit, ticket)),
-            Asker::There(to, serial) => self.tell_index(to, serial, Some(commit)),
+        match requester {
+            _ if !use_lease => leader.reads.add(requester),
+            Requester::Local(ticket) => leader.reads.confirmed.push_back((commit, ticket)),
+            Requester::Follower(to, serial) => self.send_read_index(to, serial, Some(commit)),
         }
     }
 
-    /// A follower asks for its clients.
-    pub(crate) fn index_asked(&mut self, from: MemberId, serial: Serial, mode: ReadMode) {
+    /// Handles a follower's ReadIndex request.
+    pub(crate) fn handle_read_index(&mut self, from: MemberId, serial: Serial, mode: ReadMode) {
         match self.state {
-            State::Leader(_) => self.read_at_leader(Asker::There(from, serial), mode),
-            _ => self.tell_index(from, serial, None),
+            State::Leader(_) => self.read_at_leader(Requester::Follower(from, serial), mode),
+            _ => self.send_read_index(from, serial, None),
         }
     }
 
-    pub(crate) fn tell_index(&mut self, to: MemberId, serial: Serial, index: Option<Index>) {
-        let need = if index.is_some() { Sequence::ZERO } else { self.need_hard() };
-        self.send(to, Body::ReadIndexReply { serial, index }, need);
+    pub(crate) fn send_read_index(&mut self, to: MemberId, serial: Serial, index: Option<Index>) {
+        let after = if index.is_some() { Sequence::ZERO } else { self.persist_for_hard() };
+        self.send(to, Body::ReadIndexReply { serial, index }, after);
     }
 
-    /// Until when this leader needs no round to know that it leads, if it knows what is committed and has a lease.
-    pub(crate) fn leased(&self) -> Option<Duration> {
+    /// Returns the lease's expiry time, if this leader has a lease and has committed in its term.
+    pub(crate) fn lease_expiry(&self) -> Option<Duration> {
         let State::Leader(leader) = &self.state else { return None };
         let length = if bug::is_enabled(Bug::LongLease) {
             self.config.election_max
@@ -124,38 +127,38 @@ impl Node {
         leader.lease.end(length).filter(|_| self.commit >= leader.first)
     }
 
-    /// Begins a round for the reads that wait, if none is under way.
+    /// Starts a round for the waiting reads, unless one is in flight.
     pub(crate) fn begin_reads(&mut self) {
         let (commit, sent) = (self.commit, self.clock);
         let State::Leader(leader) = &mut self.state else { return };
-        let knows = commit >= leader.first || bug::is_enabled(Bug::ReadBeforeNoop);
-        if leader.reads.wants_round() && knows {
+        let commit_known = commit >= leader.first || bug::is_enabled(Bug::ReadBeforeNoop);
+        if leader.reads.wants_round() && commit_known {
             let round = leader.begin_round(sent);
-            leader.urgent = true;
+            leader.force_heartbeat = true;
             leader.reads.begin(round, commit);
         }
     }
 
-    /// What a majority has answered confirms the lease, and reads.
+    /// Confirms the lease and the reads up to the newest round that a quorum has acknowledged.
     pub(crate) fn confirm_reads(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        let round = leader.agreed(self, leader.round, |p| p.round);
+        let round = leader.quorum_value(self, leader.round, |p| p.round);
         let State::Leader(leader) = &mut self.state else { return };
         leader.lease.confirm(round);
         let Some((index, others)) = leader.reads.confirm(round) else { return };
         for (to, serial) in others {
-            self.tell_index(to, serial, Some(index));
+            self.send_read_index(to, serial, Some(index));
         }
     }
 
-    /// Answers reads whose index the state machine has reached.
+    /// Completes the reads whose index the state machine has applied.
     pub(crate) fn release_reads(&mut self) {
         if !self.outbox.is_done(self.restoring) && !bug::is_enabled(Bug::ReadBeforeRestore) {
             return;
         }
-        self.release_asks();
+        self.release_follower_reads();
         let (applied, State::Leader(leader)) = (self.applied, &mut self.state) else { return };
-        while let Some((index, ticket)) = leader.reads.ready(applied) {
+        while let Some((index, ticket)) = leader.reads.pop_ready(applied) {
             self.outbox.push(Effect::ReadReady { ticket, index });
         }
     }

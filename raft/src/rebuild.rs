@@ -1,97 +1,95 @@
-//! A member that was emptied, or found a hole in its log, is filled again before it may vote.
+//! Rebuilds a member that has lost stored state, before it may vote again.
 //!
-//! It may have promised what it has forgotten: a vote, or entries that were committed because it had them. So it takes
-//! part as a receiver that says so in every answer. The leader counts it for nothing, appends an entry made *after* it
-//! heard of it, and when a majority of the group **without** that member has committed this entry (and the member has it
-//! too), tells it to vote again. Why that is safe:
-//! - Every majority Q that rested on a forgotten promise shares a member M, other than the emptied one, with the
-//!   majority C that committed the entry, since |C| + |Q| - 1 exceeds the number of the others.
-//! - Were Q about a later term than the entry's, M would have refused the entry. So what Q committed is in this leader's
-//!   log (leader completeness), and now in the member's; and a candidate who still holds the forgotten vote has a log
-//!   without the entry, and M refuses it. In the term of the entry itself the member counts as having voted for its leader.
-//! - Until then it votes for nobody, so the worst is that nobody can be elected.
+//! Such a member may have lost a vote, or entries that were committed on its acknowledgement. It
+//! therefore marks every reply as rebuilding. The leader excludes it from quorums and appends a
+//! *barrier* entry after learning of the loss. Once a quorum **without** the member has committed
+//! the barrier, and the member has it too, the leader sends `Rebuilt`. This is safe because:
+//! - Every quorum Q that relied on the lost state shares a member M, other than the rebuilding one,
+//!   with the quorum C that committed the barrier: |C| + |Q| - 1 exceeds the number of other
+//!   members.
+//! - If Q were for a later term than the barrier's, M would have rejected the barrier. So whatever
+//!   Q committed is in this leader's log (leader completeness), and now in the member's log. A
+//!   candidate that still holds the lost vote lacks the barrier, so M rejects it. In the barrier's
+//!   own term, the member records a vote for the leader.
+//! - Until then the member grants no vote, so at worst no leader can be elected.
 //!
-//! Each life has a drawn name, so that a late word to an earlier life ends nothing. A late answer *of* an earlier life can
-//! make the leader think that a member was emptied that is sound; the answer to a round that the leader began since says
-//! better: whoever was emptied before that round says so, or was told that it may vote. A group of one or two cannot rebuild
-//! a voter: without it there is no majority. Nothing here says what is on the disk.
+//! Each incarnation has a random id, so a delayed `Rebuilt` for an earlier one is ignored. A
+//! delayed reply *from* an earlier incarnation can make the leader treat a healthy member as
+//! rebuilding. A reply to a later round corrects that: a member that lost its state before that
+//! round either says so or has been rebuilt. A group of one or two cannot rebuild a voter, because
+//! it has no quorum without that voter.
 
 use crate::effect::HardState;
 use crate::ids::{Index, MemberId, Round, Sequence, Serial};
 use crate::message::{Body, Entry, Payload};
 use crate::node::{Node, State};
-
-/// What a leader knows of a member that was emptied.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Rebuilding {
-    life: Serial,
-    /// The newest round when it was heard.
-    round: Round,
-    /// An entry that was made since.
-    made: Index,
-    /// It was told that it may vote.
-    told: bool,
-}
+use crate::progress::Rebuilding;
 
 impl Node {
-    /// A follower said, before anything else, whether it is being rebuilt; false if an earlier life of it speaks, of what
-    /// it has no more.
-    pub(crate) fn note_rebuilding(
+    /// Processes the rebuilding flag of an append reply. Returns false if the reply is stale and
+    /// must be ignored, because it may acknowledge entries that the follower has lost.
+    pub(crate) fn track_rebuilding(
         &mut self,
         from: MemberId,
         round: Round,
-        life: Option<Serial>,
+        incarnation: Option<Serial>,
     ) -> bool {
         let State::Leader(leader) = &mut self.state else { return false };
         let newest = leader.round;
         let Some(progress) = leader.progress.get_mut(&from) else { return false };
-        if life.is_some() && life == progress.rebuilt {
-            // Said before it was told that it may vote, and late: it must not be taken for emptied again.
+        if incarnation.is_some() && incarnation == progress.rebuilt {
+            // A delayed reply from before `Rebuilt`. It must not start another rebuild.
             return false;
         }
-        match (progress.rebuilding, life) {
+        match (progress.rebuilding, incarnation) {
             (None, None) => {}
-            (Some(Rebuilding { life: known, .. }), Some(life)) if known == life => {}
-            (Some(Rebuilding { life, told, round: heard, .. }), None) => {
-                if !told && round <= heard {
+            (Some(Rebuilding { incarnation: known, .. }), Some(incarnation))
+                if known == incarnation => {}
+            (Some(Rebuilding { incarnation, notified, round: noticed_in, .. }), None) => {
+                if !notified && round <= noticed_in {
                     return false;
                 }
                 progress.rebuilding = None;
-                progress.rebuilt = Some(life);
+                progress.rebuilt = Some(incarnation);
             }
-            (_, Some(life)) => {
-                progress.forget();
+            (_, Some(incarnation)) => {
+                progress.reset_match();
                 let (index, term) = (self.log.last().index.next(), self.hard.term);
-                progress.rebuilding =
-                    Some(Rebuilding { life, round: newest, made: index, told: false });
+                progress.rebuilding = Some(Rebuilding {
+                    incarnation,
+                    round: newest,
+                    barrier: index,
+                    notified: false,
+                });
                 self.log.append(Entry { index, term, payload: Payload::Noop });
             }
         }
         true
     }
 
-    /// Tells a member that it may vote again, if it may.
-    pub(crate) fn tell_rebuilt(&mut self, to: MemberId) {
+    /// Sends `Rebuilt` to `to` if the barrier is committed and replicated to it.
+    pub(crate) fn maybe_send_rebuilt(&mut self, to: MemberId) {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(progress) = leader.progress.get_mut(&to) else { return };
         let matched = progress.matched;
-        if let Some(Rebuilding { life, made, told, .. }) = &mut progress.rebuilding
-            && self.commit >= *made
-            && matched >= *made
+        if let Some(Rebuilding { incarnation, barrier, notified, .. }) = &mut progress.rebuilding
+            && self.commit >= *barrier
+            && matched >= *barrier
         {
-            *told = true;
-            let (life, made) = (*life, *made);
-            self.send(to, Body::Rebuilt { upto: made, life }, Sequence::ZERO);
+            *notified = true;
+            let (incarnation, barrier) = (*incarnation, *barrier);
+            self.send(to, Body::Rebuilt { upto: barrier, life: incarnation }, Sequence::ZERO);
         }
     }
 
-    /// The leader says that this member has all that it may have promised.
-    pub(crate) fn rebuilt(&mut self, from: MemberId, upto: Index, life: Serial) {
+    /// Ends the rebuild: the leader confirms that this member has everything it may have
+    /// acknowledged.
+    pub(crate) fn handle_rebuilt(&mut self, from: MemberId, upto: Index, incarnation: Serial) {
         let State::Follower(follower) = &self.state else { return };
-        let named = self.hard.rebuilding && life == self.life;
-        if named && follower.leader == Some(from) && self.log.stable() >= upto {
+        let is_for_me = self.hard.rebuilding && incarnation == self.incarnation;
+        if is_for_me && follower.leader == Some(from) && self.log.stable() >= upto {
             self.set_hard(HardState { vote: Some(from), rebuilding: false, ..self.hard });
-            self.arm();
+            self.reset_election_timer();
         }
     }
 }

@@ -1,18 +1,18 @@
-//! The only chance in this room: election timeouts, drawn from the seed.
+//! The seeded RNG for election timeouts and incarnation ids.
 //!
-//! SplitMix64, because it is five lines, and the same seed must give the same run on every machine and version.
+//! SplitMix64 is implemented here because a seed must give the same run on every machine and
+//! release.
 
 use std::time::Duration;
 
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Any number.
-    pub(crate) fn roll(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -20,10 +20,10 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// A time in `from..to`, to the microsecond.
+    /// Returns a duration in `from..to`, with microsecond resolution.
     pub(crate) fn between(&mut self, from: Duration, to: Duration) -> Duration {
         let span = u64::try_from(to.saturating_sub(from).as_micros()).unwrap_or(u64::MAX).max(1);
-        from + Duration::from_micros(self.roll() % span)
+        from + Duration::from_micros(self.next_u64() % span)
     }
 }
 
@@ -32,11 +32,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_the_same_times_again_and_two_seeds_do_not() {
+    fn timeouts_are_seeded_and_uniform() {
         let (from, to) = (Duration::from_millis(150), Duration::from_millis(300));
         let draw = |seed| {
-            let mut dice = Dice::new(seed);
-            (0..100).map(|_| dice.between(from, to)).collect::<Vec<_>>()
+            let mut rng = Rng::new(seed);
+            (0..100).map(|_| rng.between(from, to)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1), draw(1));
         let differ = draw(1).iter().zip(draw(2)).filter(|(a, b)| **a != *b).count();

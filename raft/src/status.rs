@@ -1,6 +1,4 @@
-//! What a node shows of itself, to operators, checkers and tools.
-//!
-//! A copy taken at one moment; nothing in it is needed to drive the node.
+//! A point-in-time copy of a node's state, for operators, checkers and tools.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,75 +6,75 @@ use std::time::Duration;
 use crate::configuration::Configuration;
 use crate::ids::{Index, MemberId, Term};
 
-/// What a node is.
+/// The role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower {
-        /// The leader of the term, if it has been heard.
+        /// The leader of the term, if known.
         leader: Option<MemberId>,
     },
-    /// Asks for pre-votes or votes.
+    /// Is collecting pre-votes or votes.
     Candidate,
-    /// Leads.
+    /// Is the leader.
     Leader {
-        /// Whether an entry of its own term is committed and applied: it knows everything that was acknowledged.
+        /// Whether an entry of this term is applied, and therefore every acknowledged entry.
         ready: bool,
     },
 }
 
-/// A look at a node.
+/// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// This member.
     pub id: MemberId,
     /// The current term.
     pub term: Term,
-    /// What it is.
+    /// The current role.
     pub role: Role,
-    /// The leader of the term, if known; itself when it leads.
+    /// The leader of the term, if known. May be this member.
     pub leader: Option<MemberId>,
     /// The last index that is known to be committed.
     pub commit: Index,
-    /// The last index given out to be applied.
+    /// The last index emitted for applying.
     pub applied: Index,
     /// The last index in the log.
     pub last: Index,
-    /// The last index on stable storage here.
+    /// The last durable index.
     pub stable: Index,
-    /// The last index that the newest checkpoint contains.
+    /// The last index that the newest checkpoint covers.
     pub checkpoint: Index,
-    /// Bytes of commands in the log in memory.
+    /// The size of the in-memory log, in bytes.
     pub log_bytes: usize,
-    /// The group, as the newest entry in the log says, committed or not.
+    /// The newest configuration in the log, committed or not.
     pub configuration: Arc<Configuration>,
-    /// Where that entry stands; zero for the group at the beginning or in a checkpoint.
+    /// The index of that configuration; zero if it is the initial one or comes from a checkpoint.
     pub configured: Index,
-    /// Whether it was emptied and does not vote yet.
+    /// Whether the member has lost state and may not vote yet.
     pub rebuilding: bool,
-    /// Until when, by its clock, it leads under a lease, so that reads need no round; perhaps that is over.
+    /// The expiry time of the leader lease, on this node's clock. May be in the past.
     pub lease: Option<Duration>,
-    /// To whom it hands leadership on, while it does.
+    /// The target of the leadership transfer in progress.
     pub transfer: Option<MemberId>,
-    /// Whether a change of the group that was asked for here is under way.
+    /// Whether a membership change requested from this node is in progress.
     pub changing: bool,
-    /// What a leader knows of the others, learners included; empty elsewhere.
+    /// On a leader, the progress of all other members, including learners. Otherwise empty.
     pub followers: Vec<FollowerStatus>,
 }
 
-/// What a leader knows of one follower.
+/// The leader's view of one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerStatus {
     /// The follower.
     pub id: MemberId,
-    /// Whether its vote counts.
+    /// Whether the follower is a voter.
     pub voter: bool,
-    /// The last index known to be on its stable storage.
+    /// The last index known to be durable on the follower.
     pub matched: Index,
     /// The next index to be sent.
     pub next: Index,
-    /// Bytes of a checkpoint that it has of how many, while one travels.
+    /// The acknowledged and total bytes of a running checkpoint transfer.
     pub chunks: Option<(u64, u64)>,
-    /// Whether it said that it was emptied.
+    /// Whether the follower has reported that it is rebuilding.
     pub rebuilding: bool,
 }

@@ -1,4 +1,5 @@
-//! Whatever a member is told, in whatever order, it stands; and what it then asks to be written, it can start from.
+//! Property test: no sequence of events makes a node panic or persist state that it cannot restart
+//! from.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use raft::{
     Position, ReadMode, Round, Sequence, Serial, Stored, Term, Ticket,
 };
 
-/// Mostly numbers that mean something here, some that mean nothing.
+/// Mostly small numbers that can match real state, and sometimes the largest decodable one.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![12 => 0..8u64, 1 => Just(1 << 60)]
 }
@@ -21,7 +22,7 @@ fn position() -> impl Strategy<Value = Position> {
     (number(), number()).prop_map(|(i, t)| Position { index: Index(i), term: Term(t) })
 }
 
-/// Groups that can be, and some that cannot.
+/// Valid and invalid configurations.
 fn configuration() -> impl Strategy<Value = Arc<Configuration>> {
     let list = || {
         let set = proptest::collection::btree_set(1..6u64, 0..5);
@@ -53,8 +54,8 @@ fn chunk() -> impl Strategy<Value = Chunk> {
     })
 }
 
-/// What only the newer parts of the protocol say.
-fn rare() -> impl Strategy<Value = Body> {
+/// Transfer, rebuild, ReadIndex and install-reply messages.
+fn other_body() -> impl Strategy<Value = Body> {
     let mode = prop_oneof![Just(ReadMode::Quorum), Just(ReadMode::Lease)];
     let installed = (number(), checkpoint(), number(), any::<bool>()).prop_map(
         |(round, Checkpoint { last, digest, .. }, received, again)| {
@@ -87,8 +88,8 @@ fn body() -> impl Strategy<Value = Body> {
         });
     let install = (chunk(), number())
         .prop_map(|(chunk, round)| Body::Install(Install { chunk, round: Round(round) }));
-    let accepted = (number(), number(), any::<bool>()).prop_map(|(round, matched, emptied)| {
-        let rebuilding = emptied.then_some(Serial(1));
+    let accepted = (number(), number(), any::<bool>()).prop_map(|(round, matched, wiped)| {
+        let rebuilding = wiped.then_some(Serial(1));
         let outcome = Outcome::Accepted { matched: Index(matched) };
         Body::AppendReply(AppendReply { round: Round(round), outcome, rebuilding })
     });
@@ -108,7 +109,7 @@ fn body() -> impl Strategy<Value = Body> {
         2 => any::<bool>().prop_map(|granted| Body::VoteReply { granted }),
         3 => append,
         2 => install,
-        2 => rare(),
+        2 => other_body(),
         3 => accepted,
         3 => rejected,
     ]
@@ -171,20 +172,20 @@ proptest! {
     #![proptest_config(Cases::with_cases(2000))]
 
     #[test]
-    fn nothing_that_is_said_brings_a_member_down(
+    fn arbitrary_events_do_not_panic(
         size in 0..4u64,
         rebuilding in any::<bool>(),
         events in proptest::collection::vec((0..400u64, event()), 1..60)
     ) {
-        // With no voters at all it waits to be taken into a group.
+        // With no voters, the node waits to be added to a group.
         let voters = (1..=size).map(MemberId).collect();
         let config = Config::new(MemberId(1), voters);
         let hard = HardState { rebuilding, ..HardState::default() };
         let mut stored = Stored { hard, ..Stored::default() };
         let mut node = Node::new(config.clone(), 1, stored.clone()).unwrap();
         let mut now = Duration::ZERO;
-        for (pass, event) in events {
-            now += Duration::from_millis(pass);
+        for (elapsed_ms, event) in events {
+            now += Duration::from_millis(elapsed_ms);
             node.handle(now, event);
             while let Some(effect) = node.poll() {
                 write(&mut stored, effect);

@@ -1,4 +1,4 @@
-//! Messages survive the trip through bytes, and no bytes bring the decoder down.
+//! Property tests: messages round-trip, and no input makes the decoder panic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ fn command() -> impl Strategy<Value = Bytes> {
     proptest::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from)
 }
 
-fn members(least: usize) -> impl Strategy<Value = Vec<MemberId>> {
-    let set = proptest::collection::btree_set(any::<u64>(), least..7);
+fn members(min: usize) -> impl Strategy<Value = Vec<MemberId>> {
+    let set = proptest::collection::btree_set(any::<u64>(), min..7);
     set.prop_map(|set| set.into_iter().map(MemberId).collect())
 }
 
@@ -120,12 +120,12 @@ fn message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn a_message_comes_back_as_it_was(message in message()) {
+    fn message_round_trips(message in message()) {
         prop_assert_eq!(codec::decode(codec::encode(&message)).unwrap(), message);
     }
 
     #[test]
-    fn a_message_cut_short_or_with_more_behind_it_is_refused(message in message(), cut in any::<usize>()) {
+    fn truncated_or_extended_message_fails(message in message(), cut in any::<usize>()) {
         let whole = codec::encode(&message);
         codec::decode(whole.slice(..cut % whole.len())).unwrap_err();
         let mut more = BytesMut::from(&whole[..]);
@@ -134,7 +134,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_message_is_refused_or_another_message(message in message(), at in any::<usize>(), with in any::<u8>()) {
+    fn corrupt_message_fails_or_round_trips(message in message(), at in any::<usize>(), with in any::<u8>()) {
         let mut bytes = codec::encode(&message).to_vec();
         let at = at % bytes.len();
         bytes[at] = with;
@@ -144,14 +144,14 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0..15u8, mut bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_do_not_panic(kind in 0..15u8, mut bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
         bytes.splice(0..0, [2, kind]);
         let _ = codec::decode(bytes.clone().into());
         let _ = codec::decode_entry(&mut bytes.into());
     }
 
     #[test]
-    fn an_entry_comes_back_as_it_was(index in number(), term in 1..1u64 << 60, payload in payload()) {
+    fn entry_round_trips(index in number(), term in 1..1u64 << 60, payload in payload()) {
         let entry = Entry { index: Index(index), term: Term(term), payload };
         let mut out = BytesMut::new();
         codec::encode_entry(&entry, &mut out);
@@ -162,7 +162,7 @@ proptest! {
 }
 
 #[test]
-fn a_count_of_entries_beyond_the_bytes_is_refused_before_room_is_made() {
+fn oversized_entry_count_is_rejected() {
     let mut bytes = vec![2, 5, 1, 2, 3, 0, 0, 0, 0];
     bytes.extend([0xff, 0xff, 0xff, 0xff, 0xff, 0x0f]);
     let error = codec::decode(bytes.into()).unwrap_err();
@@ -170,7 +170,7 @@ fn a_count_of_entries_beyond_the_bytes_is_refused_before_room_is_made() {
 }
 
 #[test]
-fn a_group_that_cannot_be_is_refused() {
+fn invalid_configuration_is_rejected() {
     let ids = |list: &[u64]| list.iter().copied().map(MemberId).collect::<Vec<_>>();
     let refused = |voters: &[u64], learners: &[u64]| {
         let (voters, learners) = (ids(voters), ids(learners));

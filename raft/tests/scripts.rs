@@ -1,7 +1,8 @@
-//! Golden transcripts: each file in `scripts/` tells one scenario, command by command, with what the members did.
+//! Golden transcripts: each file in `scripts/` is one scenario with its expected output.
 //!
-//! A line that begins with `>` is a command (see `script/cluster.rs`), one that begins with `#` says why it is there, all
-//! others are what came out. `UPDATE=1 cargo test -p plumeria-raft --test scripts` writes them anew; read the diff.
+//! A line that starts with `>` is a command (see `script/cluster.rs`), a line that starts with `#`
+//! is a comment, and all other lines are output. To rewrite the output, run `UPDATE=1 cargo test -p
+//! plumeria-raft --test scripts` and review the diff.
 #![expect(clippy::disallowed_methods, reason = "tests read and write their scripts")]
 
 #[path = "script/cluster.rs"]
@@ -16,10 +17,10 @@ mod transcript;
 use std::path::Path;
 
 #[test]
-fn every_transcript_is_played_as_written() {
+fn transcripts_match() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     transcript::check(&folder, 10, || {
-        let mut stage = cluster::Stage::default();
-        move |command: &str| stage.play(command)
+        let mut cluster = cluster::Cluster::default();
+        move |command: &str| cluster.play(command)
     });
 }

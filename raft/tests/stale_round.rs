@@ -1,4 +1,4 @@
-//! What the simulator found: a read was answered by a round of an earlier term.
+//! Regression test: a heartbeat round of an earlier term must not confirm a read.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use raft::{
     Round, Stored, Term,
 };
 
-/// A leader of term 3 asked round 7, and leads term 4 by now, with rounds of its own. The answer to the old question
-/// arrives in term 4; it must not pass for an answer to round 7 of that term.
+/// A leader sent round 7 in term 3 and now leads term 4, with new round numbers. The reply to the
+/// old round carries term 4, and must not count as a reply to round 7 of that term.
 #[test]
-fn an_answer_to_an_older_term_confirms_no_round_of_the_newer_one() {
+fn stale_append_confirms_no_round() {
     let voters: Vec<MemberId> = (1..=3).map(MemberId).collect();
     let hard = HardState { term: Term(4), ..HardState::default() };
     let stored = Stored { hard, ..Stored::default() };

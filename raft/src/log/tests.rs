@@ -1,4 +1,4 @@
-//! The log's own rules: what counts as stable, where to try next, what a disk may hold.
+//! Tests of the stable index, backup hints, compaction and validation of stored state.
 
 use super::*;
 use crate::effect::HardState;
@@ -28,12 +28,12 @@ fn checkpoint(index: u64, term: u64) -> Checkpoint {
 
 fn persist(log: &mut Log, sequence: u64) -> Persist {
     let mut persist = Persist { sequence: Sequence(sequence), ..Persist::default() };
-    log.hand_out(&mut persist);
+    log.submit(&mut persist);
     persist
 }
 
 #[test]
-fn an_entry_replaced_while_it_was_written_is_not_stable() {
+fn entry_replaced_mid_write_is_unstable() {
     let mut log = open(stored(&[1])).unwrap();
     log.append(entry(2, 1));
     log.append(entry(3, 1));
@@ -50,7 +50,7 @@ fn an_entry_replaced_while_it_was_written_is_not_stable() {
 }
 
 #[test]
-fn an_entry_truncated_before_it_was_handed_out_leaves_no_trace() {
+fn unsubmitted_entry_needs_no_truncation() {
     let mut log = open(stored(&[1])).unwrap();
     log.append(entry(2, 1));
     log.truncate(Index(2));
@@ -58,7 +58,7 @@ fn an_entry_truncated_before_it_was_handed_out_leaves_no_trace() {
 }
 
 #[test]
-fn conflicts_name_the_first_index_of_the_term_in_the_way() {
+fn conflict_hints_first_index_of_term() {
     let log = open(stored(&[1, 1, 4, 4, 4])).unwrap();
     assert_eq!(log.conflict(Index(5)), Conflict { term: Some(Term(4)), first: Index(3) });
     assert_eq!(log.conflict(Index(9)), Conflict { term: None, first: Index(6) });
@@ -67,7 +67,7 @@ fn conflicts_name_the_first_index_of_the_term_in_the_way() {
 }
 
 #[test]
-fn a_log_left_behind_by_an_installed_checkpoint_is_dropped() {
+fn log_behind_checkpoint_is_dropped() {
     let mut found = stored(&[1, 1, 1]);
     found.checkpoint = Some(checkpoint(7, 3));
     let mut log = open(found).unwrap();
@@ -76,7 +76,7 @@ fn a_log_left_behind_by_an_installed_checkpoint_is_dropped() {
 }
 
 #[test]
-fn a_suffix_that_fits_the_checkpoint_is_kept() {
+fn suffix_matching_checkpoint_is_kept() {
     let mut found = stored(&[1, 1, 2, 2]);
     found.checkpoint = Some(checkpoint(2, 1));
     let log = open(found).unwrap();
@@ -86,7 +86,7 @@ fn a_suffix_that_fits_the_checkpoint_is_kept() {
 }
 
 #[test]
-fn what_no_run_can_have_stored_is_refused() {
+fn invalid_stored_state_is_rejected() {
     let mut gap = stored(&[1, 1]);
     gap.entries.remove(0);
     assert!(open(gap).is_err());
@@ -102,7 +102,7 @@ fn group(index: u64, term: u64, voters: &[u64]) -> Entry {
 }
 
 #[test]
-fn a_configuration_is_in_force_as_long_as_it_stands_in_the_log() {
+fn configuration_follows_the_log() {
     let mut log = open(stored(&[1])).unwrap();
     let voters = |log: &Log| log.configuration().1.voters.clone();
     assert_eq!(voters(&log), [MemberId(1)]);
@@ -110,19 +110,19 @@ fn a_configuration_is_in_force_as_long_as_it_stands_in_the_log() {
     log.append(entry(3, 1));
     log.append(group(4, 1, &[1, 2, 3]));
     assert_eq!(voters(&log).len(), 3);
-    assert_eq!(log.possible(Index(3)).len(), 2);
+    assert_eq!(log.possible_configurations(Index(3)).len(), 2);
     log.truncate(Index(4));
     assert_eq!(voters(&log).len(), 2);
     log.checkpoint_taken(checkpoint(3, 1), Index(3), usize::MAX);
     assert_eq!((voters(&log).len(), log.entries().count()), (2, 0));
     log.truncate(Index(2));
-    assert_eq!(voters(&log).len(), 2, "what is below the base cannot be undone");
+    assert_eq!(voters(&log).len(), 2, "entries below the base cannot be truncated");
     log.reset(checkpoint(9, 2));
     assert_eq!(voters(&log), [MemberId(9)]);
 }
 
 #[test]
-fn what_is_kept_below_a_checkpoint_is_bounded_in_entries_and_bytes() {
+fn retention_limits_entries_and_bytes() {
     const SIZE: usize = 16;
     let mut log = open(stored(&[1; 100])).unwrap();
     assert_eq!(log.bytes(), 100 * SIZE);

@@ -1,28 +1,30 @@
-//! The stage of a transcript: members, their disks, and the messages between them, moved by commands.
+//! Interprets transcript commands on a cluster of members, disks and messages in flight.
 //!
-//! | command | does |
+//! | Command | Effect |
 //! |---|---|
-//! | `group N [batch=B] [keep=K] [chunk=C] [chunks=W] [limit=U] [log=L] [rounds=R]` | N members that are not started |
-//! | `join N...` | more members that are not started, and in no group |
-//! | `stored N term=T [vote=V] [terms...]` | what member N's disk holds; `same` leaves the log as it is |
-//! | `start [N...]`, `crash N...` | all or some; a crash loses what was not synced |
-//! | `empty N` | the disk of N, which is down, loses everything; it is started as one that rebuilds |
-//! | `timeout N` | moves time to N's deadline and wakes it |
-//! | `pass MS`, `beat N TIMES` | moves time; lets N time out and delivers all, again and again |
-//! | `clock N MS` | N's clock jumps |
-//! | `deliver [A->B...] [count=C]` | delivers what is under way, and what comes of it; or only on these links |
-//! | `drop [A->B...]` | loses what is under way |
-//! | `late A->B`, `arrive` | puts the oldest message aside; brings what was put aside back |
-//! | `cut N...` or `cut A->B...`, `heal` | links that lose everything |
-//! | `hold N`, `step N`, `sync N` | N's disk does not sync; syncs what it has now; syncs from now on |
-//! | `damage N`, `blind N` | N's disk damages the next checkpoint that it collects; N cannot read its checkpoint (again: it can) |
-//! | `propose N TEXT...`, `read N [COUNT]`, `lease N [COUNT]` | a client; `lease` is a read by lease |
-//! | `change N ID... [+ ID...]` | the group is to be these voters and learners |
-//! | `transfer N TO` | N is to hand leadership on |
-//! | `checkpoint N` | a checkpoint of what N applied |
-//! | `status` | all members |
-//!
-//! `quiet COMMAND` does it without a word.
+//! | `group N [OPTION=VALUE...]` | creates N stopped members; see `Cluster::group` for the options |
+//! | `join N...` | adds stopped members that have no configuration |
+//! | `stored N term=T [vote=V] [TERM...]` | sets the contents of N's disk; `same` keeps the log |
+//! | `start [N...]`, `crash N...` | starts all or some members; a crash loses unsynced writes |
+//! | `wipe N` | erases the disk of the stopped member N, which restarts as rebuilding |
+//! | `timeout N` | advances time to N's deadline and wakes N |
+//! | `pass MS` | advances time |
+//! | `tick N TIMES` | repeats `timeout N` and `deliver` |
+//! | `clock N MS` | makes N's clock jump |
+//! | `deliver [A->B...] [count=C]` | delivers messages and their replies, on all or some links |
+//! | `drop [A->B...]` | drops the messages in flight |
+//! | `late A->B`, `arrive` | delays the oldest message; puts delayed messages back in flight |
+//! | `cut N...`, `cut A->B...`, `heal` | partitions members or links; removes all partitions |
+//! | `hold N`, `step N`, `sync N` | suspends N's syncs; syncs once; resumes syncs |
+//! | `damage N` | corrupts the next checkpoint that N receives |
+//! | `unreadable N` | toggles whether N's checkpoint reads fail |
+//! | `propose N TEXT...` | proposes commands |
+//! | `read N [COUNT]`, `lease N [COUNT]` | starts quorum reads or lease reads |
+//! | `change N ID... [+ ID...]` | changes the group to these voters and learners |
+//! | `transfer N TO` | transfers leadership |
+//! | `checkpoint N` | takes a checkpoint at N's applied index |
+//! | `status` | prints the status of all members |
+//! | `quiet COMMAND` | runs the command and discards its output |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,22 +36,22 @@ use raft::{
 };
 
 use crate::describe;
-use crate::member::Actor;
+use crate::member::Member;
 
 #[derive(Default)]
-pub(crate) struct Stage {
+pub(crate) struct Cluster {
     now: Duration,
     config: Option<Config>,
-    actors: BTreeMap<u64, Actor>,
-    under_way: Vec<Message>,
-    aside: Vec<Message>,
+    members: BTreeMap<u64, Member>,
+    in_flight: Vec<Message>,
+    delayed: Vec<Message>,
     cut: BTreeSet<(u64, u64)>,
     ticket: u64,
-    told: Vec<String>,
+    output: Vec<String>,
 }
 
 fn number(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word} is no number"))
+    word.parse().unwrap_or_else(|_| panic!("{word} is not a number"))
 }
 
 fn option(words: &[&str], name: &str) -> Option<u64> {
@@ -65,11 +67,11 @@ fn links(words: &[&str]) -> Vec<(u64, u64)> {
     pairs.map(|(a, b)| (number(a), number(b))).collect()
 }
 
-impl Stage {
+impl Cluster {
     pub(crate) fn play(&mut self, command: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
         self.command(&words);
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.output)
     }
 
     fn command(&mut self, words: &[&str]) {
@@ -77,19 +79,19 @@ impl Stage {
         match *verb {
             "quiet" => {
                 self.command(rest);
-                self.told.clear();
+                self.output.clear();
             }
             "group" => self.group(rest),
             "stored" => self.stored(rest),
             "join" => {
                 let more = numbers(rest);
-                self.actors.extend(more.into_iter().map(|id| (id, Actor::default())));
+                self.members.extend(more.into_iter().map(|id| (id, Member::default())));
             }
             "start" => self.start(rest),
             "crash" => self.crash(rest),
             "timeout" => self.timeout(number(rest[0])),
             "pass" => self.now += Duration::from_millis(number(rest[0])),
-            "beat" => {
+            "tick" => {
                 for _ in 0..number(rest[1]) {
                     self.timeout(number(rest[0]));
                     self.deliver(&[]);
@@ -98,22 +100,22 @@ impl Stage {
             "deliver" => self.deliver(rest),
             "drop" => {
                 let links = links(rest);
-                self.under_way.retain(|m| !picked(&links, m));
+                self.in_flight.retain(|m| !is_selected(&links, m));
             }
             "late" => {
                 let links = links(rest);
-                let at = self.under_way.iter().position(|m| picked(&links, m));
-                let message = self.under_way.remove(at.expect("a message on this link"));
-                self.aside.push(message);
+                let at = self.in_flight.iter().position(|m| is_selected(&links, m));
+                let message = self.in_flight.remove(at.expect("a message on this link"));
+                self.delayed.push(message);
             }
-            "arrive" => self.under_way.append(&mut self.aside),
+            "arrive" => self.in_flight.append(&mut self.delayed),
             "cut" => self.cut(rest),
             "heal" => self.cut.clear(),
             "propose" | "read" | "lease" | "change" | "transfer" => self.client(verb, rest),
             "checkpoint" => {
-                let actor = self.actor(number(rest[0]));
-                let applied = actor.node.as_ref().expect("a member that is up").status().applied;
-                let taken = actor.checkpoint(applied);
+                let member = self.member(number(rest[0]));
+                let applied = member.node.as_ref().expect("a member that is up").status().applied;
+                let taken = member.checkpoint(applied);
                 self.event(number(rest[0]), taken);
                 self.drain(number(rest[0]));
             }
@@ -123,15 +125,15 @@ impl Stage {
     }
 
     fn disk(&mut self, verb: &str, id: u64, rest: &[&str]) {
-        let actor = self.actor(id);
+        let member = self.member(id);
         match verb {
-            "hold" => actor.holds = true,
+            "hold" => member.sync_held = true,
             "sync" => self.sync(id, false),
             "step" => self.sync(id, true),
-            "empty" => actor.empty(),
-            "damage" => actor.damages = true,
-            "blind" => actor.blind = !actor.blind,
-            "clock" => actor.ahead += rest[1].parse::<i64>().expect("milliseconds"),
+            "wipe" => member.wipe(),
+            "damage" => member.corrupt_next = true,
+            "unreadable" => member.unreadable = !member.unreadable,
+            "clock" => member.clock_offset_ms += rest[1].parse::<i64>().expect("milliseconds"),
             _ => panic!("unknown command {verb}"),
         }
     }
@@ -173,8 +175,8 @@ impl Stage {
         self.drain(id);
     }
 
-    fn actor(&mut self, id: u64) -> &mut Actor {
-        self.actors.get_mut(&id).expect("the group has this member")
+    fn member(&mut self, id: u64) -> &mut Member {
+        self.members.get_mut(&id).expect("the group has this member")
     }
 
     fn next_ticket(&mut self) -> Ticket {
@@ -194,7 +196,7 @@ impl Stage {
         config.log_bytes = option(words, "log").map_or(1_000_000, |b| b as usize);
         config.catch_up_rounds = option(words, "rounds").map_or(10, |r| r as u32);
         self.config = Some(config);
-        self.actors = (1..=count).map(|id| (id, Actor::new(voters.clone()))).collect();
+        self.members = (1..=count).map(|id| (id, Member::new(voters.clone()))).collect();
     }
 
     fn stored(&mut self, words: &[&str]) {
@@ -202,7 +204,7 @@ impl Stage {
         let words: Vec<&str> = words.iter().copied().filter(|w| *w != "same").collect();
         let words = &words[..];
         let ids = numbers(words);
-        let stored = &mut self.actor(ids[0]).stored;
+        let stored = &mut self.member(ids[0]).stored;
         stored.hard.term = Term(option(words, "term").expect("term="));
         stored.hard.vote = option(words, "vote").map(MemberId);
         if same {
@@ -219,16 +221,17 @@ impl Stage {
 
     fn start(&mut self, words: &[&str]) {
         let some = numbers(words);
-        let ids = if some.is_empty() { self.actors.keys().copied().collect() } else { some };
+        let ids = if some.is_empty() { self.members.keys().copied().collect() } else { some };
         for id in ids {
             let mut config = self.config.clone().expect("group first");
-            let actor = self.actor(id);
-            actor.begin();
+            let member = self.member(id);
+            member.begin();
             config.id = MemberId(id);
-            config.voters.clone_from(&actor.voters);
-            let seed = 6 + actor.life;
-            actor.node = Some(Node::new(config, seed, actor.stored.clone()).expect("a sound disk"));
-            // A node arms its timer with the first event.
+            config.voters.clone_from(&member.voters);
+            let seed = 6 + member.starts;
+            member.node =
+                Some(Node::new(config, seed, member.stored.clone()).expect("valid stored state"));
+            // A node starts its election timer at the first event.
             self.event(id, Event::Wake);
             self.drain(id);
         }
@@ -236,22 +239,22 @@ impl Stage {
 
     fn crash(&mut self, words: &[&str]) {
         for id in numbers(words) {
-            let actor = self.actor(id);
-            actor.node = None;
-            actor.holds = false;
-            let lost = std::mem::take(&mut actor.unsynced).len();
+            let member = self.member(id);
+            member.node = None;
+            member.sync_held = false;
+            let lost = std::mem::take(&mut member.unsynced).len();
             if lost > 0 {
-                self.told.push(format!("n{id} loses {lost} writes"));
+                self.output.push(format!("n{id} loses {lost} writes"));
             }
         }
     }
 
     fn timeout(&mut self, id: u64) {
-        let actor = self.actor(id);
-        let ahead = actor.ahead;
-        let node = actor.node.as_ref().expect("a member that is up");
-        let deadline = node.deadline().expect("something to wait for");
-        self.now = self.now.max(shift(deadline, -ahead));
+        let member = self.member(id);
+        let clock_offset_ms = member.clock_offset_ms;
+        let node = member.node.as_ref().expect("a member that is up");
+        let deadline = node.deadline().expect("the node has a deadline");
+        self.now = self.now.max(shift(deadline, -clock_offset_ms));
         self.event(id, Event::Wake);
         self.drain(id);
     }
@@ -259,7 +262,7 @@ impl Stage {
     fn cut(&mut self, words: &[&str]) {
         self.cut.extend(links(words));
         for id in numbers(words) {
-            let others: Vec<u64> = self.actors.keys().copied().filter(|o| *o != id).collect();
+            let others: Vec<u64> = self.members.keys().copied().filter(|o| *o != id).collect();
             self.cut.extend(others.into_iter().flat_map(|o| [(id, o), (o, id)]));
         }
     }
@@ -268,69 +271,73 @@ impl Stage {
         let links = links(words);
         let mut left = option(words, "count").unwrap_or(1000);
         while left > 0
-            && let Some(at) = self.under_way.iter().position(|m| picked(&links, m))
+            && let Some(at) = self.in_flight.iter().position(|m| is_selected(&links, m))
         {
             left -= 1;
-            let message = self.under_way.remove(at);
+            let message = self.in_flight.remove(at);
             let link = (message.from.0, message.to.0);
-            let up = self.actors.get(&link.1).is_some_and(|a| a.node.is_some());
+            let up = self.members.get(&link.1).is_some_and(|a| a.node.is_some());
             if self.cut.contains(&link) || !up {
-                self.told.push(format!("{} (lost)", describe::message(&message)));
+                self.output.push(format!("{} (lost)", describe::message(&message)));
                 continue;
             }
-            self.told.push(describe::message(&message));
-            // Through bytes, as between processes.
-            let message = codec::decode(codec::encode(&message)).expect("a sound message");
+            self.output.push(describe::message(&message));
+            // Round-trip through the codec, as between processes.
+            let message = codec::decode(codec::encode(&message)).expect("a valid message");
             self.event(link.1, Event::Received(message));
             self.drain(link.1);
         }
     }
 
-    fn sync(&mut self, id: u64, holds: bool) {
-        let actor = self.actor(id);
-        actor.holds = holds;
-        for event in actor.sync() {
+    fn sync(&mut self, id: u64, sync_held: bool) {
+        let member = self.member(id);
+        member.sync_held = sync_held;
+        for event in member.sync() {
             self.event(id, event);
         }
         self.drain(id);
     }
 
     fn status(&mut self) {
-        for (id, actor) in &self.actors {
-            self.told.push(match &actor.node {
+        for (id, member) in &self.members {
+            self.output.push(match &member.node {
                 None => format!("n{id} down"),
                 Some(node) => {
                     let terms: Vec<u64> = node.entries().map(|e| e.term.0).collect();
-                    describe::status(&node.status(), &terms, shift(self.now, actor.ahead))
+                    describe::status(
+                        &node.status(),
+                        &terms,
+                        shift(self.now, member.clock_offset_ms),
+                    )
                 }
             });
         }
     }
 
     fn event(&mut self, id: u64, event: Event) {
-        let now = shift(self.now, self.actor(id).ahead);
-        self.actor(id).node.as_mut().expect("a member that is up").handle(now, event);
+        let now = shift(self.now, self.member(id).clock_offset_ms);
+        self.member(id).node.as_mut().expect("a member that is up").handle(now, event);
     }
 
     fn drain(&mut self, id: u64) {
-        while let Some(effect) = self.actor(id).node.as_mut().and_then(Node::poll) {
+        while let Some(effect) = self.member(id).node.as_mut().and_then(Node::poll) {
             match effect {
-                Effect::Send(message) => self.under_way.push(message),
+                Effect::Send(message) => self.in_flight.push(message),
                 other => {
-                    self.told.push(format!("  n{id} {}", describe::effect(&other)));
-                    if let Some(event) = self.actor(id).act(other) {
+                    self.output.push(format!("  n{id} {}", describe::effect(&other)));
+                    if let Some(event) = self.member(id).execute(other) {
                         self.event(id, event);
                     }
                 }
             }
         }
-        if !self.actor(id).holds && !self.actor(id).unsynced.is_empty() {
+        if !self.member(id).sync_held && !self.member(id).unsynced.is_empty() {
             self.sync(id, false);
         }
     }
 }
 
-fn picked(links: &[(u64, u64)], message: &Message) -> bool {
+fn is_selected(links: &[(u64, u64)], message: &Message) -> bool {
     links.is_empty() || links.contains(&(message.from.0, message.to.0))
 }
 

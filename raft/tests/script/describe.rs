@@ -1,6 +1,6 @@
-//! How messages, effects and states are written in a transcript.
+//! Formats messages, effects and statuses for transcripts.
 //!
-//! An entry is `index@term`, a command is told when it is applied.
+//! An entry is written as `index@term`. Its command is shown when it is applied.
 
 use std::time::Duration;
 
@@ -25,14 +25,14 @@ fn list(entries: &[Entry]) -> String {
 pub(crate) fn group(group: &Configuration) -> String {
     let ids =
         |list: &[MemberId]| list.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-    let mut words = ids(&group.voters);
+    let mut text = ids(&group.voters);
     if group.is_joint() {
-        words = format!("{words} <- {}", ids(&group.outgoing));
+        text = format!("{text} <- {}", ids(&group.outgoing));
     }
     if !group.learners.is_empty() {
-        words = format!("{words} + {}", ids(&group.learners));
+        text = format!("{text} + {}", ids(&group.learners));
     }
-    format!("({words})")
+    format!("({text})")
 }
 
 fn checkpoint(checkpoint: &Checkpoint) -> String {
@@ -40,21 +40,21 @@ fn checkpoint(checkpoint: &Checkpoint) -> String {
     format!("checkpoint {} {} of {size} bytes", position(*last), group(configuration))
 }
 
-fn piece(chunk: &Chunk) -> String {
+fn chunk_range(chunk: &Chunk) -> String {
     format!("{}+{} of {}", chunk.offset, chunk.data.len(), position(chunk.checkpoint.last))
 }
 
 fn refusal(why: &Refusal) -> String {
     match why {
-        Refusal::NotLeader => "does not lead".to_owned(),
-        Refusal::Deposed => "leads no more".to_owned(),
+        Refusal::NotLeader => "not the leader".to_owned(),
+        Refusal::Deposed => "deposed".to_owned(),
         Refusal::Busy => "busy".to_owned(),
-        Refusal::Transferring => "hands leadership on".to_owned(),
+        Refusal::Transferring => "transfer in progress".to_owned(),
         Refusal::NotReady => "nothing of its term is committed".to_owned(),
-        Refusal::Changing => "another change is under way".to_owned(),
+        Refusal::Changing => "another change is in progress".to_owned(),
         Refusal::Invalid(what) => (*what).to_owned(),
         Refusal::Behind(id) => format!("n{id} did not catch up"),
-        Refusal::GaveUp => "gave up".to_owned(),
+        Refusal::GaveUp => "timed out".to_owned(),
     }
 }
 
@@ -90,11 +90,11 @@ pub(crate) fn message(message: &Message) -> String {
             },
         },
         Body::Install(i) if i.chunk.data.is_empty() && i.chunk.checkpoint.size > 0 => {
-            format!("install? how far, {}", piece(&i.chunk))
+            format!("install probe {}", chunk_range(&i.chunk))
         }
-        Body::Install(i) => format!("install {}", piece(&i.chunk)),
+        Body::Install(i) => format!("install {}", chunk_range(&i.chunk)),
         Body::InstallReply(r) => {
-            let again = if r.again { ", again from there" } else { "" };
+            let again = if r.again { ", resend from there" } else { "" };
             format!("has {} bytes of {}{again}", r.received, position(r.last))
         }
         Body::TimeoutNow => "timeout now".to_owned(),
@@ -115,10 +115,10 @@ fn persist(persist: &Persist) -> String {
         parts.push(format!("term {} vote {vote}{rebuilding}", hard.term));
     }
     for chunk in &persist.chunks {
-        parts.push(format!("chunk {}", piece(chunk)));
+        parts.push(format!("chunk {}", chunk_range(chunk)));
     }
-    if let Some(whole) = &persist.checkpoint {
-        parts.push(checkpoint(whole));
+    if let Some(installed) = &persist.checkpoint {
+        parts.push(checkpoint(installed));
     }
     if let Some(from) = persist.truncate {
         parts.push(format!("truncate from {from}"));
@@ -174,7 +174,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
         Effect::ChangeRefused { ticket, why, .. } => {
             format!("refuses change #{ticket}: {}", refusal(why))
         }
-        Effect::Transferred { ticket } => format!("has handed leadership on #{ticket}"),
+        Effect::Transferred { ticket } => format!("has transferred leadership #{ticket}"),
         Effect::TransferRefused { ticket, why, .. } => {
             format!("refuses transfer #{ticket}: {}", refusal(why))
         }
@@ -190,7 +190,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
 pub(crate) fn status(status: &Status, terms: &[u64], now: Duration) -> String {
     let log = terms.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
     let log = if log.is_empty() { "none" } else { &log };
-    let mut words = format!(
+    let mut text = format!(
         "n{} t{} {}; commit {} applied {} stable {}; terms {log}",
         status.id,
         status.term,
@@ -200,12 +200,12 @@ pub(crate) fn status(status: &Status, terms: &[u64], now: Duration) -> String {
         status.stable
     );
     if status.configured.0 > 0 {
-        words = format!("{words}; group {} at {}", group(&status.configuration), status.configured);
+        text = format!("{text}; group {} at {}", group(&status.configuration), status.configured);
     }
     let marks =
         [("rebuilding", status.rebuilding), ("lease", status.lease.is_some_and(|end| now < end))];
     for (mark, _) in marks.into_iter().filter(|(_, on)| *on) {
-        words = format!("{words}; {mark}");
+        text = format!("{text}; {mark}");
     }
-    words
+    text
 }

@@ -1,6 +1,4 @@
-//! One member on the stage, with its disk: what was synced, what was not, and the bytes of checkpoints.
-//!
-//! It is the driver that a host must be, without any chance in it.
+//! One member of a transcript's cluster: a deterministic driver with a simulated disk.
 
 use std::sync::Arc;
 
@@ -11,50 +9,51 @@ use raft::{
 };
 
 #[derive(Default)]
-pub(crate) struct Actor {
+pub(crate) struct Member {
     pub(crate) node: Option<Node>,
     pub(crate) stored: Stored,
     /// The bytes of the checkpoint in `stored`.
     pub(crate) data: Bytes,
-    /// The checkpoint before that one: it stays readable.
+    /// The previous checkpoint, which stays readable.
     older: Option<(Checkpoint, Bytes)>,
-    /// The bytes of the one that is being collected.
-    part: Vec<u8>,
+    /// The bytes of the checkpoint that is being received.
+    received_bytes: Vec<u8>,
     pub(crate) unsynced: Vec<Persist>,
-    pub(crate) holds: bool,
-    /// Its disk damages the next checkpoint that is collected.
-    pub(crate) damages: bool,
-    /// It cannot read its checkpoint.
-    pub(crate) blind: bool,
-    /// The voters that it was told at its start; empty for one that joins.
+    /// Persists stay unsynced until the transcript syncs them.
+    pub(crate) sync_held: bool,
+    /// The disk corrupts the next checkpoint that is received.
+    pub(crate) corrupt_next: bool,
+    /// Checkpoint reads fail.
+    pub(crate) unreadable: bool,
+    /// The initial voters; empty for a joining member.
     pub(crate) voters: Vec<MemberId>,
-    /// As of the last entry applied.
+    /// The configuration as of the last applied entry.
     group: Arc<Configuration>,
-    /// How often it was started.
-    pub(crate) life: u64,
-    /// How far its clock is ahead of the stage's, in milliseconds.
-    pub(crate) ahead: i64,
+    /// The number of starts.
+    pub(crate) starts: u64,
+    /// The offset of this member's clock from the cluster's, in milliseconds.
+    pub(crate) clock_offset_ms: i64,
 }
 
 pub(crate) fn digest(data: &[u8]) -> u64 {
     data.iter().fold(7, |sum, byte| sum * 31 % 1_000_003 + u64::from(*byte))
 }
 
-impl Actor {
+impl Member {
     pub(crate) fn new(voters: Vec<MemberId>) -> Self {
         Self { voters, ..Self::default() }
     }
 
-    /// Another life begins.
+    /// Prepares a start or restart.
     pub(crate) fn begin(&mut self) {
-        self.life += 1;
+        self.starts += 1;
         let first = || Arc::new(Configuration::of(self.voters.clone()));
         let checkpoint = self.stored.checkpoint.as_ref();
         self.group = checkpoint.map_or_else(first, |c| c.configuration.clone());
     }
 
-    /// Does what concerns only this member, and gives what the node is to be told.
-    pub(crate) fn act(&mut self, effect: Effect) -> Option<Event> {
+    /// Executes a local effect, and returns the resulting event, if any.
+    pub(crate) fn execute(&mut self, effect: Effect) -> Option<Event> {
         match effect {
             Effect::Persist(persist) => self.unsynced.push(persist),
             Effect::Trim(to) => self.stored.entries.retain(|e| e.index > to),
@@ -69,7 +68,7 @@ impl Actor {
             Effect::ReadChunk { to, checkpoint, offset, limit } => {
                 let newest = self.stored.checkpoint.as_ref().map(|c| (c, &self.data));
                 let older = self.older.as_ref().map(|(c, data)| (c, data));
-                let mut all = newest.into_iter().chain(older).filter(|_| !self.blind);
+                let mut all = newest.into_iter().chain(older).filter(|_| !self.unreadable);
                 let Some((_, data)) = all.find(|(c, _)| **c == checkpoint) else {
                     return Some(Event::ChunkGone { to, checkpoint });
                 };
@@ -81,7 +80,7 @@ impl Actor {
         None
     }
 
-    /// Takes a checkpoint of what was applied.
+    /// Takes a checkpoint at the applied index.
     pub(crate) fn checkpoint(&mut self, applied: Index) -> Event {
         let node = self.node.as_ref().expect("a member that is up");
         let term = node.entries().find(|e| e.index == applied).expect("in the log").term;
@@ -95,7 +94,7 @@ impl Actor {
         Event::CheckpointTaken(checkpoint)
     }
 
-    /// Makes everything durable that waits; gives what the node is to be told.
+    /// Makes all pending persists durable, and returns the resulting events.
     pub(crate) fn sync(&mut self) -> Vec<Event> {
         let unsynced = std::mem::take(&mut self.unsynced);
         let last = unsynced.last().map(|p| p.sequence);
@@ -113,22 +112,29 @@ impl Actor {
             stored.hard = hard;
         }
         for Chunk { checkpoint, offset, data } in persist.chunks {
-            assert!(offset <= self.part.len() as u64, "a chunk beyond what was collected");
-            self.part.truncate(offset as usize);
-            self.part.extend_from_slice(&data);
-            let received = self.part.len() as u64;
-            let whole = received == checkpoint.size;
-            if whole && std::mem::take(&mut self.damages) {
-                self.part[0] ^= 1;
+            assert!(
+                offset <= self.received_bytes.len() as u64,
+                "chunk starts beyond the received prefix"
+            );
+            self.received_bytes.truncate(offset as usize);
+            self.received_bytes.extend_from_slice(&data);
+            let received = self.received_bytes.len() as u64;
+            let complete = received == checkpoint.size;
+            if complete && std::mem::take(&mut self.corrupt_next) {
+                self.received_bytes[0] ^= 1;
             }
-            if whole && digest(&self.part) != checkpoint.digest {
+            if complete && digest(&self.received_bytes) != checkpoint.digest {
                 events.push(Event::CheckpointDamaged(checkpoint.clone()));
             }
             stored.partial = Some((checkpoint, received));
         }
         if let Some(checkpoint) = persist.checkpoint {
-            self.data = std::mem::take(&mut self.part).into();
-            assert_eq!(digest(&self.data), checkpoint.digest, "installed without a look");
+            self.data = std::mem::take(&mut self.received_bytes).into();
+            assert_eq!(
+                digest(&self.data),
+                checkpoint.digest,
+                "installed a checkpoint with a wrong digest"
+            );
             stored.partial = None;
             stored.checkpoint = Some(checkpoint);
             stored.entries.clear();
@@ -139,12 +145,12 @@ impl Actor {
         stored.entries.extend(persist.entries);
     }
 
-    /// The disk loses everything, and says so at the next start.
-    pub(crate) fn empty(&mut self) {
+    /// Erases the disk. The member restarts as rebuilding.
+    pub(crate) fn wipe(&mut self) {
         self.stored = Stored::default();
         self.stored.hard.rebuilding = true;
         self.data = Bytes::new();
-        self.part.clear();
+        self.received_bytes.clear();
         self.unsynced.clear();
     }
 }

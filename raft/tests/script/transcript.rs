@@ -1,49 +1,53 @@
-//! Plays golden transcripts: files of commands, each with what came of it. What a command does, a stage knows.
+//! Runs golden transcripts: files of commands, each followed by its expected output.
 //!
-//! Rooms that may not import each other use this file by its path.
+//! Crates that may not import each other include this file by path.
 
 use std::path::Path;
 
-/// Plays each file of `folder` on a stage of its own, and compares it with what is written; with `UPDATE` set, writes it
-/// anew.
+/// Runs each file in `folder` on a new interpreter and compares the output with the file. With the
+/// environment variable `UPDATE` set, rewrites the files instead.
 ///
 /// # Panics
-/// If there are fewer files than `least`, or one of them is played otherwise than it is written.
+/// If there are fewer than `min_files` files, or if any output differs.
 pub(crate) fn check<S: FnMut(&str) -> Vec<String>>(
     folder: &Path,
-    least: usize,
-    stage: impl Fn() -> S + std::panic::RefUnwindSafe,
+    min_files: usize,
+    interpreter: impl Fn() -> S + std::panic::RefUnwindSafe,
 ) {
     let mut files: Vec<_> = folder
         .read_dir()
-        .expect("the folder of the transcripts")
-        .map(|entry| entry.expect("a name in it").path())
+        .expect("cannot list the transcript folder")
+        .map(|entry| entry.expect("cannot read a folder entry").path())
         .collect();
     files.sort();
-    assert!(files.len() >= least, "where are the scripts?");
-    let mut wrong = Vec::new();
+    assert!(files.len() >= min_files, "transcripts are missing");
+    let mut mismatches = Vec::new();
     for file in files {
-        let written = std::fs::read_to_string(&file).expect("a transcript");
-        let played = std::panic::catch_unwind(|| play(&written, stage()));
-        let played = played.unwrap_or_else(|_| panic!("while {} was played", file.display()));
+        let expected = std::fs::read_to_string(&file).expect("cannot read a transcript");
+        let actual = std::panic::catch_unwind(|| play(&expected, interpreter()));
+        let actual = actual.unwrap_or_else(|_| panic!("{} panicked", file.display()));
         if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&file, &played).expect("the transcript is written anew");
-        } else if let Some(line) = first_difference(&written, &played) {
-            wrong.push(format!("{}:{line}", file.display()));
+            std::fs::write(&file, &actual).expect("cannot rewrite a transcript");
+        } else if let Some(line) = first_difference(&expected, &actual) {
+            mismatches.push(format!("{}:{line}", file.display()));
         }
     }
-    assert!(wrong.is_empty(), "played otherwise (UPDATE=1 writes anew): {}", wrong.join(", "));
+    assert!(
+        mismatches.is_empty(),
+        "transcripts differ (UPDATE=1 rewrites them): {}",
+        mismatches.join(", ")
+    );
 }
 
-fn play(script: &str, mut stage: impl FnMut(&str) -> Vec<String>) -> String {
+fn play(script: &str, mut interpreter: impl FnMut(&str) -> Vec<String>) -> String {
     let mut out = String::new();
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("> ") {
             out.push_str(line);
             out.push('\n');
-            for told in stage(command) {
+            for output in interpreter(command) {
                 out.push_str("    ");
-                out.push_str(&told);
+                out.push_str(&output);
                 out.push('\n');
             }
         } else if line.is_empty() || line.starts_with('#') {
@@ -54,13 +58,13 @@ fn play(script: &str, mut stage: impl FnMut(&str) -> Vec<String>) -> String {
     out
 }
 
-fn first_difference(written: &str, played: &str) -> Option<String> {
-    let (mut a, mut b) = (written.lines(), played.lines());
+fn first_difference(expected: &str, actual: &str) -> Option<String> {
+    let (mut a, mut b) = (expected.lines(), actual.lines());
     for line in 1.. {
         match (a.next(), b.next()) {
             (None, None) => return None,
             (a, b) if a == b => {}
-            (a, b) => return Some(format!("{line}: written {a:?}, played {b:?}")),
+            (a, b) => return Some(format!("{line}: expected {a:?}, got {b:?}")),
         }
     }
     None
