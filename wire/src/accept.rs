@@ -167,7 +167,7 @@ impl Acceptor {
         connections.pending.len() < before
     }
 
-    /// Makes room for one connection, or returns the time at which to try again.
+    /// Frees a slot for one connection, or returns the time at which to try again.
     fn evict(&self) -> Option<Time> {
         let limit = self.listener.connection_limit().max(1);
         let mut connections = self.table.connections.lock();

@@ -1,5 +1,5 @@
-//! The calling side of gRPC: channels that connect through the world and state who calls, and the
-//! one way to wait for an answer. What is asked is not known here.
+//! The gRPC client side: channels that connect through the `World` and send the caller's identity,
+//! and unary calls with a deadline.
 
 use std::{fmt, time::Duration};
 
@@ -13,13 +13,13 @@ use tonic::{
 use world::{Address, Stream, Time, World};
 
 use crate::{
-    error::{Error, Unreached},
+    error::{ConnectError, Error},
     identity::Identity,
-    routes::PEER,
+    routes::PEER_HEADER,
 };
 
-/// The largest gRPC message, both ways. Set it on every generated client and server with
-/// [`limits!`](crate::limits).
+/// The maximum gRPC message size in either direction. Set it on every generated client and server
+/// with [`limits!`](crate::limits).
 pub const MESSAGE_LIMIT: usize = 64 << 20;
 
 /// Sets [`MESSAGE_LIMIT`] on a generated client or server:
@@ -33,28 +33,28 @@ macro_rules! limits {
     };
 }
 
-/// What generated clients are made on. Cheap to clone; clones share the connection.
-pub type Channel = InterceptedService<tonic::transport::Channel, Stamp>;
+/// The channel type for generated clients. Cheap to clone; clones share the connection.
+pub type Channel = InterceptedService<tonic::transport::Channel, IdentityInterceptor>;
 
-/// States who calls in every request.
+/// Adds the caller's identity header to every request.
 #[derive(Clone)]
-pub struct Stamp(MetadataValue<Ascii>);
+pub struct IdentityInterceptor(MetadataValue<Ascii>);
 
-impl fmt::Debug for Stamp {
+impl fmt::Debug for IdentityInterceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Stamp({:?})", self.0)
+        write!(f, "IdentityInterceptor({:?})", self.0)
     }
 }
 
-impl Interceptor for Stamp {
+impl Interceptor for IdentityInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert(PEER, self.0.clone());
+        request.metadata_mut().insert(PEER_HEADER, self.0.clone());
         Ok(request)
     }
 }
 
-/// A channel to `address`. It connects at the first call and again after a loss; a dead peer is
-/// noticed by keep-alive within twenty seconds.
+/// Creates a channel to `address`. It connects at the first call and reconnects as needed.
+/// Keepalive pings detect a dead peer within twenty seconds.
 #[must_use]
 pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
     let (net, target) = (world.net.clone(), address.clone());
@@ -62,13 +62,13 @@ pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
         let (net, target) = (net.clone(), target.clone());
         async move {
             let stream: Result<Box<dyn Stream>, _> = net.connect(&target).await;
-            stream.map(TokioIo::new).map_err(|error| Unreached {
+            stream.map(TokioIo::new).map_err(|error| ConnectError {
                 address: target.to_string(),
                 reason: error.to_string(),
             })
         }
     });
-    // The URI only fills the `:authority` of requests; the connector knows where to go.
+    // The URI only supplies the `:authority` header; the connector has the real address.
     let channel = Endpoint::from_static("http://plumeria")
         .connect_timeout(Duration::from_secs(3))
         .http2_keep_alive_interval(Duration::from_secs(10))
@@ -79,18 +79,18 @@ pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
         .max_frame_size(1 << 20)
         .connect_with_connector_lazy(connector);
     let header = MetadataValue::try_from(me.to_header()).expect("digits, letters and slashes only");
-    InterceptedService::new(channel, Stamp(header))
+    InterceptedService::new(channel, IdentityInterceptor(header))
 }
 
-/// Makes the call `make(request)` and waits for its answer until `deadline`, which is told to the
-/// server too.
+/// Makes the call `make(request)` and waits for its reply until `deadline`. The server receives the
+/// deadline too.
 ///
 /// ```ignore
 /// let reply = wire::unary(&world, deadline, message, |request| client.grant(request)).await?;
 /// ```
 ///
 /// # Errors
-/// [`Error`] tells whether the call can have happened.
+/// [`Error::happened`] says whether the server may have executed the call.
 pub async fn unary<M, R, F>(
     world: &World,
     deadline: Time,
@@ -101,7 +101,7 @@ where
     F: Future<Output = Result<Response<R>, Status>>,
 {
     let mut request = Request::new(message);
-    let left = deadline.since(world.clock.now()).min(Duration::from_secs(24 * 3600));
-    request.set_timeout(left);
+    let remaining = deadline.since(world.clock.now()).min(Duration::from_secs(24 * 3600));
+    request.set_timeout(remaining);
     Ok(world.until(deadline, make(request)).await??.into_inner())
 }

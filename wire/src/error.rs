@@ -1,16 +1,16 @@
-//! What can go wrong between two processes, and whether the call may have happened all the same.
+//! Transport errors, and whether a failed call may have been executed.
 
 use std::error::Error as _;
 
 use tonic::{Code, Status};
 use world::{Address, Elapsed};
 
-/// Whether a call that failed may have been carried out.
+/// Whether the server may have executed a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Happened {
-    /// It was not: it may be made again as if for the first time.
+    /// The call was not executed and is safe to retry.
     No,
-    /// Nobody here knows: make it again only if doing it twice is harmless.
+    /// The outcome is unknown. Retry only if the call is idempotent.
     Unknown,
 }
 
@@ -20,52 +20,52 @@ pub enum Error {
     /// No connection could be made.
     #[error("cannot reach {address}: {reason}")]
     Unreachable {
-        /// Where to.
+        /// The peer's address.
         address: String,
-        /// What the operating system said.
+        /// The operating system's error.
         reason: String,
     },
-    /// The connection ended while the call was under way.
+    /// The connection was lost while the call was in flight.
     #[error("the connection to {address} was lost: {reason}")]
     Lost {
-        /// Where to.
+        /// The peer's address.
         address: String,
-        /// Why, as far as it is known.
+        /// The cause, if known.
         reason: String,
     },
-    /// The peer refused who we are.
+    /// The peer rejected this process's cluster id or protocol versions.
     #[error("{address} refuses this process: {reason}")]
     Refused {
-        /// Where to, or who.
+        /// The peer's address, or its role and node number.
         address: String,
-        /// What differs, and the remedy.
+        /// The mismatch and its remedy.
         reason: String,
     },
-    /// The deadline came before the answer.
+    /// The deadline passed before the reply arrived.
     #[error("no answer before the deadline")]
     Deadline {
-        /// Whether the request had left by then.
+        /// Whether the request may have been executed.
         happened: Happened,
     },
-    /// A message is larger than the transport carries.
-    #[error("a message of {size} bytes is more than the {limit} that a frame may carry")]
+    /// A message exceeds the transport's size limit.
+    #[error("a message of {size} bytes exceeds the frame limit of {limit} bytes")]
     TooLarge {
-        /// Its size.
+        /// The message size in bytes.
         size: u64,
-        /// The limit.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// The peer sent bytes that are no frame.
+    /// The peer sent an invalid frame.
     #[error("damaged frame: {0}")]
     Damaged(&'static str),
-    /// The service answered with a failure.
+    /// The service replied with an error status.
     #[error("{message} ({code})")]
     Answered {
-        /// The gRPC code, in words.
+        /// The description of the gRPC status code.
         code: String,
-        /// The service's own words.
+        /// The service's message.
         message: String,
-        /// Whether it may have acted before it failed.
+        /// Whether the service may have acted before it failed.
         happened: Happened,
     },
     /// The address can be reached from other machines.
@@ -80,15 +80,15 @@ pub enum Error {
     /// The listener could not be bound.
     #[error("cannot listen on {address}: {reason}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: String,
-        /// Why, and the remedy where there is one.
+        /// The cause, and a remedy if there is one.
         reason: String,
     },
 }
 
 impl Error {
-    /// Whether the call can have been carried out.
+    /// Returns whether the server may have executed the call.
     #[must_use]
     pub fn happened(&self) -> Happened {
         match self {
@@ -118,12 +118,12 @@ impl From<Elapsed> for Error {
 }
 
 /// The metadata key that marks a status as a refusal of the caller's identity.
-pub(crate) const REFUSED: &str = "plumeria-refused";
+pub(crate) const REFUSED_KEY: &str = "plumeria-refused";
 
-/// Why [`crate::channel()`] could not connect; found again in the source chain of a status.
+/// A connection failure of [`crate::channel()`], recovered from the source chain of a status.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot reach {address}: {reason}")]
-pub(crate) struct Unreached {
+pub(crate) struct ConnectError {
     pub(crate) address: String,
     pub(crate) reason: String,
 }
@@ -132,12 +132,12 @@ impl From<Status> for Error {
     fn from(status: Status) -> Self {
         let mut source = status.source();
         while let Some(error) = source {
-            if let Some(Unreached { address, reason }) = error.downcast_ref() {
+            if let Some(ConnectError { address, reason }) = error.downcast_ref() {
                 return Self::Unreachable { address: address.clone(), reason: reason.clone() };
             }
             source = error.source();
         }
-        if let Some(address) = status.metadata().get(REFUSED) {
+        if let Some(address) = status.metadata().get(REFUSED_KEY) {
             let address = String::from_utf8_lossy(address.as_bytes()).into_owned();
             return Self::Refused { address, reason: status.message().to_owned() };
         }
@@ -151,7 +151,7 @@ impl From<Status> for Error {
             | Code::OutOfRange
             | Code::Unimplemented => Happened::No,
             Code::DeadlineExceeded => return Self::Deadline { happened: Happened::Unknown },
-            // Unavailable, Cancelled, Internal and the rest: the connection may have broken under it.
+            // Unavailable, Cancelled, Internal and others: the connection may have broken mid-call.
             _ => Happened::Unknown,
         };
         Self::Answered {

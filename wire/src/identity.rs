@@ -1,5 +1,4 @@
-//! Who speaks: cluster, node and role, and the versions that it knows. What a node does in its
-//! role is not known here.
+//! The identity of a process: cluster, node, role and supported versions.
 
 use std::{fmt, str::FromStr};
 
@@ -7,13 +6,13 @@ use world::Rng;
 
 use crate::version::{VERSIONS, Version, Versions};
 
-/// The cluster: made once, when its first node is set up, and stated on every connection so that
-/// nodes of different clusters never mix.
+/// The id of a cluster. It is generated when the first node is set up, and is checked on every
+/// connection so that nodes of different clusters never mix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// A fresh one.
+    /// Generates a random id.
     #[must_use]
     pub fn random(rng: &dyn Rng) -> Self {
         let mut bytes = [0; 16];
@@ -34,23 +33,23 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// The text is no cluster id.
+/// The text is not a valid cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a cluster id: it has 32 hexadecimal digits")]
+#[error("{0:?} is not a cluster id: expected 32 hexadecimal digits")]
 pub struct ClusterIdError(pub String);
 
 impl FromStr for ClusterId {
     type Err = ClusterIdError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let whole = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let well_formed = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match u128::from_str_radix(text, 16) {
-            Ok(id) if whole => Ok(Self(id)),
+            Ok(id) if well_formed => Ok(Self(id)),
             _ => Err(ClusterIdError(text.to_owned())),
         }
     }
 }
 
-/// A process of the cluster, by number. Numbers of different roles are of different series.
+/// The number of a process. Each role has its own numbering.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct NodeId(pub u64);
 
@@ -60,18 +59,18 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// What a process is in the cluster.
+/// The role of a process in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
     /// Hosts replicas of the lock and map groups.
     Coordinator,
-    /// Keeps blocks.
+    /// Stores blocks.
     Block,
     /// Mounts a volume.
     Mount,
     /// Runs map and reduce tasks.
     Worker,
-    /// An operator's command: `status`, `fsck` and the like.
+    /// An administrative command such as `status` or `fsck`.
     Tool,
 }
 
@@ -84,13 +83,13 @@ impl Role {
         (Self::Tool, "tool"),
     ];
 
-    /// The role's number on the wire.
+    /// Returns the role's wire encoding.
     #[must_use]
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// The role of a number on the wire.
+    /// Decodes a role from its wire encoding.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).map(|(role, _)| *role)
@@ -111,16 +110,16 @@ impl fmt::Display for Role {
     }
 }
 
-/// Who speaks on a connection.
+/// The identity that a process presents on a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Identity {
-    /// Its cluster.
+    /// The cluster of the process.
     pub cluster: ClusterId,
-    /// Its number among the nodes of its role.
+    /// The number of the process within its role.
     pub node: NodeId,
-    /// Its role.
+    /// The role of the process.
     pub role: Role,
-    /// What it speaks: [`crate::VERSIONS`], but in tests of an upgrade.
+    /// The supported versions: [`crate::VERSIONS`], except in upgrade tests.
     pub versions: Versions,
 }
 
@@ -131,27 +130,28 @@ impl fmt::Display for Identity {
 }
 
 impl Identity {
-    /// A node of this release.
+    /// Creates an identity with this release's versions.
     #[must_use]
     pub const fn new(cluster: ClusterId, node: NodeId, role: Role) -> Self {
         Self { cluster, node, role, versions: VERSIONS }
     }
 
-    /// The text of the identity header of a gRPC call: `versions/cluster/role/node`.
+    /// Formats the gRPC identity header: `versions/cluster/role/node`.
     pub(crate) fn to_header(self) -> String {
         format!("{}/{}/{}/{}", self.versions, self.cluster, self.role, self.node)
     }
 
-    /// Reads [`Identity::to_header`] and compares it with the own identity.
+    /// Parses a peer's identity header and checks that the peer is compatible.
     ///
     /// # Errors
-    /// A sentence that says what is missing or differs.
+    /// A message that describes the malformed header or the mismatch.
     pub(crate) fn read_header(self, text: &str) -> Result<Self, String> {
         let mut parts = text.split('/');
-        // The versions first: what follows them may be another release's.
+        // Check the versions first, because another release may format the rest differently.
         let versions = parts.next().and_then(Versions::parse);
-        let versions = versions.ok_or_else(|| format!("{text:?} is no identity header"))?;
-        self.common(versions)?;
+        let versions =
+            versions.ok_or_else(|| format!("{text:?} is not a valid identity header"))?;
+        self.negotiate_version(versions)?;
         let cluster = parts.next().and_then(|part| part.parse::<ClusterId>().ok());
         let role = parts.next().and_then(Role::from_name);
         let node = parts.next().and_then(|part| part.parse::<u64>().ok());
@@ -161,22 +161,22 @@ impl Identity {
                 self.check_cluster(peer)?;
                 Ok(peer)
             }
-            _ => Err(format!("{text:?} is no identity header")),
+            _ => Err(format!("{text:?} is not a valid identity header")),
         }
     }
 
-    /// The version that is spoken with a peer.
-    pub(crate) fn common(self, theirs: Versions) -> Result<Version, String> {
+    /// Returns the version to use with a peer.
+    pub(crate) fn negotiate_version(self, theirs: Versions) -> Result<Version, String> {
         self.versions.common(theirs).ok_or_else(|| {
             format!(
-                "{self} speaks protocol versions {} and its peer {theirs}: upgrade the older one, by way \
-                 of a release that knows both",
+                "{self} supports protocol versions {} and its peer {theirs}: upgrade the \
+                 older one, through a release that supports both",
                 self.versions
             )
         })
     }
 
-    /// Whether a peer is of our cluster.
+    /// Checks that `peer` belongs to the same cluster.
     pub(crate) fn check_cluster(self, peer: Self) -> Result<(), String> {
         if peer.cluster == self.cluster {
             return Ok(());
@@ -199,15 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_header_is_read_back() {
+    fn identity_header_round_trips() {
         let peer = Identity { node: NodeId(9), role: Role::Tool, ..me() };
         assert_eq!(me().read_header(&peer.to_header()), Ok(peer));
     }
 
     #[test]
-    fn another_cluster_and_other_versions_are_named_in_the_refusal() {
-        let stranger = Identity { cluster: ClusterId(8), ..me() };
-        let refusal = me().read_header(&stranger.to_header()).unwrap_err();
+    fn mismatch_is_named_in_the_error() {
+        let other_cluster = Identity { cluster: ClusterId(8), ..me() };
+        let refusal = me().read_header(&other_cluster.to_header()).unwrap_err();
         assert!(refusal.contains("00000000000000000000000000000008"), "{refusal}");
         let refusal = me().read_header("1-2/x/y/z").unwrap_err();
         assert!(refusal.contains("3-4 and its peer 1-2"), "{refusal}");
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn every_role_has_its_number_and_name() {
+    fn role_number_and_name_round_trip() {
         for (role, name) in Role::ALL {
             assert_eq!(Role::from_number(role.number()), Some(role));
             assert_eq!(Role::from_name(name), Some(role));

@@ -1,15 +1,14 @@
-//! The `wire` room: the two transports between processes, who speaks on them, and where a
-//! listener may be bound.
+//! The two transports between processes.
 //!
-//! - **tonic** (gRPC) for everything that is not bulk data: [`Server`], [`channel()`], [`unary`].
-//! - **bulk frames** for blocks: [`bulk::serve`], [`bulk::Client`]; a fixed header, vectored
-//!   writes, `Bytes` end to end, pipelined, bounded by credits.
+//! - **gRPC** (tonic) for everything except block data: [`Server`], [`channel()`], [`unary`].
+//! - **Bulk frames** for block data: [`bulk::serve`], [`bulk::Client`]. Frames are pipelined,
+//!   written without copying, and limited by credits.
 //!
-//! Both begin by stating the versions spoken, cluster, node and role ([`Identity`]); a mismatch is
-//! refused with a sentence that says what differs. Every call has a deadline, and every
-//! [`Error`] tells whether the call can have happened.
+//! On both, a peer first presents its [`Identity`], and a cluster or version mismatch is refused
+//! with an explanation. Every call has a deadline, and every [`Error`] says whether the call may
+//! have been executed. [`check_exposure`] restricts where a listener may be bound.
 //!
-//! It does not know what a message means: no lock, no block, no log entry.
+//! This crate treats the contents of messages as opaque.
 
 mod accept;
 pub mod bulk;

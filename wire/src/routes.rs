@@ -1,5 +1,5 @@
-//! Several gRPC services behind one listener: checks who calls, then hands the call to the
-//! service that its path names. What the services do is not known here.
+//! Routes gRPC calls on one listener: checks the caller's identity, then dispatches by service
+//! name.
 
 use std::{
     collections::BTreeMap,
@@ -18,18 +18,18 @@ use tonic::{
 };
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
-use crate::{accept::Handshake, error::REFUSED, identity::Identity};
+use crate::{accept::Handshake, error::REFUSED_KEY, identity::Identity};
 
-/// The header that states who calls.
-pub(crate) const PEER: &str = "plumeria-peer";
+/// The header that carries the caller's identity.
+pub(crate) const PEER_HEADER: &str = "plumeria-peer";
 
-/// What a tonic service's future fails with: nothing, its failures are statuses.
+/// The error type of a tonic service, which reports all failures as statuses instead.
 pub type ServiceError = Infallible;
 
 type Route = BoxCloneSyncService<Request<Body>, Response<Body>, ServiceError>;
 
-/// Who calls, as the call stated and [`crate::Server`] checked. `None` outside a [`crate::Server`]
-/// (a service object called in its own process).
+/// Returns the caller's identity as checked by [`crate::Server`], or `None` if the service was
+/// called directly within the process.
 #[must_use]
 pub fn peer<T>(request: &tonic::Request<T>) -> Option<Identity> {
     request.extensions().get::<Identity>().copied()
@@ -61,7 +61,7 @@ impl RoutesBuilder {
         S::Future: Send + 'static,
     {
         let before = self.0.insert(S::NAME, BoxCloneSyncService::new(service));
-        assert!(before.is_none(), "the service {} is there twice", S::NAME);
+        assert!(before.is_none(), "service {} was added twice", S::NAME);
     }
 
     pub(crate) fn build(self, me: Identity) -> Routes {
@@ -70,20 +70,20 @@ impl RoutesBuilder {
 }
 
 impl Routes {
-    /// Who calls.
+    /// Returns the caller's identity if it is compatible.
     fn check(&self, request: &Request<Body>) -> Result<Identity, Status> {
-        let stated = request.headers().get(PEER).and_then(|value| value.to_str().ok());
-        let peer = match stated {
+        let header = request.headers().get(PEER_HEADER).and_then(|value| value.to_str().ok());
+        let peer = match header {
             Some(text) => self.me.read_header(text),
-            None => Err(format!("a call to {} must say who calls: header {PEER}", self.me)),
+            None => Err(format!("a call to {} needs the identity header {PEER_HEADER}", self.me)),
         };
         peer.map_err(|reason| {
-            let mut marks = MetadataMap::new();
+            let mut metadata = MetadataMap::new();
             if let Ok(name) = MetadataValue::try_from(format!("{} {}", self.me.role, self.me.node))
             {
-                marks.insert(REFUSED, name);
+                metadata.insert(REFUSED_KEY, name);
             }
-            Status::with_metadata(tonic::Code::FailedPrecondition, reason, marks)
+            Status::with_metadata(tonic::Code::FailedPrecondition, reason, metadata)
         })
     }
 }
@@ -100,7 +100,7 @@ impl Service<Request<Body>> for Routes {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.check(&request) {
             Ok(peer) => request.extensions_mut().insert(peer),
-            Err(status) => return answer(&status),
+            Err(status) => return error_response(&status),
         };
         // The first call with a valid identity is the handshake of a gRPC connection.
         if let Some(Some(handshake)) = request.extensions().get::<Option<Handshake>>() {
@@ -111,13 +111,13 @@ impl Service<Request<Body>> for Routes {
             Some(service) => Box::pin(service.clone().oneshot(request)),
             None => {
                 let text = format!("{} does not serve {name}", self.me);
-                answer(&Status::unimplemented(text))
+                error_response(&Status::unimplemented(text))
             }
         }
     }
 }
 
-fn answer(status: &Status) -> BoxFuture<'static, Result<Response<Body>, ServiceError>> {
+fn error_response(status: &Status) -> BoxFuture<'static, Result<Response<Body>, ServiceError>> {
     let response = status.clone().into_http();
     Box::pin(async move { Ok(response) })
 }

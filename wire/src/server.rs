@@ -1,5 +1,4 @@
-//! The serving side of gRPC: several services on one listener of the world, stopped gracefully or
-//! at once; and the rule where a listener may be bound. What the services do is not known here.
+//! The gRPC server, the handle that stops a server, and the check on listen addresses.
 
 use std::{io, time::Duration};
 
@@ -14,10 +13,10 @@ use crate::{
     error::Error,
     identity::Identity,
     routes::{Routes, RoutesBuilder, ServiceError},
-    shutdown::{CutStream, Stop},
+    shutdown::{AbortableStream, Shutdown},
 };
 
-/// Refuses addresses that other machines can reach, unless the operator wrote `insecure`.
+/// Rejects addresses that other machines can reach, unless `insecure` is set.
 ///
 /// # Errors
 /// [`Error::Exposed`] names the address and the remedy.
@@ -28,7 +27,7 @@ pub fn check_exposure(address: &Address, insecure: bool) -> Result<(), Error> {
     Err(Error::Exposed { address: address.to_string() })
 }
 
-/// Listens, with an error that names the address and the remedy.
+/// Binds a listener. The error names the address and a remedy.
 ///
 /// # Errors
 /// [`Error::Listen`].
@@ -38,14 +37,14 @@ pub async fn listen(world: &World, address: &Address) -> Result<Box<dyn Listener
             io::ErrorKind::AddrInUse => {
                 " (another process listens there: stop it or choose another address)"
             }
-            io::ErrorKind::NotFound => " (make its directory first)",
+            io::ErrorKind::NotFound => " (create its directory first)",
             _ => "",
         };
         Error::Listen { address: address.to_string(), reason: format!("{error}{remedy}") }
     })
 }
 
-/// Several gRPC services for one listener.
+/// A builder for a gRPC server with several services on one listener.
 pub struct Server {
     world: World,
     me: Identity,
@@ -53,7 +52,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server without services yet.
+    /// Creates a server with no services.
     #[must_use]
     pub fn new(world: &World, me: Identity) -> Self {
         Self { world: world.clone(), me, routes: RoutesBuilder::new() }
@@ -87,16 +86,16 @@ impl Server {
         Ok(self.serve_on(listener))
     }
 
-    /// Serves on a listener that is bound already.
+    /// Serves on an already bound listener.
     pub fn serve_on(self, listener: Box<dyn Listener>) -> ServerHandle {
-        let (serving, stopping, done) = ServerHandle::new(&self.world, listener.address());
+        let (handle, stopping, done) = ServerHandle::new(&self.world, listener.address());
         let routes = self.routes.build(self.me);
         let world = self.world.clone();
         self.world.spawn("grpc server", async move {
             accept_all(world, routes, listener, stopping).await;
             let _ = done.send(true);
         });
-        serving
+        handle
     }
 }
 
@@ -104,7 +103,7 @@ async fn accept_all(
     world: World,
     routes: Routes,
     listener: Box<dyn Listener>,
-    stopping: watch::Receiver<Stop>,
+    stopping: watch::Receiver<Shutdown>,
 ) {
     let address = listener.address();
     let streams = stopping.clone();
@@ -112,14 +111,14 @@ async fn accept_all(
         let streams = streams.clone();
         async move {
             let (stream, handshake) = acceptor.accept().await;
-            let stream = CutStream::new(stream, streams).with_handshake(handshake);
+            let stream = AbortableStream::new(stream, streams).with_handshake(handshake);
             Some((Ok::<_, io::Error>(stream), acceptor))
         }
     });
     let mut signal = stopping;
     let stopped = async move {
-        // An error means that the handle is gone, which stops it as well.
-        let _ = signal.wait_for(|stop| *stop != Stop::No).await;
+        // An error means that the handle was dropped, which also stops the server.
+        let _ = signal.wait_for(|stop| *stop != Shutdown::No).await;
     };
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(4 << 20)
@@ -131,16 +130,16 @@ async fn accept_all(
         .serve_with_incoming_shutdown(routes, incoming, stopped)
         .await;
     if let Err(error) = served {
-        tracing::error!(%address, %error, "the server ended");
+        tracing::error!(%address, %error, "gRPC server stopped with an error");
     }
 }
 
-/// A running server. Dropping it stops it at once: its connections end.
+/// A running gRPC or bulk server. Dropping the handle stops the server and aborts its connections.
 #[must_use = "dropping it stops the server"]
 pub struct ServerHandle {
     world: World,
     address: Address,
-    stop: watch::Sender<Stop>,
+    stop: watch::Sender<Shutdown>,
     done: watch::Receiver<bool>,
 }
 
@@ -148,32 +147,33 @@ impl ServerHandle {
     pub(crate) fn new(
         world: &World,
         address: Address,
-    ) -> (Self, watch::Receiver<Stop>, watch::Sender<bool>) {
-        let (stop, stopping) = watch::channel(Stop::No);
+    ) -> (Self, watch::Receiver<Shutdown>, watch::Sender<bool>) {
+        let (stop, stopping) = watch::channel(Shutdown::No);
         let (done, ended) = watch::channel(false);
         (Self { world: world.clone(), address, stop, done: ended }, stopping, done)
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Stops listening, answers the calls under way until `deadline`, then ends the connections.
+    /// Stops listening, lets calls in flight complete until `deadline`, then closes all
+    /// connections.
     pub async fn stop(&self, deadline: Time) {
         let mut done = self.done.clone();
-        self.stop.send_replace(Stop::Gently);
+        self.stop.send_replace(Shutdown::Graceful);
         if self.world.until(deadline, done.wait_for(|done| *done)).await.is_err() {
-            self.stop.send_replace(Stop::Now);
-            let soon = self.world.clock.now() + Duration::from_secs(1);
-            let _ = self.world.until(soon, done.wait_for(|done| *done)).await;
+            self.stop.send_replace(Shutdown::Now);
+            let abort_deadline = self.world.clock.now() + Duration::from_secs(1);
+            let _ = self.world.until(abort_deadline, done.wait_for(|done| *done)).await;
         }
     }
 }
 
 impl Drop for ServerHandle {
     fn drop(&mut self) {
-        self.stop.send_replace(Stop::Now);
+        self.stop.send_replace(Shutdown::Now);
     }
 }

@@ -1,4 +1,4 @@
-//! A stream that can be ended from outside: how a server or a client ends its connections at once.
+//! Shutdown signals, and a stream that such a signal can abort.
 
 use std::{
     io,
@@ -16,31 +16,31 @@ use world::Stream;
 
 use crate::accept::Handshake;
 
-/// How a server is being stopped.
+/// The shutdown state of a server or connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stop {
+pub(crate) enum Shutdown {
     No,
-    /// No new connections; calls under way are answered.
-    Gently,
-    /// Connections end now.
+    /// New connections are refused, and calls in flight complete.
+    Graceful,
+    /// All connections are aborted.
     Now,
 }
 
-/// Fails every read and write after the stop has become [`Stop::Now`].
-pub(crate) struct CutStream {
+/// A stream whose reads and writes fail once the shutdown state is [`Shutdown::Now`].
+pub(crate) struct AbortableStream {
     stream: Box<dyn Stream>,
-    cut: BoxFuture<'static, ()>,
-    is_cut: bool,
+    abort_signal: BoxFuture<'static, ()>,
+    aborted: bool,
     handshake: Option<Handshake>,
 }
 
-impl CutStream {
-    pub(crate) fn new(stream: Box<dyn Stream>, mut stopping: watch::Receiver<Stop>) -> Self {
-        let cut = async move {
-            // An error means that the handle is gone, which ends the connection as well.
-            let _ = stopping.wait_for(|stop| *stop == Stop::Now).await;
+impl AbortableStream {
+    pub(crate) fn new(stream: Box<dyn Stream>, mut stopping: watch::Receiver<Shutdown>) -> Self {
+        let abort_signal = async move {
+            // An error means that the handle was dropped, which also aborts the connection.
+            let _ = stopping.wait_for(|stop| *stop == Shutdown::Now).await;
         };
-        Self { stream, cut: cut.boxed(), is_cut: false, handshake: None }
+        Self { stream, abort_signal: abort_signal.boxed(), aborted: false, handshake: None }
     }
 
     /// Makes tonic attach `handshake` to every request that arrives on this stream.
@@ -48,46 +48,46 @@ impl CutStream {
         Self { handshake: Some(handshake), ..self }
     }
 
-    fn ended() -> io::Error {
-        io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was ended on this side")
+    fn aborted_error() -> io::Error {
+        io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was closed locally")
     }
 
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if self.is_cut || self.cut.poll_unpin(context).is_ready() {
-            self.is_cut = true;
-            return Err(Self::ended());
+        if self.aborted || self.abort_signal.poll_unpin(context).is_ready() {
+            self.aborted = true;
+            return Err(Self::aborted_error());
         }
         Ok(())
     }
 }
 
-impl Connected for CutStream {
+impl Connected for AbortableStream {
     type ConnectInfo = Option<Handshake>;
     fn connect_info(&self) -> Self::ConnectInfo {
         self.handshake.clone()
     }
 }
 
-impl AsyncRead for CutStream {
+impl AsyncRead for AbortableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Only the reading side polls the signal: it keeps one waker, the reader's.
+        // Only the reader polls the signal, because the future keeps a single waker.
         self.check(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for CutStream {
+impl AsyncWrite for AbortableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.is_cut {
-            return Poll::Ready(Err(Self::ended()));
+        if self.aborted {
+            return Poll::Ready(Err(Self::aborted_error()));
         }
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -105,8 +105,8 @@ impl AsyncWrite for CutStream {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.is_cut {
-            return Poll::Ready(Err(Self::ended()));
+        if self.aborted {
+            return Poll::Ready(Err(Self::aborted_error()));
         }
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }

@@ -1,6 +1,6 @@
-//! Versions: one number for whatever processes of different releases share, on the wire, in replicated logs
-//! and on their disks. A release speaks and reads a window of them, so that a cluster is upgraded one process
-//! after the other. What changes from one to the next is not known here.
+//! One version number for the wire protocol, replicated log commands and on-disk formats.
+//!
+//! Each release supports a range of versions, which allows rolling upgrades.
 
 use std::fmt;
 
@@ -14,40 +14,40 @@ impl fmt::Display for Version {
     }
 }
 
-/// The versions that a process speaks, reads and writes, both ends included.
+/// The inclusive range of versions that a process supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Versions {
-    /// What it must be able to read and speak.
+    /// The oldest version that the process can read and use with a peer.
     pub oldest: Version,
-    /// What it writes on its own disk, and speaks with whoever knows it.
+    /// The version that the process writes to disk, and uses with peers that support it.
     pub newest: Version,
 }
 
-/// Those of this release. Whoever changes a message or a format in a way that the release before does not
-/// understand raises `newest`, and leaves `oldest` at that release's `newest`.
+/// The versions of this release. A message or format change that the previous release cannot read
+/// must raise `newest`, and keep `oldest` at the previous release's `newest`.
 pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(5) };
 
 impl Versions {
-    /// Whether it is one of them.
+    /// Returns whether `version` is supported.
     #[must_use]
     pub fn contains(self, version: Version) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 
-    /// The newest that both sides know.
+    /// Returns the newest version that both ranges contain.
     #[must_use]
     pub fn common(self, theirs: Self) -> Option<Version> {
         let newest = self.newest.min(theirs.newest);
         (newest >= self.oldest.max(theirs.oldest)).then_some(newest)
     }
 
-    /// Those of the release that would come next: what tests of an upgrade run.
+    /// Returns the range that the next release would have, for upgrade tests.
     #[must_use]
     pub const fn next(self) -> Self {
         Self { oldest: self.newest, newest: Version(self.newest.0 + 1) }
     }
 
-    /// Why something of `version` cannot be used, and the remedy.
+    /// Explains why data of `version` cannot be used, and the remedy.
     #[must_use]
     pub fn explain_unsupported(self, version: Version) -> String {
         let remedy = if version > self.newest {
@@ -55,7 +55,7 @@ impl Versions {
         } else {
             "run a release between the two first"
         };
-        format!("it has version {version} and this program knows {self}: {remedy}")
+        format!("it has version {version} and this program supports {self}: {remedy}")
     }
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for Versions {
 }
 
 impl Versions {
-    /// Reads what [`fmt::Display`] writes.
+    /// Parses the [`fmt::Display`] form.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (oldest, newest) = text.split_once('-')?;
         let (oldest, newest) = (Version(oldest.parse().ok()?), Version(newest.parse().ok()?));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn two_releases_speak_the_newest_that_both_know_or_nothing() {
+    fn common_is_newest_shared_version() {
         assert_eq!(window(1, 2).common(window(2, 3)), Some(Version(2)));
         assert_eq!(window(1, 5).common(window(2, 3)), Some(Version(3)));
         assert_eq!(window(1, 1).common(window(2, 3)), None);
@@ -93,10 +93,10 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_read_back_and_one_that_is_upside_down_is_none() {
+    fn parse_accepts_only_valid_ranges() {
         assert_eq!(Versions::parse(&window(3, 17).to_string()), Some(window(3, 17)));
-        for odd in ["", "3", "3-", "-3", "4-3", "1-2-3", "1-70000"] {
-            assert_eq!(Versions::parse(odd), None, "{odd}");
+        for invalid in ["", "3", "3-", "-3", "4-3", "1-2-3", "1-70000"] {
+            assert_eq!(Versions::parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Time: a monotonic clock for leases and deadlines, a wall clock for file timestamps only.
+//! Time: a monotonic clock for leases and deadlines, and a wall clock for file timestamps.
 //!
-//! Leases never look at the wall clock: it may jump. What an instant means to a peer is not known
-//! here; each side measures with its own clock.
+//! Leases never use the wall clock, because it may jump. Each process measures with its own clock.
 
 use std::{
     fmt,
@@ -11,24 +10,24 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-/// A point of monotonic time: nanoseconds since an arbitrary origin of this machine (its boot),
-/// counting suspended time. Points of different machines cannot be compared.
+/// A monotonic instant: nanoseconds since this machine booted, including time spent suspended.
+/// Instants from different machines are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// The origin: earlier than, or equal to, every other point.
+    /// The earliest instant.
     pub const ZERO: Self = Self(0);
-    /// A point that never comes.
+    /// An instant that is never reached.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// How long after `earlier` this point is; zero if it is not after it.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The time since the origin.
+    /// Returns the time since the origin.
     #[must_use]
     pub fn as_duration(self) -> Duration {
         Duration::from_nanos(self.0)
@@ -55,7 +54,7 @@ impl fmt::Debug for Time {
     }
 }
 
-/// A point of wall time, for timestamps that people read. Seconds and nanoseconds since 1970.
+/// A wall-clock timestamp: seconds and nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Wall {
     /// Seconds since 1970-01-01 00:00 UTC; negative before.
@@ -64,20 +63,20 @@ pub struct Wall {
     pub nanos: u32,
 }
 
-/// A deadline came before the work was done.
+/// The deadline passed before the future completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the deadline passed")]
 pub struct Elapsed;
 
-/// Where time comes from.
+/// A source of time and timers.
 pub trait Clock: Send + Sync {
-    /// Now, monotonic.
+    /// Returns the monotonic time.
     fn now(&self) -> Time;
-    /// Now, by the wall clock.
+    /// Returns the wall-clock time.
     fn wall(&self) -> Wall;
-    /// Ready when `deadline` has come; at once if it has.
+    /// Completes at `deadline`, or immediately if it has passed.
     fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()>;
-    /// Ready after `duration`.
+    /// Completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now() + duration)
     }

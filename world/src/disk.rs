@@ -1,7 +1,6 @@
-//! Files and directories of the local machine, as a daemon needs them: positioned reads and
-//! writes, explicit syncs, preallocation. What the bytes mean is not known here.
+//! Local files and directories: positioned reads and writes, explicit syncs and preallocation.
 //!
-//! Every call blocks. A name is durable only after [`Disk::sync_dir`] of its directory.
+//! Every call blocks. A directory entry is durable only after [`Disk::sync_dir`] on its directory.
 
 use std::{
     io,
@@ -13,7 +12,7 @@ use std::{
 #[allow(deprecated, reason = "aliases of old names")]
 pub use crate::compat::{Look, What};
 
-/// How [`Disk::open`] treats a file that is or is not there.
+/// The access mode and creation behaviour of [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
     /// Read only; the file must exist.
@@ -26,19 +25,19 @@ pub enum OpenMode {
     CreateNew,
 }
 
-/// Space of the file system that holds a path, in bytes.
+/// The capacity of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Space {
-    /// All of it.
+    /// The total size.
     pub total: u64,
-    /// What an ordinary user may still take.
+    /// The space available to an unprivileged user.
     pub free: u64,
 }
 
-/// What a name leads to.
+/// The type of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
-    /// An ordinary file.
+    /// A regular file.
     File,
     /// A directory.
     Directory,
@@ -46,76 +45,76 @@ pub enum FileKind {
     Other,
 }
 
-/// What [`Disk::stat`] tells.
+/// The result of [`Disk::stat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metadata {
-    /// What it is, links followed.
+    /// The file type, after following symbolic links.
     pub what: FileKind,
-    /// Bytes of a file.
+    /// The size in bytes.
     pub size: u64,
 }
 
-/// An open file. Dropping it closes it; it does not sync it.
+/// An open file. Dropping it closes the file without syncing.
 pub trait File: Send + Sync {
     /// Fills `buffer` from `offset`.
     ///
     /// # Errors
     /// `UnexpectedEof` if the file ends before the buffer is full.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// The same with what is in memory already: never waits for a device.
+    /// Like [`File::read_exact_at`], but only from the page cache. Never waits for the device.
     ///
     /// # Errors
-    /// `WouldBlock` if it would have to, or where that cannot be told beforehand.
+    /// `WouldBlock` if the data is not cached, or if the platform cannot tell.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let _ = (buffer, offset);
         Err(io::ErrorKind::WouldBlock.into())
     }
-    /// Writes all of `bytes` at `offset`, growing the file if need be.
+    /// Writes all of `bytes` at `offset`, extending the file if necessary.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// A hint that these bytes, which are synced, need not stay in memory.
+    /// Hints that this synced range may be dropped from the page cache.
     fn uncache(&self, offset: u64, length: u64) {
         let _ = (offset, length);
     }
 
-    /// A hint that these bytes will be synced soon: the device may begin with them while more are written. It promises nothing;
-    /// what goes wrong is told by the sync.
+    /// Hints that this range will be synced soon, so that write-back can start early. Gives no
+    /// durability; the next sync reports any error.
     fn begin_sync(&self, offset: u64, length: u64) {
         let _ = (offset, length);
     }
-    /// Brings the data, and the length, to stable storage (`fdatasync`).
+    /// Makes the data and the length durable (`fdatasync`).
     ///
     /// # Errors
     /// After a failed sync the state of the file is unknown: stop, do not retry.
     fn sync(&self) -> io::Result<()>;
-    /// The length in bytes.
+    /// Returns the length in bytes.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn size(&self) -> io::Result<u64>;
     /// The bytes that the file occupies on the disk: holes excluded, preallocated space included.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn allocated(&self) -> io::Result<u64> {
         self.size()
     }
-    /// Cuts or extends the file to `size` bytes.
+    /// Truncates or extends the file to `size` bytes.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn set_size(&self, size: u64) -> io::Result<()>;
-    /// Reserves space for `length` bytes from `offset`, growing the file if need be.
+    /// Preallocates `length` bytes at `offset`, extending the file if necessary.
     ///
     /// # Errors
-    /// `StorageFull` when there is none.
+    /// `StorageFull` if there is not enough space.
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
-    /// Gives the space of a range back; it reads as zeros afterwards. The length stays.
+    /// Punches a hole: the range is deallocated and reads as zeros. The length is unchanged.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Takes the file's exclusive advisory lock, without waiting; held until the file is closed.
     ///
@@ -130,83 +129,83 @@ pub trait Sharers: Send + Sync {
     fn count(&self) -> u64;
 }
 
-/// Files by path.
+/// The local file system.
 pub trait Disk: Send + Sync {
     /// Opens a file.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
-    /// Makes a directory and its missing parents.
+    /// Creates a directory and its missing parents.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// The paths of the entries of a directory, sorted.
+    /// Returns the paths of a directory's entries, sorted.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Removes a file.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Renames a file over another; atomic.
+    /// Atomically renames a file, replacing any file at `to`.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     ///
     /// # Errors
     /// As for [`File::sync`].
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Whether there is anything at `path`.
+    /// Returns whether `path` exists.
     fn exists(&self, path: &Path) -> bool;
-    /// What `path` leads to, links followed.
+    /// Returns the type and size of `path`, following symbolic links.
     ///
     /// # Errors
-    /// As the operating system reports them; `Unsupported` where only files are simulated.
+    /// Any I/O error, or `Unsupported` on a simulated disk.
     #[expect(deprecated, reason = "an implementation may override the old name")]
     fn stat(&self, path: &Path) -> io::Result<Metadata> {
         self.look(path)
     }
-    /// Makes `link` a symbolic link to `target`.
+    /// Creates `link` as a symbolic link to `target`.
     ///
     /// # Errors
-    /// As the operating system reports them; `Unsupported` where only files are simulated.
+    /// Any I/O error, or `Unsupported` on a simulated disk.
     fn link(&self, target: &Path, link: &Path) -> io::Result<()> {
         let _ = (target, link);
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Lets the owner run a file.
+    /// Makes a file executable.
     ///
     /// # Errors
-    /// As the operating system reports them; `Unsupported` where only files are simulated.
+    /// Any I/O error, or `Unsupported` on a simulated disk.
     fn make_executable(&self, path: &Path) -> io::Result<()> {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Removes a file, or a directory with all that is below it; links are not followed.
+    /// Removes a file or a directory tree. Symbolic links are not followed.
     ///
     /// # Errors
-    /// As the operating system reports them; `Unsupported` where only files are simulated.
+    /// Any I/O error, or `Unsupported` on a simulated disk.
     fn remove_all(&self, path: &Path) -> io::Result<()> {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// The space of the file system that holds `path`.
+    /// Returns the capacity of the file system that holds `path`.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn space(&self, path: &Path) -> io::Result<Space>;
 
     /// Joins `group` as `member` on the file system that holds `path`. Members can be in
     /// different processes and directories.
     ///
     /// # Errors
-    /// As the operating system reports them; `Unsupported` on a simulated disk.
+    /// Any I/O error, or `Unsupported` on a simulated disk.
     fn share(&self, path: &Path, group: u32, member: u32) -> io::Result<Box<dyn Sharers>> {
         let _ = (path, group, member);
         Err(io::ErrorKind::Unsupported.into())
@@ -232,10 +231,10 @@ pub trait Disk: Send + Sync {
         self.create_dir_all(path)
     }
 
-    /// The whole of a file.
+    /// Reads a whole file.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Any I/O error.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path, OpenMode::Read)?;
         let size = usize::try_from(file.size()?).map_err(io::Error::other)?;
@@ -244,20 +243,21 @@ pub trait Disk: Send + Sync {
         Ok(bytes)
     }
 
-    /// Replaces a file by `bytes`, durably and whole or not at all: written beside it, synced,
-    /// renamed, directory synced.
+    /// Atomically and durably replaces a file's contents: writes and syncs a temporary file,
+    /// renames it, and syncs the directory.
     ///
     /// # Errors
-    /// As the operating system reports them; the old content is then still there.
+    /// Any I/O error. The file then has its old contents, or its new ones if only the directory
+    /// sync failed.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".new");
-        let beside = PathBuf::from(beside);
-        let file = self.open(&beside, OpenMode::Create)?;
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(".new");
+        let temp_path = PathBuf::from(temp_path);
+        let file = self.open(&temp_path, OpenMode::Create)?;
         file.set_size(0)?;
         file.write_all_at(bytes, 0)?;
         file.sync()?;
-        self.rename(&beside, path)?;
+        self.rename(&temp_path, path)?;
         match path.parent() {
             Some(parent) => self.sync_dir(parent),
             None => Ok(()),

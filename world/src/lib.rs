@@ -1,11 +1,9 @@
-//! The `world` room: clock, sockets, files, tasks and randomness.
+//! The operating system interface: clock, sockets, files, tasks and randomness.
 //!
-//! It is the only room that touches the operating system on behalf of the daemons. Every daemon
-//! takes a [`World`] and reaches time, network, disk and threads through it, so that a simulated
-//! world can stand in for the real one and a test can decide what time it is, which packet is
-//! lost and which sector is torn.
+//! Daemons reach the operating system only through a [`World`]. A simulation can therefore
+//! substitute its own, and decide the time, which packet is lost and which sector is torn.
 //!
-//! It knows no protocol: no message, no lock, no block, no file-system notion.
+//! This crate contains no protocol or file-system logic.
 
 pub mod bug;
 pub mod clock;
@@ -36,7 +34,7 @@ pub use until::Until;
 #[doc(hidden)]
 pub use compat::*;
 
-/// The handles through which a daemon reaches the operating system. Cheap to clone.
+/// The handles through which a daemon uses the operating system. Cheap to clone.
 #[derive(Clone)]
 pub struct World {
     /// Monotonic and wall time, timers.
@@ -47,13 +45,13 @@ pub struct World {
     pub disk: Arc<dyn Disk>,
     /// Tasks, blocking work and threads.
     pub tasks: Arc<dyn Tasks>,
-    /// Random numbers for seeds and identifiers.
+    /// The random number generator; see [`World::rng`].
     pub dice: Arc<dyn Rng>,
 }
 
 impl World {
-    /// The operating system itself. Must be called inside a tokio runtime, whose handle the tasks
-    /// are spawned on.
+    /// Returns the real operating system. Must be called inside a tokio runtime, on which tasks are
+    /// then spawned.
     #[must_use]
     pub fn real() -> Self {
         Self {
@@ -79,16 +77,16 @@ impl World {
         Self { disk, ..self.clone() }
     }
 
-    /// Runs `future` until it is ready or `deadline` has come, whichever is first.
+    /// Runs `future` with a deadline.
     ///
     /// # Errors
-    /// [`Elapsed`] if the deadline came first; the future is then dropped.
+    /// [`Elapsed`] if the deadline passes first. The future is then dropped.
     pub fn until<F: Future>(&self, deadline: Time, future: F) -> Until<'_, F> {
         Until::new(&*self.clock, deadline, future)
     }
 
-    /// A fault point: between two steps that seldom have anything between them, a simulated world lets time pass here. The real
-    /// one never does.
+    /// Marks a narrow race window, where a simulation may inject a delay. Does nothing in
+    /// production.
     pub async fn fault_point(&self, point: &'static str) {
         if let Some(time) = self.rng().fault_delay(point) {
             self.clock.sleep(time).await;
@@ -101,31 +99,32 @@ impl World {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (work, done) = told(work);
+        let (work, done) = with_result_channel(work);
         self.tasks.blocking(work);
         done.await
     }
 
-    /// The same for work of others ([`Tasks::run_user_code`]).
+    /// Runs blocking `work` that may crash, with [`Tasks::run_user_code`], and waits for its
+    /// result.
     ///
     /// # Errors
-    /// The name of the signal that struck it.
+    /// The name of the signal, if the work crashed.
     pub async fn run_user_code<T, F>(&self, work: F) -> Result<T, &'static str>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (work, done) = told(work);
-        let struck = self.tasks.run_user_code(work);
+        let (work, done) = with_result_channel(work);
+        let crashed = self.tasks.run_user_code(work);
         futures_util::pin_mut!(done);
-        match futures_util::future::select(done, struck).await {
+        match futures_util::future::select(done, crashed).await {
             futures_util::future::Either::Left((result, _)) => Ok(result),
             futures_util::future::Either::Right((signal, _)) => Err(signal),
         }
     }
 
-    /// Runs what `make` makes on a thread with a scheduler of its own, where busy tasks elsewhere
-    /// cannot delay it. `make` gets a world whose tasks and sockets live there.
+    /// Runs the future from `make` on a dedicated thread and scheduler, so that busy tasks
+    /// elsewhere cannot delay it. `make` gets a world whose tasks and sockets use that scheduler.
     pub fn spawn_dedicated<F, R>(&self, name: &'static str, make: F)
     where
         F: FnOnce(Self) -> R + Send + 'static,
@@ -148,19 +147,19 @@ impl World {
     }
 }
 
-/// Work that tells its result, and the future that is ready when it did.
-fn told<T: Send + 'static>(
+/// Wraps `work` for a thread, and returns a future of its result.
+fn with_result_channel<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> (Box<dyn FnOnce() + Send>, impl Future<Output = T>) {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let work = Box::new(move || {
-        // The receiver is gone when the caller was dropped; then nobody wants the result.
+        // Sending fails only if the caller was cancelled.
         let _ = sender.send(work());
     });
     let done = async {
         match receiver.await {
             Ok(result) => result,
-            // The runtime dropped the work: it is shutting down and this task goes with it.
+            // The runtime dropped the work during shutdown, and will drop this task too.
             Err(_) => std::future::pending().await,
         }
     };

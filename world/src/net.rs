@@ -1,11 +1,11 @@
-//! Sockets: byte streams to an address, TCP or Unix. What is said over them is not known here.
+//! Byte streams over TCP and Unix sockets.
 
 use std::{fmt, io, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Where a peer listens: `host:port` by number, or `unix:/path`.
+/// A socket address: numeric `host:port`, or `unix:/path`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     /// A TCP socket.
@@ -15,7 +15,7 @@ pub enum Address {
 }
 
 impl Address {
-    /// Whether only this machine can reach it.
+    /// Returns whether the address is reachable only from this machine.
     #[must_use]
     pub fn is_local(&self) -> bool {
         match self {
@@ -24,7 +24,7 @@ impl Address {
         }
     }
 
-    /// The machine that it leads to, by its IP address; a Unix socket is on this one.
+    /// Returns the IP address, or `localhost` for a Unix socket.
     #[must_use]
     pub fn host(&self) -> String {
         match self {
@@ -43,7 +43,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The text is no address.
+/// The text is not a valid address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an address: write 127.0.0.1:7000, [::1]:7000 or unix:/path/of/socket")]
 pub struct AddressError(pub String);
@@ -61,16 +61,16 @@ impl FromStr for Address {
     }
 }
 
-/// A connected byte stream, both ways.
+/// A connected, bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A listening socket. Dropping it closes it.
+/// A listening socket, which is closed on drop.
 #[async_trait]
 pub trait Listener: Send + Sync {
-    /// The next peer that connects.
+    /// Waits for the next connection.
     async fn accept(&self) -> io::Result<Box<dyn Stream>>;
-    /// The address that peers can reach it at; a port 0 that was asked for has become a real one.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     fn address(&self) -> Address;
     /// The number of accepted connections that should be open at most, so that the process keeps
     /// descriptors for files and outgoing connections.
@@ -79,12 +79,11 @@ pub trait Listener: Send + Sync {
     }
 }
 
-/// Where streams come from.
+/// Creates listeners and connections.
 #[async_trait]
 pub trait Net: Send + Sync {
-    /// Listens. A Unix socket that a dead process left behind is replaced; one that answers is
-    /// `AddrInUse`.
+    /// Listens on `address`. A stale Unix socket is replaced; a live one gives `AddrInUse`.
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>>;
-    /// Connects. TCP streams send small messages at once (no Nagle delay).
+    /// Connects to `address`. TCP streams have Nagle's algorithm disabled.
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>>;
 }

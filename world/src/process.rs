@@ -1,5 +1,4 @@
-//! Programs that a daemon runs for somebody: started with pipes, watched, and ended together with whatever they
-//! started themselves. What a program does is not known here.
+//! Child processes with piped standard streams, each killed together with its process group.
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
@@ -8,27 +7,27 @@ use tokio::{
     sync::oneshot,
 };
 
-/// What to run and how.
+/// The description of a child process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
     /// A path, or a name that is looked up in the `PATH` of `environment`.
     pub program: String,
-    /// What follows the name.
+    /// The arguments after the program name.
     pub arguments: Vec<String>,
     /// Added to the environment of this process.
     pub environment: BTreeMap<String, String>,
-    /// Where it begins.
+    /// The working directory.
     pub directory: PathBuf,
-    /// Bytes of address space that each of its processes may have; none: no limit.
+    /// The address-space limit of each process, in bytes; `None` for no limit.
     pub memory: Option<u64>,
 }
 
-/// How a program ended.
+/// The exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// By itself, with this code; 0 is success.
+    /// Exited with this code; 0 is success.
     Code(i32),
-    /// By this signal.
+    /// Killed by this signal.
     Signal(i32),
 }
 
@@ -41,37 +40,40 @@ impl std::fmt::Display for Exit {
     }
 }
 
-/// A running program. Dropping it kills it and all that it started in its process group.
+/// A running child process. Dropping it kills its whole process group.
 pub struct Process {
-    /// Its standard input; dropping it is the end of the input.
+    /// Standard input. Dropping it signals end of file.
     pub input: Option<Box<dyn AsyncWrite + Send + Unpin>>,
-    /// Its standard output.
+    /// Standard output.
     pub output: Option<Box<dyn AsyncRead + Send + Unpin>>,
-    /// Its standard error.
+    /// Standard error.
     pub errors: Option<Box<dyn AsyncRead + Send + Unpin>>,
-    ended: oneshot::Receiver<io::Result<Exit>>,
+    exited: oneshot::Receiver<io::Result<Exit>>,
     kill: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Process {
-    /// A process whose end comes through `ended` and which `kill` ends; `kill` may be called at any time.
+    /// Creates a handle that receives the exit status through `exited`. `kill` must be safe to call
+    /// at any time.
     #[must_use]
     pub fn new(
-        ended: oneshot::Receiver<io::Result<Exit>>,
+        exited: oneshot::Receiver<io::Result<Exit>>,
         kill: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
-        Self { input: None, output: None, errors: None, ended, kill }
+        Self { input: None, output: None, errors: None, exited, kill }
     }
 
-    /// Waits for its end. To be awaited once.
+    /// Waits for the process to exit. Call at most once.
     ///
     /// # Errors
-    /// If it cannot be watched.
+    /// If the exit status cannot be obtained.
     pub async fn wait(&mut self) -> io::Result<Exit> {
-        (&mut self.ended).await.unwrap_or_else(|_| Err(io::Error::other("nobody watched it")))
+        (&mut self.exited)
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("the exit status was lost")))
     }
 
-    /// Kills it and its process group; nothing happens if it has ended.
+    /// Kills the process group. Does nothing if the process has exited.
     pub fn kill(&self) {
         (self.kill)();
     }

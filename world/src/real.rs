@@ -1,9 +1,9 @@
-//! The real world: the operating system through tokio and rustix.
+//! The production implementation, on tokio and rustix.
 //!
-//! The bans on clocks, files and spawning that hold everywhere else are lifted in this module only.
+//! Only this module may use the clock, file and spawn calls that `clippy.toml` disallows.
 #![expect(
     clippy::disallowed_methods,
-    reason = "this module is where the banned calls are made on behalf of everyone else"
+    reason = "this module wraps the disallowed calls for all other crates"
 )]
 
 pub(crate) mod clock;

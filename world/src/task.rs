@@ -1,4 +1,4 @@
-//! Tasks and threads: who runs the work of a daemon. What the work is, is not known here.
+//! Spawning of tasks, threads and child processes.
 
 use std::{io, path::Path};
 
@@ -9,65 +9,67 @@ use crate::process::{Command, Process};
 #[doc(hidden)]
 pub use crate::compat::task_aliases::*;
 
-/// A running task. It goes on when this handle is dropped; [`Task::abort`] ends it.
+/// A handle to a running task. Dropping the handle detaches the task; [`Task::abort`] cancels it.
 pub struct Task {
     abort: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Task {
-    /// A handle whose [`Task::abort`] calls `abort`.
+    /// Creates a handle whose [`Task::abort`] calls `abort`.
     #[must_use]
     pub fn new(abort: Box<dyn Fn() + Send + Sync>) -> Self {
         Self { abort }
     }
 
-    /// Ends the task at its next await point. Ending it twice, or after it is done, does nothing.
+    /// Cancels the task at its next await point. Does nothing if the task has already ended.
     pub fn abort(&self) {
         (self.abort)();
     }
 }
 
-/// What [`Tasks::spawn_dedicated`] runs.
+/// The work that [`Tasks::spawn_dedicated`] runs.
 pub type DedicatedWork =
     Box<dyn FnOnce(Option<std::sync::Arc<dyn Tasks>>) -> BoxFuture<'static, ()> + Send>;
 
-/// Who runs the work. [`crate::World::spawn`] and [`crate::World::blocking`] are the convenient form.
+/// Runs tasks, threads and processes. [`crate::World`] has typed wrappers for most methods.
 pub trait Tasks: Send + Sync {
     /// Starts a task.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
-    /// Runs work that may block for as long as a disk does.
+    /// Runs work that may block on disk I/O.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>);
-    /// The same for work of others, which may do what ends a process: follow a wild pointer, abort, call itself without end.
-    /// Ready, with the name of the signal, when it did so: its thread then stands still forever, and the process should end
-    /// soon, because nobody knows what became of its memory. A thread that nobody waits for any more, because this future was
-    /// dropped, goes on until its work returns, but only in time that nobody else wants.
+    /// Runs blocking user code, which may crash with a segmentation fault, an abort or a stack
+    /// overflow.
+    ///
+    /// The future completes, with the signal's name, only on a crash. The crashed thread is then
+    /// parked forever, and the process should exit soon because its memory may be corrupt. If the
+    /// future is dropped, the work continues at the lowest priority.
     #[expect(deprecated, reason = "an implementation may override the old name")]
     fn run_user_code(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
         self.foreign(work)
     }
-    /// Starts a thread with a scheduler of its own and runs there the future that `work` makes,
-    /// given the tasks of that scheduler: busy tasks elsewhere cannot delay it. Where there is no
-    /// such thing (a simulated world) it runs among the others and is given `None`.
+    /// Runs the future from `work` on a dedicated thread and scheduler, so that busy tasks
+    /// elsewhere cannot delay it. `work` gets that scheduler's `Tasks`. A simulation runs the
+    /// future as an ordinary task and passes `None`.
     #[expect(deprecated, reason = "an implementation may override the old name")]
     fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
         self.apart(name, work);
     }
-    /// Starts a thread of its own for work that blocks for long (a disk committer, a notifier).
+    /// Starts a thread for long-running blocking work, such as a log writer.
     fn thread(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
-    /// Runs a program.
+    /// Starts a child process.
     ///
     /// # Errors
-    /// `NotFound` if there is no such program; else as the operating system reports them. A world that
-    /// has no programs says `Unsupported`.
+    /// `NotFound` if the program does not exist, `Unsupported` in a simulation, or any other I/O
+    /// error.
     fn process(&self, command: &Command) -> io::Result<Process> {
         let _ = command;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Ends the programs that another process, which is no more, has left: those that work below `dir` and have
-    /// `variable` in their environment, with all of their process groups.
+    /// Kills the children that a dead daemon left behind: the process groups of all processes that
+    /// run below `dir` and have `variable` in their environment.
     ///
     /// # Errors
-    /// If it cannot be seen what runs.
+    /// If the process list cannot be read.
     #[expect(deprecated, reason = "an implementation may override the old name")]
     fn kill_orphans(&self, dir: &Path, variable: &str) -> io::Result<()> {
         self.end_left(dir, variable)

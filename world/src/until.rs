@@ -1,5 +1,7 @@
-//! A future with a deadline. Every wait of a daemon is one, often one inside another, so it is written by hand: an `async fn`
-//! would hold the future twice, and each level would double what is moved about. What is waited for is not known here.
+//! A future with a deadline.
+//!
+//! Daemons wrap every wait in one, often nested. The future is hand-written because an `async fn`
+//! would store the inner future twice, doubling the size at each level.
 
 use std::{
     pin::Pin,
@@ -11,8 +13,8 @@ use futures_util::future::BoxFuture;
 use crate::clock::{Clock, Elapsed, Time};
 
 pin_project_lite::pin_project! {
-    /// What [`crate::World::until`] returns. A future that is ready at once costs no timer.
-    #[must_use = "it does nothing until it is awaited"]
+    /// The future of [`crate::World::until`]. No timer is created if the first poll is ready.
+    #[must_use = "futures do nothing unless awaited"]
     pub struct Until<'a, F> {
         #[pin]
         future: Option<F>,
@@ -33,7 +35,7 @@ impl<F: Future> Future for Until<'_, F> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
-        let future = this.future.as_mut().as_pin_mut().expect("nobody polls what was ready");
+        let future = this.future.as_mut().as_pin_mut().expect("polled after completion");
         let output = match future.poll(context) {
             Poll::Ready(output) => Ok(output),
             Poll::Pending => {
@@ -43,7 +45,8 @@ impl<F: Future> Future for Until<'_, F> {
                 Err(Elapsed)
             }
         };
-        // What it holds, a place in a queue perhaps, goes now and not when the caller lets go of this.
+        // Release the future's resources, such as a queue slot, without waiting for the caller's
+        // drop.
         this.future.set(None);
         *this.timer = None;
         Poll::Ready(output)
@@ -57,12 +60,12 @@ mod tests {
     use crate::{Time, World};
 
     #[tokio::test]
-    async fn what_is_ready_counts_even_after_the_deadline() {
+    async fn ready_future_beats_past_deadline() {
         assert_eq!(World::real().until(Time::ZERO, async { 7 }).await.ok(), Some(7));
     }
 
     #[tokio::test]
-    async fn what_was_waited_for_in_vain_is_dropped_at_the_deadline() {
+    async fn future_is_dropped_at_deadline() {
         let (world, (sender, receiver)) = (World::real(), tokio::sync::oneshot::channel::<()>());
         let deadline = world.clock.now() + Duration::from_millis(5);
         let mut wait = pin!(world.until(deadline, receiver));

@@ -1,7 +1,8 @@
-//! The two halves of a bulk connection, for both sides. Whoever has a frame to send writes it
-//! right away if nobody else is writing, and leaves it to the one who is if somebody is: no task
-//! switch on the way out, and frames that pile up leave in one vectored write. On a busy connection
-//! small frames first let the other tasks that can run add theirs. What frames mean is not known here.
+//! The read and write halves of a bulk connection, shared by client and server.
+//!
+//! A task with a frame to send writes it directly if no other task is writing, and otherwise leaves
+//! it to that task. Sending thus needs no task switch, and queued frames go out in one vectored
+//! write. On a busy connection, small frames wait for other runnable tasks to add theirs.
 
 use std::{
     collections::VecDeque,
@@ -23,51 +24,53 @@ use tokio::{
 };
 use world::World;
 
-use super::frame::{HANDSHAKE, HEADER, Header, Message, Type};
-use crate::{error::Error, shutdown::CutStream, version::Version};
+use super::frame::{FrameType, HANDSHAKE, HEADER_SIZE, Header, Message};
+use crate::{error::Error, shutdown::AbortableStream, version::Version};
 
-/// What one read asks for while it looks for a header; payloads are read into their own buffer.
-const READ: usize = 64 << 10;
-/// How many pieces one vectored write takes.
-const PIECES: usize = 64;
-/// So many pieces do not wait for more: their receiver shall have something to do meanwhile.
-const TOGETHER: usize = 16;
+/// The size of the header read buffer. Payloads are read into their own buffers.
+const READ_BUFFER_SIZE: usize = 64 << 10;
+/// The maximum number of buffers in one vectored write.
+const MAX_WRITE_BUFFERS: usize = 64;
+/// This many queued buffers are written at once, so that the receiver has work meanwhile.
+const FLUSH_THRESHOLD: usize = 16;
 
-/// With so many calls under way, more frames are likely to follow one within microseconds.
-const BUSY: usize = 4;
-/// A body beyond this is worth a system call of its own.
-const SMALL: usize = 16 << 10;
+/// With this many calls in flight, more frames are likely within microseconds, so writes are
+/// batched.
+const BATCHING_THRESHOLD: usize = 4;
+/// A body larger than this is written immediately, without batching.
+const MAX_BATCHED_BODY: usize = 16 << 10;
 
-/// Permits that a frame holds until it was written.
-pub(crate) type Held = Vec<OwnedSemaphorePermit>;
+/// Permits that a frame holds until it has been written.
+pub(crate) type Permits = Vec<OwnedSemaphorePermit>;
 
-struct Piece {
+struct Buffer {
     bytes: Bytes,
-    _held: Held,
+    _permits: Permits,
 }
 
 #[derive(Default)]
 struct Queue {
-    pieces: VecDeque<Piece>,
+    buffers: VecDeque<Buffer>,
     closed: bool,
-    /// The writer task is to let others run before it writes.
-    gathers: bool,
-    /// The writer task's; the socket wakes it when it takes bytes again.
+    /// The writer task should yield to other tasks before it writes.
+    should_yield: bool,
+    /// The writer task's waker, which the socket wakes when it becomes writable.
     waker: Option<Waker>,
 }
 
-struct Half {
-    stream: WriteHalf<CutStream>,
-    leaving: VecDeque<Piece>,
+/// The socket and the buffers being written. The holder of its lock is the current writer.
+struct Sink {
+    stream: WriteHalf<AbortableStream>,
+    writing: VecDeque<Buffer>,
 }
 
-/// The sending half.
+/// The write half.
 pub(crate) struct Writer {
     queue: Mutex<Queue>,
-    half: Mutex<Half>,
-    /// Bytes that the socket took.
-    taken: AtomicU64,
-    /// What frames are written in: the handshake's, then what it chose.
+    sink: Mutex<Sink>,
+    /// The total bytes written to the socket.
+    bytes_written: AtomicU64,
+    /// The frame version: `HANDSHAKE` at first, then the negotiated one.
     version: AtomicU16,
 }
 
@@ -76,12 +79,12 @@ pub(crate) struct Writer {
 pub(crate) struct Closed;
 
 impl Writer {
-    pub(crate) fn start(world: &World, stream: WriteHalf<CutStream>) -> Arc<Self> {
-        let half = Half { stream, leaving: VecDeque::new() };
+    pub(crate) fn start(world: &World, stream: WriteHalf<AbortableStream>) -> Arc<Self> {
+        let sink = Sink { stream, writing: VecDeque::new() };
         let writer = Arc::new(Self {
             queue: Mutex::default(),
-            half: Mutex::new(half),
-            taken: AtomicU64::new(0),
+            sink: Mutex::new(sink),
+            bytes_written: AtomicU64::new(0),
             version: AtomicU16::new(HANDSHAKE.0),
         });
         let task = writer.clone();
@@ -89,55 +92,56 @@ impl Writer {
         writer
     }
 
-    /// All further frames are of this version.
-    pub(crate) fn speak(&self, version: Version) {
+    /// Sets the version of all further frames.
+    pub(crate) fn set_version(&self, version: Version) {
         self.version.store(version.0, Relaxed);
     }
 
-    /// Queues a frame, which leaves at the next [`Writer::dispatch`]; now, if it is large or there are many.
+    /// Queues a frame for the next [`Writer::dispatch`]. A large frame or a long queue is written
+    /// immediately.
     pub(crate) fn queue(
         &self,
         header: &Header,
         message: Message,
-        held: Held,
+        permits: Permits,
     ) -> Result<(), Closed> {
-        let mut front = BytesMut::with_capacity(HEADER + message.head.len());
+        let mut front = BytesMut::with_capacity(HEADER_SIZE + message.head.len());
         front.put_slice(&header.encode(Version(self.version.load(Relaxed))));
         front.put_slice(&message.head);
-        let many = {
+        let flush_now = {
             let mut queue = self.queue.lock();
             if queue.closed {
                 return Err(Closed);
             }
-            let large = message.body.len() > SMALL;
+            let large = message.body.len() > MAX_BATCHED_BODY;
             if message.body.is_empty() {
-                queue.pieces.push_back(Piece { bytes: front.freeze(), _held: held });
+                queue.buffers.push_back(Buffer { bytes: front.freeze(), _permits: permits });
             } else {
-                queue.pieces.push_back(Piece { bytes: front.freeze(), _held: Held::new() });
-                queue.pieces.push_back(Piece { bytes: message.body, _held: held });
+                queue.buffers.push_back(Buffer { bytes: front.freeze(), _permits: Permits::new() });
+                queue.buffers.push_back(Buffer { bytes: message.body, _permits: permits });
             }
-            large || queue.pieces.len() >= TOGETHER
+            large || queue.buffers.len() >= FLUSH_THRESHOLD
         };
-        if many {
+        if flush_now {
             self.drain();
         }
         Ok(())
     }
 
-    /// Has what was queued leave: now, or, with many `calls` under way, when the tasks that can run now have had their turn. A
-    /// system call costs more than all else that is done for a small frame.
+    /// Writes the queued frames now or, with many `calls` in flight, after the other runnable tasks
+    /// have run. For a small frame the system call is the dominant cost.
     pub(crate) fn dispatch(&self, calls: usize) {
-        if calls < BUSY {
+        if calls < BATCHING_THRESHOLD {
             return self.drain();
         }
         let mut queue = self.queue.lock();
-        if !queue.pieces.is_empty() && !std::mem::replace(&mut queue.gathers, true) {
+        if !queue.buffers.is_empty() && !std::mem::replace(&mut queue.should_yield, true) {
             drop(queue);
             self.wake();
         }
     }
 
-    /// Has the writer task look at the queue; one that has not begun yet will anyway.
+    /// Wakes the writer task. A task that has not started yet checks the queue anyway.
     fn wake(&self) {
         let waker = self.queue.lock().waker.clone();
         if let Some(waker) = waker {
@@ -145,8 +149,8 @@ impl Writer {
         }
     }
 
-    /// Waits for `future`; whenever it is not ready, what was queued leaves first.
-    pub(crate) async fn with<F: Future + Unpin>(&self, mut future: F) -> F::Output {
+    /// Awaits `future`, and writes the queued frames whenever it is pending.
+    pub(crate) async fn flush_while_waiting<F: Future + Unpin>(&self, mut future: F) -> F::Output {
         poll_fn(|context| {
             let polled = Pin::new(&mut future).poll(context);
             if polled.is_pending() {
@@ -157,99 +161,99 @@ impl Writer {
         .await
     }
 
-    /// No frame leaves after this.
+    /// Discards the queue and refuses further frames.
     pub(crate) fn close(&self) {
         {
             let mut queue = self.queue.lock();
             queue.closed = true;
-            queue.pieces.clear();
+            queue.buffers.clear();
         }
         self.wake();
     }
 
-    /// How many bytes the socket has taken so far, if there are more for it.
-    pub(crate) fn held_up(&self) -> Option<u64> {
-        let half = self.half.try_lock()?;
-        let waits = !half.leaving.is_empty() || !self.queue.lock().pieces.is_empty();
-        drop(half);
-        // Whoever wanted to write meanwhile has left that to the holder.
+    /// Returns the total bytes written so far, if more are waiting to be written.
+    pub(crate) fn stalled_at(&self) -> Option<u64> {
+        let sink = self.sink.try_lock()?;
+        let has_backlog = !sink.writing.is_empty() || !self.queue.lock().buffers.is_empty();
+        drop(sink);
+        // Tasks that found the lock taken have left their frames to its holder.
         self.drain();
-        waits.then(|| self.taken.load(Relaxed))
+        has_backlog.then(|| self.bytes_written.load(Relaxed))
     }
 
-    /// Writes while there is something and the socket takes it, unless another is at it.
+    /// Writes until the queue is empty or the socket is full, unless another task is writing.
     fn drain(&self) {
         let Some(waker) = self.queue.lock().waker.clone() else { return };
         loop {
-            let Some(mut half) = self.half.try_lock() else {
-                // Its holder looks at the queue again after it lets go.
+            let Some(mut sink) = self.sink.try_lock() else {
+                // The lock's holder rechecks the queue after releasing it.
                 return;
             };
             let mut context = Context::from_waker(&waker);
-            let written = half.write(&self.queue, &self.taken, &mut context);
-            drop(half);
+            let written = sink.write(&self.queue, &self.bytes_written, &mut context);
+            drop(sink);
             match written {
                 Poll::Pending => return,
                 Poll::Ready(Err(error)) => {
-                    tracing::debug!(%error, "bulk connection cannot be written");
+                    tracing::debug!(%error, "cannot write to a bulk connection; closing it");
                     self.close();
                     return;
                 }
                 Poll::Ready(Ok(())) => {}
             }
-            if self.queue.lock().pieces.is_empty() {
+            if self.queue.lock().buffers.is_empty() {
                 return;
             }
         }
     }
 
-    /// Writes what the socket did not take at once, until the connection is closed.
+    /// The writer task: writes what the socket did not accept at once, until the connection closes.
     async fn run(&self) {
         let mut yielded = false;
         poll_fn(|context| {
-            // A task that is woken runs next; one that wakes itself, after the others.
-            yielded = !yielded && self.queue.lock().gathers;
+            // Tokio runs a task woken by another task next, but a self-woken task after all others.
+            yielded = !yielded && self.queue.lock().should_yield;
             if yielded {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
             {
                 let mut queue = self.queue.lock();
-                queue.gathers = false;
+                queue.should_yield = false;
                 queue.waker = Some(context.waker().clone());
             }
-            // The socket may have woken this task just after it refused another writer, who will not try again: wait until
-            // that one has let go.
-            drop(self.half.lock());
+            // The socket may have woken this task just after refusing another writer, which will
+            // not retry. Wait until that writer has released the lock.
+            drop(self.sink.lock());
             self.drain();
             if self.queue.lock().closed { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        // With what nobody takes any more goes what it holds.
-        self.half.lock().leaving.clear();
-        poll_fn(|context| Pin::new(&mut self.half.lock().stream).poll_shutdown(context)).await.ok();
+        // Release the permits of the unsent frames.
+        self.sink.lock().writing.clear();
+        poll_fn(|context| Pin::new(&mut self.sink.lock().stream).poll_shutdown(context)).await.ok();
     }
 }
 
-impl Half {
+impl Sink {
     fn write(
         &mut self,
         queue: &Mutex<Queue>,
-        taken: &AtomicU64,
+        bytes_written: &AtomicU64,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
-            if self.leaving.is_empty() {
-                std::mem::swap(&mut self.leaving, &mut queue.lock().pieces);
+            if self.writing.is_empty() {
+                std::mem::swap(&mut self.writing, &mut queue.lock().buffers);
             }
-            if self.leaving.is_empty() {
+            if self.writing.is_empty() {
                 return Pin::new(&mut self.stream).poll_flush(context);
             }
             let slices: Vec<io::IoSlice<'_>> = self
-                .leaving
+                .writing
                 .iter()
-                .take(PIECES)
-                .map(|piece| io::IoSlice::new(&piece.bytes))
+                .take(MAX_WRITE_BUFFERS)
+                .map(|buffer| io::IoSlice::new(&buffer.bytes))
                 .collect();
             let written = std::task::ready!(
                 Pin::new(&mut self.stream).poll_write_vectored(context, &slices)
@@ -257,44 +261,44 @@ impl Half {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            taken.fetch_add(written as u64, Relaxed);
+            bytes_written.fetch_add(written as u64, Relaxed);
             self.advance(written);
         }
     }
 
     fn advance(&mut self, mut written: usize) {
-        while let Some(first) = self.leaving.front_mut() {
+        while let Some(first) = self.writing.front_mut() {
             if written < first.bytes.len() {
                 first.bytes.advance(written);
                 return;
             }
             written -= first.bytes.len();
-            self.leaving.pop_front();
+            self.writing.pop_front();
         }
     }
 }
 
-/// The receiving half.
+/// The read half.
 pub(crate) struct Reader {
-    stream: ReadHalf<CutStream>,
+    stream: ReadHalf<AbortableStream>,
     buffer: BytesMut,
     version: Version,
 }
 
 impl Reader {
-    pub(crate) fn new(stream: ReadHalf<CutStream>) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(READ), version: HANDSHAKE }
+    pub(crate) fn new(stream: ReadHalf<AbortableStream>) -> Self {
+        Self { stream, buffer: BytesMut::with_capacity(READ_BUFFER_SIZE), version: HANDSHAKE }
     }
 
-    /// All further frames must be of this version.
-    pub(crate) fn speak(&mut self, version: Version) {
+    /// Sets the version that all further frames must have.
+    pub(crate) fn set_version(&mut self, version: Version) {
         self.version = version;
     }
 
-    /// The next header; `None` if the peer ended the connection between two frames.
+    /// Reads the next header. Returns `None` if the peer closed the connection between frames.
     pub(crate) async fn header(&mut self, limit: u32) -> io::Result<Option<Header>> {
-        while self.buffer.len() < HEADER {
-            self.buffer.reserve(READ - HEADER);
+        while self.buffer.len() < HEADER_SIZE {
+            self.buffer.reserve(READ_BUFFER_SIZE - HEADER_SIZE);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 if self.buffer.is_empty() {
                     return Ok(None);
@@ -302,12 +306,12 @@ impl Reader {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        let mut bytes = [0; HEADER];
+        let mut bytes = [0; HEADER_SIZE];
         self.buffer.copy_to_slice(&mut bytes);
         Header::decode(&bytes, self.version, limit).map(Some).map_err(io::Error::other)
     }
 
-    /// What follows the header, each part in a buffer of exactly its size.
+    /// Reads the head and body that follow `header`, each into an exactly sized buffer.
     pub(crate) async fn message(&mut self, header: &Header) -> io::Result<Message> {
         let head = self.part(header.head_length as usize).await?;
         let body = self.part(header.body_length as usize).await?;
@@ -321,9 +325,9 @@ impl Reader {
             return Ok(Bytes::new());
         }
         let mut part = BytesMut::with_capacity(length);
-        let here = length.min(self.buffer.len());
-        part.put_slice(&self.buffer[..here]);
-        self.buffer.advance(here);
+        let buffered = length.min(self.buffer.len());
+        part.put_slice(&self.buffer[..buffered]);
+        self.buffer.advance(buffered);
         while part.len() < length {
             let missing = length - part.len();
             if self.stream.read_buf(&mut (&mut part).limit(missing)).await? == 0 {
@@ -333,24 +337,24 @@ impl Reader {
         Ok(part.freeze())
     }
 
-    /// The next whole frame of a handshake, which must be short.
-    pub(crate) async fn greeting(&mut self) -> io::Result<(Header, Message)> {
+    /// Reads a handshake frame, which must be small.
+    pub(crate) async fn handshake_frame(&mut self) -> io::Result<(Header, Message)> {
         let header = self.header(4096).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let message = self.message(&header).await?;
         Ok((header, message))
     }
 }
 
-/// A frame of the handshake or a ping: no deadline, nothing held.
-pub(crate) fn send_plain(
+/// Sends a handshake or keepalive frame, which has no deadline and holds no permits.
+pub(crate) fn send_control(
     writer: &Writer,
-    frame: Type,
+    frame: FrameType,
     id: u64,
     message: Message,
 ) -> Result<(), Error> {
-    let header = Header::of(frame, id, 0, &message)?;
-    // A closed connection is noticed by its reader.
-    let _ = writer.queue(&header, message, Held::new());
+    let header = Header::for_message(frame, id, 0, &message)?;
+    // The reader detects a closed connection.
+    let _ = writer.queue(&header, message, Permits::new());
     writer.drain();
     Ok(())
 }

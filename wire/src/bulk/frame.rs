@@ -1,5 +1,4 @@
-//! The frame format, pure: header and hello to bytes and back. Nothing is allocated before the
-//! lengths in the bytes were bounded. Who sends frames when is not known here.
+//! The bulk frame format. Decoding checks all lengths before anything is allocated.
 //!
 //! ```text
 //!  0 magic u16 | 2 version u16 | 4 CRC32C of the header without this field u32
@@ -10,8 +9,8 @@
 //! 40..64 zero
 //! 64 head, then body
 //! ```
-//! All little-endian. The handshake has version 1 for ever; behind it all frames have the version that both
-//! sides chose there.
+//! All integers are little-endian. Handshake frames always have version 1. Later frames have the
+//! negotiated version.
 
 use bytes::Bytes;
 
@@ -21,18 +20,18 @@ use crate::{
     version::{Version, Versions},
 };
 
-/// The most bytes that head and body of one frame may have together.
+/// The maximum combined size of a frame's head and body, in bytes.
 pub const FRAME_LIMIT: u32 = 64 << 20;
 
-pub(crate) const HEADER: usize = 64;
+pub(crate) const HEADER_SIZE: usize = 64;
 const MAGIC: u16 = 0x4c50;
-/// That of the handshake's frames.
+/// The version of handshake frames.
 pub(crate) const HANDSHAKE: Version = Version(1);
 
-/// A request or a reply: what it is, small metadata, and a payload that is never copied.
+/// A request or reply: a type, small metadata, and a payload that is never copied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Message {
-    /// What it is; the numbers belong to the service.
+    /// The message type, defined by the service.
     pub kind: u16,
     /// Small metadata, by convention a protobuf message.
     pub head: Bytes,
@@ -41,32 +40,32 @@ pub struct Message {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Type {
-    /// First frame of the connecting side: who it is.
+pub(crate) enum FrameType {
+    /// The client's first frame, with its identity.
     Hello = 1,
-    /// The answer: who serves, and how many bytes it takes in flight.
+    /// The server accepts, with its identity and window.
     Welcome = 2,
-    /// The other answer: a sentence why not.
+    /// The server refuses, with the reason as text.
     Refuse = 3,
     Request = 4,
     Reply = 5,
-    /// The request was not begun: its deadline had passed.
-    Late = 6,
+    /// The request was not started because its deadline had passed.
+    Expired = 6,
     Ping = 7,
     Pong = 8,
 }
 
-impl Type {
+impl FrameType {
     fn from_number(number: u8) -> Option<Self> {
-        const ALL: [Type; 8] = [
-            Type::Hello,
-            Type::Welcome,
-            Type::Refuse,
-            Type::Request,
-            Type::Reply,
-            Type::Late,
-            Type::Ping,
-            Type::Pong,
+        const ALL: [FrameType; 8] = [
+            FrameType::Hello,
+            FrameType::Welcome,
+            FrameType::Refuse,
+            FrameType::Request,
+            FrameType::Reply,
+            FrameType::Expired,
+            FrameType::Ping,
+            FrameType::Pong,
         ];
         ALL.into_iter().find(|known| *known as u8 == number)
     }
@@ -74,7 +73,7 @@ impl Type {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) frame: Type,
+    pub(crate) frame: FrameType,
     pub(crate) id: u64,
     pub(crate) kind: u16,
     pub(crate) deadline_ms: u32,
@@ -101,9 +100,9 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl Header {
-    /// The header of a frame that carries `message`, whose size is within the limit.
-    pub(crate) fn of(
-        frame: Type,
+    /// Builds the header for `message`. Fails if the message exceeds [`FRAME_LIMIT`].
+    pub(crate) fn for_message(
+        frame: FrameType,
         id: u64,
         deadline_ms: u32,
         message: &Message,
@@ -124,13 +123,13 @@ impl Header {
         })
     }
 
-    /// The same frame under another request id.
+    /// Returns this header with another request id.
     pub(crate) fn with_id(self, id: u64) -> Self {
         Self { id, ..self }
     }
 
-    pub(crate) fn encode(&self, version: Version) -> [u8; HEADER] {
-        let mut bytes = [0; HEADER];
+    pub(crate) fn encode(&self, version: Version) -> [u8; HEADER_SIZE] {
+        let mut bytes = [0; HEADER_SIZE];
         bytes[0..2].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[2..4].copy_from_slice(&version.0.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.id.to_le_bytes());
@@ -146,27 +145,28 @@ impl Header {
         bytes
     }
 
-    /// Reads a header of the version that this connection speaks. `limit` bounds head and body together.
+    /// Decodes a header that must have `version`. `limit` bounds the combined head and body size.
     ///
     /// # Errors
-    /// Whatever is not exactly what [`Header::encode`] writes, and lengths beyond `limit`.
+    /// If [`Header::encode`] cannot have produced the bytes, or the size exceeds `limit`.
     pub(crate) fn decode(
-        bytes: &[u8; HEADER],
+        bytes: &[u8; HEADER_SIZE],
         version: Version,
         limit: u32,
     ) -> Result<Self, Error> {
         if u16_at(bytes, 0) != MAGIC {
-            return Err(Error::Damaged("it does not begin with the magic number"));
+            return Err(Error::Damaged("bad magic number"));
         }
         if u16_at(bytes, 2) != version.0 {
-            return Err(Error::Damaged("it is of another version than was chosen"));
+            return Err(Error::Damaged("version differs from the negotiated one"));
         }
-        let mut plain = *bytes;
-        plain[4..8].fill(0);
-        if crc32c(&plain) != u32_at(bytes, 4) {
-            return Err(Error::Damaged("the header fails its checksum"));
+        let mut without_crc = *bytes;
+        without_crc[4..8].fill(0);
+        if crc32c(&without_crc) != u32_at(bytes, 4) {
+            return Err(Error::Damaged("header checksum mismatch"));
         }
-        let frame = Type::from_number(bytes[18]).ok_or(Error::Damaged("unknown frame type"))?;
+        let frame =
+            FrameType::from_number(bytes[18]).ok_or(Error::Damaged("unknown frame type"))?;
         if bytes[19] != 0 || bytes[40..].iter().any(|byte| *byte != 0) {
             return Err(Error::Damaged("unknown flags"));
         }
@@ -187,33 +187,33 @@ impl Header {
         Ok(header)
     }
 
-    /// Checks what arrived behind the header.
+    /// Verifies the checksums of head and body.
     pub(crate) fn check(&self, message: &Message) -> Result<(), Error> {
         if crc32c(&message.head) != self.head_crc {
-            return Err(Error::Damaged("the head fails its checksum"));
+            return Err(Error::Damaged("head checksum mismatch"));
         }
         if crc32c(&message.body) != self.body_crc {
-            return Err(Error::Damaged("the body fails its checksum"));
+            return Err(Error::Damaged("body checksum mismatch"));
         }
         Ok(())
     }
 }
 
-/// The head of a Hello or Welcome frame. Its layout never changes: it is read before anything is known of the
-/// peer.
+/// The head of a Hello or Welcome frame. Its layout never changes, because it is read before a
+/// version is negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) identity: Identity,
-    /// How many bytes of requests the server takes in flight; 0 from the connecting side.
+    /// The server's limit on request bytes in flight; 0 in a client's Hello.
     pub(crate) window: u32,
 }
 
-const HELLO: usize = 33;
+const HELLO_SIZE: usize = 33;
 
 impl Hello {
     pub(crate) fn encode(&self) -> Message {
         let Identity { cluster, node, role, versions } = self.identity;
-        let mut head = Vec::with_capacity(HELLO);
+        let mut head = Vec::with_capacity(HELLO_SIZE);
         head.extend_from_slice(&versions.oldest.0.to_le_bytes());
         head.extend_from_slice(&versions.newest.0.to_le_bytes());
         head.extend_from_slice(&cluster.0.to_le_bytes());
@@ -224,8 +224,8 @@ impl Hello {
     }
 
     pub(crate) fn decode(head: &[u8]) -> Result<Self, Error> {
-        if head.len() != HELLO {
-            return Err(Error::Damaged("a hello has 33 bytes"));
+        if head.len() != HELLO_SIZE {
+            return Err(Error::Damaged("a hello must be 33 bytes long"));
         }
         let versions =
             Versions { oldest: Version(u16_at(head, 0)), newest: Version(u16_at(head, 2)) };
@@ -243,10 +243,10 @@ mod tests {
 
     use super::*;
 
-    const NOW: Version = Version(3);
+    const VERSION: Version = Version(3);
 
     #[test]
-    fn a_hello_is_read_back() {
+    fn hello_round_trips() {
         let identity = Identity {
             cluster: ClusterId(3 << 100),
             node: NodeId(9),
@@ -259,29 +259,32 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_limit_are_refused_before_anything_is_allocated() {
+    fn oversized_frame_is_rejected() {
         let message = Message::new(1, vec![1; 10], vec![2; 100]);
-        let header = Header::of(Type::Request, 1, 0, &message).unwrap();
-        let refused = Header::decode(&header.encode(NOW), NOW, 109);
+        let header = Header::for_message(FrameType::Request, 1, 0, &message).unwrap();
+        let refused = Header::decode(&header.encode(VERSION), VERSION, 109);
         assert_eq!(refused, Err(Error::TooLarge { size: 110, limit: 109 }));
-        assert!(Header::decode(&header.encode(NOW), NOW, 110).is_ok());
+        assert!(Header::decode(&header.encode(VERSION), VERSION, 110).is_ok());
     }
 
     #[test]
-    fn a_frame_of_another_version_than_was_chosen_is_refused() {
-        let bytes = Header::of(Type::Ping, 1, 0, &Message::default()).unwrap().encode(NOW);
-        assert!(Header::decode(&bytes, NOW, FRAME_LIMIT).is_ok());
+    fn wrong_version_is_rejected() {
+        let bytes = Header::for_message(FrameType::Ping, 1, 0, &Message::default())
+            .unwrap()
+            .encode(VERSION);
+        assert!(Header::decode(&bytes, VERSION, FRAME_LIMIT).is_ok());
         assert!(Header::decode(&bytes, Version(2), FRAME_LIMIT).is_err());
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_in_the_header_is_noticed() {
+    fn any_header_bit_flip_is_detected() {
         let message = Message::new(1, vec![1; 10], vec![2; 100]);
-        let bytes = Header::of(Type::Request, 1, 5, &message).unwrap().encode(NOW);
-        for bit in 0..HEADER * 8 {
+        let bytes =
+            Header::for_message(FrameType::Request, 1, 5, &message).unwrap().encode(VERSION);
+        for bit in 0..HEADER_SIZE * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(Header::decode(&flipped, NOW, FRAME_LIMIT).is_err(), "bit {bit}");
+            assert!(Header::decode(&flipped, VERSION, FRAME_LIMIT).is_err(), "bit {bit}");
         }
     }
 
@@ -289,24 +292,24 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn no_bytes_make_the_decoders_panic(bytes in any::<[u8; HEADER]>(), fix in any::<bool>()) {
+        fn decoders_do_not_panic(bytes in any::<[u8; HEADER_SIZE]>(), fix in any::<bool>()) {
             let mut bytes = bytes;
             if fix {
-                // Past magic, version and checksum, so that the fields behind them are reached.
+                // Make magic, version and checksum valid, so that the later fields are decoded.
                 bytes[0..2].copy_from_slice(&MAGIC.to_le_bytes());
-                bytes[2..4].copy_from_slice(&NOW.0.to_le_bytes());
+                bytes[2..4].copy_from_slice(&VERSION.0.to_le_bytes());
                 bytes[4..8].fill(0);
                 let crc = crc32c(&bytes);
                 bytes[4..8].copy_from_slice(&crc.to_le_bytes());
             }
-            if let Ok(header) = Header::decode(&bytes, NOW, FRAME_LIMIT) {
-                prop_assert_eq!(header.encode(NOW), bytes);
+            if let Ok(header) = Header::decode(&bytes, VERSION, FRAME_LIMIT) {
+                prop_assert_eq!(header.encode(VERSION), bytes);
             }
-            let _ = Hello::decode(&bytes[..HELLO]);
+            let _ = Hello::decode(&bytes[..HELLO_SIZE]);
         }
 
         #[test]
-        fn a_header_is_read_back(
+        fn header_round_trips(
             id in any::<u64>(),
             kind in any::<u16>(),
             ms in any::<u32>(),
@@ -314,8 +317,8 @@ mod tests {
             body in proptest::collection::vec(any::<u8>(), 0..500),
         ) {
             let message = Message::new(kind, head, body);
-            let header = Header::of(Type::Reply, id, ms, &message).unwrap();
-            prop_assert_eq!(Header::decode(&header.encode(NOW), NOW, FRAME_LIMIT), Ok(header));
+            let header = Header::for_message(FrameType::Reply, id, ms, &message).unwrap();
+            prop_assert_eq!(Header::decode(&header.encode(VERSION), VERSION, FRAME_LIMIT), Ok(header));
             prop_assert_eq!(header.check(&message), Ok(()));
         }
     }

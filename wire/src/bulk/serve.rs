@@ -1,5 +1,5 @@
-//! The serving side of bulk connections: handshake, reading requests within a budget of bytes and
-//! calls, answering as they are done. What the requests mean is not known here.
+//! The bulk server. It reads requests within limits on bytes and calls in flight, and sends each
+//! reply as soon as it is ready.
 
 use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -9,40 +9,41 @@ use world::{Listener, Stream, World};
 
 use super::{
     Service,
-    connection::{Held, Reader, Writer, send_plain},
-    frame::{Header, Hello, Message, Type},
+    connection::{Permits, Reader, Writer, send_control},
+    frame::{FrameType, Header, Hello, Message},
 };
 use crate::{
     accept::{Acceptor, Handshake},
     identity::{Identity, Role},
     server::ServerHandle,
-    shutdown::{CutStream, Stop},
+    shutdown::{AbortableStream, Shutdown},
 };
 
-/// Bytes of requests that one connection may have under way.
-const WINDOW: u32 = 32 << 20;
-/// Bytes of answers that one connection may have under way.
-const ANSWERS: u32 = 8 << 20;
-/// Bytes of requests, and of answers, that all clients may have under way together. Servers among themselves have only
-/// the bounds of each connection: what a client waits for may need a call between them.
-const CLIENTS: (u32, u32) = (64 << 20, 32 << 20);
-/// Smaller ones do not count among those of all clients: whoever reads does not wait until all others' writes are done.
-const SMALL: usize = 16 << 10;
-/// Requests that one connection may have under way.
-const CALLS: u32 = 256;
-/// A peer that takes nothing of what it is sent for two of these has stopped.
-const SILENCE: Duration = Duration::from_secs(5);
-/// How long a request may take to arrive once it has begun to: less than others wait for an answer before they take the
-/// server for dead.
-const ARRIVAL: Duration = Duration::from_secs(8);
-/// One permit of the window stands for this many bytes.
-pub(crate) const UNIT: u32 = 1 << 10;
+/// The limit on request bytes in flight per connection.
+const REQUEST_WINDOW: u32 = 32 << 20;
+/// The limit on reply bytes in flight per connection.
+const REPLY_WINDOW: u32 = 8 << 20;
+/// The limits on request bytes and reply bytes in flight across all clients. Block servers are
+/// exempt, because a client's request may depend on a call between servers.
+const CLIENT_WINDOWS: (u32, u32) = (64 << 20, 32 << 20);
+/// Messages up to this size are exempt from `CLIENT_WINDOWS`, so that read requests do not wait
+/// behind other clients' writes.
+const MAX_UNCOUNTED_SIZE: usize = 16 << 10;
+/// The limit on requests in flight per connection.
+const MAX_CONCURRENT_CALLS: u32 = 256;
+/// A peer that reads nothing between two checks at this interval is disconnected.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout for a request's payload after its header. Shorter than the time after which other
+/// clients consider the server dead.
+const PAYLOAD_TIMEOUT: Duration = Duration::from_secs(8);
+/// The bytes that one permit represents.
+pub(crate) const PERMIT_BYTES: u32 = 1 << 10;
 
-/// How many permits a message takes of a window.
-pub(crate) fn units(size: usize, window: u32) -> u32 {
-    let units = (size as u32 + 64).div_ceil(UNIT);
-    // A message larger than the window takes all of it.
-    units.min((window / UNIT).max(1))
+/// Returns the number of permits that a message of `size` bytes needs.
+pub(crate) fn permits_for(size: usize, window: u32) -> u32 {
+    let permits_for = (size as u32 + 64).div_ceil(PERMIT_BYTES);
+    // A message larger than the window takes the whole window.
+    permits_for.min((window / PERMIT_BYTES).max(1))
 }
 
 /// Serves `service` on `listener`.
@@ -52,16 +53,16 @@ pub fn serve(
     listener: Box<dyn Listener>,
     service: Arc<dyn Service>,
 ) -> ServerHandle {
-    let (serving, stopping, done) = ServerHandle::new(world, listener.address());
+    let (handle, stopping, done) = ServerHandle::new(world, listener.address());
     let context = world.clone();
-    let clients = [bytes(CLIENTS.0), bytes(CLIENTS.1)];
+    let clients = [byte_credits(CLIENT_WINDOWS.0), byte_credits(CLIENT_WINDOWS.1)];
     world.spawn("bulk server", async move {
         let (alive, mut all_gone) = mpsc::channel::<()>(1);
         let mut signal = stopping.clone();
         let acceptor = Acceptor::new(&context, listener);
         loop {
             let connected = pin!(acceptor.accept());
-            let stopped = pin!(signal.wait_for(|stop| *stop != Stop::No));
+            let stopped = pin!(signal.wait_for(|stop| *stop != Shutdown::No));
             let (stream, handshake) = match select(stopped, connected).await {
                 Either::Left(_) => break,
                 Either::Right((accepted, _)) => accepted,
@@ -83,96 +84,100 @@ pub fn serve(
         all_gone.recv().await;
         let _ = done.send(true);
     });
-    serving
+    handle
 }
 
 struct Connection {
     world: World,
     me: Identity,
     service: Arc<dyn Service>,
-    /// What all clients share: requests and answers.
+    /// The request and reply credits that all clients share.
     clients: [Arc<Semaphore>; 2],
-    stopping: watch::Receiver<Stop>,
+    stopping: watch::Receiver<Shutdown>,
 }
 
-/// Permits for so many bytes.
-fn bytes(bytes: u32) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new((bytes / UNIT) as usize))
+/// Creates a semaphore with permits for this many bytes.
+fn byte_credits(bytes: u32) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new((bytes / PERMIT_BYTES) as usize))
 }
 
-/// What the requests of one connection take their permits from.
+/// The flow-control credits of one connection.
 struct Credits {
     requests: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    replies: Arc<Semaphore>,
     calls: Arc<Semaphore>,
-    /// Shared with the connections of all clients, if the peer is one.
+    /// The credits that all clients share; `None` if the peer is a block server.
     clients: Option<[Arc<Semaphore>; 2]>,
 }
 
 impl Credits {
     fn new(peer: Identity, clients: &[Arc<Semaphore>; 2]) -> Self {
         Self {
-            requests: bytes(WINDOW),
-            answers: bytes(ANSWERS),
-            calls: Arc::new(Semaphore::new(CALLS as usize)),
+            requests: byte_credits(REQUEST_WINDOW),
+            replies: byte_credits(REPLY_WINDOW),
+            calls: Arc::new(Semaphore::new(MAX_CONCURRENT_CALLS as usize)),
             clients: (peer.role != Role::Block).then(|| clients.clone()),
         }
     }
 
-    /// What a request of so many bytes holds until it is answered.
-    async fn request(&self, size: usize) -> Held {
+    /// Acquires the permits that a request holds until its reply is written.
+    async fn reserve_request(&self, size: usize) -> Permits {
         let shared = self.clients.as_ref().map(|[requests, _]| requests);
-        let mut held = take(&self.requests, shared, (size, WINDOW)).await;
-        held.extend(self.calls.clone().acquire_owned().await);
-        held
+        let mut permits = acquire(&self.requests, shared, (size, REQUEST_WINDOW)).await;
+        permits.extend(self.calls.clone().acquire_owned().await);
+        permits
     }
 
-    /// What its answer holds until it has left.
-    async fn answer(&self, size: usize) -> Held {
-        let shared = self.clients.as_ref().map(|[_, answers]| answers);
-        take(&self.answers, shared, (size, ANSWERS)).await
+    /// Acquires the permits that a reply holds until it is written.
+    async fn reserve_reply(&self, size: usize) -> Permits {
+        let shared = self.clients.as_ref().map(|[_, replies]| replies);
+        acquire(&self.replies, shared, (size, REPLY_WINDOW)).await
     }
 }
 
-/// Permits of the connection, and of all clients. Nobody ever closes these semaphores.
-async fn take(
+/// Acquires permits from the connection's semaphore and the shared one. Neither is ever closed.
+async fn acquire(
     own: &Arc<Semaphore>,
     shared: Option<&Arc<Semaphore>>,
     (size, window): (usize, u32),
-) -> Held {
-    let need = units(size, window);
-    let mut held = Held::new();
-    for semaphore in [Some(own), shared.filter(|_| size > SMALL)].into_iter().flatten() {
-        held.extend(semaphore.clone().acquire_many_owned(need).await);
+) -> Permits {
+    let need = permits_for(size, window);
+    let mut permits = Permits::new();
+    for semaphore in [Some(own), shared.filter(|_| size > MAX_UNCOUNTED_SIZE)].into_iter().flatten()
+    {
+        permits.extend(semaphore.clone().acquire_many_owned(need).await);
     }
-    held
+    permits
 }
 
 impl Connection {
     async fn run(self, stream: Box<dyn Stream>, handshake: &Handshake) {
-        let stream = CutStream::new(stream, self.stopping.clone());
+        let stream = AbortableStream::new(stream, self.stopping.clone());
         let (reading, writing) = tokio::io::split(stream);
         let writer = Writer::start(&self.world, writing);
         let mut reader = Reader::new(reading);
-        let soon = self.world.clock.now() + Duration::from_secs(5);
-        match self.world.until(soon, self.welcome(&mut reader, &writer)).await {
+        let deadline = self.world.clock.now() + Duration::from_secs(5);
+        match self.world.until(deadline, self.accept_hello(&mut reader, &writer)).await {
             Ok(Ok(peer)) => {
                 handshake.complete();
-                self.answer_all(peer, reader, &writer).await;
+                self.serve_requests(peer, reader, &writer).await;
             }
             // The acceptor logs evictions, at a limited rate.
             Ok(Err(_)) if handshake.is_closed() => {}
             Ok(Err(reason)) => tracing::warn!(me = %self.me, reason, "bulk connection refused"),
-            Err(_) => tracing::debug!(me = %self.me, "a bulk connection said no hello"),
+            Err(_) => {
+                tracing::debug!(me = %self.me, "bulk handshake timed out; closing the connection")
+            }
         }
         writer.close();
     }
 
-    async fn welcome(&self, reader: &mut Reader, writer: &Writer) -> Result<Identity, String> {
-        let (header, message) = reader.greeting().await.map_err(|error| error.to_string())?;
-        let checked = if header.frame == Type::Hello {
+    async fn accept_hello(&self, reader: &mut Reader, writer: &Writer) -> Result<Identity, String> {
+        let (header, message) =
+            reader.handshake_frame().await.map_err(|error| error.to_string())?;
+        let checked = if header.frame == FrameType::Hello {
             Hello::decode(&message.head).map_err(|error| error.to_string()).and_then(|hello| {
-                let version = self.me.common(hello.identity.versions)?;
+                let version = self.me.negotiate_version(hello.identity.versions)?;
                 self.me.check_cluster(hello.identity)?;
                 Ok((hello.identity, version))
             })
@@ -181,56 +186,64 @@ impl Connection {
         };
         match &checked {
             Ok((_, version)) => {
-                let hello = Hello { identity: self.me, window: WINDOW }.encode();
-                send_plain(writer, Type::Welcome, 0, hello).map_err(|error| error.to_string())?;
-                writer.speak(*version);
-                reader.speak(*version);
+                let hello = Hello { identity: self.me, window: REQUEST_WINDOW }.encode();
+                send_control(writer, FrameType::Welcome, 0, hello)
+                    .map_err(|error| error.to_string())?;
+                writer.set_version(*version);
+                reader.set_version(*version);
             }
             Err(reason) => {
                 let refusal = Message::new(0, reason.clone().into_bytes(), Vec::new());
-                send_plain(writer, Type::Refuse, 0, refusal).map_err(|error| error.to_string())?;
-                // The peer reads the sentence and hangs up; leave it the time to.
-                let soon = self.world.clock.now() + Duration::from_millis(500);
-                let _ = self.world.until(soon, reader.header(4096)).await;
+                send_control(writer, FrameType::Refuse, 0, refusal)
+                    .map_err(|error| error.to_string())?;
+                // Give the peer time to read the reason and disconnect.
+                let deadline = self.world.clock.now() + Duration::from_millis(500);
+                let _ = self.world.until(deadline, reader.header(4096)).await;
             }
         }
         checked.map(|(peer, _)| peer)
     }
 
-    /// Reads and answers requests until the peer hangs up or the server stops; then lets those
-    /// under way end.
-    async fn answer_all(&self, peer: Identity, mut reader: Reader, writer: &Arc<Writer>) {
+    /// Serves requests until the peer disconnects or the server stops, then waits for those in
+    /// flight.
+    async fn serve_requests(&self, peer: Identity, mut reader: Reader, writer: &Arc<Writer>) {
         let credits = Credits::new(peer, &self.clients);
         let mut stopping = self.stopping.clone();
-        let stopped = pin!(stopping.wait_for(|stop| *stop != Stop::No));
-        let stuck = pin!(until_stuck(&self.world, writer));
-        let mut over = select(stopped, stuck);
+        let stopped = pin!(stopping.wait_for(|stop| *stop != Shutdown::No));
+        let stalled = pin!(until_stalled(&self.world, writer));
+        let mut ended = select(stopped, stalled);
         loop {
-            let next = pin!(self.next(&mut reader, writer, &credits));
-            // Answers that were ready at once leave together, when there is no further request to answer.
-            let request = match writer.with(select(next, &mut over)).await {
+            let next_request = pin!(self.next_request(&mut reader, writer, &credits));
+            // Replies that were ready immediately are written together once no further request is
+            // waiting.
+            let request = match writer.flush_while_waiting(select(next_request, &mut ended)).await {
                 Either::Left((Ok(Some(request)), _)) => request,
                 Either::Left((Ok(None), _)) => break,
                 Either::Left((Err(error), _)) => {
-                    tracing::debug!(%peer, %error, "bulk connection ends");
+                    tracing::debug!(%peer, %error, "cannot read a bulk request; closing the connection");
                     break;
                 }
                 Either::Right((Either::Left(_), _)) => break,
-                // It would hold the permits of others for as long as it likes.
+                // The peer would otherwise hold shared permits indefinitely.
                 Either::Right((Either::Right(_), _)) => {
-                    tracing::warn!(%peer, "takes no answers: its bulk connection ends");
+                    tracing::warn!(%peer, "peer is not reading replies; closing the bulk connection");
                     return;
                 }
             };
-            self.answer(peer, request, writer, &credits).await;
+            self.handle_request(peer, request, writer, &credits).await;
         }
-        // All permits are back when the last reply was written, or dropped with the connection.
-        let mut cut = self.stopping.clone();
-        let cut = pin!(cut.wait_for(|stop| *stop == Stop::Now));
-        let _ = writer.with(select(pin!(credits.calls.acquire_many(CALLS)), cut)).await;
+        // All permits return once the last reply is written or dropped with the connection.
+        let mut aborted = self.stopping.clone();
+        let aborted = pin!(aborted.wait_for(|stop| *stop == Shutdown::Now));
+        let _ = writer
+            .flush_while_waiting(select(
+                pin!(credits.calls.acquire_many(MAX_CONCURRENT_CALLS)),
+                aborted,
+            ))
+            .await;
     }
 
-    async fn next(
+    async fn next_request(
         &self,
         reader: &mut Reader,
         writer: &Writer,
@@ -239,81 +252,84 @@ impl Connection {
         loop {
             let Some(header) = reader.header(self.service.limit()).await? else { return Ok(None) };
             match header.frame {
-                Type::Ping => {
+                FrameType::Ping => {
                     reader.message(&header).await?;
-                    send_plain(writer, Type::Pong, header.id, Message::default())
+                    send_control(writer, FrameType::Pong, header.id, Message::default())
                         .map_err(std::io::Error::other)?;
                 }
-                Type::Request => {
+                FrameType::Request => {
                     let arrived = self.world.clock.now();
                     let size = header.head_length as usize + header.body_length as usize;
-                    let mut held = credits.request(size).await;
-                    let message = self.arrival(reader.message(&header)).await?;
-                    let answer = self.service.answer_size(&message);
-                    if answer > 0 {
-                        held.extend(credits.answer(answer).await);
+                    let mut permits = credits.reserve_request(size).await;
+                    let message = self.read_payload(reader.message(&header)).await?;
+                    let reply_size = self.service.answer_size(&message);
+                    if reply_size > 0 {
+                        permits.extend(credits.reserve_reply(reply_size).await);
                     }
                     let limit = Duration::from_millis(u64::from(header.deadline_ms));
-                    let late =
+                    let expired =
                         header.deadline_ms != 0 && self.world.clock.now().since(arrived) > limit;
-                    return Ok(Some(Request { id: header.id, message, held, late }));
+                    return Ok(Some(Request { id: header.id, message, permits, expired }));
                 }
-                _ => return Err(std::io::Error::other("a frame that clients do not send")),
+                _ => return Err(std::io::Error::other("unexpected frame type from the client")),
             }
         }
     }
 
-    /// Waits for a message that was announced, and for which its peer holds the permits of others.
-    async fn arrival(
+    /// Waits for a request's payload, with a timeout because the request holds shared permits.
+    async fn read_payload(
         &self,
         message: impl Future<Output = std::io::Result<Message>>,
     ) -> std::io::Result<Message> {
         let mut message = pin!(message);
-        // Small ones are there with their announcement, and need no timer.
+        // A small payload arrives with its header and needs no timer.
         let first = poll_fn(|context| Poll::Ready(message.as_mut().poll(context))).await;
         if let Poll::Ready(message) = first {
             return message;
         }
-        let late = |_| std::io::Error::other("a request was announced and did not come");
-        self.world.until(self.world.clock.now() + ARRIVAL, message).await.map_err(late)?
+        let expired = |_| std::io::Error::other("timed out waiting for a request's payload");
+        self.world
+            .until(self.world.clock.now() + PAYLOAD_TIMEOUT, message)
+            .await
+            .map_err(expired)?
     }
 
-    async fn answer(
+    async fn handle_request(
         &self,
         peer: Identity,
         request: Request,
         writer: &Arc<Writer>,
         credits: &Credits,
     ) {
-        let Request { id, message, held, late } = request;
-        if late {
-            reply(writer, Type::Late, id, Message::default(), held);
+        let Request { id, message, permits, expired } = request;
+        if expired {
+            reply(writer, FrameType::Expired, id, Message::default(), permits);
             return;
         }
         let service = self.service.clone();
         let mut call: BoxFuture<'static, Message> =
             Box::pin(async move { service.call(peer, message).await });
-        // Most calls are ready at the first poll: they are answered without a task switch.
+        // Most calls are ready at the first poll and need no task switch.
         let first = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await;
         match first {
-            Poll::Ready(message) => reply(writer, Type::Reply, id, message, held),
+            Poll::Ready(message) => reply(writer, FrameType::Reply, id, message, permits),
             Poll::Pending => {
                 let (writer, calls) = (writer.clone(), credits.calls.clone());
                 self.world.spawn("bulk call", async move {
-                    reply(&writer, Type::Reply, id, call.await, held);
-                    writer.dispatch(CALLS as usize - calls.available_permits());
+                    reply(&writer, FrameType::Reply, id, call.await, permits);
+                    writer.dispatch(MAX_CONCURRENT_CALLS as usize - calls.available_permits());
                 });
             }
         }
     }
 }
 
-/// Ready when the peer takes nothing of what it is sent.
-async fn until_stuck(world: &World, writer: &Writer) {
+/// Completes when the peer has stopped reading.
+async fn until_stalled(world: &World, writer: &Writer) {
     let mut seen = None;
     loop {
-        world.clock.sleep(SILENCE).await;
-        let now = writer.held_up();
+        world.clock.sleep(STALL_CHECK_INTERVAL).await;
+        let now = writer.stalled_at();
         if now.is_some() && now == seen {
             return;
         }
@@ -324,17 +340,17 @@ async fn until_stuck(world: &World, writer: &Writer) {
 struct Request {
     id: u64,
     message: Message,
-    held: Held,
-    late: bool,
+    permits: Permits,
+    expired: bool,
 }
 
-/// Queues an answer.
-fn reply(writer: &Writer, frame: Type, id: u64, message: Message, held: Held) {
-    match Header::of(frame, id, 0, &message) {
-        // The peer is gone if this fails, and its calls with it.
-        Ok(header) => drop(writer.queue(&header, message, held)),
+/// Queues a reply.
+fn reply(writer: &Writer, frame: FrameType, id: u64, message: Message, permits: Permits) {
+    match Header::for_message(frame, id, 0, &message) {
+        // Queueing fails only if the connection is closed, which fails the peer's calls.
+        Ok(header) => drop(writer.queue(&header, message, permits)),
         Err(error) => {
-            tracing::error!(%error, "a bulk reply cannot be sent; the connection ends");
+            tracing::error!(%error, "cannot encode a bulk reply; closing the connection");
             writer.close();
         }
     }

@@ -1,4 +1,4 @@
-//! Bulk connections over real Unix sockets: order, size, loss, refusal, stop.
+//! Bulk connections over real Unix sockets: ordering, sizes, connection loss, refusal and shutdown.
 
 use std::{
     path::PathBuf,
@@ -20,7 +20,8 @@ const WAIT: u16 = 2;
 const RELEASE: u16 = 3;
 const SIZE: u16 = 4;
 
-/// Echoes, sums, and keeps some calls waiting until another lets them go.
+/// Echoes requests. `WAIT` blocks until `RELEASE`, and `SIZE` replies with the body size plus the
+/// caller's node number.
 #[derive(Default)]
 struct Echo {
     release: Notify,
@@ -48,7 +49,7 @@ fn identity(cluster: u128, role: Role) -> Identity {
     Identity::new(ClusterId(cluster), NodeId(5), role)
 }
 
-struct Rig {
+struct Fixture {
     world: World,
     address: Address,
     echo: Arc<Echo>,
@@ -56,23 +57,23 @@ struct Rig {
     _dir: tempfile::TempDir,
 }
 
-impl Rig {
+impl Fixture {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = Address::Unix(PathBuf::from(dir.path()).join("bulk"));
-        let mut rig =
+        let mut fixture =
             Self { world: World::real(), address, echo: Arc::default(), serving: None, _dir: dir };
-        rig.start().await;
-        rig
+        fixture.start().await;
+        fixture
     }
 
     async fn start(&mut self) {
-        let soon = self.soon();
+        let deadline = self.deadline();
         let listener = loop {
             match wire::listen(&self.world, &self.address).await {
                 Ok(listener) => break listener,
-                // One that was dropped lets the address go a moment later.
-                Err(error) => assert!(self.world.clock.now() < soon, "{error}"),
+                // A dropped server releases the address a moment later.
+                Err(error) => assert!(self.world.clock.now() < deadline, "{error}"),
             }
             tokio::task::yield_now().await;
         };
@@ -84,7 +85,7 @@ impl Rig {
         bulk::Client::new(&self.world, identity(1, Role::Mount), self.address.clone())
     }
 
-    fn soon(&self) -> Time {
+    fn deadline(&self) -> Time {
         self.world.clock.now() + Duration::from_secs(5)
     }
 }
@@ -94,29 +95,29 @@ fn body(size: usize, seed: u8) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_of_every_size_come_back_whole() {
-    let rig = Rig::new().await;
-    let client = rig.client();
+async fn bodies_of_all_sizes_round_trip() {
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
     for size in [0, 1, 4096, 16_384, 65_536, 1 << 20, 5 << 20, (64 << 20) - 100] {
         let request = Message::new(ECHO, body(size.min(100), 1), body(size, 2));
-        let reply = client.call(request.clone(), rig.soon()).await.unwrap();
+        let reply = client.call(request.clone(), fixture.deadline()).await.unwrap();
         assert!(reply == request, "size {size}");
     }
     let huge = Message::new(ECHO, Bytes::new(), vec![0; (64 << 20) + 1]);
-    let refused = client.call(huge, rig.soon()).await.unwrap_err();
+    let refused = client.call(huge, fixture.deadline()).await.unwrap_err();
     assert_eq!(refused.happened(), Happened::No);
     assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_call_does_not_hold_up_the_ones_behind_it() {
-    let rig = Rig::new().await;
-    let client = rig.client();
-    let deadline = rig.soon();
+async fn slow_call_does_not_block_later_calls() {
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
+    let deadline = fixture.deadline();
     let slow = client.call(Message::new(WAIT, vec![1], Bytes::new()), deadline);
     let quick = async {
-        // Wait until the slow one is being served, by asking until both calls were counted.
-        while rig.echo.calls.load(Ordering::Relaxed) == 0 {
+        // Wait until the server has started the slow call.
+        while fixture.echo.calls.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
         let reply = client.call(Message::new(ECHO, vec![2], Bytes::new()), deadline).await.unwrap();
@@ -128,29 +129,29 @@ async fn a_slow_call_does_not_hold_up_the_ones_behind_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_frames_of_a_busy_connection_leave_though_no_others_follow() {
+async fn batched_frames_are_always_flushed() {
     const SLOW: u64 = 9;
-    let rig = Rig::new().await;
-    let (client, deadline) = (rig.client(), rig.soon());
+    let fixture = Fixture::new().await;
+    let (client, deadline) = (fixture.client(), fixture.deadline());
     let call = |kind| client.call(Message::new(kind, vec![1], Bytes::new()), deadline);
     let slow = futures_util::future::try_join_all((0..SLOW).map(|_| call(WAIT)));
     let quick = async {
         for _ in 0..500 {
             call(ECHO).await.unwrap();
         }
-        assert_eq!(rig.echo.calls.load(Ordering::Relaxed), SLOW + 500);
-        // Not by a call, whose answer would take the others along.
-        rig.echo.release.notify_waiters();
+        assert_eq!(fixture.echo.calls.load(Ordering::Relaxed), SLOW + 500);
+        // Release directly: the reply to a RELEASE call would flush the other replies.
+        fixture.echo.release.notify_waiters();
     };
     tokio::join!(slow, quick).0.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_callers_with_more_bytes_than_the_window_are_all_answered() {
-    let rig = Rig::new().await;
-    let client = rig.client();
+async fn calls_beyond_the_window_complete() {
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
     // Generating 100 MiB of bodies counts against this deadline.
-    let deadline = rig.soon() + Duration::from_secs(55);
+    let deadline = fixture.deadline() + Duration::from_secs(55);
     let calls = (0..200u8).map(|seed| {
         let client = client.clone();
         tokio::spawn(async move {
@@ -164,26 +165,26 @@ async fn many_callers_with_more_bytes_than_the_window_are_all_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
-    let rig = Rig::new().await;
-    let client = rig.client();
-    let deadline = rig.world.clock.now() + Duration::from_millis(50);
+async fn timeout_keeps_the_connection() {
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
+    let deadline = fixture.world.clock.now() + Duration::from_millis(50);
     let late = client.call(Message::new(WAIT, vec![1], Bytes::new()), deadline).await;
     assert_eq!(late, Err(Error::Deadline { happened: Happened::Unknown }));
     let request = Message::new(SIZE, Bytes::new(), body(10, 0));
-    let reply = client.call(request, rig.soon()).await.unwrap();
+    let reply = client.call(request, fixture.deadline()).await.unwrap();
     assert_eq!(reply.head, 15u64.to_le_bytes().to_vec(), "10 bytes, and the caller is node 5");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_finds_a_restarted_server_again() {
-    let mut rig = Rig::new().await;
-    let client = rig.client();
-    client.call(Message::new(ECHO, vec![1], Bytes::new()), rig.soon()).await.unwrap();
-    let deadline = rig.soon();
+async fn client_reconnects_after_restart() {
+    let mut fixture = Fixture::new().await;
+    let client = fixture.client();
+    client.call(Message::new(ECHO, vec![1], Bytes::new()), fixture.deadline()).await.unwrap();
+    let deadline = fixture.deadline();
     let waiting = client.call(Message::new(WAIT, vec![1], Bytes::new()), deadline);
-    let serving = rig.serving.take();
-    let echo = rig.echo.clone();
+    let serving = fixture.serving.take();
+    let echo = fixture.echo.clone();
     let stopping = async move {
         while echo.calls.load(Ordering::Relaxed) < 2 {
             tokio::task::yield_now().await;
@@ -192,10 +193,10 @@ async fn a_client_finds_a_restarted_server_again() {
     };
     let (lost, ()) = tokio::join!(waiting, stopping);
     assert_eq!(lost.unwrap_err().happened(), Happened::Unknown);
-    rig.start().await;
+    fixture.start().await;
     let mut answered = false;
     for _ in 0..100 {
-        match client.call(Message::new(ECHO, vec![7], Bytes::new()), rig.soon()).await {
+        match client.call(Message::new(ECHO, vec![7], Bytes::new()), fixture.deadline()).await {
             Ok(reply) => {
                 assert_eq!(reply.head, vec![7]);
                 answered = true;
@@ -208,50 +209,52 @@ async fn a_client_finds_a_restarted_server_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_is_told_why_it_is_refused() {
-    let rig = Rig::new().await;
-    let stranger = bulk::Client::new(&rig.world, identity(2, Role::Mount), rig.address.clone());
-    let refused = stranger.call(Message::default(), rig.soon()).await.unwrap_err();
+async fn other_cluster_is_refused_with_reason() {
+    let fixture = Fixture::new().await;
+    let other_cluster =
+        bulk::Client::new(&fixture.world, identity(2, Role::Mount), fixture.address.clone());
+    let refused = other_cluster.call(Message::default(), fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
     let text = refused.to_string();
     assert!(text.contains("cluster 00000000000000000000000000000001"), "{text}");
     assert!(text.contains("cluster 00000000000000000000000000000002"), "{text}");
-    assert_eq!(rig.echo.calls.load(Ordering::Relaxed), 0);
+    assert_eq!(fixture.echo.calls.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neighbouring_releases_talk_and_others_are_told_the_remedy() {
-    let rig = Rig::new().await;
+async fn only_adjacent_releases_connect() {
+    let fixture = Fixture::new().await;
     let mut me = identity(1, Role::Mount);
     me.versions = me.versions.next();
-    let next = bulk::Client::new(&rig.world, me, rig.address.clone());
-    let reply = next.call(Message::new(ECHO, vec![7], Bytes::new()), rig.soon()).await.unwrap();
+    let next = bulk::Client::new(&fixture.world, me, fixture.address.clone());
+    let reply =
+        next.call(Message::new(ECHO, vec![7], Bytes::new()), fixture.deadline()).await.unwrap();
     assert_eq!(reply.head, vec![7]);
     me.versions = me.versions.next();
-    let far = bulk::Client::new(&rig.world, me, rig.address.clone());
-    let refused = far.call(Message::default(), rig.soon()).await.unwrap_err();
+    let far = bulk::Client::new(&fixture.world, me, fixture.address.clone());
+    let refused = far.call(Message::default(), fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
     assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_listening_is_said_with_the_address() {
-    let rig = Rig::new().await;
+async fn unreachable_error_names_the_address() {
+    let fixture = Fixture::new().await;
     let nowhere: Address = "unix:/nonexistent/socket".parse().unwrap();
-    let client = bulk::Client::new(&rig.world, identity(1, Role::Mount), nowhere);
-    let error = client.call(Message::default(), rig.soon()).await.unwrap_err();
+    let client = bulk::Client::new(&fixture.world, identity(1, Role::Mount), nowhere);
+    let error = client.call(Message::default(), fixture.deadline()).await.unwrap_err();
     assert_eq!(error.happened(), Happened::No);
     assert!(error.to_string().contains("unix:/nonexistent/socket"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gentle_stop_answers_what_is_under_way() {
-    let mut rig = Rig::new().await;
-    let client = rig.client();
-    let deadline = rig.soon();
+async fn graceful_stop_completes_calls() {
+    let mut fixture = Fixture::new().await;
+    let client = fixture.client();
+    let deadline = fixture.deadline();
     let waiting = client.call(Message::new(WAIT, vec![9], Bytes::new()), deadline);
-    let serving = rig.serving.take().unwrap();
-    let (echo, world) = (rig.echo.clone(), rig.world.clone());
+    let serving = fixture.serving.take().unwrap();
+    let (echo, world) = (fixture.echo.clone(), fixture.world.clone());
     let stopping = async move {
         while echo.calls.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
@@ -263,38 +266,42 @@ async fn a_gentle_stop_answers_what_is_under_way() {
         tokio::join!(serving.stop(deadline), release);
         world.clock.now() < deadline
     };
-    let (answer, in_time) = tokio::join!(waiting, stopping);
-    assert_eq!(answer.unwrap().head, vec![9]);
+    let (reply, in_time) = tokio::join!(waiting, stopping);
+    assert_eq!(reply.unwrap().head, vec![9]);
     assert!(in_time, "stopped before the deadline");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn noise_instead_of_a_hello_ends_the_connection_only() {
+async fn garbage_closes_only_its_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let rig = Rig::new().await;
-    let mut noise = rig.world.net.connect(&rig.address).await.unwrap();
+    let fixture = Fixture::new().await;
+    let mut noise = fixture.world.net.connect(&fixture.address).await.unwrap();
     noise.write_all(&[0xee; 200]).await.unwrap();
     let mut rest = Vec::new();
-    // The server may reset instead of ending in order: both end the connection.
+    // The server may reset the connection instead of closing it cleanly.
     let _ = noise.read_to_end(&mut rest).await;
-    let reply = rig.client().call(Message::new(ECHO, vec![1], Bytes::new()), rig.soon()).await;
+    let reply =
+        fixture.client().call(Message::new(ECHO, vec![1], Bytes::new()), fixture.deadline()).await;
     assert_eq!(reply.unwrap().head, vec![1]);
 }
 
-/// Not a test of speed, but a look at it: `--run-ignored only --no-capture`.
+/// Prints round-trip latencies. Run with `--run-ignored only --no-capture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints numbers"]
+#[ignore = "benchmark"]
 async fn round_trips() {
-    let rig = Rig::new().await;
-    let client = rig.client();
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
     for size in [0usize, 4096, 65_536, 1 << 20] {
         let body = body(size, 1);
         let rounds = if size > 100_000 { 500 } else { 5000 };
-        let start = rig.world.clock.now();
+        let start = fixture.world.clock.now();
         for _ in 0..rounds {
-            client.call(Message::new(SIZE, vec![1], body.clone()), rig.soon()).await.unwrap();
+            client
+                .call(Message::new(SIZE, vec![1], body.clone()), fixture.deadline())
+                .await
+                .unwrap();
         }
-        let each = rig.world.clock.now().since(start) / rounds;
+        let each = fixture.world.clock.now().since(start) / rounds;
         println!("{size} bytes: {each:?} a call");
     }
 }

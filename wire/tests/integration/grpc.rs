@@ -1,4 +1,4 @@
-//! gRPC through the world over real Unix sockets: who calls, refusals, losses, deadlines, stop.
+//! gRPC over real Unix sockets: identity, refusal, connection loss, deadlines and shutdown.
 
 use std::{
     convert::Infallible,
@@ -22,7 +22,7 @@ struct Text {
     text: String,
 }
 
-/// Says who called; `wait` waits until it is let go, `fail` fails.
+/// Replies with the caller's identity. The request `wait` blocks until released, and `fail` fails.
 #[derive(Clone, Default)]
 struct Echo {
     begun: Arc<Notify>,
@@ -79,14 +79,14 @@ fn identity(cluster: u128, role: Role) -> Identity {
     Identity::new(ClusterId(cluster), NodeId(5), role)
 }
 
-struct Rig {
+struct Fixture {
     world: World,
     echo: Echo,
     serving: ServerHandle,
     dir: tempfile::TempDir,
 }
 
-impl Rig {
+impl Fixture {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let world = World::real();
@@ -97,7 +97,7 @@ impl Rig {
         Self { world, echo, serving, dir }
     }
 
-    fn soon(&self) -> Time {
+    fn deadline(&self) -> Time {
         self.world.clock.now() + Duration::from_secs(5)
     }
 
@@ -133,108 +133,110 @@ impl Rig {
 }
 
 #[tokio::test]
-async fn a_call_outlives_the_handshake_timeout() {
-    let mut rig = Rig::new().await;
-    let fast = crate::idle::fast(&rig.world);
-    let server = wire::Server::new(&fast, identity(1, Role::Coordinator)).service(rig.echo.clone());
-    rig.serving = server.serve(&Address::Unix(rig.dir.path().join("fast"))).await.unwrap();
+async fn call_outlives_handshake_timeout() {
+    let mut fixture = Fixture::new().await;
+    let fast = crate::idle::fast(&fixture.world);
+    let server =
+        wire::Server::new(&fast, identity(1, Role::Coordinator)).service(fixture.echo.clone());
+    fixture.serving = server.serve(&Address::Unix(fixture.dir.path().join("fast"))).await.unwrap();
     let release = async {
-        rig.echo.begun.notified().await;
+        fixture.echo.begun.notified().await;
         fast.clock.sleep(Duration::from_secs(12)).await;
-        rig.echo.release.notify_waiters();
+        fixture.echo.release.notify_waiters();
     };
-    let channel = rig.channel(1);
-    let (answer, ()) = tokio::join!(rig.say(&channel, "wait", rig.soon()), release);
-    assert_eq!(answer, Ok("hello mount 5".to_owned()));
+    let channel = fixture.channel(1);
+    let (reply, ()) = tokio::join!(fixture.say(&channel, "wait", fixture.deadline()), release);
+    assert_eq!(reply, Ok("hello mount 5".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_service_knows_who_calls() {
-    let rig = Rig::new().await;
-    let answer = rig.say(&rig.channel(1), "", rig.soon()).await;
-    assert_eq!(answer, Ok("hello mount 5".to_owned()));
+async fn service_sees_caller_identity() {
+    let fixture = Fixture::new().await;
+    let reply = fixture.say(&fixture.channel(1), "", fixture.deadline()).await;
+    assert_eq!(reply, Ok("hello mount 5".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neighbouring_releases_talk_and_others_are_told_the_remedy() {
-    let rig = Rig::new().await;
+async fn only_adjacent_releases_connect() {
+    let fixture = Fixture::new().await;
     let mut me = identity(1, Role::Mount);
     me.versions = me.versions.next();
-    let next = wire::channel(&rig.world, me, rig.serving.address());
-    assert_eq!(rig.say(&next, "", rig.soon()).await, Ok("hello mount 5".to_owned()));
+    let next = wire::channel(&fixture.world, me, fixture.serving.address());
+    assert_eq!(fixture.say(&next, "", fixture.deadline()).await, Ok("hello mount 5".to_owned()));
     me.versions = me.versions.next();
-    let far = wire::channel(&rig.world, me, rig.serving.address());
-    let refused = rig.say(&far, "", rig.soon()).await.unwrap_err();
+    let far = wire::channel(&fixture.world, me, fixture.serving.address());
+    let refused = fixture.say(&far, "", fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
     assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_is_told_why_it_is_refused() {
-    let rig = Rig::new().await;
-    let refused = rig.say(&rig.channel(2), "", rig.soon()).await.unwrap_err();
+async fn other_cluster_is_refused_with_reason() {
+    let fixture = Fixture::new().await;
+    let refused = fixture.say(&fixture.channel(2), "", fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
     assert!(refused.to_string().contains("00000000000000000000000000000002"), "{refused}");
     assert_eq!(refused.happened(), Happened::No);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failures_say_whether_the_call_can_have_happened() {
-    let rig = Rig::new().await;
-    let channel = rig.channel(1);
-    let failed = rig.say(&channel, "fail", rig.soon()).await.unwrap_err();
+async fn errors_report_possible_execution() {
+    let fixture = Fixture::new().await;
+    let channel = fixture.channel(1);
+    let failed = fixture.say(&channel, "fail", fixture.deadline()).await.unwrap_err();
     assert_eq!(failed.happened(), Happened::No);
     assert!(failed.to_string().contains("not today"), "{failed}");
-    let unknown = rig.call(&channel, "/test.Other/Say", "", rig.soon()).await.unwrap_err();
+    let unknown =
+        fixture.call(&channel, "/test.Other/Say", "", fixture.deadline()).await.unwrap_err();
     assert!(unknown.to_string().contains("does not serve test.Other"), "{unknown}");
-    let deadline = rig.world.clock.now() + Duration::from_millis(50);
-    let late = rig.say(&channel, "wait", deadline).await.unwrap_err();
+    let deadline = fixture.world.clock.now() + Duration::from_millis(50);
+    let late = fixture.say(&channel, "wait", deadline).await.unwrap_err();
     assert_eq!(late.happened(), Happened::Unknown, "{late}");
-    let nowhere = Address::Unix(rig.dir.path().join("nobody"));
-    let nobody = wire::channel(&rig.world, identity(1, Role::Mount), &nowhere);
-    let unreachable = rig.say(&nobody, "", rig.soon()).await.unwrap_err();
+    let nowhere = Address::Unix(fixture.dir.path().join("nobody"));
+    let nobody = wire::channel(&fixture.world, identity(1, Role::Mount), &nowhere);
+    let unreachable = fixture.say(&nobody, "", fixture.deadline()).await.unwrap_err();
     assert!(matches!(unreachable, Error::Unreachable { .. }), "{unreachable:?}");
     assert!(unreachable.to_string().contains("nobody"), "{unreachable}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gentle_stop_answers_what_is_under_way() {
-    let rig = Rig::new().await;
-    let channel = rig.channel(1);
-    let deadline = rig.soon();
-    let waiting = rig.say(&channel, "wait", deadline);
+async fn graceful_stop_completes_calls() {
+    let fixture = Fixture::new().await;
+    let channel = fixture.channel(1);
+    let deadline = fixture.deadline();
+    let waiting = fixture.say(&channel, "wait", deadline);
     let stopping = async {
-        rig.echo.begun.notified().await;
-        let release = async { rig.echo.release.notify_waiters() };
-        tokio::join!(rig.serving.stop(deadline), release);
-        assert!(rig.world.clock.now() < deadline, "stopped before the deadline");
+        fixture.echo.begun.notified().await;
+        let release = async { fixture.echo.release.notify_waiters() };
+        tokio::join!(fixture.serving.stop(deadline), release);
+        assert!(fixture.world.clock.now() < deadline, "stopped before the deadline");
     };
-    let (answer, ()) = tokio::join!(waiting, stopping);
-    assert_eq!(answer, Ok("hello mount 5".to_owned()));
-    // A call that catches the old connection while it closes has an unknown outcome; the next one
-    // finds nobody.
-    let mut gone = rig.say(&channel, "", rig.soon()).await.unwrap_err();
+    let (reply, ()) = tokio::join!(waiting, stopping);
+    assert_eq!(reply, Ok("hello mount 5".to_owned()));
+    // A call on the old connection while it closes has an unknown outcome. The next call cannot
+    // connect.
+    let mut gone = fixture.say(&channel, "", fixture.deadline()).await.unwrap_err();
     if gone.happened() == Happened::Unknown {
-        gone = rig.say(&channel, "", rig.soon()).await.unwrap_err();
+        gone = fixture.say(&channel, "", fixture.deadline()).await.unwrap_err();
     }
     assert!(matches!(gone, Error::Unreachable { .. }), "{gone:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_cuts_calls_that_outlast_its_deadline() {
-    let rig = Rig::new().await;
-    let channel = rig.channel(1);
-    let waiting = rig.say(&channel, "wait", rig.soon());
+async fn stop_aborts_calls_at_its_deadline() {
+    let fixture = Fixture::new().await;
+    let channel = fixture.channel(1);
+    let waiting = fixture.say(&channel, "wait", fixture.deadline());
     let stopping = async {
-        rig.echo.begun.notified().await;
-        rig.serving.stop(rig.world.clock.now() + Duration::from_millis(30)).await;
+        fixture.echo.begun.notified().await;
+        fixture.serving.stop(fixture.world.clock.now() + Duration::from_millis(30)).await;
     };
-    let (answer, ()) = tokio::join!(waiting, stopping);
-    assert_eq!(answer.unwrap_err().happened(), Happened::Unknown);
+    let (reply, ()) = tokio::join!(waiting, stopping);
+    assert_eq!(reply.unwrap_err().happened(), Happened::Unknown);
 }
 
 #[tokio::test]
-async fn listening_beyond_the_machine_asks_for_the_word() {
+async fn public_address_requires_insecure() {
     let public: Address = "192.0.2.1:7000".parse().unwrap();
     let refused = wire::check_exposure(&public, false).unwrap_err().to_string();
     assert!(refused.contains("192.0.2.1:7000") && refused.contains("insecure"), "{refused}");
@@ -245,8 +247,8 @@ async fn listening_beyond_the_machine_asks_for_the_word() {
 }
 
 #[tokio::test]
-async fn an_address_in_use_is_said_with_the_remedy() {
-    let rig = Rig::new().await;
-    let error = wire::listen(&rig.world, rig.serving.address()).await.err().unwrap();
+async fn address_in_use_error_has_remedy() {
+    let fixture = Fixture::new().await;
+    let error = wire::listen(&fixture.world, fixture.serving.address()).await.err().unwrap();
     assert!(error.to_string().contains("another process listens there"), "{error}");
 }

@@ -40,9 +40,9 @@ impl Listener for Limited {
 }
 
 /// Runs ten times as fast as the real clock.
-struct Fast(Arc<dyn Clock>);
+struct FastClock(Arc<dyn Clock>);
 
-impl Clock for Fast {
+impl Clock for FastClock {
     fn now(&self) -> Time {
         Time(self.0.now().0 * 10)
     }
@@ -57,7 +57,7 @@ impl Clock for Fast {
 }
 
 pub(crate) fn fast(world: &World) -> World {
-    World { clock: Arc::new(Fast(world.clock.clone())), ..world.clone() }
+    World { clock: Arc::new(FastClock(world.clock.clone())), ..world.clone() }
 }
 
 struct Echo;
@@ -95,7 +95,7 @@ async fn is_closed(stream: &mut Box<dyn Stream>) -> bool {
 }
 
 #[tokio::test]
-async fn a_grpc_connection_without_a_call_times_out_even_after_the_http2_preface() {
+async fn grpc_preface_alone_times_out() {
     let world = World::real();
     let fast = fast(&world);
     let server = wire::Server::new(&fast, identity(Role::Coordinator));
@@ -108,7 +108,7 @@ async fn a_grpc_connection_without_a_call_times_out_even_after_the_http2_preface
 }
 
 #[tokio::test]
-async fn grpc_and_bulk_servers_evict_silent_connections_at_their_limit() {
+async fn silent_connections_evicted_at_limit() {
     let world = World::real();
     let grpc = wire::Server::new(&world, identity(Role::Coordinator));
     let grpc = grpc.serve_on(listen(&world).await);
@@ -128,7 +128,7 @@ async fn grpc_and_bulk_servers_evict_silent_connections_at_their_limit() {
 }
 
 #[tokio::test]
-async fn established_connections_outlive_the_timeout_and_the_longest_silent_one_is_evicted() {
+async fn longest_idle_connection_is_evicted() {
     let world = World::real();
     let fast = fast(&world);
     let listener = listen(&world).await;

@@ -1,4 +1,4 @@
-//! CLOCK_BOOTTIME for leases (a suspended machine's leases run out) and tokio's timer, which is looked after.
+//! The real clock: `CLOCK_BOOTTIME`, so that leases expire during suspend, with tokio's timers.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::clock::{Clock, Time, Wall};
 
-/// While the machine sleeps tokio's timers stand still. Whoever sleeps here is late by this at most when it wakes.
-const LATE: Duration = Duration::from_secs(2);
-/// A timer beyond a year is one that never fires.
-const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Tokio's timers stop during suspend. Long sleeps recheck the clock at this interval, which bounds
+/// how late they complete after a resume.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A sleep of at least this length is treated as infinite.
+const MAX_SLEEP: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(crate) struct RealClock;
 
@@ -26,17 +27,17 @@ impl Clock for RealClock {
     }
 
     fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        let left = deadline.since(self.now());
-        if left <= LATE || left >= NEVER {
-            return Box::pin(tokio::time::sleep(left.min(NEVER)));
+        let remaining = deadline.since(self.now());
+        if remaining <= RECHECK_INTERVAL || remaining >= MAX_SLEEP {
+            return Box::pin(tokio::time::sleep(remaining.min(MAX_SLEEP)));
         }
         Box::pin(async move {
             loop {
-                let left = deadline.since(Self.now());
-                if left.is_zero() {
+                let remaining = deadline.since(Self.now());
+                if remaining.is_zero() {
                     return;
                 }
-                tokio::time::sleep(left.min(LATE)).await;
+                tokio::time::sleep(remaining.min(RECHECK_INTERVAL)).await;
             }
         })
     }

@@ -1,8 +1,7 @@
-//! Work that may be struck by a signal: instead of the process its thread ends, and whoever waits is told.
+//! Confines a fatal signal in user code to its thread, and reports it to the waiting task.
 //!
-//! A handler may do next to nothing. This one notes the signal where the thread's watch looks and never returns, so that
-//! nothing that the thread held is used again. What the work is, and what to do with the rest of the process, is not
-//! known here.
+//! A signal handler can safely do very little. This one stores the signal number where the thread's
+//! monitor polls it and then never returns, so nothing that the thread held is used again.
 
 use std::{
     cell::Cell,
@@ -21,7 +20,7 @@ use rustix::{
     thread::gettid,
 };
 
-/// What ends a process for what one of its threads did, with the names of the manual.
+/// The fatal signals that a thread can cause, with their names.
 const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGSEGV, "SIGSEGV"),
     (libc::SIGBUS, "SIGBUS"),
@@ -29,57 +28,57 @@ const SIGNALS: [(c_int, &str); 5] = [
     (libc::SIGFPE, "SIGFPE"),
     (libc::SIGABRT, "SIGABRT"),
 ];
-/// How often a watch looks.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often a monitor checks for a crash.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The priority of a thread that nobody waits for.
-const LEAST: i32 = 19;
+/// The niceness of a thread whose result is no longer awaited.
+const LOWEST_PRIORITY: i32 = 19;
 
-/// What was done about each signal before.
-static BEFORE: [OnceLock<libc::sigaction>; SIGNALS.len()] =
+/// The previous action of each signal.
+static PREVIOUS_ACTIONS: [OnceLock<libc::sigaction>; SIGNALS.len()] =
     [const { OnceLock::new() }; SIGNALS.len()];
 
 thread_local! {
-    /// Where this thread's signal is noted; null: the signal is none of ours.
-    static WATCHED: Cell<*const AtomicI32> = const { Cell::new(ptr::null()) };
+    /// Where the handler stores this thread's signal; null if the thread is not monitored.
+    static SIGNAL_SLOT: Cell<*const AtomicI32> = const { Cell::new(ptr::null()) };
 }
 
-/// What is known of a thread.
+/// State shared between a thread and its monitor.
 #[derive(Default)]
-struct Noted {
-    /// The signal that struck it; 0: none so far.
+struct ThreadState {
+    /// The signal that crashed the thread, or 0.
     signal: AtomicI32,
-    /// Its number while it works.
+    /// The thread id, while the work runs.
     thread: Mutex<Option<Pid>>,
 }
 
-/// Whoever waits for the work of a thread.
-pub(crate) struct Watch(Arc<Noted>);
+/// Detects a crash of one thread. Dropping the monitor lowers that thread's priority.
+pub(crate) struct CrashMonitor(Arc<ThreadState>);
 
-impl Watch {
+impl CrashMonitor {
     pub(crate) fn new() -> Self {
-        static READY: OnceLock<()> = OnceLock::new();
-        READY.get_or_init(handle);
+        static INSTALLED: OnceLock<()> = OnceLock::new();
+        INSTALLED.get_or_init(install_handler);
         Self(Arc::default())
     }
 
-    /// The same work, watched while it runs.
-    pub(crate) fn over(&self, work: Box<dyn FnOnce() + Send>) -> impl FnOnce() + Send + use<> {
-        let noted = self.0.clone();
+    /// Wraps `work` so that it is monitored while it runs.
+    pub(crate) fn wrap(&self, work: Box<dyn FnOnce() + Send>) -> impl FnOnce() + Send + use<> {
+        let state = self.0.clone();
         move || {
-            // A thread that is struck keeps its stack, and `noted` on it, forever.
-            WATCHED.set(&raw const noted.signal);
-            *noted.thread.lock() = Some(gettid());
-            let unwatched = Unwatched(&noted);
+            // A crashed thread never unwinds, so `state` stays alive on its stack.
+            SIGNAL_SLOT.set(&raw const state.signal);
+            *state.thread.lock() = Some(gettid());
+            let guard = MonitorGuard(&state);
             work();
-            drop(unwatched);
+            drop(guard);
         }
     }
 
-    /// Ready when the work was struck: by which signal.
-    pub(crate) async fn struck(self) -> &'static str {
+    /// Completes with the signal's name if the work crashes.
+    pub(crate) async fn crashed(self) -> &'static str {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let signal = self.0.signal.load(Ordering::Acquire);
             if let Some((_, name)) = SIGNALS.iter().find(|(number, _)| *number == signal) {
                 return name;
@@ -88,65 +87,67 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for CrashMonitor {
     fn drop(&mut self) {
-        // The number is that thread's as long as the lock is held.
+        // The thread id stays valid while the lock is held.
         let thread = self.0.thread.lock();
         if thread.is_some()
-            && let Err(error) = setpriority_process(*thread, LEAST)
+            && let Err(error) = setpriority_process(*thread, LOWEST_PRIORITY)
         {
-            tracing::debug!(%error, "a thread that nobody waits for keeps its priority");
+            tracing::debug!(%error, "cannot lower the priority of an abandoned user-code thread");
         }
     }
 }
 
-/// Ends the watch, also when the work panics.
-struct Unwatched<'a>(&'a Noted);
+/// Stops monitoring the current thread on drop, including during a panic.
+struct MonitorGuard<'a>(&'a ThreadState);
 
-impl Drop for Unwatched<'_> {
+impl Drop for MonitorGuard<'_> {
     fn drop(&mut self) {
         *self.0.thread.lock() = None;
-        WATCHED.set(ptr::null());
+        SIGNAL_SLOT.set(ptr::null());
     }
 }
 
-/// Puts the handler in place, once in a process.
-#[expect(unsafe_code, reason = "no library that is safe to call handles these signals")]
-fn handle() {
-    for ((signal, _), before) in SIGNALS.iter().zip(&BEFORE) {
-        // SAFETY: both structures are plain numbers, for which zeros are valid, and live as long as the calls. The handler
-        // only does what a handler may. It runs on the stack that the standard library gives each thread for it:
-        // a function that called itself without end has no other.
+/// Installs the signal handler. Called once per process.
+#[expect(unsafe_code, reason = "no safe library handles these signals")]
+fn install_handler() {
+    for ((signal, _), previous) in SIGNALS.iter().zip(&PREVIOUS_ACTIONS) {
+        // SAFETY: both structures hold only integers, for which zero is valid, and outlive the
+        // calls. The handler is async-signal-safe. It runs on the alternate stack that the standard
+        // library gives each thread, because a thread that overflowed its stack has no other.
         unsafe {
-            let mut ours: libc::sigaction = std::mem::zeroed();
-            ours.sa_sigaction = on_signal as extern "C" fn(c_int) as usize;
-            ours.sa_flags = libc::SA_ONSTACK;
-            let mut theirs: libc::sigaction = std::mem::zeroed();
-            if libc::sigaction(*signal, ptr::null(), &raw mut theirs) == 0 {
-                let _ = before.set(theirs);
-                libc::sigaction(*signal, &raw const ours, ptr::null_mut());
+            let mut action: libc::sigaction = std::mem::zeroed();
+            action.sa_sigaction = on_signal as extern "C" fn(c_int) as usize;
+            action.sa_flags = libc::SA_ONSTACK;
+            let mut old_action: libc::sigaction = std::mem::zeroed();
+            if libc::sigaction(*signal, ptr::null(), &raw mut old_action) == 0 {
+                let _ = previous.set(old_action);
+                libc::sigaction(*signal, &raw const action, ptr::null_mut());
             }
         }
     }
 }
 
-#[expect(unsafe_code, reason = "what a handler may call is called by its C name")]
+#[expect(unsafe_code, reason = "async-signal-safe functions are only available through libc")]
 extern "C" fn on_signal(signal: c_int) {
-    let noted = WATCHED.get();
-    if noted.is_null() {
-        let before = SIGNALS.iter().zip(&BEFORE).find(|((number, _), _)| *number == signal);
-        let before = before.and_then(|(_, before)| before.get());
-        // SAFETY: `sigaction` may be called in a handler. What failed is tried again when this returns, and strikes whoever
-        // handled it before.
+    let state = SIGNAL_SLOT.get();
+    if state.is_null() {
+        let previous =
+            SIGNALS.iter().zip(&PREVIOUS_ACTIONS).find(|((number, _), _)| *number == signal);
+        let previous = previous.and_then(|(_, previous)| previous.get());
+        // SAFETY: `sigaction` is async-signal-safe. When the handler returns, the faulting
+        // instruction runs again and raises the signal for the previous handler.
         unsafe {
-            libc::sigaction(signal, before.map_or(ptr::null(), ptr::from_ref), ptr::null_mut())
+            libc::sigaction(signal, previous.map_or(ptr::null(), ptr::from_ref), ptr::null_mut())
         };
         return;
     }
-    // SAFETY: it points into an `Arc` on this thread's stack, which is not unwound before the pointer is null.
-    unsafe { &*noted }.store(signal, Ordering::Release);
+    // SAFETY: the pointer targets an `Arc` held on this thread's stack, and is reset to null before
+    // that `Arc` is dropped.
+    unsafe { &*state }.store(signal, Ordering::Release);
     loop {
-        // SAFETY: `pause` has no conditions and may be called in a handler.
+        // SAFETY: `pause` has no preconditions and is async-signal-safe.
         unsafe { libc::pause() };
     }
 }
@@ -157,14 +158,14 @@ mod tests {
 
     use crate::World;
 
-    #[expect(unconditional_recursion, reason = "this is how a stack ends")]
-    fn forever(depth: &[u8; 1024]) -> u8 {
+    #[expect(unconditional_recursion, reason = "the test needs a stack overflow")]
+    fn overflow_stack(depth: &[u8; 1024]) -> u8 {
         let deeper = black_box([depth[0].wrapping_add(1); 1024]);
-        forever(&deeper) ^ depth[1]
+        overflow_stack(&deeper) ^ depth[1]
     }
 
     #[tokio::test]
-    async fn work_that_is_struck_is_told_and_other_work_goes_on() {
+    async fn crash_is_reported_and_contained() {
         let world = World::real();
         assert_eq!(world.run_user_code(|| 7).await, Ok(7));
         for _ in 0..2 {
@@ -172,45 +173,45 @@ mod tests {
                 world.run_user_code(|| std::process::abort()).await,
                 Err::<(), _>("SIGABRT")
             );
-            assert_eq!(world.run_user_code(|| forever(&[0; 1024])).await, Err("SIGSEGV"));
+            assert_eq!(world.run_user_code(|| overflow_stack(&[0; 1024])).await, Err("SIGSEGV"));
         }
         assert_eq!(world.run_user_code(|| 7).await, Ok(7));
     }
 
     #[tokio::test]
-    async fn work_that_nobody_waits_for_gets_only_time_that_nobody_else_wants() {
+    async fn abandoned_work_gets_lowest_priority() {
         let ((to, from), (end, ended)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
         let niceness = || rustix::process::getpriority_process(Some(rustix::thread::gettid()));
         let world = World::real();
-        let mut waits = Box::pin(world.run_user_code(move || {
+        let mut work = Box::pin(world.run_user_code(move || {
             to.send(niceness()).unwrap();
             ended.recv().unwrap();
             to.send(niceness()).unwrap();
         }));
-        assert!(futures_util::poll!(&mut waits).is_pending());
+        assert!(futures_util::poll!(&mut work).is_pending());
         assert!(from.recv().unwrap().is_ok());
-        drop(waits);
+        drop(work);
         end.send(()).unwrap();
-        assert_eq!(from.recv().unwrap(), Ok(super::LEAST));
+        assert_eq!(from.recv().unwrap(), Ok(super::LOWEST_PRIORITY));
     }
 
-    /// The handler must not stand in the way of what is no work of others: it would leave a process that neither works nor
-    /// ends.
+    /// The handler must not catch crashes outside user code, or the process would hang instead of
+    /// exiting.
     #[tokio::test]
-    async fn a_thread_that_is_not_watched_ends_the_process_as_ever() {
-        const ROLE: &str = "PLUMERIA_STRUCK";
+    async fn unmonitored_crash_kills_the_process() {
+        const ROLE: &str = "PLUMERIA_TEST_CRASH";
         if let Ok(how) = std::env::var(ROLE) {
             assert_eq!(World::real().run_user_code(|| 7).await, Ok(7));
             match how.as_str() {
                 "abort" => std::process::abort(),
-                _ => panic!("{}", forever(&[0; 1024])),
+                _ => panic!("{}", overflow_stack(&[0; 1024])),
             }
         }
         for how in ["abort", "overflow"] {
-            let mut again = Command::new(std::env::current_exe().unwrap());
-            let name = "a_thread_that_is_not_watched_ends_the_process_as_ever";
-            let ended = again.arg(name).env(ROLE, how).output().unwrap();
-            // The standard library aborts where a stack has ended.
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let name = "unmonitored_crash_kills_the_process";
+            let ended = child.arg(name).env(ROLE, how).output().unwrap();
+            // The standard library aborts on a stack overflow.
             assert_eq!(ended.status.signal(), Some(libc::SIGABRT), "{how}: {ended:?}");
         }
     }

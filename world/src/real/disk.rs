@@ -1,4 +1,4 @@
-//! Files of the operating system.
+//! The real file system.
 
 use std::{
     fs,
@@ -24,8 +24,8 @@ pub(crate) struct RealDisk {
 }
 
 impl RealDisk {
-    fn mode(&self, usual: u32) -> u32 {
-        if self.private { usual & 0o700 } else { usual }
+    fn mode(&self, default_mode: u32) -> u32 {
+        if self.private { default_mode & 0o700 } else { default_mode }
     }
 }
 
@@ -142,13 +142,13 @@ impl File for RealFile {
         let mut into = [IoSliceMut::new(buffer)];
         match preadv2(&self.0, &mut into, offset, ReadWriteFlags::NOWAIT) {
             Ok(read) if read == wanted => Ok(()),
-            // Too little, or nothing: whoever reads with patience learns why.
+            // A short or failed read: the caller's blocking read will report any error.
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
 
     fn uncache(&self, offset: u64, length: u64) {
-        // A hint that is not taken does no harm.
+        // The call is only a hint, so errors are ignored.
         let _ = fadvise(&self.0, offset, NonZeroU64::new(length), Advice::DontNeed);
     }
 
@@ -159,8 +159,9 @@ impl File for RealFile {
     #[expect(unsafe_code, reason = "rustix does not have this call")]
     fn begin_sync(&self, offset: u64, length: u64) {
         let (offset, length) = (offset.cast_signed(), length.cast_signed());
-        // SAFETY: it takes numbers only, and the descriptor is open as long as `self` lives. With a flag that waits it would take
-        // an error of the device away from the sync; this one does not.
+        // SAFETY: the call takes only integers, and the descriptor is open while `self` lives. A
+        // waiting flag would consume a device error that the next sync must report; this flag does
+        // not.
         unsafe {
             libc::sync_file_range(self.0.as_raw_fd(), offset, length, libc::SYNC_FILE_RANGE_WRITE)
         };

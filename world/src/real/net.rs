@@ -78,7 +78,7 @@ impl Net for RealNet {
     }
 }
 
-/// Removes a socket that nobody listens on any more.
+/// Removes a stale Unix socket file.
 async fn clear_stale(path: &Path) -> io::Result<()> {
     match UnixStream::connect(path).await {
         Ok(_) => Err(io::ErrorKind::AddrInUse.into()),

@@ -17,7 +17,7 @@ pub(super) fn create_dir(dir: &Path, entries: &[&str]) -> io::Result<()> {
         fs::create_dir_all(parent)?;
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // Some file systems have no modes, and only the owner can change a mode. Both worked before.
+    // Not fatal: some file systems have no modes, and only the owner can change a mode.
     if let Err(error) = restrict_dir(dir, entries) {
         tracing::warn!(?dir, %error, "cannot make the data directory private; check its modes");
     }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_named_entries_change_in_a_directory_that_others_use() {
+    fn shared_directory_keeps_other_modes() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name| dir.path().join(name);
         fs::create_dir(path("own")).unwrap();

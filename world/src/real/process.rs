@@ -1,4 +1,4 @@
-//! Processes of the operating system, each the leader of a process group of its own.
+//! Real child processes, each the leader of its own process group.
 
 use std::{io, os::unix::process::CommandExt as _, path::Path, process, sync::Arc};
 
@@ -24,8 +24,8 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
         .stderr(process::Stdio::piped())
         .spawn()?;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("a process without a number"))?;
-    // Not yet reaped: only then does the number surely mean this process.
+    let pid = pid.ok_or_else(|| io::Error::other("the child has an invalid process id"))?;
+    // The pid identifies this child only until the child is reaped.
     let alive = Arc::new(Mutex::new(true));
     let watched = alive.clone();
     let kill = move || {
@@ -33,9 +33,9 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
             let _ = kill_process_group(pid, Signal::KILL);
         }
     };
-    let (sender, ended) = oneshot::channel();
-    let mut process = Process::new(ended, Box::new(kill));
-    // From here on a failure drops `process`, which kills the child; the thread below then reaps it.
+    let (sender, exited) = oneshot::channel();
+    let mut process = Process::new(exited, Box::new(kill));
+    // From here on an error drops `process`, which kills the child. The thread below reaps it.
     let limited = command.memory.map(|bytes| {
         let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
         prlimit(Some(pid), Resource::As, limit)
@@ -44,7 +44,7 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
     std::thread::Builder::new().name("process".to_owned()).spawn(move || {
         let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
         let mut alive = alive.lock();
-        // What it left behind in its group ends with it.
+        // Kill any processes that the child left in its group.
         let _ = kill_process_group(pid, Signal::KILL);
         *alive = false;
         let _ = sender.send(child.wait().map(exit));
@@ -54,7 +54,7 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
     Ok(process)
 }
 
-/// Ends what works below `dir` and has `variable` in its environment.
+/// Kills the process groups of processes that run below `dir` with `variable` set.
 pub(crate) fn kill_orphans(dir: &Path, variable: &str) -> io::Result<()> {
     let (dir, variable) = (dir.canonicalize()?, format!("{variable}="));
     for entry in std::fs::read_dir("/proc")? {
@@ -62,13 +62,13 @@ pub(crate) fn kill_orphans(dir: &Path, variable: &str) -> io::Result<()> {
         let pid =
             entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
         let Some(pid) = pid else { continue };
-        // Others' processes cannot be read, and some end meanwhile.
-        let works_there =
+        // Errors are expected: other users' processes are unreadable, and processes exit meanwhile.
+        let runs_in_dir =
             std::fs::read_link(entry.path().join("cwd")).is_ok_and(|at| at.starts_with(&dir));
-        if !works_there {
+        if !runs_in_dir {
             continue;
         }
-        #[expect(clippy::disallowed_methods, reason = "this is the room that touches the system")]
+        #[expect(clippy::disallowed_methods, reason = "this crate wraps the operating system")]
         let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
         let mut lines = environment.split(|byte| *byte == 0);
         if lines.any(|line| line.starts_with(variable.as_bytes()))
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_reads_writes_complains_and_ends_with_its_code() {
+    async fn pipes_and_exit_code_work() {
         let mut process = start(&sh("cat; echo $GREETING from $PWD; echo oh >&2; exit 3")).unwrap();
         let mut input = process.input.take().unwrap();
         input.write_all(b"one\n").await.unwrap();
@@ -135,37 +135,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_killed_process_takes_its_children_along() {
+    async fn kill_includes_child_processes() {
         let mut process = start(&sh("sleep 1000 & sleep 1000 & wait")).unwrap();
         process.kill();
         assert_eq!(process.wait().await.unwrap(), Exit::Signal(9));
-        // The pipe ends only when the last of the group has gone.
+        // The pipe closes only when every process in the group has exited.
         let mut rest = Vec::new();
         process.output.take().unwrap().read_to_end(&mut rest).await.unwrap();
     }
 
     #[test]
-    fn what_a_dead_process_left_is_ended_and_nothing_else_there() {
+    fn kill_orphans_spares_other_processes() {
         let dir = tempfile::tempdir().unwrap();
         let sleeper = |variable: &str| {
             let mut command = std::process::Command::new("sleep");
             command.arg("1000").current_dir(dir.path()).env(variable, "1").process_group(0);
             command.spawn().unwrap()
         };
-        let (mut left, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("LEFT_BY_NOBODY"));
+        let (mut orphan, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("LEFT_BY_NOBODY"));
         super::kill_orphans(dir.path(), "LEFT_BY_TEST").unwrap();
-        assert_eq!(super::exit(left.wait().unwrap()), Exit::Signal(9));
+        assert_eq!(super::exit(orphan.wait().unwrap()), Exit::Signal(9));
         assert!(other.try_wait().unwrap().is_none());
         other.kill().unwrap();
         other.wait().unwrap();
     }
 
     #[tokio::test]
-    async fn a_missing_program_is_an_error_and_a_memory_limit_holds() {
+    async fn missing_program_and_memory_limit_fail() {
         let missing = Command { program: "no-such-program".to_owned(), ..sh("") };
         assert_eq!(start(&missing).err().unwrap().kind(), std::io::ErrorKind::NotFound);
-        let eater = "read line; x=$(head -c 300000000 /dev/zero | tr '\\0' x) && exit 7; exit 1";
-        let mut greedy = start(&Command { memory: Some(200 << 20), ..sh(eater) }).unwrap();
+        let script = "read line; x=$(head -c 300000000 /dev/zero | tr '\\0' x) && exit 7; exit 1";
+        let mut greedy = start(&Command { memory: Some(200 << 20), ..sh(script) }).unwrap();
         drop(greedy.input.take());
         assert_ne!(greedy.wait().await.unwrap(), Exit::Code(7));
     }

@@ -1,4 +1,4 @@
-//! getrandom(2).
+//! Random bytes from getrandom(2).
 
 use rustix::rand::{GetRandomFlags, getrandom};
 

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn live_members_of_one_group_count_each_other_from_different_directories() {
+    fn live_group_members_are_counted() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let group = std::process::id() << 3;
         let join =

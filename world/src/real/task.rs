@@ -1,11 +1,11 @@
-//! Tasks on the tokio runtime that was current when the world was made.
+//! Tasks on the tokio runtime that was current when the world was created.
 
 use std::{io, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use super::crash::Watch;
+use super::crash::CrashMonitor;
 use crate::{
     process::{Command, Process},
     task::{DedicatedWork, Task, Tasks},
@@ -21,7 +21,7 @@ impl RealTasks {
 
 impl Tasks for RealTasks {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-        tracing::trace!(name, "task starts");
+        tracing::trace!(name, "spawning a task");
         let abort = self.0.spawn(future).abort_handle();
         Task::new(Box::new(move || abort.abort()))
     }
@@ -31,10 +31,10 @@ impl Tasks for RealTasks {
     }
 
     fn run_user_code(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
-        let watch = Watch::new();
-        // None of the runtime's own threads: it would wait for one that stands still when it ends.
-        self.thread("foreign", Box::new(watch.over(work)));
-        Box::pin(watch.struck())
+        let monitor = CrashMonitor::new();
+        // Not a runtime thread: shutdown would wait forever for a crashed one.
+        self.thread("user code", Box::new(monitor.wrap(work)));
+        Box::pin(monitor.crashed())
     }
 
     fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
@@ -42,9 +42,10 @@ impl Tasks for RealTasks {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     let tasks = Arc::new(Self(runtime.handle().clone()));
-                    // Inside, so that what it makes at once finds the scheduler, too.
+                    // Call `work` inside the runtime, so that resources it creates at once find the
+                    // scheduler.
                     runtime.block_on(async move { work(Some(tasks)).await });
-                    // What it started to look a name up may still block; nobody waits for that.
+                    // Do not wait for blocking work such as name lookups.
                     runtime.shutdown_background();
                 }
                 Err(error) => panic!("cannot start the scheduler of thread {name}: {error}"),
@@ -58,7 +59,7 @@ impl Tasks for RealTasks {
     fn thread(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
         let handle = self.0.clone();
         let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            let _inside = handle.enter();
+            let _guard = handle.enter();
             work();
         });
         if let Err(error) = spawned {
@@ -67,7 +68,7 @@ impl Tasks for RealTasks {
     }
 
     fn process(&self, command: &Command) -> io::Result<Process> {
-        let _inside = self.0.enter();
+        let _guard = self.0.enter();
         super::process::start(command)
     }
 

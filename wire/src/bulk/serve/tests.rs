@@ -1,5 +1,5 @@
-//! Peers that ask for much and take nothing.
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+//! Tests of flow control against peers that stall.
+#![expect(clippy::disallowed_methods, reason = "the tests use the real operating system")]
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
@@ -19,12 +19,12 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
-/// Answers everything with a MiB.
+/// Replies to every request with 1 MiB, and counts the calls.
 #[derive(Default)]
-struct Generous(AtomicU64);
+struct LargeReplies(AtomicU64);
 
 #[async_trait]
-impl Service for Generous {
+impl Service for LargeReplies {
     async fn call(&self, _: Identity, _: Message) -> Message {
         self.0.fetch_add(1, SeqCst);
         Message::new(1, Vec::new(), vec![7; MIB])
@@ -39,10 +39,10 @@ impl Service for Generous {
     }
 }
 
-/// A clock that is ten times as fast.
-struct Fast(Arc<dyn Clock>);
+/// A clock that runs ten times as fast as the real one.
+struct FastClock(Arc<dyn Clock>);
 
-impl Clock for Fast {
+impl Clock for FastClock {
     fn now(&self) -> Time {
         Time(self.0.now().0 * 10)
     }
@@ -60,13 +60,16 @@ fn identity(role: Role) -> Identity {
     Identity::new(ClusterId(1), NodeId(5), role)
 }
 
-fn frame(kind: Type, id: u64, message: &Message) -> Vec<u8> {
-    let header = Header::of(kind, id, 0, message).unwrap();
-    let version = if kind == Type::Hello { HANDSHAKE } else { crate::VERSIONS.newest };
+fn frame(kind: FrameType, id: u64, message: &Message) -> Vec<u8> {
+    let header = Header::for_message(kind, id, 0, message).unwrap();
+    let version = if kind == FrameType::Hello { HANDSHAKE } else { crate::VERSIONS.newest };
     [&header.encode(version)[..], &message.head, &message.body].concat()
 }
 
-async fn started(world: &World, service: Arc<dyn Service>) -> (tempfile::TempDir, ServerHandle) {
+async fn start_server(
+    world: &World,
+    service: Arc<dyn Service>,
+) -> (tempfile::TempDir, ServerHandle) {
     let dir = tempfile::tempdir().unwrap();
     let address = world::Address::Unix(dir.path().join("bulk"));
     let listener = crate::listen(world, &address).await.unwrap();
@@ -74,66 +77,66 @@ async fn started(world: &World, service: Arc<dyn Service>) -> (tempfile::TempDir
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_that_nobody_takes_are_bounded_and_their_peer_is_let_go() {
+async fn peer_that_does_not_read_is_dropped() {
     let real = World::real();
-    let world = World { clock: Arc::new(Fast(Arc::clone(&real.clock))), ..real };
-    let generous = Arc::new(Generous::default());
-    let (_dir, serving) = started(&world, generous.clone()).await;
+    let world = World { clock: Arc::new(FastClock(Arc::clone(&real.clock))), ..real };
+    let large_replies = Arc::new(LargeReplies::default());
+    let (_dir, serving) = start_server(&world, large_replies.clone()).await;
     let mut idle = world.net.connect(serving.address()).await.unwrap();
     let hello = Hello { identity: identity(Role::Mount), window: 0 }.encode();
-    idle.write_all(&frame(Type::Hello, 0, &hello)).await.unwrap();
+    idle.write_all(&frame(FrameType::Hello, 0, &hello)).await.unwrap();
     for id in 1..=200 {
-        idle.write_all(&frame(Type::Request, id, &Message::default())).await.unwrap();
+        idle.write_all(&frame(FrameType::Request, id, &Message::default())).await.unwrap();
     }
     let begun = async {
-        while generous.0.load(SeqCst) < 7 {
+        while large_replies.0.load(SeqCst) < 7 {
             tokio::task::yield_now().await;
         }
     };
-    let soon = world.clock.now() + Duration::from_secs(500);
-    world.until(soon, begun).await.expect("as many are begun as there are credits for");
+    let deadline = world.clock.now() + Duration::from_secs(500);
+    world.until(deadline, begun).await.expect("requests start until the credits run out");
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let begun = generous.0.load(SeqCst);
-    assert!(begun <= 10, "{begun} MiB wait for a peer that takes none");
-    // Others are served meanwhile, and in the end the connection ends.
+    let begun = large_replies.0.load(SeqCst);
+    assert!(begun <= 10, "{begun} MiB are queued for a peer that does not read");
+    // Other clients are served meanwhile, and the stalled connection is eventually closed.
     let other = Client::new(&world, identity(Role::Mount), serving.address().clone());
-    assert_eq!(other.call(Message::default(), soon).await.unwrap().body.len(), MIB);
+    assert_eq!(other.call(Message::default(), deadline).await.unwrap().body.len(), MIB);
     tokio::time::sleep(Duration::from_millis(1600)).await;
     let mut rest = Vec::new();
-    let ended = world.until(soon, idle.read_to_end(&mut rest)).await;
-    assert!(ended.is_ok(), "the connection goes on");
+    let ended = world.until(deadline, idle.read_to_end(&mut rest)).await;
+    assert!(ended.is_ok(), "the connection is still open");
     assert!(rest.len() < 12 * MIB, "{} bytes", rest.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_announces_more_than_the_service_takes_ends_the_connection() {
+async fn oversized_request_closes_connection() {
     let world = World::real();
-    let generous = Arc::new(Generous::default());
-    let (_dir, serving) = started(&world, generous.clone()).await;
+    let large_replies = Arc::new(LargeReplies::default());
+    let (_dir, serving) = start_server(&world, large_replies.clone()).await;
     let client = Client::new(&world, identity(Role::Mount), serving.address().clone());
-    let soon = world.clock.now() + Duration::from_secs(5);
+    let deadline = world.clock.now() + Duration::from_secs(5);
     let large = Message::new(1, Vec::new(), vec![0; MIB + 1]);
-    assert!(client.call(large, soon).await.is_err());
-    assert_eq!(generous.0.load(SeqCst), 0);
-    assert_eq!(client.call(Message::default(), soon).await.unwrap().body.len(), MIB);
+    assert!(client.call(large, deadline).await.is_err());
+    assert_eq!(large_replies.0.load(SeqCst), 0);
+    assert_eq!(client.call(Message::default(), deadline).await.unwrap().body.len(), MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_announces_requests_and_never_sends_them_does_not_keep_others_from_theirs() {
+async fn missing_payloads_do_not_block_others() {
     let real = World::real();
-    let world = World { clock: Arc::new(Fast(Arc::clone(&real.clock))), ..real };
-    let (_dir, serving) = started(&world, Arc::new(Generous::default())).await;
+    let world = World { clock: Arc::new(FastClock(Arc::clone(&real.clock))), ..real };
+    let (_dir, serving) = start_server(&world, Arc::new(LargeReplies::default())).await;
     let hello = Hello { identity: identity(Role::Mount), window: 0 }.encode();
-    let announced = frame(Type::Request, 1, &Message::new(1, Vec::new(), vec![0; MIB]));
+    let announced = frame(FrameType::Request, 1, &Message::new(1, Vec::new(), vec![0; MIB]));
     let mut idle = Vec::new();
     for _ in 0..70 {
         let mut peer = world.net.connect(serving.address()).await.unwrap();
-        peer.write_all(&frame(Type::Hello, 0, &hello)).await.unwrap();
+        peer.write_all(&frame(FrameType::Hello, 0, &hello)).await.unwrap();
         peer.write_all(&announced[..100]).await.unwrap();
         idle.push(peer);
     }
     let other = Client::new(&world, identity(Role::Mount), serving.address().clone());
-    let soon = world.clock.now() + ARRIVAL * 4;
+    let deadline = world.clock.now() + PAYLOAD_TIMEOUT * 4;
     let large = Message::new(1, Vec::new(), vec![0; MIB]);
-    assert_eq!(other.call(large, soon).await.unwrap().body.len(), MIB);
+    assert_eq!(other.call(large, deadline).await.unwrap().body.len(), MIB);
 }
