@@ -5,23 +5,24 @@ world::seeded_bugs! {
     test_only {
         LogNameUnsynced(
             "log-name-unsynced",
-            "a new segment of a coordinator's log has a name that a power loss takes",
-            Test("what_is_in_a_new_segment_of_the_log_outlives_a_power_loss")
+            "the directory is not synced after a Raft log segment is created",
+            Test("new_segment_survives_power_loss")
         ),
         CheckpointUnsynced(
             "checkpoint-unsynced",
-            "a checkpoint is put in use before it is on the disk",
-            Test("nothing_acknowledged_is_lost_or_doubled_when_all_nodes_lose_power")
+            "a checkpoint is put in use before it is durable",
+            Test("all_nodes_lose_power")
         ),
         FoundSegmentUnsynced(
             "found-segment-unsynced",
-            "so does the name of a segment that a killed coordinator made",
-            Test("a_segment_whose_name_a_killed_node_had_not_synced_outlives_a_power_loss")
+            "recovery does not sync the directory entry of a segment that a killed process \
+             created",
+            Test("recovered_segment_survives_power_loss")
         ),
         TornEndStays(
             "torn-end-stays",
-            "the torn end of such a log is not cut",
-            Test("a_tail_whose_first_part_is_missing_is_cut_too")
+            "recovery does not erase the torn tail of the Raft log",
+            Test("tail_with_missing_start_is_erased")
         ),
     }
 }

@@ -1,9 +1,12 @@
-//! The calling side of a group: finds the leader by trying nodes and following where they point,
-//! and tries each command with the same number until it is answered, so that it happens once
-//! (Raft, section 8; thesis, 6.3). What a command means and how a node is reached is not known here.
+//! The client of a group, with exactly-once commands (Raft, section 8; thesis, 6.3).
+//!
+//! The client finds the leader by trying nodes and following their hints. It retries a command with
+//! the same call number until it gets a reply.
+
+pub(crate) mod endpoint;
+mod session;
 
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -11,150 +14,61 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use wire::NodeId;
 use world::{Time, World};
 
-use crate::{
-    error::Error,
-    host::Host,
-    machine::StateMachine,
-    session::{CallNumber, Caller, ClientId, WINDOW},
-};
+use self::{endpoint::Endpoint, session::Session};
+use crate::error::Error;
 
-/// How long one node may be silent before another is asked.
-const SILENCE: Duration = Duration::from_millis(1500);
-/// The pause after all nodes were asked in vain.
-const PAUSE: Duration = Duration::from_millis(25);
+/// How long to wait for one node before trying the next.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The delay after every node has been tried without success.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// One node of the group as its clients reach it: a [`Host`] of this process, or a service that
-/// passes calls on to one.
-#[async_trait]
-pub trait Endpoint: Send + Sync {
-    /// As [`Host::enrol`].
-    async fn enrol(&self, deadline: Time) -> Result<ClientId, Error>;
-
-    /// As [`Host::propose_once`].
-    async fn call(&self, caller: Caller, command: Bytes, deadline: Time) -> Result<Bytes, Error>;
-}
-
-#[async_trait]
-impl<M: StateMachine> Endpoint for Host<M> {
-    async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
-        Host::enrol(self, deadline).await
-    }
-
-    async fn call(&self, caller: Caller, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
-        self.propose_once(caller, command, deadline).await
-    }
-}
-
-/// A client of a group, with a session of its own. Calls may run side by side.
+/// A client of a group, with its own session. Calls may run concurrently.
 pub struct Client {
     world: World,
-    doors: Vec<(NodeId, Arc<dyn Endpoint>)>,
-    /// Who answered last, by place in `doors`.
+    endpoints: Vec<(NodeId, Arc<dyn Endpoint>)>,
+    /// The index in `endpoints` of the node that last replied.
     leader: AtomicUsize,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
 }
 
-struct Session {
-    client: ClientId,
-    calls: Mutex<Calls>,
-    /// The floor has risen.
-    answered: Notify,
-}
-
-#[derive(Default)]
-struct Calls {
-    last: u64,
-    /// Numbers that are not answered yet.
-    open: BTreeSet<u64>,
-}
-
-impl Calls {
-    fn floor(&self) -> u64 {
-        self.open.first().copied().unwrap_or(self.last + 1)
-    }
-}
-
-/// A call that is not answered yet; its number is done with when this is dropped.
-struct Open {
-    session: Arc<Session>,
-    number: u64,
-}
-
-impl Open {
-    fn caller(&self) -> Caller {
-        let floor = CallNumber(self.session.calls.lock().floor());
-        Caller { client: self.session.client, number: CallNumber(self.number), floor }
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        self.session.calls.lock().open.remove(&self.number);
-        self.session.answered.notify_waiters();
-    }
-}
-
-impl Session {
-    /// A number for a new call, once the session has room for its reply.
-    async fn begin(self: &Arc<Self>) -> Open {
-        loop {
-            let answered = self.answered.notified();
-            {
-                let mut calls = self.calls.lock();
-                if calls.last + 1 - calls.floor() < WINDOW {
-                    calls.last += 1;
-                    let number = calls.last;
-                    calls.open.insert(number);
-                    drop(calls);
-                    return Open { session: self.clone(), number };
-                }
-            }
-            answered.await;
-        }
-    }
-}
-
 impl Client {
-    /// A client of the group that these nodes form.
+    /// Creates a client of the group with these nodes.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `endpoints` is empty.
     #[must_use]
-    pub fn new(world: &World, doors: Vec<(NodeId, Arc<dyn Endpoint>)>) -> Self {
-        assert!(!doors.is_empty(), "a group has at least one node");
+    pub fn new(world: &World, endpoints: Vec<(NodeId, Arc<dyn Endpoint>)>) -> Self {
+        assert!(!endpoints.is_empty(), "a group has at least one node");
         let session = tokio::sync::Mutex::new(None);
-        Self { world: world.clone(), doors, leader: AtomicUsize::new(0), session }
+        Self { world: world.clone(), endpoints, leader: AtomicUsize::new(0), session }
     }
 
-    /// Has `command` applied once and returns the machine's reply.
+    /// Applies `command` exactly once and returns the state machine's reply.
     ///
     /// # Errors
-    /// [`Error::Deadline`] leaves open whether it happens; so does [`Error::Expired`], which is
-    /// given only if the session ended after a try whose outcome is unknown. [`Error::Refused`] is
-    /// the service's own word.
+    /// After [`Error::Deadline`] the outcome is unknown. The same holds for [`Error::Expired`],
+    /// which is returned only if the session ended after an attempt with an unknown outcome.
+    /// [`Error::Refused`] comes from the service.
     pub async fn call(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
         loop {
             let session = self.session(deadline).await?;
             let begin = self.world.until(deadline, session.begin());
-            let open = begin.await.map_err(|_| Error::Deadline)?;
-            let ask = |door: Arc<dyn Endpoint>, until| {
-                let (caller, command) = (open.caller(), command.clone());
-                async move { door.call(caller, command, until).await }
+            let call = begin.await.map_err(|_| Error::Deadline)?;
+            let attempt = |endpoint: Arc<dyn Endpoint>, until| {
+                let (caller, command) = (call.caller(), command.clone());
+                async move { endpoint.call(caller, command, until).await }
             };
-            match self.ask(deadline, ask).await {
-                Err((Error::Expired, first)) => {
-                    self.forget(&open.session).await;
-                    if !first {
+            match self.call_leader(deadline, attempt).await {
+                Err((Error::Expired, not_applied)) => {
+                    self.discard_session(&call.session).await;
+                    if !not_applied {
                         return Err(Error::Expired);
                     }
-                    // Never sent before, so never applied: again, in a new session.
+                    // No earlier attempt can have been applied, so retry in a new session.
                 }
                 other => return other.map_err(|(error, _)| error),
             }
@@ -166,62 +80,67 @@ impl Client {
         if let Some(session) = &*session {
             return Ok(session.clone());
         }
-        let ask = |door: Arc<dyn Endpoint>, until| async move { door.enrol(until).await };
-        let client = self.ask(deadline, ask).await.map_err(|(error, _)| error)?;
-        let calls = Mutex::default();
-        let fresh = Arc::new(Session { client, calls, answered: Notify::new() });
-        *session = Some(fresh.clone());
-        Ok(fresh)
+        let attempt =
+            |endpoint: Arc<dyn Endpoint>, until| async move { endpoint.enrol(until).await };
+        let client = self.call_leader(deadline, attempt).await.map_err(|(error, _)| error)?;
+        let new_session = Arc::new(Session::new(client));
+        *session = Some(new_session.clone());
+        Ok(new_session)
     }
 
-    async fn forget(&self, ended: &Arc<Session>) {
+    async fn discard_session(&self, ended: &Arc<Session>) {
         let mut session = self.session.lock().await;
         if session.as_ref().is_some_and(|session| Arc::ptr_eq(session, ended)) {
             *session = None;
         }
     }
 
-    /// Asks one node after the other until one has answered. An error comes with whether no earlier
-    /// try can have had an effect.
-    async fn ask<R, F>(
+    /// Tries the nodes in turn until one replies. An error comes with a flag that is true if no
+    /// earlier attempt can have taken effect.
+    async fn call_leader<R, F>(
         &self,
         deadline: Time,
-        ask: impl Fn(Arc<dyn Endpoint>, Time) -> F,
+        attempt: impl Fn(Arc<dyn Endpoint>, Time) -> F,
     ) -> Result<R, (Error, bool)>
     where
         F: Future<Output = Result<R, Error>>,
     {
         let mut at = self.leader.load(Ordering::Relaxed);
-        let mut first = true;
+        let mut not_applied = true;
         for tried in 1.. {
             let now = self.world.clock.now();
             if now >= deadline {
                 break;
             }
-            let until = if self.doors.len() == 1 { deadline } else { deadline.min(now + SILENCE) };
-            let (_, door) = &self.doors[at];
-            let hint = match self.world.until(until, ask(door.clone(), until)).await {
-                Ok(Ok(answer)) => {
+            let until = if self.endpoints.len() == 1 {
+                deadline
+            } else {
+                deadline.min(now + ATTEMPT_TIMEOUT)
+            };
+            let (_, endpoint) = &self.endpoints[at];
+            let hint = match self.world.until(until, attempt(endpoint.clone(), until)).await {
+                Ok(Ok(reply)) => {
                     self.leader.store(at, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(reply);
                 }
                 Ok(Err(Error::NotLeader { leader })) => leader,
                 Ok(Err(Error::Busy(_))) => None,
                 Ok(Err(Error::Deadline | Error::Covered | Error::Stopped(_))) | Err(_) => {
-                    first = false;
+                    not_applied = false;
                     None
                 }
-                Ok(Err(error)) => return Err((error, first)),
+                Ok(Err(error)) => return Err((error, not_applied)),
             };
-            let hinted = hint.and_then(|id| self.doors.iter().position(|(node, _)| *node == id));
+            let hinted =
+                hint.and_then(|id| self.endpoints.iter().position(|(node, _)| *node == id));
             at = match hinted {
-                Some(place) if place != at => place,
-                Some(_) | None => (at + 1) % self.doors.len(),
+                Some(index) if index != at => index,
+                Some(_) | None => (at + 1) % self.endpoints.len(),
             };
-            if tried % self.doors.len() == 0 {
-                self.world.clock.sleep(PAUSE).await;
+            if tried % self.endpoints.len() == 0 {
+                self.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
-        Err((Error::Deadline, first))
+        Err((Error::Deadline, not_applied))
     }
 }

@@ -1,11 +1,11 @@
-//! What a host is told at its start. Knows nothing of files or command lines.
+//! The settings of a hosted group.
 
 use std::{path::PathBuf, time::Duration};
 
 use raft::MemberId;
 use wire::{ClusterId, NodeId, Versions};
 
-/// A consensus group of the cluster. The number is part of the log's header and of every message.
+/// The id of a Raft group, which tags its log records and messages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct GroupId(pub u64);
 
@@ -18,21 +18,22 @@ impl std::fmt::Display for GroupId {
 /// The settings of one node of a group.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// The cluster; a log of another one is refused.
+    /// The cluster. A log that belongs to another cluster is refused.
     pub cluster: ClusterId,
     /// The group.
     pub group: GroupId,
     /// This node.
     pub me: NodeId,
-    /// The nodes that the group begins with: 1, 3 or 5. This node may be left out of the list.
-    /// Counts only until this node has stored something of the group.
+    /// The initial voters: 1, 3 or 5, of which this node may be omitted. Ignored once this node has
+    /// stored state for the group.
     pub peers: Vec<NodeId>,
-    /// This node is none of those that the group begins with: it waits to be added.
+    /// This node is not an initial voter and waits to be added.
     pub joining: bool,
-    /// Where log and checkpoint lie, if the group has them for itself ([`crate::Host::open`]); made
-    /// if missing. Nothing else may be in it.
+    /// The directory for the log and checkpoints with [`crate::Host::open`]. Created if missing,
+    /// and must hold nothing else.
     pub dir: PathBuf,
-    /// What this node knows, if the group has log and checkpoint for itself; else the runtime says it.
+    /// The versions that this node supports with [`crate::Host::open`]. A shared runtime has its
+    /// own.
     pub versions: Versions,
     /// The shortest election timeout.
     pub election_min: Duration,
@@ -45,7 +46,7 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
-    /// Settings for a local network: a new leader within about a second.
+    /// Returns settings for a local network, where failover takes about a second.
     #[must_use]
     pub fn new(
         cluster: ClusterId,
@@ -69,41 +70,41 @@ impl GroupConfig {
         }
     }
 
-    /// The nodes that the group begins with, this one included, sorted; none if this node joins.
-    pub(crate) fn founders(&self) -> Vec<NodeId> {
+    /// Returns the initial voters, sorted and including this node. Empty if this node is joining.
+    pub(crate) fn initial_voters(&self) -> Vec<NodeId> {
         if self.joining {
             return Vec::new();
         }
-        let mut founders = self.peers.clone();
-        founders.push(self.me);
-        founders.sort_unstable();
-        founders.dedup();
-        founders
+        let mut initial_voters = self.peers.clone();
+        initial_voters.push(self.me);
+        initial_voters.sort_unstable();
+        initial_voters.dedup();
+        initial_voters
     }
 
-    /// Whether there is anybody to rebuild this node from.
+    /// Returns whether other nodes exist from which this one can be rebuilt.
     pub(crate) fn has_peers(&self) -> bool {
-        self.joining || self.founders().len() > 1
+        self.joining || self.initial_voters().len() > 1
     }
 
-    pub(crate) fn raft(&self, founders: &[NodeId]) -> raft::Config {
-        let voters = founders.iter().copied().map(member).collect();
+    pub(crate) fn raft(&self, initial_voters: &[NodeId]) -> raft::Config {
+        let voters = initial_voters.iter().copied().map(member).collect();
         let mut config = raft::Config::new(member(self.me), voters);
         config.election_min = self.election_min;
         config.election_max = self.election_max;
         config.heartbeat = self.heartbeat;
-        // A lagging follower takes the checkpoint when it is farther behind than this.
+        // A follower that lags by more entries than this is sent the checkpoint.
         config.keep = (self.checkpoint_every / 4).min(config.keep);
         config
     }
 }
 
-/// The node as the raft room calls it.
+/// Converts a node id to a Raft member id.
 pub(crate) fn member(node: NodeId) -> MemberId {
     MemberId(node.0)
 }
 
-/// The member as the wire room calls it.
+/// Converts a Raft member id to a node id.
 pub(crate) fn node(member: MemberId) -> NodeId {
     NodeId(member.0)
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with a replicated command, a barrier or a start.
+//! The error type of this crate.
 
 use std::{io, path::Path};
 
@@ -7,37 +7,40 @@ use wire::NodeId;
 
 use crate::config::node;
 
-/// A command, a barrier or a start failed.
+/// A command, read, administrative request or start failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This node does not lead. The command has not happened and will not.
-    #[error("this node does not lead the group{}", leader.map(|node| format!("; node {node} does")).unwrap_or_default())]
+    /// This node is not the leader. The command was not and will not be applied.
+    #[error(
+    "this node is not the group's leader{}",
+    leader.map(|node| format!("; node {node} is")).unwrap_or_default()
+    )]
     NotLeader {
-        /// Whom to ask, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The deadline came first. Whether the command happens is unknown.
+    /// The deadline passed. The command's outcome is unknown.
     #[error("no answer before the deadline; whether the command takes effect is unknown")]
     Deadline,
-    /// The node fell behind and took a checkpoint over the command's place. Whether it happened is
-    /// unknown.
-    #[error("the command's place was covered by a checkpoint; whether it took effect is unknown")]
+    /// The node fell behind and installed a checkpoint that covers the command's index. The
+    /// command's outcome is unknown.
+    #[error("a checkpoint covers the command's log index; whether it took effect is unknown")]
     Covered,
-    /// The session that the call names is over: too long unused, or one of too many. This try did
-    /// not take effect; whether an earlier one did is unknown.
-    #[error("the client's session is over; the command was not applied by this try")]
+    /// The client's session has expired or was evicted. This attempt was not applied; the outcome
+    /// of earlier attempts is unknown.
+    #[error("the client's session has expired; this attempt was not applied")]
     Expired,
-    /// The call lies outside of what the session remembers: below its floor, so it was answered
-    /// before, or too far above it. This try did not take effect.
-    #[error("the call was answered before, or is too far ahead; it was not applied by this try")]
+    /// The call number is outside the session's window: already completed, or too far ahead. This
+    /// attempt was not applied.
+    #[error("the call was already completed or is too far ahead; this attempt was not applied")]
     Spent,
-    /// The group cannot take it now. It has not happened and will not.
+    /// The group cannot accept the request now. It was not and will not be applied.
     #[error("{0}; try again")]
     Busy(&'static str),
-    /// An order to the group was not carried out.
+    /// A membership change or leadership transfer failed.
     #[error("{0}")]
     Unchanged(String),
-    /// The node has stopped. Whether commands under way happened is unknown.
+    /// The node has stopped. The outcome of commands in flight is unknown.
     #[error("this node has stopped: {0}")]
     Stopped(String),
     /// A file cannot be read or written.
@@ -45,44 +48,45 @@ pub enum Error {
     File {
         /// The file.
         path: String,
-        /// What the operating system said.
+        /// The operating system's error.
         reason: String,
     },
-    /// A file holds what this node did not write.
+    /// A file is corrupt or belongs to another node.
     #[error("{path} is damaged: {reason}")]
     Damaged {
         /// The file.
         path: String,
-        /// What is wrong, where, and the remedy.
+        /// The problem and its remedy.
         reason: String,
     },
-    /// The settings, or the stored state as a whole, make no sense.
+    /// The settings or the stored state are invalid, or of an unsupported version.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Error {
-    /// Why the protocol refused something.
+    /// Converts a refusal of the Raft node.
     pub(crate) fn refused(why: Refusal, leader: Option<MemberId>) -> Self {
         let leader = leader.map(node);
         match why {
             Refusal::NotLeader | Refusal::Transferring => Self::NotLeader { leader },
-            Refusal::Busy => Self::Busy("too much waits to be committed"),
+            Refusal::Busy => Self::Busy("too many commands are waiting to be committed"),
             Refusal::NotReady => Self::Busy("the leader is not ready yet"),
-            Refusal::Changing => Self::Busy("another change of the group is under way"),
+            Refusal::Changing => Self::Busy("another membership change is in progress"),
             Refusal::Deposed => Self::Unchanged(
-                "the leader changed meanwhile: look at the group's status and try again".to_owned(),
+                "the leader changed during the request: check the group's status and try again"
+                    .to_owned(),
             ),
             Refusal::Invalid(why) => {
-                Self::Unchanged(format!("the group would make no sense: {why}"))
+                Self::Unchanged(format!("the requested change is invalid: {why}"))
             }
             Refusal::Behind(member) => Self::Unchanged(format!(
-                "node {} did not catch up and was taken out again: is it running, and does it \
-                 join this cluster?",
+                "node {} did not catch up and was removed again: check that it is running and \
+                 is configured to join this cluster",
                 node(member)
             )),
             Refusal::GaveUp => Self::Unchanged(
-                "the other node did not take over in time; this one leads on".to_owned(),
+                "the other node did not take over in time; the leader is unchanged".to_owned(),
             ),
         }
     }
@@ -96,7 +100,6 @@ impl Error {
     }
 }
 
-/// The remedy for a node whose disk cannot be trusted.
-pub(crate) const REBUILD: &str = "a node must not take part with a hole in its memory: in a group of \
-                                  three or more voters it is rebuilt by the others; one of two, or one \
-                                  alone, needs a copy of its directory from before";
+/// The remedy for a node whose stored state is corrupt.
+pub(crate) const REBUILD_HINT: &str = "a node that lost state must not vote: in a group of three or more voters the others rebuild \
+ it; in a group of one or two, restore its directory from a backup";

@@ -1,11 +1,18 @@
-//! The handle of a hosted state machine: start, propose, read, look, change the group, stop. The
-//! protocol is the raft room's, the commands are the machine's.
+//! [`Host`], the public handle of a replicated state machine on one node.
+//!
+//! `driver` feeds the Raft node, `apply` runs the state machine, and `runtime` owns the log writer
+//! and the timer that all groups share. `recovery`, `bootstrap` and `upgrade` bring a group into
+//! service.
 
 mod apply;
 mod bootstrap;
 mod command;
 mod driver;
+mod node;
+mod recovery;
+mod request;
 pub(crate) mod runtime;
+mod state;
 mod upgrade;
 
 use std::{
@@ -19,34 +26,38 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raft::{Configuration, Event, Index, Node, ReadMode, Stored};
+use raft::{Configuration, Event, Index, Node, ReadMode};
 use tokio::sync::{oneshot, watch};
 use wire::{Identity, NodeId, Version};
 use world::{Time, World};
 
+use self::{
+    driver::Shared,
+    node::Core,
+    recovery::recover_group,
+    request::{Reply, Request},
+    runtime::{GroupCallbacks, Runtime},
+    state::ReplicatedState,
+};
 use crate::{
     config::{GroupConfig, member},
     error::Error,
-    host::apply::Machine,
-    host::driver::{Core, Reply, Request, Shared},
-    host::runtime::{Member, Runtime, Work},
     machine::StateMachine,
     membership::Change,
     net::transport::{AdminCommand, Inbox, Transport},
     session::{Caller, ClientId},
     status::{Role, Status},
-    storage::checkpoint::Files,
-    storage::log::Recovered,
+    storage::checkpoint::CheckpointStore,
 };
 
-/// A state machine on this node of its group. Cheap to clone; when the last clone is dropped the
-/// node stops as if it had crashed, which loses nothing.
+/// One node's replica of a state machine. Cheap to clone. Dropping the last clone stops the replica
+/// as a crash would, which loses no acknowledged command.
 pub struct Host<M: StateMachine>(Arc<Handle<M>>);
 
 struct Handle<M: StateMachine> {
     shared: Arc<Shared<M>>,
-    /// The runtime is this group's alone, and stops with it.
-    alone: bool,
+    /// Whether the runtime belongs to this group only, and stops with it.
+    owns_runtime: bool,
 }
 
 impl<M: StateMachine> Clone for Host<M> {
@@ -57,13 +68,12 @@ impl<M: StateMachine> Clone for Host<M> {
 
 impl<M: StateMachine> Drop for Handle<M> {
     fn drop(&mut self) {
-        self.shared.stop("it was dropped");
+        self.shared.stop("the host was dropped");
     }
 }
 
 impl<M: StateMachine> Host<M> {
-    /// Starts this node of the group from what its directory holds, with a log and a thread of its
-    /// own.
+    /// Starts the replica from `config.dir`, with its own log and writer thread.
     ///
     /// # Errors
     /// As [`Host::open_on`].
@@ -83,15 +93,16 @@ impl<M: StateMachine> Host<M> {
         Self::start(world, &runtime, config, machine, transport, true).await
     }
 
-    /// Starts this node of the group from what the runtime's log and directory hold: the machine is
-    /// restored from the checkpoint, and gets the commands behind it as soon as they are known to be
-    /// committed. A group can be opened once on a runtime.
+    /// Starts the replica on a shared runtime. The state machine is restored from the checkpoint,
+    /// and later commands are applied once they are known to be committed. A group can be opened
+    /// only once per runtime.
     ///
-    /// A node whose log or checkpoint is damaged starts empty, takes no part in any majority, and is
-    /// rebuilt by the others; one that is alone in its group is refused.
+    /// A node with a corrupt log or checkpoint starts empty and counts towards no quorum until its
+    /// peers have rebuilt it. A node without peers fails instead.
     ///
     /// # Errors
-    /// [`Error::Damaged`] and [`Error::File`] name the file, [`Error::Refused`] the setting.
+    /// [`Error::Damaged`] and [`Error::File`] name the file, and [`Error::Refused`] names the
+    /// setting.
     pub async fn open_on(
         world: &World,
         runtime: &Runtime,
@@ -108,24 +119,27 @@ impl<M: StateMachine> Host<M> {
         config: GroupConfig,
         machine: M,
         transport: Arc<dyn Transport>,
-        alone: bool,
+        owns_runtime: bool,
     ) -> Result<Self, Error> {
-        let files = Files::new(&world.disk, runtime.dir(), runtime.owner(), config.group);
-        let opened = open_group(world, runtime, &config, &files).await?;
-        let configuration = Configuration::of(opened.voters.iter().copied().map(member).collect());
-        let mut machine = Machine::new(machine, configuration, runtime.owner().versions);
-        if let Some(checkpoint) = &opened.stored.checkpoint {
-            machine.restore(checkpoint, &files).map_err(|damaged| {
+        let checkpoints =
+            CheckpointStore::new(&world.disk, runtime.dir(), runtime.owner(), config.group);
+        let recovered = recover_group(world, runtime, &config, &checkpoints).await?;
+        let configuration =
+            Configuration::of(recovered.voters.iter().copied().map(member).collect());
+        let mut machine = ReplicatedState::new(machine, configuration, runtime.owner().versions);
+        if let Some(checkpoint) = &recovered.stored.checkpoint {
+            machine.restore(checkpoint, &checkpoints).map_err(|damaged| {
                 Error::damaged(&runtime.dir().join("checkpoint"), damaged.to_string())
             })?;
         }
         let refused =
             |error: raft::Error| Error::Refused(format!("{}: {error}", config.dir.display()));
-        let settings = config.raft(&opened.voters);
-        let rebuilding = opened.stored.hard.rebuilding;
-        let node = Node::new(settings, world.rng().next_u64(), opened.stored).map_err(refused)?;
-        let shared = Arc::new_cyclic(|itself: &Weak<Shared<M>>| {
-            let group: Weak<dyn Member> = itself.clone();
+        let settings = config.raft(&recovered.voters);
+        let rebuilding = recovered.stored.hard.rebuilding;
+        let node =
+            Node::new(settings, world.rng().next_u64(), recovered.stored).map_err(refused)?;
+        let shared = Arc::new_cyclic(|weak_self: &Weak<Shared<M>>| {
+            let group: Weak<dyn GroupCallbacks> = weak_self.clone();
             Shared {
                 world: world.clone(),
                 runtime: runtime.clone(),
@@ -140,162 +154,162 @@ impl<M: StateMachine> Host<M> {
                 log_time: AtomicU64::new(machine.sessions.now().0),
                 version: AtomicU16::new(machine.version.0),
                 machine: Mutex::new(machine),
-                crowded: AtomicBool::new(false),
-                due: runtime.attach(config.group, group, files.clone()),
-                files,
-                itself: itself.clone(),
+                checkpoint_requested: AtomicBool::new(false),
+                due: runtime.attach(config.group, group, checkpoints.clone()),
+                checkpoints,
+                weak_self: weak_self.clone(),
                 config,
             }
         });
-        shared.reached(&shared.machine.lock());
-        transport.attach(shared.config.group, Arc::new(Arrivals(Arc::downgrade(&shared))));
+        shared.publish_addresses(&shared.machine.lock());
+        transport.attach(shared.config.group, Arc::new(HostInbox(Arc::downgrade(&shared))));
         if rebuilding {
-            let asks = bootstrap::run(world.clone(), Arc::downgrade(&shared), opened.voters);
-            world.spawn("raft founding", asks);
+            let task = bootstrap::run(world.clone(), Arc::downgrade(&shared), recovered.voters);
+            world.spawn("raft bootstrap", task);
         }
         world.spawn("raft upgrade", upgrade::run(world.clone(), Arc::downgrade(&shared)));
         shared.event(Event::Wake);
-        Ok(Self(Arc::new(Handle { shared, alone })))
+        Ok(Self(Arc::new(Handle { shared, owns_runtime })))
     }
 
-    /// Has `command` applied on all nodes; returns the machine's reply. Proposed twice, it is
-    /// applied twice.
+    /// Replicates and applies `command`, and returns the state machine's reply. A retry may apply
+    /// the command twice.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] and [`Error::Busy`] if it has not happened and will not; the other
-    /// errors leave it open.
+    /// After [`Error::NotLeader`] and [`Error::Busy`] the command will never be applied. After
+    /// other errors its outcome is unknown.
     pub async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
-        self.shared().ask(deadline, |reply| Request::Plain(command, reply)).await
+        self.shared().request(deadline, |reply| Request::Plain(command, reply)).await
     }
 
-    /// Has `command` applied on all nodes, once however often the same call is proposed and to
-    /// whomever; returns the machine's reply to the first.
+    /// Like [`Host::propose`], but applies each call at most once, even if it is retried at another
+    /// node. Every attempt gets the first reply.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Busy`], [`Error::Expired`] and [`Error::Spent`] if this try
-    /// has not happened and will not; the other errors leave it open: try again, with the same
-    /// number.
+    /// After [`Error::NotLeader`], [`Error::Busy`], [`Error::Expired`] and [`Error::Spent`] this
+    /// attempt will never be applied. After other errors, retry with the same call number.
     pub async fn propose_once(
         &self,
         caller: Caller,
         command: Bytes,
         deadline: Time,
     ) -> Result<Bytes, Error> {
-        self.shared().ask(deadline, |reply| Request::Once(caller, command, reply)).await
+        self.shared().request(deadline, |reply| Request::Once(caller, command, reply)).await
     }
 
-    /// Begins a session for a client that calls [`Host::propose_once`]. Tried again after an
-    /// unknown outcome it may leave a session that nobody uses, which ends by itself.
+    /// Opens a client session for [`Host::propose_once`]. A retry after an unknown outcome may
+    /// leave an unused session, which expires.
     ///
     /// # Errors
     /// As [`Host::propose`].
     pub async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
-        let mut reply = self.shared().ask(deadline, Request::Enrol).await?;
+        let mut reply = self.shared().request(deadline, Request::Enrol).await?;
         Ok(ClientId(reply.get_u64_le()))
     }
 
-    /// Ready when this node, as the leader, has applied everything that was acknowledged by any
-    /// leader before the call: [`Host::with`] then shows no past. One round for all that wait.
+    /// A linearizable read barrier on the leader. Completes once this node has applied every
+    /// command acknowledged before the call, so that [`Host::with`] sees no stale state. Concurrent
+    /// barriers share one heartbeat round.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] says whom to ask.
+    /// [`Error::NotLeader`] names the leader, if known.
     pub async fn barrier(&self, deadline: Time) -> Result<(), Error> {
         let read = |reply| Request::Read { mode: ReadMode::Quorum, leader: true, reply };
-        self.shared().ask(deadline, read).await
+        self.shared().request(deadline, read).await
     }
 
-    /// Ready when this node, whatever it is, has applied everything that was acknowledged by any
-    /// leader before the call. By [`ReadMode::Lease`] it costs no round at a leader that was heard
-    /// lately, and trusts the clocks of the group to keep to the stated drift.
+    /// Like [`Host::barrier`], but works on any node. [`ReadMode::Lease`] saves the heartbeat round
+    /// while the leader has a lease, and relies on bounded clock drift.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if no leader is known here, or it could not answer.
+    /// [`Error::NotLeader`] if no leader is known or the leader could not confirm the read.
     pub async fn read(&self, mode: ReadMode, deadline: Time) -> Result<(), Error> {
         let read = |reply| Request::Read { mode, leader: false, reply };
-        self.shared().ask(deadline, read).await
+        self.shared().request(deadline, read).await
     }
 
-    /// Changes the group by one node. Ready when the change is committed: a new node has caught up
-    /// then. Asked twice it is done once.
+    /// Adds or removes one node. Completes when the change is committed, by which time a new node
+    /// has caught up. Idempotent.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] says whom to ask, [`Error::Unchanged`] why it was given up.
+    /// [`Error::NotLeader`] names the leader, and [`Error::Unchanged`] says why the change failed.
     pub async fn change(&self, change: Change, deadline: Time) -> Result<(), Error> {
         self.shared().change(change, deadline).await
     }
 
-    /// Hands leadership to another voter. Ready when it was told to take over.
+    /// Transfers leadership to the voter `to`. Completes once this node has stepped down for it.
     ///
     /// # Errors
     /// As [`Host::change`].
     pub async fn transfer(&self, to: NodeId, deadline: Time) -> Result<(), Error> {
-        self.shared().ask(deadline, |reply| Request::Transfer(to, reply)).await
+        self.shared().request(deadline, |reply| Request::Transfer(to, reply)).await
     }
 
-    /// Has another voter lead, if this node does: who is about to stop spares everybody an election. Ready when this
-    /// node leads no more.
+    /// Transfers leadership to another voter, if this node is the leader. Doing so before a
+    /// shutdown saves the group an election timeout.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if nobody took over: then this node leads on, or it is open who does.
+    /// [`Error::Deadline`] if no voter took over. This node may then still be the leader.
     pub async fn step_down(&self, deadline: Time) -> Result<(), Error> {
         let world = &self.shared().world;
         let mut role = self.role();
-        let mut heirs = self.status().followers;
-        heirs.retain(|follower| follower.voter && !follower.rebuilding);
-        heirs.sort_by_key(|follower| std::cmp::Reverse(follower.matched));
-        let leads = |role: &Role| matches!(role, Role::Leader { .. });
-        for heir in heirs {
+        let mut candidates = self.status().followers;
+        candidates.retain(|follower| follower.voter && !follower.rebuilding);
+        candidates.sort_by_key(|follower| std::cmp::Reverse(follower.matched));
+        let is_leader = |role: &Role| matches!(role, Role::Leader { .. });
+        for candidate in candidates {
             let now = world.clock.now();
-            // One that is not there does not take all the time.
+            // Use half of the remaining time, so that an unreachable voter does not use it all.
             let limit = now + deadline.since(now) / 2;
-            if self.transfer(heir.node, limit).await.is_ok() {
-                let follows = role.wait_for(|role| !leads(role));
-                let _ = world.until(limit, follows).await;
+            if self.transfer(candidate.node, limit).await.is_ok() {
+                let stepped_down = role.wait_for(|role| !is_leader(role));
+                let _ = world.until(limit, stepped_down).await;
             }
-            if !leads(&role.borrow()) {
+            if !is_leader(&role.borrow()) {
                 return Ok(());
             }
         }
-        if leads(&role.borrow()) { Err(Error::Deadline) } else { Ok(()) }
+        if is_leader(&role.borrow()) { Err(Error::Deadline) } else { Ok(()) }
     }
 
-    /// A look at this node's machine, as far as it has applied. `look` must be short, and must not
-    /// call this host's `with`. It may change what is no replicated state (an outbox of notices).
-    pub fn with<R>(&self, look: impl FnOnce(&mut M) -> R) -> R {
-        let result = look(&mut self.shared().machine.lock().machine);
-        // Steps that came meanwhile were left to us.
+    /// Runs `f` on this node's state machine. `f` must be short and must not call `with` again. It
+    /// may change only state that is not replicated, such as a queue of notifications.
+    pub fn with<R>(&self, f: impl FnOnce(&mut M) -> R) -> R {
+        let result = f(&mut self.shared().machine.lock().machine);
+        // Run the steps that were queued while the lock was held.
         self.shared().drain();
         result
     }
 
-    /// What this node is, from now on.
+    /// Subscribes to this node's role.
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         self.shared().role.subscribe()
     }
 
-    /// What all members of the group know, so what may be proposed here.
+    /// Returns the group's active version, which all members support. Commands may use its
+    /// features.
     #[must_use]
     pub fn version(&self) -> Version {
         Version(self.shared().version.load(Ordering::Relaxed))
     }
 
-    /// How far the machine is; moves after each applied batch.
+    /// Subscribes to the applied index, which advances after each batch.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<Index> {
         self.shared().applied.subscribe()
     }
 
-    /// A look at the node.
+    /// Returns this node's status.
     #[must_use]
     pub fn status(&self) -> Status {
         self.shared().status()
     }
 
-    /// Stops the node. If the log is its own, waits until its files are closed.
+    /// Stops the replica. If it has its own runtime, waits until the files are closed.
     pub async fn stop(&self) {
-        self.shared().stop("it was stopped");
-        if self.0.alone {
+        self.shared().stop("the host was stopped");
+        if self.0.owns_runtime {
             self.shared().runtime.stop().await;
         }
     }
@@ -306,15 +320,15 @@ impl<M: StateMachine> Host<M> {
 }
 
 impl<M: StateMachine> Shared<M> {
-    /// Asks for something and waits for the answer.
-    pub(crate) async fn ask<T>(
+    /// Submits a request and waits for its reply.
+    pub(crate) async fn request<T>(
         &self,
         deadline: Time,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.submit(request(reply));
-        match self.world.until(deadline, answer).await {
+        match self.world.until(deadline, receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(self.stopped()),
             Err(_) => Err(Error::Deadline),
@@ -322,32 +336,33 @@ impl<M: StateMachine> Shared<M> {
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), Error> {
-        // The addresses first: who learns of a member must know where it is.
-        let mut book = self.transport.addresses();
-        book.append(&mut self.machine.lock().book.clone());
+        // Replicate the addresses first: a node that learns of a member must be able to reach it.
+        let mut addresses = self.transport.addresses();
+        addresses.append(&mut self.machine.lock().addresses.clone());
         self.drain();
         match &change {
-            Change::Add { node, address } => book.insert(*node, address.clone()),
-            Change::Remove(node) => book.remove(node),
+            Change::Add { node, address } => addresses.insert(*node, address.clone()),
+            Change::Remove(node) => addresses.remove(node),
         };
         if let Change::Add { node, address } = &change {
-            self.ask(deadline, |reply| Request::Book(book, reply)).await?;
+            self.request(deadline, |reply| Request::SetAddresses(addresses, reply)).await?;
             self.transport.learn(*node, address);
-            return self.ask(deadline, |reply| Request::Change(change, reply)).await;
+            return self.request(deadline, |reply| Request::Change(change, reply)).await;
         }
-        self.ask(deadline, |reply| Request::Change(change, reply)).await?;
-        // The one that is gone is forgotten; a leader that removed itself leaves that to the next.
-        match self.ask(deadline, |reply| Request::Book(book, reply)).await {
+        self.request(deadline, |reply| Request::Change(change, reply)).await?;
+        // Drop the removed node's address. A leader that removed itself leaves that to the next
+        // one.
+        match self.request(deadline, |reply| Request::SetAddresses(addresses, reply)).await {
             Ok(_) | Err(Error::NotLeader { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Receives for a host without keeping it alive.
-struct Arrivals<M>(Weak<Shared<M>>);
+/// Receives a group's messages without keeping its host alive.
+struct HostInbox<M>(Weak<Shared<M>>);
 
-impl<M: StateMachine> Inbox for Arrivals<M> {
+impl<M: StateMachine> Inbox for HostInbox<M> {
     fn receive(&self, message: raft::Message) {
         if let Some(shared) = self.0.upgrade() {
             shared.event(Event::Received(message));
@@ -360,89 +375,21 @@ impl<M: StateMachine> Inbox for Arrivals<M> {
 
     fn book(&self) -> BTreeMap<NodeId, String> {
         let Some(shared) = self.0.upgrade() else { return BTreeMap::new() };
-        let book = shared.machine.lock().book.clone();
+        let addresses = shared.machine.lock().addresses.clone();
         shared.drain();
-        book
+        addresses
     }
 
     fn order(&self, order: AdminCommand, deadline: Time) -> BoxFuture<'static, Result<(), Error>> {
         let shared = self.0.upgrade();
         Box::pin(async move {
-            let shared = shared.ok_or_else(|| Error::Stopped("it is gone".to_owned()))?;
+            let shared = shared.ok_or_else(|| Error::Stopped("the host was dropped".to_owned()))?;
             match order {
                 AdminCommand::Change(change) => shared.change(change, deadline).await,
                 AdminCommand::Transfer(to) => {
-                    shared.ask(deadline, |reply| Request::Transfer(to, reply)).await
+                    shared.request(deadline, |reply| Request::Transfer(to, reply)).await
                 }
             }
         })
     }
-}
-
-/// What a group starts from.
-struct Opened {
-    stored: Stored,
-    /// The voters when the group began; none if this node joined later.
-    voters: Vec<NodeId>,
-}
-
-/// Reads what is stored of a group, and brings it into a state that can be gone on from.
-async fn open_group(
-    world: &World,
-    runtime: &Runtime,
-    config: &GroupConfig,
-    files: &Files,
-) -> Result<Opened, Error> {
-    let group = config.group;
-    let Recovered { mut hard, founded, mut entries } = runtime.take(group)?;
-    let place = files.clone();
-    let found = world.blocking(move || place.find()).await;
-    let (checkpoint, mut damaged) = match found {
-        Ok(checkpoint) => (checkpoint, runtime.damage().map(str::to_owned)),
-        Err(error @ Error::Damaged { .. }) if config.has_peers() => {
-            files.set_aside()?;
-            (None, Some(error.to_string()))
-        }
-        Err(error) => return Err(error),
-    };
-    let mut checkpoint = checkpoint;
-    if runtime.damage().is_some() && checkpoint.is_some() {
-        // Sound, but the log behind it is not: all or nothing.
-        files.set_aside()?;
-        checkpoint = None;
-    }
-    if founded.is_some() && checkpoint.is_none() && entries.first().is_some_and(|e| e.index.0 > 1) {
-        damaged = damaged.or_else(|| Some("the checkpoint is missing".to_owned()));
-    }
-    if let Some(reason) = &damaged {
-        if !config.has_peers() {
-            return Err(Error::damaged(runtime.dir(), reason.clone()));
-        }
-        tracing::error!(%group, reason, "this node starts empty and is rebuilt by its peers");
-        (hard, entries) = (raft::HardState { rebuilding: true, ..hard }, Vec::new());
-    }
-    let voters = founded.clone().unwrap_or_else(|| config.founders());
-    if founded.is_none() && voters.len() != 1 {
-        // Perhaps the first start of all or a node that joins, perhaps one that was emptied: see `founding`.
-        hard.rebuilding = true;
-    }
-    if founded.is_none() || damaged.is_some() {
-        let founders = voters.clone();
-        runtime.prepare(group, |reply| Work::Found(founders, hard, reply)).await?;
-    }
-    if let Some(covered) = checkpoint.as_ref().map(|checkpoint| checkpoint.last) {
-        // A crash between a received checkpoint and the record that empties the log leaves
-        // entries that end before it or contradict it.
-        let at = entries.iter().find(|entry| entry.index == covered.index);
-        let contradicts = at.is_some_and(|entry| entry.term != covered.term);
-        let behind = entries.last().is_some_and(|last| last.index < covered.index);
-        if contradicts || behind {
-            runtime.prepare(group, |reply| Work::Reset(covered, reply)).await?;
-            entries.clear();
-        }
-        runtime.push(group, Work::Cover(covered.index));
-    }
-    let place = files.clone();
-    let partial = world.blocking(move || place.find_incoming()).await;
-    Ok(Opened { stored: Stored { hard, checkpoint, partial, entries }, voters })
 }

@@ -1,29 +1,29 @@
-//! The `replica` room: hosts a deterministic state machine on every node of a group, so that it
-//! survives the loss of a minority of them.
+//! Replicates a deterministic state machine with Raft, so that it survives the loss of a minority
+//! of a group's nodes.
 //!
-//! [`Host`] drives one [`raft::Node`]: proposals, linearizable reads, checkpoints, restart, changes
-//! of the group. Messages travel by a [`Transport`]: [`Mesh`] between processes, [`LocalMesh`]
-//! between nodes of one process.
+//! - `host`: [`Host`] drives one [`raft::Node`] and provides proposals, linearizable reads,
+//!   checkpoints and membership changes. The groups of a process share a [`Runtime`], with one log
+//!   writer and one timer.
+//! - `storage`: the log, which needs one sync per batch across all groups, and the checkpoint
+//!   files.
+//! - `net`: a [`Transport`] carries messages. [`Mesh`] uses one batched gRPC stream per peer, and
+//!   [`LocalMesh`] connects nodes within a process.
+//! - `client`: [`Client`] finds the leader, numbers calls and retries them.
 //!
-//! The groups of a process share a [`Runtime`]: one log on disk with one writer thread and one sync
-//! per batch, whichever groups it is of; one timer, on whose grid all leaders beat at the same
-//! moments; and, by the mesh, one stream to each peer, on which what waits together travels together.
+//! Commands are opaque to this crate.
 //!
-//! It does not know what the commands mean: no lock, no block, no file.
-//!
-//! # What it promises
-//! - A command that is proposed twice is applied twice, unless it is a *call* of a client session:
-//!   that is applied once and every try gets the first reply ([`Host::propose_once`]), also after a
-//!   change of leader, a checkpoint and a restart. [`Client`] is the side that finds the leader,
-//!   numbers calls and tries again.
-//! - Nothing is answered, and no message leaves that depends on it, before it is on the disk.
-//! - Members of two neighbouring releases work together; what only the newer one knows is used when all are of it
-//!   ([`Host::version`]).
-//! - A torn end of the log is cut. A damaged middle, a damaged checkpoint or an emptied directory
-//!   make a node that neither votes nor counts until the others have brought it up to date; alone in
-//!   its group it refuses to start.
-//! - A checkpoint is written while commands go on, and travels in pieces: neither side holds it in
-//!   memory. A transfer that broke goes on where it stopped.
+//! # Guarantees
+//! - A *call* in a client session ([`Host::propose_once`]) is applied once, and every retry gets
+//!   the first reply, even across leader changes, checkpoints and restarts. Any other command is
+//!   applied as often as it is proposed.
+//! - No reply or message is sent before the state it depends on is durable.
+//! - Members of two adjacent releases interoperate. New features are used once all members support
+//!   them ([`Host::version`]).
+//! - A torn log tail is erased. After log corruption, checkpoint corruption or a wiped directory, a
+//!   node neither votes nor counts until its peers have rebuilt it. A corrupt node without peers
+//!   refuses to start.
+//! - Checkpoints are written while commands continue, and are transferred in chunks, so neither
+//!   side holds one in memory. An interrupted transfer resumes.
 
 pub mod bug;
 mod client;
@@ -38,7 +38,7 @@ mod session;
 mod status;
 mod storage;
 
-pub use client::{Client, Endpoint};
+pub use client::{Client, endpoint::Endpoint};
 pub use config::{GroupConfig, GroupId};
 pub use error::Error;
 pub use host::Host;

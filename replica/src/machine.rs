@@ -1,11 +1,11 @@
-//! What a state machine must offer to be hosted. What it is a machine of is not known here.
+//! The interface that a replicated state machine implements.
 
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use raft::Index;
 
-/// A checkpoint cannot be read: another format version, or damage.
+/// A checkpoint is corrupt or has an unsupported format version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Damaged(pub String);
@@ -16,50 +16,51 @@ impl From<io::Error> for Damaged {
     }
 }
 
-/// A deterministic machine: the same commands in the same order give the same state and the same
-/// replies on every node. No clock, no dice, no iteration in hash order.
+/// A deterministic state machine: the same commands in the same order give the same state and
+/// replies on every node. It must not use clocks, randomness or hash iteration order.
 pub trait StateMachine: Send + 'static {
-    /// Applies a committed command. Failures of a command are replies. Indices grow, with gaps.
+    /// Applies a committed command. A command's failure is encoded in the reply. Indexes increase
+    /// but may have gaps.
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes;
 
-    /// The whole state, frozen. Commands wait while this is made, so it should share or copy
-    /// memory, not encode; [`Image::write`] runs later, on another thread, while they go on.
+    /// Captures the whole state. Commands wait during this call, so it should share or copy memory
+    /// rather than encode it. [`Image::write`] runs later on another thread.
     fn checkpoint(&self) -> Box<dyn Image>;
 
-    /// Replaces the state by a checkpoint, read to its end.
+    /// Replaces the state with a checkpoint, which must be read to its end.
     ///
     /// # Errors
-    /// If the bytes are not a checkpoint; the host then stops, and the node must be rebuilt.
+    /// If the bytes are not a valid checkpoint. The host then stops, and the node must be rebuilt.
     fn restore(&mut self, checkpoint: &mut dyn Read) -> Result<(), Damaged>;
 }
 
-/// The frozen state of a machine, to be written as its checkpoint.
+/// A captured state, to be written as a checkpoint.
 pub trait Image: Send {
-    /// Writes the encoding of the state, which carries its version.
+    /// Writes the encoded state, which should include its format version.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Any error of `out`.
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// For machines that are small enough to be encoded at once.
+/// For state machines that are small enough to encode eagerly.
 impl Image for Bytes {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self)
     }
 }
 
-/// For machines that are small enough to be encoded at once.
+/// For state machines that are small enough to encode eagerly.
 impl Image for Vec<u8> {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self)
     }
 }
 
-/// The whole of a checkpoint, for machines that are small enough to be decoded at once.
+/// Reads a whole checkpoint into memory, for small state machines.
 ///
 /// # Errors
-/// If it cannot be read.
+/// If the checkpoint cannot be read.
 pub fn read_whole(checkpoint: &mut dyn Read) -> Result<Vec<u8>, Damaged> {
     let mut bytes = Vec::new();
     checkpoint.read_to_end(&mut bytes)?;

@@ -1,5 +1,5 @@
-//! Who belongs to a group and where they are reached: changes that operators ask for, and the book
-//! of addresses that is replicated beside the machine, so that every node learns of a new one.
+//! Membership changes, and the encoding of the address table. The table is replicated with the
+//! state machine so that every node can reach a new member.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +9,27 @@ use wire::NodeId;
 
 use crate::config::member;
 
-/// The longest address, in bytes.
-const ADDRESS_MAX: usize = 512;
+/// The maximum length of an address, in bytes.
+const MAX_ADDRESS_LENGTH: usize = 512;
 
-/// A change of the group by one node.
+/// A membership change by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It is to become a voter; it is brought up to date first.
+    /// Adds a voter, after it has caught up.
     Add {
-        /// The node, which runs and was told to join.
+        /// The node, which must be running and configured to join.
         node: NodeId,
-        /// Where the others reach it.
+        /// The node's address.
         address: String,
     },
-    /// It is to be no member any more.
+    /// Removes a member.
     Remove(NodeId),
 }
 
 impl Change {
-    /// The group after this change.
-    pub(crate) fn target(&self, now: &Configuration) -> Configuration {
-        let mut target = Configuration { outgoing: Vec::new(), ..now.clone() };
+    /// Returns the configuration after this change.
+    pub(crate) fn target(&self, current: &Configuration) -> Configuration {
+        let mut target = Configuration { outgoing: Vec::new(), ..current.clone() };
         match self {
             Self::Add { node, .. } => {
                 target.learners.retain(|id| *id != member(*node));
@@ -46,9 +46,9 @@ impl Change {
     }
 }
 
-pub(crate) fn encode_book(book: &BTreeMap<NodeId, String>) -> Bytes {
+pub(crate) fn encode_addresses(addresses: &BTreeMap<NodeId, String>) -> Bytes {
     let mut out = BytesMut::new();
-    for (node, address) in book {
+    for (node, address) in addresses {
         out.put_u64_le(node.0);
         out.put_u16_le(address.len() as u16);
         out.put_slice(address.as_bytes());
@@ -56,22 +56,22 @@ pub(crate) fn encode_book(book: &BTreeMap<NodeId, String>) -> Bytes {
     out.freeze()
 }
 
-/// Reads [`encode_book`]; `None` if the bytes are no book.
-pub(crate) fn decode_book(mut bytes: Bytes) -> Option<BTreeMap<NodeId, String>> {
-    let mut book = BTreeMap::new();
+/// Decodes an address table. Returns `None` if the bytes are invalid.
+pub(crate) fn decode_addresses(mut bytes: Bytes) -> Option<BTreeMap<NodeId, String>> {
+    let mut addresses = BTreeMap::new();
     while !bytes.is_empty() {
         if bytes.len() < 10 {
             return None;
         }
         let node = NodeId(bytes.get_u64_le());
         let length = usize::from(bytes.get_u16_le());
-        if length > ADDRESS_MAX || length > bytes.len() {
+        if length > MAX_ADDRESS_LENGTH || length > bytes.len() {
             return None;
         }
         let address = String::from_utf8(bytes.split_to(length).to_vec()).ok()?;
-        book.insert(node, address);
+        addresses.insert(node, address);
     }
-    Some(book)
+    Some(addresses)
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_all_others_and_is_the_same_when_asked_twice() {
+    fn changes_are_idempotent() {
         let add = Change::Add { node: NodeId(4), address: String::new() };
         let more = add.target(&group(&[1, 2, 9], &[4, 5]));
         assert_eq!(more, group(&[1, 2, 4, 9], &[5]));
@@ -95,16 +95,16 @@ mod tests {
     }
 
     #[test]
-    fn a_book_is_read_back_and_a_cut_one_refused() {
-        let book = BTreeMap::from([
+    fn address_table_round_trips() {
+        let addresses = BTreeMap::from([
             (NodeId(1), "127.0.0.1:7000".to_owned()),
             (NodeId(9), "unix:/run/c9".to_owned()),
         ]);
-        let bytes = encode_book(&book);
-        assert_eq!(decode_book(bytes.clone()), Some(book));
+        let bytes = encode_addresses(&addresses);
+        assert_eq!(decode_addresses(bytes.clone()), Some(addresses));
         let first = 10 + "127.0.0.1:7000".len();
         for cut in (1..bytes.len()).filter(|cut| *cut != first) {
-            assert_eq!(decode_book(bytes.slice(..cut)), None, "cut at {cut}");
+            assert_eq!(decode_addresses(bytes.slice(..cut)), None, "cut at {cut}");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Client sessions: a command that is tried again takes effect once, and every try gets the reply
-//! of the first (Raft, section 8; thesis, 6.3).
+//! The replicated table of client sessions, which makes retried commands take effect once (Raft,
+//! section 8; thesis, 6.3).
 //!
-//! The table is replicated state beside the machine: it changes only by entries of the log, is part
-//! of every checkpoint, and is the same on all nodes. What the commands mean is not known here.
+//! The table changes only through log entries and is part of every checkpoint, so it is identical
+//! on all nodes.
 //!
-//! A client enrols once and numbers its calls. Of each session the replies are kept that the client
-//! may still ask for: those from its *floor* on, the lowest number that it awaits an answer for. A
-//! call below the floor, or of a session that is gone, is refused and not applied. Sessions go, the
-//! longest unused first, when there are too many, when their replies take too much room, or after an
-//! hour unused; the hour is measured in log time, which leaders stamp on calls.
+//! A client enrols once and numbers its calls. A session caches the replies from its *floor* on:
+//! the lowest call number for which the client still awaits a reply. A call below the floor, or in
+//! an unknown session, is refused. The least recently used sessions are evicted when there are too
+//! many, when their replies use too much memory, or after an idle hour. Idle time is measured in
+//! log time, which leaders stamp on calls.
 
 use std::collections::BTreeMap;
 
@@ -17,40 +17,39 @@ use raft::Index;
 
 use crate::error::Error;
 
-/// The most sessions of one group.
-const SESSIONS: usize = 10_000;
-/// The most bytes of replies kept for all sessions of a group.
-const REPLY_BYTES: usize = 32 << 20;
-/// A session unused for this long in log time is over, in milliseconds.
-const IDLE: u64 = 3_600_000;
-/// Calls of one session between its floor and its newest.
-pub(crate) const WINDOW: u64 = 1024;
-/// The room that a reply takes besides its bytes.
-const OVERHEAD: usize = 64;
+/// The maximum number of sessions per group.
+const MAX_SESSIONS: usize = 10_000;
+/// The maximum size of all cached replies of a group.
+const MAX_REPLY_BYTES: usize = 32 << 20;
+/// A session expires after this many milliseconds of log time without use.
+const IDLE_TIMEOUT_MS: u64 = 3_600_000;
+/// The maximum distance between a session's floor and its newest call.
+pub(crate) const CALL_WINDOW: u64 = 1024;
+/// The bytes charged for a cached reply in addition to its length.
+const REPLY_OVERHEAD: usize = 64;
 
-/// A client's session, named by the place in the log of the entry that enrolled it: ids grow and
-/// are never used again.
+/// The id of a client session: the log index of its enrolment. Ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId(pub u64);
 
-/// A client's own number of a call. Numbers of one client grow from 1.
+/// The number of a call within its session, starting at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct CallNumber(pub u64);
 
-/// Whose call a command is; the same for each try of it.
+/// Identifies a call. Every retry has the same session and call number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     /// The session.
     pub client: ClientId,
-    /// The call. Different commands have different numbers.
+    /// The call number, unique per command.
     pub number: CallNumber,
-    /// The client's lowest call that it awaits an answer for: `number` or below. Replies to calls
-    /// below it are forgotten. It may have grown from one try to the next.
+    /// The lowest call number for which the client awaits a reply; at most `number`. Cached replies
+    /// below it are discarded. It may increase between retries.
     pub floor: CallNumber,
 }
 
-/// Milliseconds that leaders of the group have counted: grows along the log, stands still while
-/// nobody calls, has nothing to do with any clock.
+/// A replicated clock, in milliseconds counted by the group's leaders. It never decreases along the
+/// log, advances only with calls, and is unrelated to wall time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct LogTime(pub(crate) u64);
 
@@ -58,9 +57,10 @@ pub(crate) struct LogTime(pub(crate) u64);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sessions {
     by_client: BTreeMap<ClientId, Session>,
-    /// By last use, oldest first.
+    /// The sessions by the log index of their last use, oldest first.
     by_use: BTreeMap<Index, ClientId>,
     now: LogTime,
+    /// The total cost of the cached replies.
     bytes: usize,
 }
 
@@ -72,12 +72,12 @@ struct Session {
     replies: BTreeMap<CallNumber, Bytes>,
 }
 
-fn room(reply: &Bytes) -> usize {
-    reply.len() + OVERHEAD
+fn reply_cost(reply: &Bytes) -> usize {
+    reply.len() + REPLY_OVERHEAD
 }
 
 impl Sessions {
-    /// The newest stamp seen.
+    /// Returns the newest timestamp seen.
     pub(crate) fn now(&self) -> LogTime {
         self.now
     }
@@ -87,9 +87,9 @@ impl Sessions {
         self.by_client.len()
     }
 
-    /// Begins a session, by the entry at `index`.
+    /// Opens a session for the entry at `index`.
     pub(crate) fn enrol(&mut self, index: Index, stamp: LogTime) -> ClientId {
-        self.pass(stamp);
+        self.advance_time(stamp);
         let client = ClientId(index.0);
         let session = Session {
             floor: CallNumber(1),
@@ -99,16 +99,16 @@ impl Sessions {
         };
         self.by_client.insert(client, session);
         self.by_use.insert(index, client);
-        while self.by_client.len() > SESSIONS {
+        while self.by_client.len() > MAX_SESSIONS {
             self.drop_oldest();
         }
         client
     }
 
-    /// Runs a call, by the entry at `index`, unless it has been run: then its reply is repeated.
+    /// Applies the call in the entry at `index`, or returns its cached reply if it is a retry.
     ///
     /// # Errors
-    /// [`Error::Expired`] and [`Error::Spent`]; the command was then not applied by this entry.
+    /// [`Error::Expired`] or [`Error::Spent`]. This entry is then not applied.
     pub(crate) fn call(
         &mut self,
         index: Index,
@@ -116,7 +116,7 @@ impl Sessions {
         caller: Caller,
         apply: impl FnOnce() -> Bytes,
     ) -> Result<Bytes, Error> {
-        self.pass(stamp);
+        self.advance_time(stamp);
         let now = self.now;
         let Some(session) = self.by_client.get_mut(&caller.client) else {
             return Err(Error::Expired);
@@ -127,35 +127,35 @@ impl Sessions {
         if caller.floor > session.floor {
             session.floor = caller.floor;
             let kept = session.replies.split_off(&caller.floor);
-            let gone = std::mem::replace(&mut session.replies, kept);
-            self.bytes -= gone.values().map(room).sum::<usize>();
+            let discarded = std::mem::replace(&mut session.replies, kept);
+            self.bytes -= discarded.values().map(reply_cost).sum::<usize>();
         }
         if let Some(reply) = session.replies.get(&caller.number) {
             return Ok(reply.clone());
         }
         let ahead = caller.number.0.saturating_sub(session.floor.0);
-        if caller.number < session.floor || ahead >= WINDOW {
+        if caller.number < session.floor || ahead >= CALL_WINDOW {
             return Err(Error::Spent);
         }
         let reply = apply();
-        self.bytes += room(&reply);
+        self.bytes += reply_cost(&reply);
         session.replies.insert(caller.number, reply.clone());
-        while self.bytes > REPLY_BYTES {
-            // The oldest that would make room; never the one that calls.
-            let holds =
+        while self.bytes > MAX_REPLY_BYTES {
+            // Evict the oldest session that has cached replies, but never the caller's.
+            let evictable =
                 |id: &&ClientId| **id != caller.client && !self.by_client[id].replies.is_empty();
-            let Some(client) = self.by_use.values().find(holds).copied() else { break };
+            let Some(client) = self.by_use.values().find(evictable).copied() else { break };
             self.drop_session(client);
         }
         Ok(reply)
     }
 
-    /// Log time has come to `stamp`; ends the sessions that were unused for too long.
-    fn pass(&mut self, stamp: LogTime) {
+    /// Advances log time to `stamp` and expires idle sessions.
+    fn advance_time(&mut self, stamp: LogTime) {
         self.now = self.now.max(stamp);
         while let Some((_, client)) = self.by_use.first_key_value() {
             let used_at = self.by_client[client].used_at;
-            if self.now.0 - used_at.0 <= IDLE {
+            if self.now.0 - used_at.0 <= IDLE_TIMEOUT_MS {
                 return;
             }
             self.drop_oldest();
@@ -171,11 +171,11 @@ impl Sessions {
     fn drop_session(&mut self, client: ClientId) {
         if let Some(session) = self.by_client.remove(&client) {
             self.by_use.remove(&session.used);
-            self.bytes -= session.replies.values().map(room).sum::<usize>();
+            self.bytes -= session.replies.values().map(reply_cost).sum::<usize>();
         }
     }
 
-    /// The table as bytes, oldest use first.
+    /// Encodes the table, in order of client id.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(64 * self.by_client.len() + self.bytes + 16);
         out.put_u64_le(self.now.0);
@@ -195,46 +195,46 @@ impl Sessions {
         out.freeze()
     }
 
-    /// Reads [`Sessions::encode`].
+    /// Decodes [`Sessions::encode`].
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// A description of what is invalid.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, &'static str> {
-        let mut sessions = Self { now: LogTime(word(&mut bytes)?), ..Self::default() };
-        for _ in 0..word(&mut bytes)? {
-            let client = ClientId(word(&mut bytes)?);
-            let floor = CallNumber(word(&mut bytes)?);
-            let used = Index(word(&mut bytes)?);
-            let used_at = LogTime(word(&mut bytes)?);
+        let mut sessions = Self { now: LogTime(take_u64(&mut bytes)?), ..Self::default() };
+        for _ in 0..take_u64(&mut bytes)? {
+            let client = ClientId(take_u64(&mut bytes)?);
+            let floor = CallNumber(take_u64(&mut bytes)?);
+            let used = Index(take_u64(&mut bytes)?);
+            let used_at = LogTime(take_u64(&mut bytes)?);
             if used_at > sessions.now {
                 return Err("a session was used in the future");
             }
             let mut replies = BTreeMap::new();
-            for _ in 0..word(&mut bytes)? {
-                let number = CallNumber(word(&mut bytes)?);
-                let length = usize::try_from(word(&mut bytes)?).map_err(|_| CUT)?;
+            for _ in 0..take_u64(&mut bytes)? {
+                let number = CallNumber(take_u64(&mut bytes)?);
+                let length = usize::try_from(take_u64(&mut bytes)?).map_err(|_| TRUNCATED)?;
                 if length > bytes.len() {
-                    return Err(CUT);
+                    return Err(TRUNCATED);
                 }
                 let reply = Bytes::copy_from_slice(&bytes.split_to(length));
-                sessions.bytes += room(&reply);
+                sessions.bytes += reply_cost(&reply);
                 replies.insert(number, reply);
             }
             let session = Session { floor, used, used_at, replies };
             if sessions.by_client.insert(client, session).is_some()
                 || sessions.by_use.insert(used, client).is_some()
             {
-                return Err("two sessions are one");
+                return Err("duplicate session");
             }
         }
-        if bytes.is_empty() { Ok(sessions) } else { Err("the sessions have a tail") }
+        if bytes.is_empty() { Ok(sessions) } else { Err("the session table has trailing bytes") }
     }
 }
 
-const CUT: &str = "the sessions are cut off";
+const TRUNCATED: &str = "the session table is truncated";
 
-fn word(bytes: &mut Bytes) -> Result<u64, &'static str> {
-    if bytes.len() < 8 { Err(CUT) } else { Ok(bytes.get_u64_le()) }
+fn take_u64(bytes: &mut Bytes) -> Result<u64, &'static str> {
+    if bytes.len() < 8 { Err(TRUNCATED) } else { Ok(bytes.get_u64_le()) }
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! A look at a host, for services that depend on the role and for operators.
+//! The role and status of a host, for services and operators.
 
 use raft::{Index, Term};
 use wire::{NodeId, Version, Versions};
 
 use crate::config::GroupId;
 
-/// What this node is in its group.
+/// This node's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, or waits for one.
@@ -13,45 +13,45 @@ pub enum Role {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Asks for votes.
+    /// Is campaigning.
     Candidate,
-    /// Leads.
+    /// Is the leader.
     Leader {
-        /// In this term.
+        /// The leader's term.
         term: Term,
-        /// An entry of its own term is applied: it knows all that was ever acknowledged.
+        /// An entry of this term is applied, and therefore every acknowledged command.
         ready: bool,
     },
-    /// Takes no part any more; the status says why.
+    /// The replica has stopped. [`Status::stopped`] has the reason.
     Stopped,
 }
 
 impl Role {
-    /// Whether this node leads and knows all that was ever acknowledged.
+    /// Returns whether this node is the leader and has applied every acknowledged command.
     #[must_use]
     pub fn is_ready_leader(self) -> bool {
         matches!(self, Self::Leader { ready: true, .. })
     }
 }
 
-/// A look at a host.
+/// The status of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The group.
     pub group: GroupId,
     /// This node.
     pub me: NodeId,
-    /// What it is.
+    /// The current role.
     pub role: Role,
     /// The current term.
     pub term: Term,
-    /// The leader, if known; this node itself when it leads.
+    /// The leader, if known. May be this node.
     pub leader: Option<NodeId>,
-    /// The nodes whose majority decides, as the newest entry of the log says.
+    /// The voters of the newest configuration in the log.
     pub voters: Vec<NodeId>,
-    /// While the group changes, the voters of before, whose majority is needed too; else empty.
+    /// In a joint configuration, the previous voters. Otherwise empty.
     pub outgoing: Vec<NodeId>,
-    /// Nodes that get everything and decide nothing.
+    /// Members that replicate the log but do not vote.
     pub learners: Vec<NodeId>,
     /// The last index in the log.
     pub last: Index,
@@ -59,33 +59,33 @@ pub struct Status {
     pub commit: Index,
     /// The last applied index.
     pub applied: Index,
-    /// The last index that the newest checkpoint contains.
+    /// The last index that the newest checkpoint covers.
     pub checkpoint: Index,
-    /// Bytes of log segments on disk, of all groups that share them.
+    /// The size of the log on disk, which all groups of the runtime share.
     pub log_bytes: u64,
-    /// It was emptied or damaged, and neither votes nor counts until it has caught up.
+    /// The node lost state, and neither votes nor counts until it has caught up.
     pub rebuilding: bool,
-    /// What all members know: what is newer is not used yet.
+    /// The group's active version, which all members support.
     pub version: Version,
-    /// What this node knows.
+    /// The versions that this node supports.
     pub versions: Versions,
-    /// What a leader knows of the others.
+    /// On a leader, the progress of the other members.
     pub followers: Vec<Follower>,
     /// Why the node has stopped, if it has.
     pub stopped: Option<String>,
 }
 
-/// What a leader knows of one follower.
+/// The leader's view of one follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
     /// The follower.
     pub node: NodeId,
-    /// Whether its vote counts.
+    /// Whether the follower is a voter.
     pub voter: bool,
-    /// The last index known to be on its disk.
+    /// The last index known to be durable on the follower.
     pub matched: Index,
-    /// Bytes of a checkpoint that it has of how many, while one travels.
+    /// The acknowledged and total bytes of a running checkpoint transfer.
     pub chunks: Option<(u64, u64)>,
-    /// It said that it was emptied or damaged.
+    /// Whether the follower has reported that it is rebuilding.
     pub rebuilding: bool,
 }

@@ -1,84 +1,44 @@
-//! What happens to the state machine, in the order of the log. Whoever adds steps does them, if
-//! nobody is at it: a committed command is applied and answered on the thread that learned of the
-//! commit, without a task switch. What the commands mean is not known here.
+//! The apply queue: runs the steps that touch the state machine, in log order.
+//!
+//! The thread that queues steps also runs them, unless another thread is already doing so. A
+//! committed command is thus applied and replied to on the thread that learned of the commit,
+//! without a task switch.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    io::{self, Read, Write},
+    collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::Ordering,
 };
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use raft::{Checkpoint, Configuration, Entry, Event, Payload, Position};
-use wire::{NodeId, Version, Versions};
+use raft::{Event, Payload};
 
+use super::{
+    driver::Shared,
+    request::{Reply, Step},
+    runtime::Work,
+    state::{Outcome, ReplicatedState},
+};
 use crate::{
-    error::{Error, REBUILD},
-    host::command::Command,
-    host::driver::{Reply, Shared, Waiter},
-    host::runtime::Work,
-    machine::{Damaged, StateMachine},
-    membership,
-    session::Sessions,
-    status::Role,
-    storage::checkpoint::Files,
+    error::{Error, REBUILD_HINT},
+    machine::StateMachine,
 };
 
-/// A checkpoint is taken after this many bytes of commands at the latest.
-const CHECKPOINT_BYTES: usize = 32 << 20;
-/// Sessions and addresses in a checkpoint are not larger than this, each.
-const TABLE_MAX: u64 = 256 << 20;
-/// More answers than this are given by a task, so that the disk is not kept waiting by it.
-const MANY: usize = 16;
+/// A checkpoint is taken after at most this many bytes of commands.
+const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
+/// Larger batches of replies are sent by a separate task, so that they do not delay the log writer.
+const MAX_INLINE_REPLIES: usize = 16;
 
-/// What a caller gets.
-type Outcome = Result<Bytes, Error>;
-
-/// One thing to do, in order with the others.
-pub(crate) enum Step {
-    Apply(Vec<(Entry, Option<Waiter>)>),
-    Restore(Checkpoint),
-    Role(Role),
-    /// Everything that the answer is to reflect was applied by earlier steps.
-    Answer(Reply<()>, Result<(), Error>),
-    Reply(Reply<Bytes>, Error),
-    /// Perhaps a checkpoint is due.
-    Look,
-}
-
-/// The hosted machine, what is replicated beside it, and how far they are.
-pub(crate) struct Machine<M> {
-    pub(crate) machine: M,
-    pub(crate) sessions: Sessions,
-    /// Where the nodes of the group are reached, as far as it was said.
-    pub(crate) book: BTreeMap<NodeId, String>,
-    /// What all members know, and what this one does.
-    pub(crate) version: Version,
-    versions: Versions,
-    configuration: Arc<Configuration>,
-    pub(crate) applied: Position,
-    entries: u64,
-    bytes: usize,
-    /// One checkpoint is written at a time.
-    writing: Arc<AtomicBool>,
-    /// The next step waits for a thread that may block for long.
-    restoring: bool,
-}
-
-/// An answer, sent after the machine's lock was let go.
-enum Answer {
+/// A reply that is sent after the state's lock is released.
+enum PendingReply {
     Command(Reply<Bytes>, Outcome),
     Other(Reply<()>, Result<(), Error>),
 }
 
-impl Answer {
-    fn give(self) {
-        // Callers past their deadline listen no more.
+impl PendingReply {
+    fn send(self) {
+        // Sending fails if the caller has timed out.
         match self {
             Self::Command(reply, result) => drop(reply.send(result)),
             Self::Other(reply, result) => drop(reply.send(result)),
@@ -86,169 +46,50 @@ impl Answer {
     }
 }
 
-impl<M> Machine<M> {
-    pub(crate) fn new(machine: M, configuration: Configuration, versions: Versions) -> Self {
-        Self {
-            machine,
-            sessions: Sessions::default(),
-            book: BTreeMap::new(),
-            version: versions.oldest,
-            versions,
-            configuration: Arc::new(configuration),
-            applied: Position::default(),
-            entries: 0,
-            bytes: 0,
-            writing: Arc::default(),
-            restoring: false,
-        }
-    }
-}
-
-impl<M: StateMachine> Machine<M> {
-    /// Takes over everything from the checkpoint in use.
-    pub(crate) fn restore(
-        &mut self,
-        checkpoint: &Checkpoint,
-        files: &Files,
-    ) -> Result<(), Damaged> {
-        let mut from = files.read().ok_or_else(|| Damaged("it is gone".to_owned()))?;
-        let mut version = [0; 2];
-        from.read_exact(&mut version)?;
-        self.go_over(Version(u16::from_le_bytes(version))).map_err(Damaged)?;
-        let sessions = read_table(&mut from)?;
-        self.sessions = Sessions::decode(sessions).map_err(|odd| Damaged(odd.to_owned()))?;
-        self.book = membership::decode_book(read_table(&mut from)?)
-            .ok_or_else(|| Damaged("the addresses cannot be read".to_owned()))?;
-        self.machine.restore(&mut from)?;
-        self.applied = checkpoint.last;
-        self.configuration = checkpoint.configuration.clone();
-        (self.entries, self.bytes) = (0, 0);
-        Ok(())
-    }
-
-    /// From here on `version` may be used.
-    fn go_over(&mut self, version: Version) -> Result<(), String> {
-        if version > self.versions.newest {
-            let refusal = self.versions.explain_unsupported(version);
-            return Err(format!(
-                "all others of the group have gone over to a newer release: {refusal}"
-            ));
-        }
-        self.version = self.version.max(version);
-        Ok(())
-    }
-
-    /// Applies an entry; gives the answer for whoever waits for it.
-    fn apply(&mut self, entry: &Entry) -> Result<Option<Outcome>, Error> {
-        self.applied = entry.position();
-        self.entries += 1;
-        let command = match &entry.payload {
-            Payload::Noop => return Ok(None),
-            Payload::Configuration(configuration) => {
-                self.configuration = configuration.clone();
-                return Ok(None);
-            }
-            Payload::Command(command) => command.clone(),
-        };
-        self.bytes += command.len();
-        let index = entry.index;
-        let command = Command::decode(command).ok_or_else(|| {
-            Error::Refused(format!("entry {index} is of another release: run that one"))
-        })?;
-        let Self { machine, sessions, .. } = self;
-        Ok(Some(match command {
-            Command::Plain(command) => Ok(machine.apply(index, &command)),
-            Command::Enrol(stamp) => {
-                let client = sessions.enrol(index, stamp);
-                Ok(Bytes::copy_from_slice(&client.0.to_le_bytes()))
-            }
-            Command::Call(stamp, caller, command) => {
-                sessions.call(index, stamp, caller, || machine.apply(index, &command))
-            }
-            Command::Book(book) => {
-                self.book = book;
-                Ok(Bytes::new())
-            }
-            Command::GoOver(version) => {
-                self.go_over(version).map_err(Error::Refused)?;
-                Ok(Bytes::new())
-            }
-        }))
-    }
-
-    /// Everything, frozen.
-    fn freeze(&self) -> impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<M> {
-        let (sessions, book) = (self.sessions.clone(), self.book.clone());
-        let version = self.version;
-        let image = self.machine.checkpoint();
-        move |out| {
-            out.write_all(&version.0.to_le_bytes())?;
-            for table in [sessions.encode(), membership::encode_book(&book)] {
-                out.write_all(&(table.len() as u64).to_le_bytes())?;
-                out.write_all(&table)?;
-            }
-            image.write(out)
-        }
-    }
-}
-
-/// Reads a table that its length stands before.
-fn read_table(from: &mut dyn Read) -> Result<Bytes, Damaged> {
-    let mut length = [0; 8];
-    from.read_exact(&mut length)?;
-    let length = u64::from_le_bytes(length);
-    let mut bytes = Vec::new();
-    from.take(length.min(TABLE_MAX)).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 == length {
-        Ok(bytes.into())
-    } else {
-        Err(Damaged("it is cut off".into()))
-    }
-}
-
 impl<M: StateMachine> Shared<M> {
-    /// Sends what is to be sent and does the steps that wait, unless another is at it, who then
-    /// looks again.
+    /// Sends the queued messages and runs the queued steps. If another thread is doing either, that
+    /// thread rechecks the queue when it finishes.
     pub(crate) fn drain(&self) {
-        self.send();
-        self.work(false);
+        self.send_messages();
+        self.process_queue(false);
     }
 
-    fn work(&self, may_block: bool) {
+    fn process_queue(&self, may_block: bool) {
         loop {
             if self.steps.lock().is_empty() {
                 return;
             }
-            // Whoever may block has work that nobody else does, so it waits for its turn.
+            // A blocking thread has a restore that no other thread can run, so it waits for the
+            // lock.
             let lock = if may_block { Some(self.machine.lock()) } else { self.machine.try_lock() };
             let Some(mut machine) = lock else { return };
             if machine.restoring && !may_block {
                 return;
             }
             let steps = std::mem::take(&mut *self.steps.lock());
-            let mut answers = Vec::new();
+            let mut replies = Vec::new();
             let done = catch_unwind(AssertUnwindSafe(|| {
-                self.steps(&mut machine, steps, may_block, &mut answers)
+                self.run_steps(&mut machine, steps, may_block, &mut replies)
             }));
             let failure = match done {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(error.to_string()),
-                // The machine's state is unknown now, and must not be served.
+                // The state machine may be inconsistent now and must not serve requests.
                 Err(_) => {
                     let panicked = "the state machine panicked; see the log of this process";
                     Some(panicked.to_owned())
                 }
             };
-            self.finish(machine, answers, failure);
+            self.finish(machine, replies, failure);
         }
     }
 
-    fn steps(
+    fn run_steps(
         &self,
-        machine: &mut Machine<M>,
+        machine: &mut ReplicatedState<M>,
         mut steps: VecDeque<Step>,
         may_block: bool,
-        answers: &mut Vec<Answer>,
+        replies: &mut Vec<PendingReply>,
     ) -> Result<(), Error> {
         while let Some(step) = steps.pop_front() {
             if matches!(step, Step::Restore(_)) && !may_block {
@@ -259,21 +100,21 @@ impl<M: StateMachine> Shared<M> {
                     steps.append(&mut waiting);
                     *waiting = steps;
                 }
-                if let Some(shared) = self.itself.upgrade() {
-                    self.world.tasks.blocking(Box::new(move || shared.work(true)));
+                if let Some(shared) = self.weak_self.upgrade() {
+                    self.world.tasks.blocking(Box::new(move || shared.process_queue(true)));
                 }
                 return Ok(());
             }
-            self.step(machine, step, answers)?;
+            self.run_step(machine, step, replies)?;
         }
         Ok(())
     }
 
-    /// Tells everybody how far the machine is, and answers.
+    /// Publishes the apply position, starts a checkpoint if one is due, and sends the replies.
     fn finish(
         &self,
-        mut machine: MutexGuard<'_, Machine<M>>,
-        answers: Vec<Answer>,
+        mut machine: MutexGuard<'_, ReplicatedState<M>>,
+        replies: Vec<PendingReply>,
         failure: Option<String>,
     ) {
         self.log_time.store(machine.sessions.now().0, Ordering::Relaxed);
@@ -283,14 +124,14 @@ impl<M: StateMachine> Shared<M> {
             *applied = machine.applied.index.max(*applied);
             moved
         });
-        let checkpoint = if failure.is_none() { self.due(&mut machine) } else { None };
+        let checkpoint = if failure.is_none() { self.maybe_checkpoint(&mut machine) } else { None };
         drop(machine);
-        if answers.len() > MANY {
-            self.world.spawn("raft answers", async move {
-                answers.into_iter().for_each(Answer::give);
+        if replies.len() > MAX_INLINE_REPLIES {
+            self.world.spawn("raft replies", async move {
+                replies.into_iter().for_each(PendingReply::send);
             });
         } else {
-            answers.into_iter().for_each(Answer::give);
+            replies.into_iter().for_each(PendingReply::send);
         }
         if let Some(write) = checkpoint {
             self.world.tasks.blocking(write);
@@ -300,67 +141,72 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    fn step(
+    fn run_step(
         &self,
-        machine: &mut Machine<M>,
+        machine: &mut ReplicatedState<M>,
         step: Step,
-        answers: &mut Vec<Answer>,
+        replies: &mut Vec<PendingReply>,
     ) -> Result<(), Error> {
         match step {
             Step::Apply(entries) => {
                 for (entry, waiter) in entries {
                     let outcome = machine.apply(&entry)?;
                     if matches!(entry.payload, Payload::Configuration(_)) {
-                        self.reached(machine);
+                        self.publish_addresses(machine);
                     }
                     let Some(waiter) = waiter else { continue };
                     let result = match outcome {
                         Some(outcome) if waiter.term == entry.term => outcome,
-                        // Another leader's entry took the place: the command will never happen.
+                        // Another leader's entry has this index, so the command will never be
+                        // applied.
                         _ => Err(Error::NotLeader { leader: None }),
                     };
-                    answers.push(Answer::Command(waiter.reply, result));
+                    replies.push(PendingReply::Command(waiter.reply, result));
                 }
             }
             Step::Restore(checkpoint) => {
                 machine.restoring = false;
-                machine.restore(&checkpoint, &self.files).map_err(|damaged| {
-                    Error::Refused(format!("the leader's checkpoint: {damaged}; {REBUILD}"))
+                machine.restore(&checkpoint, &self.checkpoints).map_err(|damaged| {
+                    Error::Refused(format!("the leader's checkpoint: {damaged}; {REBUILD_HINT}"))
                 })?;
-                self.reached(machine);
+                self.publish_addresses(machine);
             }
             Step::Role(role) => {
                 self.role.send_replace(role);
             }
-            Step::Answer(reply, result) => answers.push(Answer::Other(reply, result)),
-            Step::Reply(reply, error) => answers.push(Answer::Command(reply, Err(error))),
-            Step::Look => {}
+            Step::Complete(reply, result) => replies.push(PendingReply::Other(reply, result)),
+            Step::Fail(reply, error) => replies.push(PendingReply::Command(reply, Err(error))),
+            Step::CheckCheckpoint => {}
         }
         Ok(())
     }
 
-    /// The transport learns where the members are reached.
-    pub(crate) fn reached(&self, machine: &Machine<M>) {
-        for (node, address) in &machine.book {
+    /// Passes the replicated addresses to the transport.
+    pub(crate) fn publish_addresses(&self, machine: &ReplicatedState<M>) {
+        for (node, address) in &machine.addresses {
             self.transport.learn(*node, address);
         }
     }
 
-    /// Takes a checkpoint if it is time for one; the returned work writes it and reports it.
-    fn due(&self, machine: &mut Machine<M>) -> Option<Box<dyn FnOnce() + Send>> {
-        let enough = machine.entries >= self.config.checkpoint_every
-            || machine.bytes >= CHECKPOINT_BYTES
-            || (machine.entries > 0 && self.crowded.load(Ordering::Relaxed));
-        if !enough || machine.writing.swap(true, Ordering::AcqRel) {
+    /// Captures a checkpoint if one is due, and returns the blocking work that writes and reports
+    /// it.
+    fn maybe_checkpoint(
+        &self,
+        machine: &mut ReplicatedState<M>,
+    ) -> Option<Box<dyn FnOnce() + Send>> {
+        let due = machine.entries >= self.config.checkpoint_every
+            || machine.bytes >= CHECKPOINT_AFTER_BYTES
+            || (machine.entries > 0 && self.checkpoint_requested.load(Ordering::Relaxed));
+        if !due || machine.writing.swap(true, Ordering::AcqRel) {
             return None;
         }
-        self.crowded.store(false, Ordering::Relaxed);
+        self.checkpoint_requested.store(false, Ordering::Relaxed);
         (machine.entries, machine.bytes) = (0, 0);
         let (last, configuration) = (machine.applied, machine.configuration.clone());
-        let (encode, writing) = (machine.freeze(), machine.writing.clone());
-        let shared = self.itself.upgrade()?;
+        let (encode, writing) = (machine.capture(), machine.writing.clone());
+        let shared = self.weak_self.upgrade()?;
         Some(Box::new(move || {
-            match shared.files.make(last, configuration, encode) {
+            match shared.checkpoints.create(last, configuration, encode) {
                 Ok(checkpoint) => {
                     shared.runtime.push(shared.config.group, Work::Cover(last.index));
                     shared.event(Event::CheckpointTaken(checkpoint));

@@ -1,92 +1,98 @@
-//! A node that has nothing, or not all that it had: the first start of a group, a node that joins, or one that was
-//! emptied or damaged and has forgotten what it promised. They look alike from inside, so the others are asked.
+//! Starts a node whose state is empty or incomplete.
 //!
-//! Such a node begins as one that is rebuilt: it receives, but neither votes nor counts, until the others have brought it
-//! up to date. Two things can be known only by asking:
-//! - If no other founder has ever been in a term, nobody has ever asked for a vote, so nothing was promised and nothing
-//!   committed: then it is a first start, and the node takes part at once. *All* of them must be heard for that. A
-//!   majority would not do: of three, one may be new, one emptied, and the third, which is away, may be all that remembers.
-//! - If it is one of two voters, nobody can rebuild it, since without it there is no majority. It stops and says so, where
-//!   it would else wait for ever.
+//! A group's first start, a joining node, and a node that lost its state all look the same locally.
+//! Such a node therefore starts as rebuilding: it replicates, but neither votes nor counts. It
+//! queries the other nodes to recognize two cases:
+//! - If every other initial voter is still in term zero, no vote was ever requested and nothing was
+//!   committed. This is the first start, and the node becomes a voter at once. *All* initial voters
+//!   must reply. A majority is not enough: of three nodes, one may be new, one wiped, and the
+//!   unreachable third the only one with the state.
+//! - If the node is one of two voters, it cannot be rebuilt, because there is no majority without
+//!   it. It stops with an error instead of waiting forever.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use raft::{Event, HardState, Index, Node, Stored, Term};
+use raft::{Event, HardState, Node, Stored, Term};
 use wire::NodeId;
 use world::World;
 
-use crate::{
-    error::Error,
-    host::driver::{Core, Shared},
-    host::runtime::Work,
-    machine::StateMachine,
-    status::Status,
-};
+use super::{driver::Shared, runtime::Work};
+use crate::{error::Error, machine::StateMachine, status::Status};
 
-/// The first pause between two rounds of asking, and the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
-/// How long one node may be silent.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The minimum and maximum delay between rounds of queries.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// The timeout of one status query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks the others until this node takes part, by their word or because it was rebuilt, or never will. The group began with
-/// these `founders`; with none if this node joins it.
+/// Queries the other nodes until this node can vote or has stopped. `initial_voters` is empty if this
+/// node is joining.
 pub(crate) async fn run<M: StateMachine>(
     world: World,
     shared: Weak<Shared<M>>,
-    founders: Vec<NodeId>,
+    initial_voters: Vec<NodeId>,
 ) {
-    let mut pause = PAUSE.0;
+    let mut backoff = BACKOFF.0;
     loop {
-        let Some(shared) = shared.upgrade().filter(|shared| shared.look(|core| core.is_rebuilt()))
+        let Some(shared) =
+            shared.upgrade().filter(|shared| shared.lock_core(|core| core.is_rebuilding()))
         else {
             return;
         };
-        let looks = shared.others(&founders).await;
-        let new = |look: &Option<Status>| look.as_ref().is_some_and(|s| s.term == Term::ZERO);
-        if !founders.is_empty() && looks.iter().all(new) {
-            if let Err(error) = shared.take_part(&founders).await {
+        let statuses = shared.peer_statuses(&initial_voters).await;
+        let never_elected =
+            |peer: &Option<Status>| peer.as_ref().is_some_and(|s| s.term == Term::ZERO);
+        if !initial_voters.is_empty() && statuses.iter().all(never_elected) {
+            if let Err(error) = shared.become_initial_voter(&initial_voters).await {
                 shared.stop(&error.to_string());
             }
-        } else if let Some(other) = looks.iter().flatten().find(|look| shared.is_half_of(look)) {
+        } else if let Some(other) =
+            statuses.iter().flatten().find(|peer| shared.is_one_of_two_voters(peer))
+        {
             shared.stop(&format!(
-                "what it stored of group {} is lost, and it is one of two voters, with node {}: without it there \
-                 is no majority that could rebuild it; stop it, put a copy of its directory {} back, and start it",
+                "it lost its state of group {} and is one of two voters, with node {}, so no \
+                 majority can rebuild it; stop it, restore a copy of its directory {}, and \
+                 start it again",
                 other.group,
                 other.me,
                 shared.runtime.dir().display(),
             ));
         }
         drop(shared);
-        world.clock.sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        world.clock.sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF.1);
     }
 }
 
 impl<M: StateMachine> Shared<M> {
-    /// What every other founder, or whoever else is known, says of itself; `None` if it is silent.
-    async fn others(&self, founders: &[NodeId]) -> Vec<Option<Status>> {
-        let deadline = self.world.clock.now() + SILENCE;
-        let known = if founders.is_empty() { &self.config.peers } else { founders };
+    /// Returns the status of each other initial voter, or of each configured peer if this node is
+    /// joining. A node that does not reply gives `None`.
+    async fn peer_statuses(&self, initial_voters: &[NodeId]) -> Vec<Option<Status>> {
+        let deadline = self.world.clock.now() + QUERY_TIMEOUT;
+        let known = if initial_voters.is_empty() { &self.config.peers } else { initial_voters };
         let others = known.iter().filter(|node| **node != self.config.me);
-        let looks = others.map(|node| self.transport.peek(self.config.group, *node, deadline));
-        futures_util::future::join_all(looks).await
+        let statuses = others.map(|node| self.transport.peek(self.config.group, *node, deadline));
+        futures_util::future::join_all(statuses).await
     }
 
-    /// Whether this node is one of two voters, as `other` knows the group. Nobody makes a voter of a node that is being
-    /// rebuilt, so it was one before.
-    fn is_half_of(&self, other: &Status) -> bool {
+    /// Returns whether `other` lists this node as one of two voters. A rebuilding node is never
+    /// promoted, so this node was a voter before it lost its state.
+    fn is_one_of_two_voters(&self, other: &Status) -> bool {
         other.term > Term::ZERO
             && other.voters.len() == 2
             && other.outgoing.is_empty()
             && other.voters.contains(&self.config.me)
     }
 
-    /// Begins anew as a voter. What arrives meanwhile is lost, which the protocol bears.
-    async fn take_part(self: &Arc<Self>, founders: &[NodeId]) -> Result<(), Error> {
-        let blank = self.look(|core| {
+    /// Replaces the node with a new one that votes. Messages that arrive meanwhile are dropped,
+    /// which Raft tolerates.
+    async fn become_initial_voter(
+        self: &Arc<Self>,
+        initial_voters: &[NodeId],
+    ) -> Result<(), Error> {
+        let blank = self.lock_core(|core| {
             let blank = core.is_blank();
             core.paused |= blank;
             blank
@@ -94,27 +100,14 @@ impl<M: StateMachine> Shared<M> {
         if !blank {
             return Ok(());
         }
-        let (hard, voters) = (HardState::default(), founders.to_vec());
-        let noted = |reply| Work::Found(voters, hard, reply);
-        self.runtime.prepare(self.config.group, noted).await?;
-        let settings = self.config.raft(founders);
+        let (hard, voters) = (HardState::default(), initial_voters.to_vec());
+        let record = |reply| Work::Bootstrap(voters, hard, reply);
+        self.runtime.prepare(self.config.group, record).await?;
+        let settings = self.config.raft(initial_voters);
         let node = Node::new(settings, self.world.rng().next_u64(), Stored::default())
             .map_err(|error| Error::Refused(error.to_string()))?;
-        self.look(|core| core.replace(node));
+        self.lock_core(|core| core.replace(node));
         self.event(Event::Wake);
         Ok(())
-    }
-}
-
-impl Core {
-    /// Whether it waits to be rebuilt, or to be told that it need not be.
-    fn is_rebuilt(&self) -> bool {
-        self.node.status().rebuilding && self.stopped.is_none() && !self.paused
-    }
-
-    /// Whether it has promised nothing since it started.
-    fn is_blank(&self) -> bool {
-        let status = self.node.status();
-        self.is_rebuilt() && status.term == Term::ZERO && status.last == Index::ZERO
     }
 }

@@ -1,5 +1,4 @@
-//! What the host puts into the log around a machine's command: whose call it is, and its own
-//! commands. One byte of kind, then fixed fields, then the machine's bytes.
+//! The encoding of log commands: a kind byte, fixed fields, then the state machine's bytes.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +13,22 @@ use crate::{
 const PLAIN: u8 = 1;
 const ENROL: u8 = 2;
 const CALL: u8 = 3;
-const BOOK: u8 = 4;
-const GO_OVER: u8 = 5;
+const SET_ADDRESSES: u8 = 4;
+const UPGRADE: u8 = 5;
 
-/// An entry of the log, as the host reads it.
+/// A command in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// A command that is applied as often as it stands in the log.
+    /// A state machine command without deduplication.
     Plain(Bytes),
-    /// Begins a client session.
+    /// Opens a client session.
     Enrol(LogTime),
-    /// A command that is applied once.
+    /// A state machine command that is applied at most once per caller and call number.
     Call(LogTime, Caller, Bytes),
-    /// Where the nodes of the group are reached.
-    Book(BTreeMap<NodeId, String>),
-    /// All members know this version: what is new in it may stand behind this command.
-    GoOver(Version),
+    /// Replaces the addresses of the group's nodes.
+    SetAddresses(BTreeMap<NodeId, String>),
+    /// All members support this version. Later entries may use its features.
+    Upgrade(Version),
 }
 
 impl Command {
@@ -54,19 +53,19 @@ impl Command {
                 out.put_u64_le(caller.floor.0);
                 out.put_slice(command);
             }
-            Self::Book(book) => {
-                out.put_u8(BOOK);
-                out.put_slice(&membership::encode_book(book));
+            Self::SetAddresses(addresses) => {
+                out.put_u8(SET_ADDRESSES);
+                out.put_slice(&membership::encode_addresses(addresses));
             }
-            Self::GoOver(version) => {
-                out.put_u8(GO_OVER);
+            Self::Upgrade(version) => {
+                out.put_u8(UPGRADE);
                 out.put_u16_le(version.0);
             }
         }
         out.freeze()
     }
 
-    /// Reads [`Command::encode`]; `None` if it is nothing that this release writes.
+    /// Decodes a command. Returns `None` if this release does not know the encoding.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         if bytes.is_empty() {
             return None;
@@ -81,8 +80,8 @@ impl Command {
                 let floor = CallNumber(bytes.get_u64_le());
                 Some(Self::Call(stamp, Caller { client, number, floor }, bytes))
             }
-            (BOOK, _) => membership::decode_book(bytes).map(Self::Book),
-            (GO_OVER, 2) => Some(Self::GoOver(Version(bytes.get_u16_le()))),
+            (SET_ADDRESSES, _) => membership::decode_addresses(bytes).map(Self::SetAddresses),
+            (UPGRADE, 2) => Some(Self::Upgrade(Version(bytes.get_u16_le()))),
             _ => None,
         }
     }
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_read_back_and_others_are_refused() {
+    fn commands_round_trip() {
         let caller =
             Caller { client: ClientId(7), number: CallNumber(u64::MAX), floor: CallNumber(3) };
         let command = Bytes::from_static(b"command");
@@ -103,14 +102,15 @@ mod tests {
             Command::Enrol(LogTime(9)),
             Command::Call(LogTime(1), caller, Bytes::new()),
             Command::Call(LogTime(1), caller, command),
-            Command::Book(BTreeMap::from([(NodeId(3), "127.0.0.1:1".to_owned())])),
-            Command::GoOver(Version(0x1234)),
+            Command::SetAddresses(BTreeMap::from([(NodeId(3), "127.0.0.1:1".to_owned())])),
+            Command::Upgrade(Version(0x1234)),
         ] {
             assert_eq!(Command::decode(command.encode()), Some(command));
         }
-        for odd in [&b""[..], b"\x00", b"\x04abc", b"\x02short", b"\x03also too short", b"\x05\x01"]
+        for invalid in
+            [&b""[..], b"\x00", b"\x04abc", b"\x02short", b"\x03also too short", b"\x05\x01"]
         {
-            assert_eq!(Command::decode(Bytes::from_static(odd)), None);
+            assert_eq!(Command::decode(Bytes::from_static(invalid)), None);
         }
     }
 }

@@ -1,13 +1,12 @@
-//! Drives one [`raft::Node`]: events go in under one lock, effects come out in order. Persists go
-//! to the runtime's thread, messages to the transport, everything that touches the state machine or
-//! answers a caller to the apply queue.
+//! Drives one [`raft::Node`]: feeds it events under one lock and routes its effects in order.
 //!
-//! No lock is held while a message is sent or a command is applied. What callers ask for waits in
-//! a queue while the disk is busy with this group's last batch, and then goes in as one batch:
-//! one persist, one append per follower. What the disk or the machine does is not known here.
+//! Persists go to the runtime's log writer, messages to the transport, and everything that touches
+//! the state machine or replies to a caller to the apply queue. The node's lock is not held while a
+//! message is sent or a command is applied. Commands queue up while the group's previous persist is
+//! in flight, and are then proposed as one batch: one persist, and one append per follower.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering},
@@ -15,225 +14,66 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::{Checkpoint, Effect, Event, Index, Message, Node, ReadMode, Sequence, Term, Ticket};
-use tokio::sync::{oneshot, watch};
-use wire::{NodeId, Version};
+use raft::{Checkpoint, Effect, Event, Index, Message, Sequence, Term};
+use tokio::sync::watch;
+use wire::Version;
 use world::{Time, World};
 
+use super::{
+    node::Core,
+    request::{Request, Requests, Step, Waiter},
+    runtime::{GroupCallbacks, Runtime, Work},
+    state::ReplicatedState,
+};
 use crate::{
-    config::{GroupConfig, member, node},
+    config::{GroupConfig, node},
     error::Error,
-    host::apply::{Machine, Step},
-    host::command::Command,
-    host::runtime::{Member, Runtime, Work},
     machine::StateMachine,
-    membership::Change,
     net::transport::Transport,
-    session::{Caller, LogTime},
+    session::LogTime,
     status::{Follower, Role, Status},
-    storage::checkpoint::Files,
+    storage::checkpoint::CheckpointStore,
 };
 
-pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
-
-/// Everything that the handles of one host share.
+/// The state of one hosted group, shared by its handles and tasks.
 pub(crate) struct Shared<M> {
     pub(crate) world: World,
     pub(crate) config: GroupConfig,
     pub(crate) runtime: Runtime,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) core: Mutex<Core>,
-    /// What callers ask for.
+    /// Requests that have not been passed to the node yet.
     pub(crate) requests: Mutex<Requests>,
-    /// Messages on their way to the transport, in order.
+    /// Messages for the transport, in order.
     pub(crate) outgoing: Mutex<VecDeque<Message>>,
-    /// Held by whoever hands them over.
+    /// Held by the thread that drains `outgoing`.
     pub(crate) sending: Mutex<()>,
-    /// What is to be done with the machine, in order.
+    /// The apply queue.
     pub(crate) steps: Mutex<VecDeque<Step>>,
-    pub(crate) machine: Mutex<Machine<M>>,
-    pub(crate) files: Files,
+    pub(crate) machine: Mutex<ReplicatedState<M>>,
+    pub(crate) checkpoints: CheckpointStore,
     pub(crate) role: watch::Sender<Role>,
     pub(crate) applied: watch::Sender<Index>,
-    /// The newest stamp that was applied, in milliseconds of log time.
+    /// The newest applied timestamp, in milliseconds of log time.
     pub(crate) log_time: AtomicU64,
-    /// What all members know, as far as it was applied here.
+    /// The group's active version, as of the last applied entry.
     pub(crate) version: AtomicU16,
-    /// A checkpoint is to be taken although few entries came since the last.
-    pub(crate) crowded: AtomicBool,
-    /// When the timer is to wake this group.
+    /// The runtime needs a checkpoint in order to delete old log segments.
+    pub(crate) checkpoint_requested: AtomicBool,
+    /// When the runtime's timer must wake this group.
     pub(crate) due: Arc<AtomicU64>,
-    /// For work that outlives a call.
-    pub(crate) itself: Weak<Self>,
-}
-
-/// What waits for the node.
-#[derive(Default)]
-pub(crate) struct Requests {
-    /// Commands: while the disk is busy they wait, and become one batch.
-    commands: Vec<Request>,
-    /// All others: a read does not wait for a disk.
-    others: Vec<Request>,
-}
-
-impl Requests {
-    fn clear(&mut self) {
-        self.commands.clear();
-        self.others.clear();
-    }
-}
-
-/// What a caller asks for.
-pub(crate) enum Request {
-    Plain(Bytes, Reply<Bytes>),
-    Once(Caller, Bytes, Reply<Bytes>),
-    Enrol(Reply<Bytes>),
-    /// Notes where nodes are reached.
-    Book(BTreeMap<NodeId, String>, Reply<Bytes>),
-    /// Notes what all members know.
-    GoOver(Version, Reply<Bytes>),
-    Read {
-        mode: ReadMode,
-        /// Only to be answered by the leader.
-        leader: bool,
-        reply: Reply<()>,
-    },
-    Change(Change, Reply<()>),
-    Transfer(NodeId, Reply<()>),
-}
-
-/// The node and those who wait for it.
-pub(crate) struct Core {
-    pub(crate) node: Node,
-    next_ticket: u64,
-    proposals: BTreeMap<Ticket, Reply<Bytes>>,
-    reads: BTreeMap<Ticket, (Reply<()>, bool)>,
-    orders: BTreeMap<Ticket, Reply<()>>,
-    /// Proposals that have their place in the log.
-    placed: BTreeMap<Index, Waiter>,
-    /// Where this node, as leader, began to count log time.
-    counting: (LogTime, Time),
-    role: raft::Role,
-    /// The last persists given out and reported: the disk is busy while they differ.
-    issued: Sequence,
-    stored: Sequence,
-    /// Nothing is let in: another node takes this one's place.
-    pub(crate) paused: bool,
-    pub(crate) stopped: Option<String>,
-}
-
-/// A caller who waits for the entry of this term at an index.
-pub(crate) struct Waiter {
-    pub(crate) term: Term,
-    pub(crate) reply: Reply<Bytes>,
-}
-
-impl Core {
-    pub(crate) fn new(node: Node) -> Self {
-        Self {
-            node,
-            next_ticket: 1,
-            proposals: BTreeMap::new(),
-            reads: BTreeMap::new(),
-            orders: BTreeMap::new(),
-            placed: BTreeMap::new(),
-            counting: (LogTime::default(), Time::ZERO),
-            role: raft::Role::Follower { leader: None },
-            issued: Sequence::default(),
-            stored: Sequence::default(),
-            paused: false,
-            stopped: None,
-        }
-    }
-
-    /// Goes on with another node, which has nothing under way.
-    pub(crate) fn replace(&mut self, node: Node) {
-        self.node = node;
-        (self.issued, self.stored) = (Sequence::default(), Sequence::default());
-        self.paused = false;
-    }
-
-    fn ticket(&mut self) -> Ticket {
-        let ticket = Ticket(self.next_ticket);
-        self.next_ticket += 1;
-        ticket
-    }
-
-    /// The stamp of a command that is proposed now.
-    fn stamp(&self, now: Time) -> LogTime {
-        let (from, since) = self.counting;
-        let counted = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
-        LogTime(from.0.saturating_add(counted))
-    }
-
-    /// Whether the disk is at work for this group.
-    fn is_busy(&self) -> bool {
-        self.issued > self.stored
-    }
-
-    fn leads(&self) -> bool {
-        matches!(self.role, raft::Role::Leader { .. })
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        match self.role {
-            raft::Role::Follower { leader } => leader.map(node),
-            _ => None,
-        }
-    }
-
-    fn propose(&mut self, now: Time, command: &Command, reply: Reply<Bytes>) {
-        let ticket = self.ticket();
-        self.proposals.insert(ticket, reply);
-        let command = command.encode();
-        self.node.handle(now.as_duration(), Event::Propose { ticket, command });
-    }
-
-    fn take(&mut self, now: Time, request: Request, steps: &mut Vec<Step>) {
-        let at = now.as_duration();
-        match request {
-            Request::Plain(command, reply) => self.propose(now, &Command::Plain(command), reply),
-            Request::Once(caller, command, reply) => {
-                self.propose(now, &Command::Call(self.stamp(now), caller, command), reply);
-            }
-            Request::Enrol(reply) => self.propose(now, &Command::Enrol(self.stamp(now)), reply),
-            Request::Book(book, reply) => self.propose(now, &Command::Book(book), reply),
-            Request::GoOver(version, reply) => {
-                self.propose(now, &Command::GoOver(version), reply);
-            }
-            Request::Read { leader: true, reply, .. } if !self.leads() => {
-                let leader = self.leader();
-                steps.push(Step::Answer(reply, Err(Error::NotLeader { leader })));
-            }
-            Request::Read { mode, leader, reply } => {
-                let ticket = self.ticket();
-                self.reads.insert(ticket, (reply, leader));
-                self.node.handle(at, Event::Read { ticket, mode });
-            }
-            Request::Change(change, reply) => {
-                let ticket = self.ticket();
-                self.orders.insert(ticket, reply);
-                let target = change.target(&self.node.status().configuration);
-                self.node.handle(at, Event::Change { ticket, target });
-            }
-            Request::Transfer(to, reply) => {
-                let ticket = self.ticket();
-                self.orders.insert(ticket, reply);
-                self.node.handle(at, Event::Transfer { ticket, to: member(to) });
-            }
-        }
-    }
+    /// For background work that outlives a call.
+    pub(crate) weak_self: Weak<Self>,
 }
 
 impl<M: StateMachine> Shared<M> {
-    /// Tells the node what happened and does what follows.
+    /// Passes an event to the node and processes the effects.
     pub(crate) fn event(&self, event: Event) {
         self.with_core(|core, now| core.node.handle(now.as_duration(), event));
     }
 
-    /// Asks for something; the answer comes by the request's channel.
+    /// Queues a request. The reply arrives on the request's channel.
     pub(crate) fn submit(&self, request: Request) {
         {
             let mut requests = self.requests.lock();
@@ -241,19 +81,19 @@ impl<M: StateMachine> Shared<M> {
                 Request::Plain(..) | Request::Once(..) | Request::Enrol(_) => {
                     requests.commands.push(request);
                 }
-                Request::Book(..)
-                | Request::GoOver(..)
+                Request::SetAddresses(..)
+                | Request::Upgrade(..)
                 | Request::Read { .. }
                 | Request::Change(..)
                 | Request::Transfer(..) => requests.others.push(request),
             }
         }
-        self.serve();
+        self.serve_requests();
     }
 
-    /// Takes what was asked for, unless the disk is busy or another thread is at it; both look
-    /// again when they are done.
-    fn serve(&self) {
+    /// Passes the queued requests to the node, unless a persist is in flight or another thread
+    /// holds the node. In both cases this runs again afterwards.
+    fn serve_requests(&self) {
         loop {
             let (commands, others) = {
                 let requests = self.requests.lock();
@@ -265,7 +105,7 @@ impl<M: StateMachine> Shared<M> {
             {
                 let Some(mut core) = self.core.try_lock() else { return };
                 if core.stopped.is_some() {
-                    // Dropped, which those who wait will notice.
+                    // Dropping a request closes its reply channel, which the caller notices.
                     self.requests.lock().clear();
                     return;
                 }
@@ -278,9 +118,9 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    /// Runs `act` and then all effects. After a stop nothing is run.
+    /// Runs `act` on the node and processes the effects. Does nothing if stopped or paused.
     fn with_core(&self, act: impl FnOnce(&mut Core, Time)) {
-        self.look(|core| {
+        self.lock_core(|core| {
             if core.stopped.is_none() && !core.paused {
                 act(core, self.world.clock.now());
                 self.pump(core);
@@ -288,18 +128,19 @@ impl<M: StateMachine> Shared<M> {
         });
     }
 
-    /// Runs `look` on the node. Whoever asked for something meanwhile found the node taken and went: so all who take it
-    /// do it here.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&mut Core) -> R) -> R {
-        let found = look(&mut self.core.lock());
+    /// Runs `f` with the node locked. All blocking access to the node must use this method: a
+    /// submitter that found the lock taken relies on its holder to process the queue.
+    pub(crate) fn lock_core<R>(&self, f: impl FnOnce(&mut Core) -> R) -> R {
+        let result = f(&mut self.core.lock());
         self.drain();
-        self.serve();
-        found
+        self.serve_requests();
+        result
     }
 
+    /// Processes the node's effects, passes it the queued requests, and sets its timer.
     fn pump(&self, core: &mut Core) {
         let mut steps = Vec::new();
-        self.effects(core, &mut steps);
+        self.process_effects(core, &mut steps);
         if core.stopped.is_none() {
             let (mut taken, commands) = {
                 let mut requests = self.requests.lock();
@@ -315,40 +156,42 @@ impl<M: StateMachine> Shared<M> {
             if !taken.is_empty() {
                 let now = self.world.clock.now();
                 for request in taken {
-                    core.take(now, request, &mut steps);
+                    core.handle_request(now, request, &mut steps);
                 }
-                self.effects(core, &mut steps);
+                self.process_effects(core, &mut steps);
             }
         }
         if !steps.is_empty() {
             self.steps.lock().extend(steps);
         }
-        let due = core.node.deadline().map_or(Time::NEVER, |due| self.rounded(core, time(due)));
+        let due =
+            core.node.deadline().map_or(Time::NEVER, |due| self.align_wakeup(core, time(due)));
         self.due.store(due.0, Ordering::SeqCst);
         self.runtime.arm(due);
     }
 
-    /// Wake-ups on a common grid: all groups that lead beat at the same moments, so that their
-    /// messages travel together and the process sleeps in between.
-    fn rounded(&self, core: &Core, due: Time) -> Time {
-        let beat = self.config.heartbeat;
-        // A little more than the beat, so that a group that beat a moment late is not put off by a
-        // whole step. Elections keep their own moments: they must not coincide.
-        let grid = if core.leads() { beat + beat / 10 } else { beat / 16 };
+    /// Rounds a wake-up time up to a common grid, so that all leaders send heartbeats together.
+    /// Their messages then share a batch, and the process sleeps in between.
+    fn align_wakeup(&self, core: &Core, due: Time) -> Time {
+        let heartbeat = self.config.heartbeat;
+        // The leaders' grid is slightly longer than the heartbeat interval, so that a slightly late
+        // heartbeat does not skip a whole step. Elections use a fine grid so that they do not
+        // coincide.
+        let grid = if core.is_leader() { heartbeat + heartbeat / 10 } else { heartbeat / 16 };
         let grid = u64::try_from(grid.as_nanos()).unwrap_or(1).max(1);
         Time(due.0.div_ceil(grid).saturating_mul(grid))
     }
 
-    fn effects(&self, core: &mut Core, steps: &mut Vec<Step>) {
+    fn process_effects(&self, core: &mut Core, steps: &mut Vec<Step>) {
         while let Some(effect) = core.node.poll() {
             if let Effect::Halted(reason) = effect {
                 return self.stop_core(core, reason, steps);
             }
-            self.effect(core, effect, steps);
+            self.process_effect(core, effect, steps);
         }
     }
 
-    fn effect(&self, core: &mut Core, effect: Effect, steps: &mut Vec<Step>) {
+    fn process_effect(&self, core: &mut Core, effect: Effect, steps: &mut Vec<Step>) {
         let group = self.config.group;
         match effect {
             Effect::Persist(persist) => {
@@ -358,66 +201,75 @@ impl<M: StateMachine> Shared<M> {
             Effect::Trim(index) => self.runtime.push(group, Work::Trim(index)),
             Effect::Send(message) => self.outgoing.lock().push_back(message),
             Effect::Apply(entries) => {
-                let placed = &mut core.placed;
+                let appended = &mut core.appended;
                 let entries = entries.into_iter().map(|entry| {
-                    let waiter = placed.remove(&entry.index);
+                    let waiter = appended.remove(&entry.index);
                     (entry, waiter)
                 });
                 steps.push(Step::Apply(entries.collect()));
             }
             Effect::Restore(checkpoint) => {
-                let later = core.placed.split_off(&checkpoint.last.index.next());
-                let covered = std::mem::replace(&mut core.placed, later);
+                let later = core.appended.split_off(&checkpoint.last.index.next());
+                let covered = std::mem::replace(&mut core.appended, later);
                 steps.push(Step::Restore(checkpoint));
                 let covered = covered.into_values();
-                steps.extend(covered.map(|waiter| Step::Reply(waiter.reply, Error::Covered)));
+                steps.extend(covered.map(|waiter| Step::Fail(waiter.reply, Error::Covered)));
             }
             Effect::ReadChunk { to, checkpoint, offset, limit } => {
                 self.read_chunk(to, checkpoint, offset, limit);
             }
             Effect::Accepted { ticket, index, term } => {
                 if let Some(reply) = core.proposals.remove(&ticket) {
-                    let before = core.placed.insert(index, Waiter { term, reply });
-                    // The place was another leader's before; its entry is gone for good.
+                    let before = core.appended.insert(index, Waiter { term, reply });
+                    // An earlier proposal had this index, and its entry was overwritten.
                     let lost = Error::NotLeader { leader: None };
-                    steps.extend(before.map(|waiter| Step::Reply(waiter.reply, lost)));
+                    steps.extend(before.map(|waiter| Step::Fail(waiter.reply, lost)));
                 }
             }
             Effect::ProposalRefused { ticket, leader, why } => {
                 let reply = core.proposals.remove(&ticket);
-                steps.extend(reply.map(|reply| Step::Reply(reply, Error::refused(why, leader))));
+                steps.extend(reply.map(|reply| Step::Fail(reply, Error::refused(why, leader))));
             }
             Effect::ReadReady { ticket, .. } => {
                 if let Some((reply, leader)) = core.reads.remove(&ticket) {
-                    let deposed = leader && !core.leads();
-                    let not = Error::NotLeader { leader: core.leader() };
-                    steps.push(Step::Answer(reply, if deposed { Err(not) } else { Ok(()) }));
+                    let deposed = leader && !core.is_leader();
+                    let not_leader = Error::NotLeader { leader: core.leader() };
+                    steps.push(Step::Complete(
+                        reply,
+                        if deposed { Err(not_leader) } else { Ok(()) },
+                    ));
                 }
             }
             Effect::ReadRefused { ticket, leader } => {
                 let leader = leader.map(node);
                 if let Some((reply, _)) = core.reads.remove(&ticket) {
-                    steps.push(Step::Answer(reply, Err(Error::NotLeader { leader })));
+                    steps.push(Step::Complete(reply, Err(Error::NotLeader { leader })));
                 }
             }
             Effect::Changed { ticket, .. } | Effect::Transferred { ticket } => {
-                steps.extend(core.orders.remove(&ticket).map(|reply| Step::Answer(reply, Ok(()))));
+                steps.extend(
+                    core.admin_requests.remove(&ticket).map(|reply| Step::Complete(reply, Ok(()))),
+                );
             }
             Effect::ChangeRefused { ticket, leader, why }
             | Effect::TransferRefused { ticket, leader, why } => {
-                let answer = Err(Error::refused(why, leader));
-                steps.extend(core.orders.remove(&ticket).map(|reply| Step::Answer(reply, answer)));
+                let result = Err(Error::refused(why, leader));
+                steps.extend(
+                    core.admin_requests.remove(&ticket).map(|reply| Step::Complete(reply, result)),
+                );
             }
-            Effect::Role { term, role } => steps.push(Step::Role(self.role(core, term, role))),
+            Effect::Role { term, role } => {
+                steps.push(Step::Role(self.update_role(core, term, role)))
+            }
             Effect::Halted(_) => {}
         }
     }
 
-    fn role(&self, core: &mut Core, term: Term, role: raft::Role) -> Role {
+    fn update_role(&self, core: &mut Core, term: Term, role: raft::Role) -> Role {
         core.role = role;
         if role == (raft::Role::Leader { ready: false }) {
-            let reached = LogTime(self.log_time.load(Ordering::Relaxed));
-            core.counting = (reached, self.world.clock.now());
+            let applied = LogTime(self.log_time.load(Ordering::Relaxed));
+            core.log_time_base = (applied, self.world.clock.now());
         }
         match role {
             raft::Role::Follower { leader } => Role::Follower { leader: leader.map(node) },
@@ -426,24 +278,24 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    /// Reads a piece of the checkpoint in use for a member that lags, on another thread.
+    /// Reads a checkpoint chunk for a follower, on a blocking thread.
     fn read_chunk(&self, to: raft::MemberId, checkpoint: Checkpoint, offset: u64, limit: u64) {
-        let Some(shared) = self.itself.upgrade() else { return };
+        let Some(shared) = self.weak_self.upgrade() else { return };
         self.world.tasks.blocking(Box::new(move || {
-            match shared.files.piece(&checkpoint, offset, limit) {
+            match shared.checkpoints.read_chunk(&checkpoint, offset, limit) {
                 Ok(Some(chunk)) => shared.event(Event::ChunkRead { to, chunk }),
                 Ok(None) => shared.event(Event::ChunkGone { to, checkpoint }),
                 Err(error) => {
-                    tracing::error!(group = %shared.config.group, %error, "cannot send a checkpoint");
+                    tracing::error!(group = %shared.config.group, %error, "cannot read the checkpoint for a follower; the transfer will be retried");
                     shared.event(Event::ChunkGone { to, checkpoint });
                 }
             }
         }));
     }
 
-    /// Takes no part any more, and says why: to those who wait, in the role, in the status.
+    /// Stops the group, and reports `reason` to all waiting callers and in the status.
     pub(crate) fn stop(&self, reason: &str) {
-        self.look(|core| {
+        self.lock_core(|core| {
             if core.stopped.is_none() {
                 let mut steps = Vec::new();
                 self.stop_core(core, reason, &mut steps);
@@ -456,31 +308,33 @@ impl<M: StateMachine> Shared<M> {
         core.stopped = Some(reason.to_owned());
         let stopped = || Error::Stopped(reason.to_owned());
         let replies = std::mem::take(&mut core.proposals).into_values();
-        let placed = std::mem::take(&mut core.placed).into_values().map(|waiter| waiter.reply);
-        steps.extend(replies.chain(placed).map(|reply| Step::Reply(reply, stopped())));
+        let appended = std::mem::take(&mut core.appended).into_values().map(|waiter| waiter.reply);
+        steps.extend(replies.chain(appended).map(|reply| Step::Fail(reply, stopped())));
         let reads = std::mem::take(&mut core.reads).into_values().map(|(reply, _)| reply);
-        let orders = std::mem::take(&mut core.orders).into_values();
-        steps.extend(reads.chain(orders).map(|reply| Step::Answer(reply, Err(stopped()))));
+        let admin_requests = std::mem::take(&mut core.admin_requests).into_values();
+        steps
+            .extend(reads.chain(admin_requests).map(|reply| Step::Complete(reply, Err(stopped()))));
         steps.push(Step::Role(Role::Stopped));
-        // Dropped, which those who wait will notice.
+        // Dropping a request closes its reply channel, which the caller notices.
         self.requests.lock().clear();
         self.outgoing.lock().clear();
         self.transport.detach(self.config.group);
         self.runtime.detach(self.config.group);
-        self.files.close();
+        self.checkpoints.close();
     }
 
-    /// Why the host has stopped.
+    /// Returns the error that explains why the group has stopped.
     pub(crate) fn stopped(&self) -> Error {
-        let reason = self.look(|core| core.stopped.clone());
-        Error::Stopped(reason.unwrap_or_else(|| "it is being dropped".to_owned()))
+        let reason = self.lock_core(|core| core.stopped.clone());
+        Error::Stopped(reason.unwrap_or_else(|| "the host is being dropped".to_owned()))
     }
 
-    /// Hands messages to the transport, unless another thread is at it, which then looks again.
-    pub(crate) fn send(&self) {
+    /// Passes the queued messages to the transport. If another thread is doing so, that thread
+    /// rechecks the queue.
+    pub(crate) fn send_messages(&self) {
         while !self.outgoing.lock().is_empty() {
             let Some(_sending) = self.sending.try_lock() else { return };
-            // One at a time: an answer that comes back on this thread finds the queue free.
+            // Pop one at a time, so that the queue is unlocked if a reply arrives on this thread.
             let next = || self.outgoing.lock().pop_front();
             while let Some(message) = next() {
                 let to = node(message.to);
@@ -490,7 +344,7 @@ impl<M: StateMachine> Shared<M> {
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.look(|core| self.status_of(core))
+        self.lock_core(|core| self.status_of(core))
     }
 
     fn status_of(&self, core: &Core) -> Status {
@@ -533,7 +387,7 @@ impl<M: StateMachine> Shared<M> {
     }
 }
 
-impl<M: StateMachine> Member for Shared<M> {
+impl<M: StateMachine> GroupCallbacks for Shared<M> {
     fn persisted(&self, sequence: Sequence) {
         self.with_core(|core, now| {
             core.stored = core.stored.max(sequence);
@@ -549,10 +403,10 @@ impl<M: StateMachine> Member for Shared<M> {
         self.stop(&error.to_string());
     }
 
-    fn crowded(&self) {
-        self.crowded.store(true, Ordering::Relaxed);
-        // An idle group applies nothing that would have it look.
-        self.steps.lock().push_back(Step::Look);
+    fn request_checkpoint(&self) {
+        self.checkpoint_requested.store(true, Ordering::Relaxed);
+        // An idle group applies nothing, so it would never check for a due checkpoint.
+        self.steps.lock().push_back(Step::CheckCheckpoint);
         self.drain();
     }
 

@@ -1,9 +1,8 @@
-//! What the groups of one process share: the log on disk with its writer thread, and one timer.
+//! The log writer thread and the timer that all groups of a process share.
 //!
-//! The thread takes all persists that wait, of whichever groups, makes them durable with one write
-//! and one sync, and reports the last of each group. Group commit comes of itself: what arrives
-//! during a sync shares the next one. A failed write or sync stops all groups; nothing is tried
-//! again. What the groups do is not known here.
+//! The thread takes all queued persists, makes them durable with one write and one sync, and
+//! reports each group's last one. Persists that arrive during a sync share the next one (group
+//! commit). A failed write or sync stops all groups and is never retried.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,41 +24,43 @@ use world::{Disk, File, OpenMode, Time, World};
 use crate::{
     config::GroupId,
     error::Error,
-    net::send_queue::Together,
-    storage::checkpoint::Files,
+    net::send_queue::BatchScope,
+    storage::checkpoint::CheckpointStore,
     storage::log::{Log, Owner, Recovered},
 };
 
-/// A group, as the thread and the timer see it.
-pub(crate) trait Member: Send + Sync {
-    /// Everything up to here is durable.
+/// The callbacks from the writer thread and the timer into a group.
+pub(crate) trait GroupCallbacks: Send + Sync {
+    /// All persists up to `sequence` are durable.
     fn persisted(&self, sequence: Sequence);
-    /// This checkpoint was received whole, and is not what was announced.
+    /// A completely received checkpoint has the wrong digest.
     fn damaged(&self, checkpoint: Checkpoint);
-    /// The disk failed.
+    /// A write or sync failed.
     fn failed(&self, error: &Error);
-    /// Its old entries hold up the others: a checkpoint is wanted.
-    fn crowded(&self);
-    /// The time that it asked for has come.
+    /// The group pins old log segments and should take a checkpoint.
+    fn request_checkpoint(&self);
+    /// The group's wake-up time has come.
     fn wake(&self);
 }
 
+/// A job for the writer thread.
 pub(crate) enum Work {
     Persist(Persist),
-    /// The protocol needs no entries up to here any more.
+    /// The Raft node no longer needs the entries up to this index.
     Trim(Index),
-    /// A checkpoint stands for the entries up to here.
+    /// A durable checkpoint covers the entries up to this index.
     Cover(Index),
-    /// This node takes part from now on.
-    Found(Vec<NodeId>, HardState, oneshot::Sender<Result<(), Error>>),
-    /// The entries contradict the checkpoint, which counts.
+    /// Records a group's initial voters and hard state.
+    Bootstrap(Vec<NodeId>, HardState, oneshot::Sender<Result<(), Error>>),
+    /// Removes a group's entries, which conflict with its checkpoint.
     Reset(Position, oneshot::Sender<Result<(), Error>>),
 }
 
-/// A group's place in the runtime.
-struct Place {
-    member: Weak<dyn Member>,
-    files: Files,
+/// A group that is attached to the runtime.
+struct GroupSlot {
+    callbacks: Weak<dyn GroupCallbacks>,
+    checkpoints: CheckpointStore,
+    /// The group's next wake-up time.
     due: Arc<AtomicU64>,
 }
 
@@ -69,8 +70,8 @@ struct Jobs {
     stop: bool,
 }
 
-/// The log and the timer of one process, for any number of groups. Cheap to clone; the thread ends
-/// when the last clone and the last [`crate::Host`] on it are gone.
+/// The log and the timer of one process, for any number of groups. Cheap to clone. The writer
+/// thread exits when the last clone and the last [`crate::Host`] that uses it are dropped.
 #[derive(Clone)]
 pub struct Runtime(Arc<Handle>);
 
@@ -86,47 +87,51 @@ struct Inner {
     world: World,
     owner: Owner,
     dir: PathBuf,
-    places: Mutex<BTreeMap<GroupId, Place>>,
-    /// What the log held of groups that were not opened yet.
+    slots: Mutex<BTreeMap<GroupId, GroupSlot>>,
+    /// The recovered state of the groups that have not been opened yet.
     recovered: Mutex<BTreeMap<GroupId, Recovered>>,
     opened: Mutex<BTreeSet<GroupId>>,
-    /// Why the log could not be used, if it was set aside.
+    /// Why the log was quarantined at start, if it was.
     damage: Option<String>,
     jobs: Mutex<Jobs>,
-    more: Condvar,
+    jobs_ready: Condvar,
+    /// The size of the log on disk.
     bytes: AtomicU64,
-    /// When the timer will wake.
+    /// The time for which the timer is set.
     armed: AtomicU64,
-    sooner: Notify,
+    /// Wakes the timer task early.
+    rearm: Notify,
+    /// Set once the writer thread has closed its files.
     ended: AtomicBool,
     closed: Notify,
 }
 
 impl Runtime {
-    /// Opens the log in `dir`, made if missing, for node `me` and all groups that it will host. With
-    /// `peers`, a log that is damaged is moved aside, and the node is rebuilt by the others.
+    /// Opens the log of node `me` in `dir`, which is created if missing. If `peers` is set, a
+    /// corrupt log is quarantined so that the peers can rebuild the node.
     ///
     /// # Errors
-    /// [`Error::Damaged`] and [`Error::File`] name the file, [`Error::Refused`] one of another release.
+    /// [`Error::Damaged`] and [`Error::File`] name the file. [`Error::Refused`] means an
+    /// unsupported version.
     pub async fn open(world: &World, me: Identity, dir: &Path, peers: bool) -> Result<Self, Error> {
         let owner = Owner { cluster: me.cluster, node: me.node, versions: me.versions };
         let lock = lock(world, dir).await?;
-        let (disk, place) = (world.disk.clone(), dir.to_owned());
-        let opened = world.blocking(move || open(&disk, &place, owner, peers)).await?;
+        let (disk, path) = (world.disk.clone(), dir.to_owned());
+        let opened = world.blocking(move || open(&disk, &path, owner, peers)).await?;
         let (log, recovered, damage) = opened;
         let inner = Arc::new(Inner {
             world: world.clone(),
             owner,
             dir: dir.to_owned(),
-            places: Mutex::default(),
+            slots: Mutex::default(),
             recovered: Mutex::new(recovered),
             opened: Mutex::default(),
             damage,
             jobs: Mutex::default(),
-            more: Condvar::new(),
+            jobs_ready: Condvar::new(),
             bytes: AtomicU64::new(log.bytes()),
             armed: AtomicU64::new(0),
-            sooner: Notify::new(),
+            rearm: Notify::new(),
             ended: AtomicBool::new(false),
             closed: Notify::new(),
         });
@@ -137,7 +142,8 @@ impl Runtime {
         Ok(Self(Arc::new(Handle(inner))))
     }
 
-    /// Ends the thread and waits until the files are closed. The groups must have been stopped.
+    /// Stops the writer thread and waits until the files are closed. The groups must be stopped
+    /// first.
     pub async fn stop(&self) {
         let inner = &self.0.0;
         inner.stop();
@@ -146,19 +152,19 @@ impl Runtime {
             if inner.ended.load(Ordering::Acquire) {
                 return;
             }
-            // The thread may end between the look and the wait: look again soon.
+            // The thread may exit between the check and the wait, so poll.
             let soon = inner.world.clock.now() + Duration::from_millis(20);
             let _ = inner.world.until(soon, closed).await;
         }
     }
 
-    /// Why the log was set aside at the start, if it was: every group must be rebuilt then.
+    /// Returns why the log was quarantined at start, if it was. Every group must then be rebuilt.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
         self.0.0.damage.as_deref()
     }
 
-    /// Bytes of log on disk.
+    /// Returns the size of the log on disk.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.0.bytes.load(Ordering::Relaxed)
     }
@@ -171,61 +177,62 @@ impl Runtime {
         self.0.0.owner
     }
 
-    /// What the log held of a group.
+    /// Takes the recovered state of a group.
     ///
     /// # Errors
     /// If the group was opened before.
     pub(crate) fn take(&self, group: GroupId) -> Result<Recovered, Error> {
         if !self.0.0.opened.lock().insert(group) {
             return Err(Error::Refused(format!(
-                "group {group} was opened in this process before: open its directory anew"
+                "group {group} was already opened on this runtime: reopen the directory first"
             )));
         }
         Ok(self.0.0.recovered.lock().remove(&group).unwrap_or_default())
     }
 
-    /// Has the thread do something for a group that is not attached yet.
+    /// Runs a job for a group, which need not be attached, and waits for its result.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// Any disk error.
     pub(crate) async fn prepare(
         &self,
         group: GroupId,
         work: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> Work,
     ) -> Result<(), Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.push(group, work(reply));
-        let ended = || Err(Error::Stopped("the log has ended".to_owned()));
-        answer.await.unwrap_or_else(|_| ended())
+        let ended = || Err(Error::Stopped("the log writer has exited".to_owned()));
+        receiver.await.unwrap_or_else(|_| ended())
     }
 
-    /// Joins a group in; the number is the time at which it wants to be woken.
+    /// Attaches a group. Returns the cell in which the group stores its next wake-up time.
     pub(crate) fn attach(
         &self,
         group: GroupId,
-        member: Weak<dyn Member>,
-        files: Files,
+        callbacks: Weak<dyn GroupCallbacks>,
+        checkpoints: CheckpointStore,
     ) -> Arc<AtomicU64> {
         let due = Arc::new(AtomicU64::new(Time::NEVER.0));
-        self.0.0.places.lock().insert(group, Place { member, files, due: due.clone() });
+        self.0.0.slots.lock().insert(group, GroupSlot { callbacks, checkpoints, due: due.clone() });
         due
     }
 
-    /// A group takes no part any more. What waits of it is not written: it was not acknowledged, so
-    /// this is no different from a crash.
+    /// Detaches a group. Its queued persists are dropped; they were not acknowledged, so this is
+    /// equivalent to a crash.
     pub(crate) fn detach(&self, group: GroupId) {
-        self.0.0.places.lock().remove(&group);
+        self.0.0.slots.lock().remove(&group);
     }
 
     pub(crate) fn push(&self, group: GroupId, work: Work) {
         self.0.0.jobs.lock().waiting.push((group, work));
-        self.0.0.more.notify_one();
+        self.0.0.jobs_ready.notify_one();
     }
 
-    /// A group wants to be woken at `due`, which it has noted.
+    /// Advances the timer if `due`, which the group has already stored, is earlier than its
+    /// setting.
     pub(crate) fn arm(&self, due: Time) {
         if due.0 < self.0.0.armed.load(Ordering::SeqCst) {
-            self.0.0.sooner.notify_one();
+            self.0.0.rearm.notify_one();
         }
     }
 }
@@ -233,11 +240,11 @@ impl Runtime {
 impl Inner {
     fn stop(&self) {
         self.jobs.lock().stop = true;
-        self.more.notify_one();
-        self.sooner.notify_one();
+        self.jobs_ready.notify_one();
+        self.rearm.notify_one();
     }
 
-    /// What waits; `None` at the end.
+    /// Waits for queued jobs. Returns `None` on shutdown.
     fn take(&self) -> Option<Vec<(GroupId, Work)>> {
         let mut jobs = self.jobs.lock();
         loop {
@@ -247,49 +254,49 @@ impl Inner {
             if !jobs.waiting.is_empty() {
                 return Some(std::mem::take(&mut jobs.waiting));
             }
-            self.more.wait(&mut jobs);
+            self.jobs_ready.wait(&mut jobs);
         }
     }
 
-    /// The body of the thread.
+    /// The writer thread's main loop.
     fn run(self: Arc<Self>, mut log: Log, lock: Arc<dyn File>) {
         while let Some(jobs) = self.take() {
             let written = self.write(&mut log, jobs);
             self.bytes.store(log.bytes(), Ordering::Relaxed);
             if let Err(error) = written {
-                tracing::error!(%error, "the log cannot be written");
-                let places = std::mem::take(&mut *self.places.lock());
-                for member in places.values().filter_map(|place| place.member.upgrade()) {
-                    member.failed(&error);
+                tracing::error!(%error, "cannot write the Raft log; stopping all groups");
+                let slots = std::mem::take(&mut *self.slots.lock());
+                for callbacks in slots.values().filter_map(|slot| slot.callbacks.upgrade()) {
+                    callbacks.failed(&error);
                 }
                 self.jobs.lock().stop = true;
             }
         }
-        // Before the ending is said: then the directory can be opened again.
+        // Close the files before announcing the exit, so that the directory can be reopened.
         drop((log, lock));
         self.jobs.lock().waiting.clear();
         self.ended.store(true, Ordering::Release);
         self.closed.notify_waiters();
-        self.sooner.notify_one();
+        self.rearm.notify_one();
     }
 
     fn write(&self, log: &mut Log, jobs: Vec<(GroupId, Work)>) -> Result<(), Error> {
         let mut batch = Batch::default();
-        let mut sweep = false;
+        let mut retention_changed = false;
         for (group, work) in jobs {
             match work {
                 Work::Trim(index) => {
                     log.trim(group, index);
-                    sweep = true;
+                    retention_changed = true;
                 }
                 Work::Cover(index) => {
                     log.cover(group, index);
-                    sweep = true;
+                    retention_changed = true;
                 }
-                Work::Found(voters, hard, reply) => {
+                Work::Bootstrap(voters, hard, reply) => {
                     batch.flush(log)?;
-                    // Nobody waits any more if the opening was given up.
-                    let _ = reply.send(log.found(group, voters, hard));
+                    // Sending fails if the opener was cancelled.
+                    let _ = reply.send(log.bootstrap(group, voters, hard));
                 }
                 Work::Reset(position, reply) => {
                     batch.flush(log)?;
@@ -300,22 +307,22 @@ impl Inner {
         }
         batch.flush(log)?;
         for (group, sequence) in batch.done {
-            if let Some(member) = self.member(group) {
-                member.persisted(sequence);
+            if let Some(callbacks) = self.callbacks(group) {
+                callbacks.persisted(sequence);
             }
         }
-        if sweep {
-            for group in log.sweep()? {
-                if let Some(member) = self.member(group) {
-                    member.crowded();
+        if retention_changed {
+            for group in log.delete_unused_segments()? {
+                if let Some(callbacks) = self.callbacks(group) {
+                    callbacks.request_checkpoint();
                 }
             }
         }
         Ok(())
     }
 
-    /// Adds a persist to the batch; what belongs before it on disk is written first: term and vote,
-    /// then pieces of a checkpoint, then the checkpoint, then the log that it empties.
+    /// Adds a persist to the batch. Parts reach the disk in the required order: term and vote,
+    /// chunks, the checkpoint, then the log record that resets the entries.
     fn persist(
         &self,
         log: &mut Log,
@@ -323,20 +330,20 @@ impl Inner {
         group: GroupId,
         mut persist: Persist,
     ) -> Result<(), Error> {
-        let Some((member, files)) = self.place(group) else { return Ok(()) };
+        let Some((callbacks, checkpoints)) = self.slot(group) else { return Ok(()) };
         if !persist.chunks.is_empty() || persist.checkpoint.is_some() {
             let hard = persist.hard.take();
             batch.waiting.push((group, Persist { hard, ..Persist::default() }));
             batch.flush(log)?;
             let chunks = std::mem::take(&mut persist.chunks);
-            if !files.receive(&chunks)?
+            if !checkpoints.receive(&chunks)?
                 && let Some(chunk) = chunks.last()
             {
-                tracing::error!(%group, "a received checkpoint fails its checksum");
-                member.damaged(chunk.checkpoint.clone());
+                tracing::error!(%group, "received checkpoint has the wrong digest; restarting the transfer");
+                callbacks.damaged(chunk.checkpoint.clone());
             }
             if let Some(checkpoint) = &persist.checkpoint {
-                files.install(checkpoint)?;
+                checkpoints.install(checkpoint)?;
                 log.cover(group, checkpoint.last.index);
             }
         }
@@ -345,17 +352,17 @@ impl Inner {
         Ok(())
     }
 
-    fn place(&self, group: GroupId) -> Option<(Arc<dyn Member>, Files)> {
-        let places = self.places.lock();
-        let place = places.get(&group)?;
-        Some((place.member.upgrade()?, place.files.clone()))
+    fn slot(&self, group: GroupId) -> Option<(Arc<dyn GroupCallbacks>, CheckpointStore)> {
+        let slots = self.slots.lock();
+        let slot = slots.get(&group)?;
+        Some((slot.callbacks.upgrade()?, slot.checkpoints.clone()))
     }
 
-    fn member(&self, group: GroupId) -> Option<Arc<dyn Member>> {
-        self.place(group).map(|(member, _)| member)
+    fn callbacks(&self, group: GroupId) -> Option<Arc<dyn GroupCallbacks>> {
+        self.slot(group).map(|(callbacks, _)| callbacks)
     }
 
-    /// Wakes the groups whose time has come, until the end: one timer for all of them.
+    /// The timer task: wakes each group at its wake-up time, until shutdown.
     async fn run_timer(&self) {
         loop {
             if self.jobs.lock().stop {
@@ -368,26 +375,26 @@ impl Inner {
                 continue;
             }
             let sleep = self.world.clock.sleep_until(Time(due));
-            let sooner = std::pin::pin!(self.sooner.notified());
-            futures_util::future::select(sleep, sooner).await;
+            let rearm = std::pin::pin!(self.rearm.notified());
+            futures_util::future::select(sleep, rearm).await;
             let now = self.world.clock.now();
-            let _beat = Together::begin();
-            for member in self.due(now) {
-                member.wake();
+            let _batch = BatchScope::begin();
+            for callbacks in self.due(now) {
+                callbacks.wake();
             }
         }
     }
 
     fn earliest(&self) -> u64 {
-        let places = self.places.lock();
-        let dues = places.values().map(|place| place.due.load(Ordering::SeqCst));
+        let slots = self.slots.lock();
+        let dues = slots.values().map(|slot| slot.due.load(Ordering::SeqCst));
         dues.min().unwrap_or(Time::NEVER.0)
     }
 
-    fn due(&self, now: Time) -> Vec<Arc<dyn Member>> {
-        let places = self.places.lock();
-        let due = places.values().filter(|place| place.due.load(Ordering::SeqCst) <= now.0);
-        due.filter_map(|place| place.member.upgrade()).collect()
+    fn due(&self, now: Time) -> Vec<Arc<dyn GroupCallbacks>> {
+        let slots = self.slots.lock();
+        let due = slots.values().filter(|slot| slot.due.load(Ordering::SeqCst) <= now.0);
+        due.filter_map(|slot| slot.callbacks.upgrade()).collect()
     }
 }
 
@@ -395,7 +402,7 @@ impl Inner {
 #[derive(Default)]
 struct Batch {
     waiting: Vec<(GroupId, Persist)>,
-    /// The last of each group.
+    /// Each group's last persist.
     done: BTreeMap<GroupId, Sequence>,
 }
 
@@ -410,10 +417,9 @@ impl Batch {
     }
 }
 
-/// Takes the directory for this process; waits a little for the thread of a runtime that was just
-/// dropped.
+/// Locks the directory. Waits briefly for the writer thread of a runtime that was just dropped.
 async fn lock(world: &World, dir: &Path) -> Result<Arc<dyn File>, Error> {
-    let patience = world.clock.now() + Duration::from_secs(2);
+    let deadline = world.clock.now() + Duration::from_secs(2);
     let (disk, made) = (world.disk.clone(), dir.to_owned());
     let made = world.blocking(move || disk.create_dir_all(&made)).await;
     made.map_err(|error| Error::file(dir, &error))?;
@@ -421,7 +427,7 @@ async fn lock(world: &World, dir: &Path) -> Result<Arc<dyn File>, Error> {
     let lock = world.disk.open(&path, OpenMode::Create);
     let lock = lock.map_err(|error| Error::file(&path, &error))?;
     while let Err(error) = lock.lock() {
-        if error.kind() != io::ErrorKind::WouldBlock || world.clock.now() > patience {
+        if error.kind() != io::ErrorKind::WouldBlock || world.clock.now() > deadline {
             let reason = format!("{error}: another process uses this directory; stop it first");
             return Err(Error::File { path: path.display().to_string(), reason });
         }
@@ -436,8 +442,8 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, owner: Owner, peers: bool) -> Result<O
     match Log::open(disk, dir, owner) {
         Ok((log, recovered)) => Ok((log, recovered, None)),
         Err(error @ Error::Damaged { .. }) if peers => {
-            tracing::error!(%error, "the log is set aside; this node rebuilds itself from its peers");
-            set_aside(disk.as_ref(), dir).map_err(|error| Error::file(dir, &error))?;
+            tracing::error!(%error, "Raft log is corrupt; quarantining it and rebuilding from the peers");
+            quarantine(disk.as_ref(), dir).map_err(|error| Error::file(dir, &error))?;
             let (log, recovered) = Log::open(disk, dir, owner)?;
             Ok((log, recovered, Some(error.to_string())))
         }
@@ -445,18 +451,18 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, owner: Owner, peers: bool) -> Result<O
     }
 }
 
-/// Moves all segments into a directory beside them, the newest first: until the oldest is moved, a
-/// start finds the damage again.
-fn set_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+/// Moves all segments into a subdirectory, newest first, so that a restart finds the corruption
+/// again until the oldest has been moved.
+fn quarantine(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let number = (0..).find(|number| !disk.exists(&dir.join(format!("damaged-{number}"))));
-    let aside = dir.join(format!("damaged-{}", number.unwrap_or_default()));
-    disk.create_dir_all(&aside)?;
+    let quarantine_dir = dir.join(format!("damaged-{}", number.unwrap_or_default()));
+    disk.create_dir_all(&quarantine_dir)?;
     for path in disk.list(dir)?.iter().rev() {
         let name = path.file_name().unwrap_or_default();
         if name.to_string_lossy().starts_with("log-") {
-            disk.rename(path, &aside.join(name))?;
+            disk.rename(path, &quarantine_dir.join(name))?;
         }
     }
-    disk.sync_dir(&aside)?;
+    disk.sync_dir(&quarantine_dir)?;
     disk.sync_dir(dir)
 }

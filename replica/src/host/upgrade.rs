@@ -1,9 +1,9 @@
-//! The version of a group: what all its members know. A new release speaks and writes in the log only what the one before
-//! understands, until every member is of the new one. The leader asks them; when all know a newer version it has the
-//! group go over to it by a command, and from that place in the log on the new version's commands may be used.
+//! Raises a group's active version during a rolling upgrade.
 //!
-//! A member of an older release that comes back later stops at that command, and says so. What differs between two
-//! versions is not known here.
+//! A new release uses only the previous release's commands until every member supports the new
+//! version. The leader polls the members, and then proposes an upgrade command. Entries after that
+//! command may use the new version. A member of an older release that returns later stops at the
+//! command, with an error.
 
 use std::{
     sync::{Arc, Weak},
@@ -14,17 +14,17 @@ use wire::Version;
 use world::World;
 
 use crate::{
-    host::driver::{Request, Shared},
+    host::{driver::Shared, request::Request},
     machine::StateMachine,
     status::Role,
 };
 
-/// The time between two rounds of asking.
-const PAUSE: Duration = Duration::from_millis(500);
-/// How long one member may be silent.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The interval between polls of the members.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of one status query or upgrade proposal.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs until the group has gone over to the newest version that this node knows, which is at once if it has.
+/// Runs until the group's active version is the newest that this node supports.
 pub(crate) async fn run<M: StateMachine>(world: World, shared: Weak<Shared<M>>) {
     loop {
         let Some(shared) = shared.upgrade() else { return };
@@ -34,42 +34,42 @@ pub(crate) async fn run<M: StateMachine>(world: World, shared: Weak<Shared<M>>) 
             return;
         }
         if status.role.is_ready_leader()
-            && let Some(version) = shared.known_by_all().await
+            && let Some(version) = shared.common_version().await
             && version > status.version
         {
-            shared.go_over(version).await;
+            shared.propose_upgrade(version).await;
         }
         drop(shared);
-        // A new leader asks at once, so that a new group uses the newest version from its start.
-        let _ = world.until(world.clock.now() + PAUSE, role.changed()).await;
+        // A new leader polls at once, so that a new group uses the newest version from the start.
+        let _ = world.until(world.clock.now() + POLL_INTERVAL, role.changed()).await;
     }
 }
 
 impl<M: StateMachine> Shared<M> {
-    /// The newest version that every member knows; `None` if one is silent.
-    async fn known_by_all(self: &Arc<Self>) -> Option<Version> {
+    /// Returns the newest version that all members support, or `None` if one does not reply.
+    async fn common_version(self: &Arc<Self>) -> Option<Version> {
         let status = self.status();
-        let deadline = self.world.clock.now() + SILENCE;
+        let deadline = self.world.clock.now() + RPC_TIMEOUT;
         let members = [&status.voters, &status.outgoing, &status.learners].into_iter().flatten();
         let others = members.filter(|node| **node != status.me);
-        let looks = others.map(|node| self.transport.peek(status.group, *node, deadline));
-        let looks = futures_util::future::join_all(looks).await;
+        let peers = others.map(|node| self.transport.peek(status.group, *node, deadline));
+        let peers = futures_util::future::join_all(peers).await;
         let mut newest = status.versions.newest;
-        for look in looks {
-            newest = newest.min(look?.versions.newest);
+        for peer in peers {
+            newest = newest.min(peer?.versions.newest);
         }
         Some(newest)
     }
 
-    async fn go_over(&self, version: Version) {
-        let deadline = self.world.clock.now() + SILENCE;
-        match self.ask(deadline, |reply| Request::GoOver(version, reply)).await {
+    async fn propose_upgrade(&self, version: Version) {
+        let deadline = self.world.clock.now() + RPC_TIMEOUT;
+        match self.request(deadline, |reply| Request::Upgrade(version, reply)).await {
             Ok(_) => {
-                tracing::info!(group = %self.config.group, %version, "the group has gone over");
+                tracing::info!(group = %self.config.group, %version, "Raft group upgraded to a new protocol version");
             }
-            // It is tried again, by whoever leads then.
+            // The current leader retries at its next poll.
             Err(error) => {
-                tracing::debug!(group = %self.config.group, %error, "not gone over yet");
+                tracing::debug!(group = %self.config.group, %error, "cannot upgrade the Raft group; will retry");
             }
         }
     }

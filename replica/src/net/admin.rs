@@ -1,4 +1,4 @@
-//! Asking a node of another process how its groups are, and giving it an operator's orders.
+//! The administrative RPCs: status queries and commands, and their protobuf conversions.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,22 +16,22 @@ use crate::{
     status::{Follower, Role, Status},
 };
 
-/// An order is tried for no longer than this.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// The upper limit on an administrative command's timeout.
+const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A group of another process's node.
+/// The state of one group on a remote node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
-    /// How it is.
+    /// The node's status in the group.
     pub status: Status,
-    /// Where the group's members are reached, as far as it was said when members were added.
+    /// The members' addresses, as recorded by membership changes.
     pub book: BTreeMap<NodeId, String>,
 }
 
-/// The groups of the node at `address`.
+/// Returns the state of each group on the node at `address`.
 ///
 /// # Errors
-/// If the node does not answer before the deadline.
+/// If the node does not reply before the deadline.
 pub async fn fetch_status(
     world: &World,
     me: Identity,
@@ -40,40 +40,40 @@ pub async fn fetch_status(
 ) -> Result<Vec<GroupReport>, wire::Error> {
     let mut client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
     let call = |request| async move { client.look(request).await };
-    let answer = wire::unary(world, deadline, Question {}, call).await?;
-    Ok(answer.rows.into_iter().map(looked).collect())
+    let reply = wire::unary(world, deadline, Question {}, call).await?;
+    Ok(reply.rows.into_iter().map(decode_report).collect())
 }
 
-/// Gives an order to the node at `address`, for one of its groups.
+/// Sends an administrative command for one group to the node at `address`.
 ///
 /// # Errors
-/// Outside: the node was not reached, or did not answer in time. Inside: it did not do it;
-/// [`Error::NotLeader`] says who may.
+/// The outer error is a transport failure or timeout. The inner one is the node's refusal;
+/// [`Error::NotLeader`] names the leader.
 pub async fn send_admin_command(
     world: &World,
     me: Identity,
     address: &Address,
-    (group, order): (GroupId, AdminCommand),
+    (group, command): (GroupId, AdminCommand),
     deadline: Time,
 ) -> Result<Result<(), Error>, wire::Error> {
     let mut client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
-    let (kind, node, address) = match order {
+    let (kind, node, address) = match command {
         AdminCommand::Transfer(node) => (Kind::Transfer, node, String::new()),
         AdminCommand::Change(Change::Add { node, address }) => (Kind::Add, node, address),
         AdminCommand::Change(Change::Remove(node)) => (Kind::Remove, node, String::new()),
     };
-    // A little less, so that the node's own word comes before this side gives up.
-    let left = deadline.since(world.clock.now()) * 19 / 20;
+    // Slightly shorter, so that the node's own error arrives before this side times out.
+    let remaining = deadline.since(world.clock.now()) * 19 / 20;
     let message = proto::Order {
         group: group.0,
         node: node.0,
-        patience_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+        patience_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
         kind: kind.into(),
         address,
     };
     let call = |request| async move { client.order(request).await };
-    let answer = wire::unary(world, deadline, message, call).await?;
-    Ok(match answer {
+    let reply = wire::unary(world, deadline, message, call).await?;
+    Ok(match reply {
         Ordered { elsewhere: true, leader, .. } => {
             Err(Error::NotLeader { leader: (leader != 0).then_some(NodeId(leader)) })
         }
@@ -82,8 +82,8 @@ pub async fn send_admin_command(
     })
 }
 
-/// How an order failed, as it travels.
-pub(crate) fn failed(error: &Error) -> Ordered {
+/// Encodes the failure of a command.
+pub(crate) fn encode_failure(error: &Error) -> Ordered {
     match error {
         Error::NotLeader { leader } => Ordered {
             failure: error.to_string(),
@@ -94,27 +94,29 @@ pub(crate) fn failed(error: &Error) -> Ordered {
     }
 }
 
-/// Reads an order: what, for which group, and for how long it is to be tried.
-pub(crate) fn order_of(
+/// Decodes a command, with its group and timeout.
+pub(crate) fn decode_command(
     message: proto::Order,
 ) -> Result<(AdminCommand, GroupId, Duration), Failure> {
     let node = NodeId(message.node);
     let kind = message.kind();
     let proto::Order { group, patience_ms, address, .. } = message;
-    let order = match kind {
+    let command = match kind {
         Kind::Transfer => AdminCommand::Transfer(node),
         Kind::Add => {
-            address.parse::<Address>().map_err(|odd| Failure::invalid_argument(odd.to_string()))?;
+            address
+                .parse::<Address>()
+                .map_err(|error| Failure::invalid_argument(error.to_string()))?;
             AdminCommand::Change(Change::Add { node, address })
         }
         Kind::Remove => AdminCommand::Change(Change::Remove(node)),
-        Kind::None => return Err(Failure::invalid_argument("no such order")),
+        Kind::None => return Err(Failure::invalid_argument("unknown command")),
     };
-    Ok((order, GroupId(group), Duration::from_millis(patience_ms).min(PATIENCE)))
+    Ok((command, GroupId(group), Duration::from_millis(patience_ms).min(MAX_COMMAND_TIMEOUT)))
 }
 
-/// A status as it travels.
-pub(crate) fn row(status: &Status, book: &BTreeMap<NodeId, String>) -> Row {
+/// Encodes a group's status.
+pub(crate) fn encode_report(status: &Status, book: &BTreeMap<NodeId, String>) -> Row {
     let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let follower = |follower: &Follower| proto::Follower {
         node: follower.node.0,
@@ -150,15 +152,15 @@ pub(crate) fn row(status: &Status, book: &BTreeMap<NodeId, String>) -> Row {
         version: status.version.0.into(),
         oldest: status.versions.oldest.0.into(),
         newest: status.versions.newest.0.into(),
-        book: book.iter().map(place).collect(),
+        book: book.iter().map(encode_address).collect(),
     }
 }
 
-fn place((node, address): (&NodeId, &String)) -> proto::Place {
+fn encode_address((node, address): (&NodeId, &String)) -> proto::Place {
     proto::Place { node: node.0, address: address.clone() }
 }
 
-fn looked(row: Row) -> GroupReport {
+fn decode_report(row: Row) -> GroupReport {
     let term = Term(row.term);
     let leader = (row.leader != 0).then_some(NodeId(row.leader));
     let nodes = |nodes: Vec<u64>| nodes.into_iter().map(NodeId).collect();

@@ -1,5 +1,5 @@
-//! Messages between nodes of one process: function calls, without encoding and without a task
-//! switch. Links can be cut, for tests.
+//! An in-process transport: messages are function calls, with no encoding or task switch. Tests can
+//! isolate nodes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,13 +19,13 @@ use crate::{
     status::Status,
 };
 
-/// Messages that may wait on one thread.
-const WAITING: usize = 4096;
+/// The maximum number of undelivered messages per thread.
+const MAX_QUEUED: usize = 4096;
 
 thread_local! {
-    /// Messages that were sent while this thread delivers one. An answer is delivered after the
-    /// question has been dealt with, by the same loop: no recursion, whatever they say.
-    static WAITING_HERE: RefCell<VecDeque<(Arc<dyn Inbox>, Message)>> = const { RefCell::new(VecDeque::new()) };
+    /// Messages sent while this thread delivers another one. One loop delivers them afterwards, so
+    /// replies never recurse.
+    static QUEUE: RefCell<VecDeque<(Arc<dyn Inbox>, Message)>> = const { RefCell::new(VecDeque::new()) };
     static DELIVERING: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -40,24 +40,24 @@ struct Hub {
 }
 
 impl LocalMesh {
-    /// A mesh without nodes.
+    /// Creates a mesh with no nodes.
     #[must_use]
     pub fn new(_: &World) -> Self {
         Self::default()
     }
 
-    /// The transport of one node, for all its groups.
+    /// Returns the transport of node `me`, for all of its groups.
     #[must_use]
     pub fn transport(&self, me: NodeId) -> Arc<LocalTransport> {
         Arc::new(LocalTransport { hub: self.0.clone(), me })
     }
 
-    /// Loses all messages from and to `node` from now on.
+    /// Drops all further messages from and to `node`.
     pub fn isolate(&self, node: NodeId) {
         self.0.isolated.lock().insert(node);
     }
 
-    /// Ends [`LocalMesh::isolate`].
+    /// Reverses [`LocalMesh::isolate`].
     pub fn heal(&self, node: NodeId) {
         self.0.isolated.lock().remove(&node);
     }
@@ -79,14 +79,14 @@ impl Transport for LocalTransport {
         }
         let inbox = self.hub.inboxes.lock().get(&(group, to)).cloned();
         let Some(inbox) = inbox else { return };
-        let full = WAITING_HERE.with_borrow_mut(|waiting| {
-            let full = waiting.len() >= WAITING;
+        let full = QUEUE.with_borrow_mut(|waiting| {
+            let full = waiting.len() >= MAX_QUEUED;
             if !full {
                 waiting.push_back((inbox, message));
             }
             full
         });
-        // Full: lost, which the protocol bears.
+        // Excess messages are dropped, which Raft tolerates.
         if !full {
             deliver();
         }
@@ -111,12 +111,12 @@ impl Transport for LocalTransport {
     }
 }
 
-/// Delivers what waits on this thread, unless it is at it already.
+/// Delivers this thread's queued messages, unless a delivery loop is already running on it.
 fn deliver() {
     if DELIVERING.replace(true) {
         return;
     }
-    let next = || WAITING_HERE.with_borrow_mut(VecDeque::pop_front);
+    let next = || QUEUE.with_borrow_mut(VecDeque::pop_front);
     while let Some((inbox, message)) = next() {
         inbox.receive(message);
     }

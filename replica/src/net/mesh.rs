@@ -1,6 +1,5 @@
-//! Messages between the nodes of different processes: one gRPC stream from each node to each
-//! other, for all groups; what waits together travels together (see `line`). What messages say is the
-//! raft room's business.
+//! The transport between processes: one gRPC stream to each peer, shared by all groups and batched
+//! by `send_queue`.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +16,8 @@ use world::{Address, Task, Time, World};
 
 use crate::{
     config::{GroupId, node},
-    net::admin::{self, failed},
-    net::send_queue::{Line, Together},
+    net::admin::{self, encode_failure},
+    net::send_queue::{BatchScope, SendQueue},
     net::transport::{Inbox, Transport},
 };
 
@@ -28,13 +27,13 @@ use super::proto::{
     peers_server::{Peers, PeersServer},
 };
 
-/// What [`wire::Server`] is given to receive messages of other nodes.
-pub type PeersService = PeersServer<Arrivals>;
+/// The gRPC service that receives other nodes' messages, for [`wire::Server`].
+pub type PeersService = PeersServer<PeerHandler>;
 
-/// The pause before a peer that could not be reached is tried again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay before reconnecting to a peer.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One node's messages to and from all others, for all its groups.
+/// One node's connections to all of its peers, for all of its groups.
 pub struct Mesh {
     world: World,
     me: Identity,
@@ -44,13 +43,13 @@ pub struct Mesh {
 
 struct Peer {
     address: Address,
-    line: Arc<Line>,
+    queue: Arc<SendQueue>,
     task: Option<Task>,
 }
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        self.line.close();
+        self.queue.close();
         if let Some(task) = &self.task {
             task.abort();
         }
@@ -61,8 +60,8 @@ impl Drop for Peer {
 struct Inboxes(Mutex<BTreeMap<GroupId, Arc<dyn Inbox>>>);
 
 impl Mesh {
-    /// The mesh of node `me`; `peers` are the nodes that are known from the start, with `me` itself.
-    /// Streams are opened at once and again after a loss.
+    /// Creates the mesh of node `me`. `peers` lists the initially known nodes, including `me`.
+    /// Streams are opened immediately and reopened after a failure.
     #[must_use]
     pub fn new(world: &World, me: Identity, peers: &BTreeMap<NodeId, Address>) -> Arc<Self> {
         let mesh =
@@ -73,27 +72,27 @@ impl Mesh {
         Arc::new(mesh)
     }
 
-    /// Opens a stream to a node, if it is new or has moved.
+    /// Opens a stream to a node that is new or has a new address.
     fn connect(&self, peer: NodeId, address: &Address) {
         let mut peers = self.peers.lock();
         if peers.get(&peer).is_some_and(|known| known.address == *address) {
             return;
         }
-        let line = Arc::new(Line::default());
+        let queue = Arc::new(SendQueue::default());
         let task = (peer != self.me.node).then(|| {
             let client = PeersClient::new(wire::channel(&self.world, self.me, address));
-            let work = deliver(self.world.clone(), peer, wire::limits!(client), line.clone());
+            let work = deliver(self.world.clone(), peer, wire::limits!(client), queue.clone());
             self.world.spawn("raft stream", work)
         });
-        peers.insert(peer, Peer { address: address.clone(), line, task });
+        peers.insert(peer, Peer { address: address.clone(), queue, task });
     }
 
-    /// The service that receives; add it to the node's [`wire::Server`].
+    /// Returns the receiving service, which must be added to the node's [`wire::Server`].
     #[must_use]
     pub fn service(&self) -> PeersService {
         let world = self.world.clone();
-        let arrivals = Arrivals { world, me: self.me, inboxes: Arc::downgrade(&self.inboxes) };
-        wire::limits!(PeersServer::new(arrivals))
+        let handler = PeerHandler { world, me: self.me, inboxes: Arc::downgrade(&self.inboxes) };
+        wire::limits!(PeersServer::new(handler))
     }
 }
 
@@ -101,7 +100,7 @@ impl Transport for Mesh {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         if let Some(peer) = self.peers.lock().get(&to) {
             let envelope = Envelope { group: group.0, message: codec::encode(&message) };
-            peer.line.send(envelope, can_wait(&message));
+            peer.queue.send(envelope, can_wait(&message));
         }
     }
 
@@ -114,8 +113,8 @@ impl Transport for Mesh {
         let address = self.peers.lock().get(&node).map(|peer| peer.address.clone());
         let (world, me) = (self.world.clone(), self.me);
         Box::pin(async move {
-            let looks = admin::fetch_status(&world, me, &address?, deadline).await.ok()?;
-            looks.into_iter().map(|look| look.status).find(|status| status.group == group)
+            let reports = admin::fetch_status(&world, me, &address?, deadline).await.ok()?;
+            reports.into_iter().map(|report| report.status).find(|status| status.group == group)
         })
     }
 
@@ -130,7 +129,9 @@ impl Transport for Mesh {
     fn learn(&self, node: NodeId, address: &str) {
         match address.parse() {
             Ok(address) => self.connect(node, &address),
-            Err(error) => tracing::error!(%node, %error, "a member cannot be reached"),
+            Err(error) => {
+                tracing::error!(%node, %error, "invalid member address; the member is unreachable")
+            }
         }
     }
 
@@ -140,8 +141,8 @@ impl Transport for Mesh {
     }
 }
 
-/// Whether a message may leave a moment later than others that are sent after it: what carries an entry may not, since the
-/// other side would miss it.
+/// Returns whether later messages may overtake `message`. An append with entries must keep its
+/// order, or the follower would see a gap.
 fn can_wait(message: &Message) -> bool {
     match &message.body {
         Body::Append(append) => append.entries.is_empty(),
@@ -150,43 +151,43 @@ fn can_wait(message: &Message) -> bool {
     }
 }
 
-/// Keeps a stream to one peer open and feeds it.
+/// Keeps a stream to one peer open and sends the queued batches on it.
 async fn deliver(
     world: World,
     peer: NodeId,
     mut client: PeersClient<wire::Channel>,
-    line: Arc<Line>,
+    queue: Arc<SendQueue>,
 ) {
     let mut reachable = true;
     loop {
-        // What waited while the peer was away is old news.
-        line.clear();
-        let source = line.clone();
+        // Messages queued while the peer was unreachable are stale.
+        queue.clear();
+        let source = queue.clone();
         let stream = futures_util::stream::poll_fn(move |context| source.poll(context));
         let ended = client.deliver(Request::new(stream)).await;
         let reason = match ended {
-            Ok(_) if line.is_closed() => return,
+            Ok(_) if queue.is_closed() => return,
             Ok(_) => "the peer ended the stream".to_owned(),
             Err(status) => wire::Error::from(status).to_string(),
         };
         if std::mem::replace(&mut reachable, false) {
-            tracing::info!(%peer, reason, "no stream to a peer; trying again");
+            tracing::info!(%peer, reason, "Raft stream to a peer is down; reconnecting");
         }
-        world.clock.sleep(PAUSE).await;
+        world.clock.sleep(RECONNECT_INTERVAL).await;
     }
 }
 
-/// Hands what arrives to the groups of this node.
+/// Handles the peer RPCs by passing them to this node's groups.
 #[derive(Clone)]
-pub struct Arrivals {
+pub struct PeerHandler {
     world: World,
     me: Identity,
     inboxes: Weak<Inboxes>,
 }
 
-impl Arrivals {
+impl PeerHandler {
     fn inboxes(&self) -> Result<Arc<Inboxes>, Status> {
-        self.inboxes.upgrade().ok_or_else(|| Status::unavailable("it stops"))
+        self.inboxes.upgrade().ok_or_else(|| Status::unavailable("the node is shutting down"))
     }
 
     fn deliver_one(&self, peer: Identity, envelope: Envelope) -> Result<(), Status> {
@@ -208,7 +209,7 @@ impl Arrivals {
 }
 
 #[tonic::async_trait]
-impl Peers for Arrivals {
+impl Peers for PeerHandler {
     async fn deliver(
         &self,
         request: Request<Streaming<Parcel>>,
@@ -219,7 +220,7 @@ impl Peers for Arrivals {
         let mut stream = request.into_inner();
         while let Some(parcel) = stream.next().await {
             let envelopes = parcel?.envelopes;
-            let _answers = Together::begin();
+            let _batch = BatchScope::begin();
             envelopes.into_iter().try_for_each(|envelope| self.deliver_one(peer, envelope))?;
         }
         Ok(Response::new(Delivered {}))
@@ -229,7 +230,7 @@ impl Peers for Arrivals {
         let inboxes: Vec<_> = self.inboxes()?.0.lock().values().cloned().collect();
         let rows = inboxes.iter().filter_map(|inbox| {
             let status = inbox.status()?;
-            Some(admin::row(&status, &inbox.book()))
+            Some(admin::encode_report(&status, &inbox.book()))
         });
         Ok(Response::new(Rows { rows: rows.collect() }))
     }
@@ -237,13 +238,15 @@ impl Peers for Arrivals {
     async fn order(&self, request: Request<Order>) -> Result<Response<Ordered>, Status> {
         let operator = wire::peer(&request).is_some_and(|peer| peer.role == Role::Tool);
         if !operator {
-            return Err(Status::permission_denied("only an operator's command gives orders"));
+            return Err(Status::permission_denied("only administrative tools may send commands"));
         }
-        let (order, group, patience) = admin::order_of(request.into_inner())?;
+        let (command, group, timeout) = admin::decode_command(request.into_inner())?;
         let inbox = self.inboxes()?.0.lock().get(&group).cloned();
         let inbox = inbox.ok_or_else(|| Status::not_found(format!("there is no group {group}")))?;
-        let deadline = self.world.clock.now() + patience;
-        let ordered = inbox.order(order, deadline).await;
-        Ok(Response::new(ordered.map_or_else(|error| failed(&error), |()| Ordered::default())))
+        let deadline = self.world.clock.now() + timeout;
+        let result = inbox.order(command, deadline).await;
+        Ok(Response::new(
+            result.map_or_else(|error| encode_failure(&error), |()| Ordered::default()),
+        ))
     }
 }

@@ -1,9 +1,8 @@
-//! Messages on their way to one peer, and the moments at which they leave together.
+//! The queue of messages for one peer, and the batching of those messages.
 //!
-//! A thread that deals with many events at one moment (the beat of all groups, a parcel that arrived) holds back what can
-//! wait until it is done with them. So a beat of a hundred groups is one parcel to each peer and one wake-up of its stream,
-//! and so are the answers, where each message would else be on its way before the next is made. Queues are bounded and drop
-//! when full. What messages say is not known here.
+//! A thread that handles many events at once, such as all groups' heartbeats or a received batch,
+//! defers its non-urgent messages until it has finished. The heartbeats of a hundred groups thus
+//! cost one batch and one wake-up per peer, and so do the replies. A full queue drops messages.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,38 +20,39 @@ use parking_lot::Mutex;
 
 use crate::net::proto::{Envelope, Parcel};
 
-/// Messages that may wait for one peer.
-const WAITING: usize = 4096;
-/// Messages, and bytes of them, that travel together.
-const TOGETHER: usize = 512;
-const TOGETHER_BYTES: usize = 1 << 20;
+/// The maximum number of queued messages per peer.
+const MAX_QUEUED: usize = 4096;
+/// The maximum number of messages in a batch.
+const MAX_BATCH_MESSAGES: usize = 512;
+/// The byte limit of a batch. A larger message is sent alone.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 thread_local! {
-    /// How many [`Together`] this thread has begun and not ended.
+    /// The nesting depth of [`BatchScope`] on this thread.
     static DEPTH: Cell<u32> = const { Cell::new(0) };
-    /// What it holds back, by peer.
-    static HELD: RefCell<Vec<(Arc<Line>, Vec<Envelope>)>> = const { RefCell::new(Vec::new()) };
+    /// The messages that this thread has deferred, by peer.
+    static DEFERRED: RefCell<Vec<(Arc<SendQueue>, Vec<Envelope>)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The messages that wait for one peer.
+/// The messages queued for one peer.
 #[derive(Default)]
-pub(crate) struct Line {
+pub(crate) struct SendQueue {
     waiting: Mutex<VecDeque<Envelope>>,
-    more: AtomicWaker,
+    waker: AtomicWaker,
     closed: AtomicBool,
 }
 
-impl Line {
-    /// Queues a message. One that `can_wait` leaves when the last [`Together`] of this thread ends, perhaps after messages
-    /// that were queued later.
+impl SendQueue {
+    /// Queues a message. A `can_wait` message is deferred until this thread's outermost
+    /// [`BatchScope`] ends, so later messages may overtake it.
     pub(crate) fn send(self: &Arc<Self>, envelope: Envelope, can_wait: bool) {
         if !can_wait || DEPTH.get() == 0 {
             return self.push([envelope]);
         }
-        HELD.with_borrow_mut(|held| {
-            match held.iter_mut().find(|(line, _)| Arc::ptr_eq(line, self)) {
+        DEFERRED.with_borrow_mut(|deferred| {
+            match deferred.iter_mut().find(|(queue, _)| Arc::ptr_eq(queue, self)) {
                 Some((_, envelopes)) => envelopes.push(envelope),
-                None => held.push((self.clone(), vec![envelope])),
+                None => deferred.push((self.clone(), vec![envelope])),
             }
         });
     }
@@ -60,18 +60,18 @@ impl Line {
     fn push(&self, envelopes: impl IntoIterator<Item = Envelope>) {
         {
             let mut waiting = self.waiting.lock();
-            // Full: lost, which the protocol bears.
-            let room = WAITING.saturating_sub(waiting.len());
-            waiting.extend(envelopes.into_iter().take(room));
+            // Excess messages are dropped, which Raft tolerates.
+            let capacity = MAX_QUEUED.saturating_sub(waiting.len());
+            waiting.extend(envelopes.into_iter().take(capacity));
         }
-        self.more.wake();
+        self.waker.wake();
     }
 
-    /// What waits, together; `None` at the end.
+    /// Polls for the next batch. Returns `None` once the queue is closed and empty.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Option<Parcel>> {
-        self.more.register(context.waker());
+        self.waker.register(context.waker());
         match self.take() {
-            Some(parcel) => Poll::Ready(Some(parcel)),
+            Some(batch) => Poll::Ready(Some(batch)),
             None if self.is_closed() => Poll::Ready(None),
             None => Poll::Pending,
         }
@@ -83,22 +83,22 @@ impl Line {
         let fits = |envelope: &&Envelope| {
             let first = bytes == 0;
             bytes += envelope.message.len();
-            first || bytes < TOGETHER_BYTES
+            first || bytes < MAX_BATCH_BYTES
         };
-        let count = waiting.iter().take(TOGETHER).take_while(fits).count();
+        let count = waiting.iter().take(MAX_BATCH_MESSAGES).take_while(fits).count();
         let envelopes: Vec<Envelope> = waiting.drain(..count).collect();
         (!envelopes.is_empty()).then_some(Parcel { envelopes })
     }
 
-    /// Forgets what waits.
+    /// Discards the queued messages.
     pub(crate) fn clear(&self) {
         self.waiting.lock().clear();
     }
 
-    /// Nothing is sent any more.
+    /// Ends the stream of batches.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.more.wake();
+        self.waker.wake();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -106,22 +106,22 @@ impl Line {
     }
 }
 
-/// While it lives, messages of this thread that can wait are held back; at its end they leave.
-pub(crate) struct Together(PhantomData<*const ()>);
+/// Defers this thread's non-urgent messages until the guard is dropped.
+pub(crate) struct BatchScope(PhantomData<*const ()>);
 
-impl Together {
+impl BatchScope {
     pub(crate) fn begin() -> Self {
         DEPTH.set(DEPTH.get() + 1);
         Self(PhantomData)
     }
 }
 
-impl Drop for Together {
+impl Drop for BatchScope {
     fn drop(&mut self) {
         DEPTH.set(DEPTH.get() - 1);
         if DEPTH.get() == 0 {
-            for (line, envelopes) in HELD.take() {
-                line.push(envelopes);
+            for (queue, envelopes) in DEFERRED.take() {
+                queue.push(envelopes);
             }
         }
     }
@@ -135,49 +135,50 @@ mod tests {
         Envelope { group, message: vec![0; bytes].into() }
     }
 
-    fn parcel(line: &Line) -> Option<Vec<u64>> {
+    fn batch(queue: &SendQueue) -> Option<Vec<u64>> {
         let context = Context::from_waker(std::task::Waker::noop());
-        match line.poll(&context) {
+        match queue.poll(&context) {
             Poll::Ready(Some(Parcel { envelopes })) => {
                 Some(envelopes.iter().map(|envelope| envelope.group).collect())
             }
-            Poll::Ready(None) => panic!("it is closed"),
+            Poll::Ready(None) => panic!("the queue is closed"),
             Poll::Pending => None,
         }
     }
 
     #[test]
-    fn what_can_wait_leaves_together_when_the_outermost_moment_ends() {
-        let line = Arc::new(Line::default());
-        let outer = Together::begin();
-        line.send(envelope(1, 10), true);
+    fn outermost_scope_flushes_deferred() {
+        let queue = Arc::new(SendQueue::default());
+        let outer = BatchScope::begin();
+        queue.send(envelope(1, 10), true);
         {
-            let _inner = Together::begin();
-            line.send(envelope(2, 10), true);
+            let _inner = BatchScope::begin();
+            queue.send(envelope(2, 10), true);
         }
-        assert_eq!(parcel(&line), None);
-        line.send(envelope(3, 10), false);
-        assert_eq!(parcel(&line), Some(vec![3]), "it could not wait");
+        assert_eq!(batch(&queue), None);
+        queue.send(envelope(3, 10), false);
+        assert_eq!(batch(&queue), Some(vec![3]), "an urgent message is not deferred");
         drop(outer);
-        assert_eq!(parcel(&line), Some(vec![1, 2]));
-        line.send(envelope(4, 10), true);
-        assert_eq!(parcel(&line), Some(vec![4]));
+        assert_eq!(batch(&queue), Some(vec![1, 2]));
+        queue.send(envelope(4, 10), true);
+        assert_eq!(batch(&queue), Some(vec![4]));
     }
 
     #[test]
-    fn parcels_and_queues_are_bounded() {
-        let line = Arc::new(Line::default());
-        for bytes in [TOGETHER_BYTES / 2, TOGETHER_BYTES / 3, TOGETHER_BYTES, TOGETHER_BYTES * 2, 1]
+    fn batches_and_queue_are_bounded() {
+        let queue = Arc::new(SendQueue::default());
+        for bytes in
+            [MAX_BATCH_BYTES / 2, MAX_BATCH_BYTES / 3, MAX_BATCH_BYTES, MAX_BATCH_BYTES * 2, 1]
         {
-            line.send(envelope(bytes as u64, bytes), true);
+            queue.send(envelope(bytes as u64, bytes), true);
         }
-        let lengths = std::iter::from_fn(|| parcel(&line)).map(|groups| groups.len());
+        let lengths = std::iter::from_fn(|| batch(&queue)).map(|groups| groups.len());
         assert_eq!(lengths.collect::<Vec<_>>(), [2, 1, 1, 1]);
-        for group in 0..WAITING as u64 + 10 {
-            line.send(envelope(group, 1), true);
+        for group in 0..MAX_QUEUED as u64 + 10 {
+            queue.send(envelope(group, 1), true);
         }
-        let all: Vec<Vec<u64>> = std::iter::from_fn(|| parcel(&line)).collect();
-        assert!(all.iter().all(|groups| groups.len() == TOGETHER));
-        assert_eq!(all.concat(), (0..WAITING as u64).collect::<Vec<_>>());
+        let all: Vec<Vec<u64>> = std::iter::from_fn(|| batch(&queue)).collect();
+        assert!(all.iter().all(|groups| groups.len() == MAX_BATCH_MESSAGES));
+        assert_eq!(all.concat(), (0..MAX_QUEUED as u64).collect::<Vec<_>>());
     }
 }

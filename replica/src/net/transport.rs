@@ -1,4 +1,4 @@
-//! How messages reach the other nodes of a group. What they say is the raft room's business.
+//! The interface between hosts and the network.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,43 +9,45 @@ use world::Time;
 
 use crate::{config::GroupId, error::Error, membership::Change, status::Status};
 
-/// What an operator asks of a group.
+/// An operator's command for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
-    /// Change the members.
+    /// Changes the membership.
     Change(Change),
-    /// Have another voter lead.
+    /// Transfers leadership to this voter.
     Transfer(NodeId),
 }
 
-/// Takes what arrives for one group.
+/// Receives the messages and RPCs of one group.
 pub trait Inbox: Send + Sync {
-    /// A message arrived. Does not block for longer than a state machine's `apply`.
+    /// Handles a message. Blocks no longer than the state machine's `apply`.
     fn receive(&self, message: Message);
 
-    /// A look at the node of this group; `None` once it is gone.
+    /// Returns this node's status in the group, or `None` once the host is dropped.
     fn status(&self) -> Option<Status>;
 
-    /// Where the members of the group are reached, as far as it was said.
+    /// Returns the replicated addresses of the group's members.
     fn book(&self) -> BTreeMap<NodeId, String>;
 
-    /// An operator's order.
-    fn order(&self, order: AdminCommand, deadline: Time) -> BoxFuture<'static, Result<(), Error>>;
+    /// Runs an administrative command.
+    fn order(&self, command: AdminCommand, deadline: Time)
+    -> BoxFuture<'static, Result<(), Error>>;
 }
 
-/// Carries messages between nodes. It may lose, repeat and reorder them.
+/// Carries messages between nodes. Messages may be lost, duplicated or reordered.
 pub trait Transport: Send + Sync {
-    /// Sends without blocking; drops the message when too many are waiting. May deliver, and take
-    /// answers, before it returns.
+    /// Sends without blocking, and drops the message if the queue is full. An implementation may
+    /// deliver the message, and its reply, before returning.
     fn send(&self, group: GroupId, to: NodeId, message: Message);
 
-    /// Messages of `group` that arrive for this node go to `inbox` from now on.
+    /// Routes this node's incoming messages for `group` to `inbox`.
     fn attach(&self, group: GroupId, inbox: Arc<dyn Inbox>);
 
-    /// Nobody takes the messages of `group` any more.
+    /// Drops further incoming messages for `group`.
     fn detach(&self, group: GroupId);
 
-    /// A look at another node of `group`; `None` if it does not answer before the deadline.
+    /// Fetches another node's status in `group`. Returns `None` if there is no reply by the
+    /// deadline.
     fn peek(
         &self,
         group: GroupId,
@@ -53,10 +55,10 @@ pub trait Transport: Send + Sync {
         deadline: Time,
     ) -> BoxFuture<'static, Option<Status>>;
 
-    /// A node is reached at `address`, from now on.
+    /// Sets the address of a node.
     fn learn(&self, _node: NodeId, _address: &str) {}
 
-    /// Where nodes are reached, as far as this transport was told; this node included.
+    /// Returns the known addresses, including this node's.
     fn addresses(&self) -> BTreeMap<NodeId, String> {
         BTreeMap::new()
     }

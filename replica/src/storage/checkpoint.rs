@@ -1,11 +1,9 @@
-//! The checkpoint files of one group: the one in use, one being made from the machine, one being
-//! received from a leader. Each is a header (version, owner, position, configuration, size
-//! and digest of the rest) and the encoding of sessions and machine, of which no more than a piece is
-//! ever in memory. What the encoding says is not known here.
+//! The checkpoint files of one group: the current one, one being written, and one being received.
 //!
-//! A file gets its place by a rename, after a sync of the whole: what is in use is always whole. What
-//! is being received stays over a restart, so that a broken transfer goes on; its digest is checked
-//! at the end.
+//! A file has a header (version, owner, position, configuration, payload size and digest) and a
+//! payload, which is streamed and never fully in memory. A file becomes current by a rename after a
+//! sync, so the current checkpoint is always complete. A partly received file survives a restart so
+//! that the transfer can resume; its digest is verified after the last chunk.
 
 use std::{
     io::{self, Read, Write},
@@ -25,38 +23,39 @@ use world::{Disk, File, OpenMode};
 use crate::{
     bug::{self, Bug},
     config::GroupId,
-    error::{Error, REBUILD},
+    error::{Error, REBUILD_HINT},
     storage::log::{Owner, check_version, seal_header, u64_at},
 };
 
 const MAGIC: &[u8; 8] = b"PLMRCKPT";
-/// Room for the header; the encoding begins behind it.
-const HEADER: usize = 1024;
-/// The fixed part of the header.
-const FIXED: usize = 84;
-/// Files are read and written in pieces of this size.
-const PIECE: usize = 256 << 10;
+/// The space reserved for the header. The payload follows it.
+const HEADER_SIZE: usize = 1024;
+/// The size of the header's fields before the configuration.
+const FIXED_HEADER_SIZE: usize = 84;
+/// The buffer size for reading and writing payloads.
+const BUFFER_SIZE: usize = 256 << 10;
 
-/// The files. Clones share them; an older checkpoint never replaces a newer one.
+/// The checkpoint files of a group. Clones share them. An older checkpoint never replaces a newer
+/// one.
 #[derive(Clone)]
-pub(crate) struct Files(Arc<Inner>);
+pub(crate) struct CheckpointStore(Arc<Inner>);
 
 struct Inner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     owner: Owner,
     group: GroupId,
-    current: Mutex<Option<Current>>,
-    /// The one before, which the core may still ask for until it was told of the newer.
-    previous: Mutex<Option<Current>>,
+    current: Mutex<Option<OpenCheckpoint>>,
+    /// The previous checkpoint, which the node may still read until it learns of the newer one.
+    previous: Mutex<Option<OpenCheckpoint>>,
     incoming: Mutex<Option<Incoming>>,
-    /// The group has stopped: the files may be another host's by now.
+    /// Set when the group stops. Another host may own the files after that.
     closed: AtomicBool,
 }
 
-/// The checkpoint in use.
+/// A complete checkpoint and its open file.
 #[derive(Clone)]
-struct Current {
+struct OpenCheckpoint {
     checkpoint: Checkpoint,
     file: Arc<dyn File>,
 }
@@ -67,7 +66,7 @@ struct Incoming {
     file: Arc<dyn File>,
 }
 
-impl Files {
+impl CheckpointStore {
     pub(crate) fn new(disk: &Arc<dyn Disk>, dir: &Path, owner: Owner, group: GroupId) -> Self {
         Self(Arc::new(Inner {
             disk: disk.clone(),
@@ -85,10 +84,10 @@ impl Files {
         self.0.dir.join(format!("group-{}-{kind}", self.0.group))
     }
 
-    /// Finds the checkpoint in use, whose bytes are compared with its digest.
+    /// Opens the current checkpoint, if any, and verifies its digest.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if there is one that cannot be used, [`Error::Refused`] if it is another release's.
+    /// [`Error::Damaged`] if it is corrupt, and [`Error::Refused`] if its version is unsupported.
     pub(crate) fn find(&self) -> Result<Option<Checkpoint>, Error> {
         let path = self.path("checkpoint");
         if !self.0.disk.exists(&path) {
@@ -97,19 +96,20 @@ impl Files {
         let failed = |error: io::Error| Error::file(&path, &error);
         let file = self.0.disk.open(&path, OpenMode::Read).map_err(failed)?;
         let checkpoint = self.header(&path, file.as_ref())?;
-        if !is_sound(file.as_ref(), &checkpoint).map_err(failed)? {
-            return Err(Error::damaged(&path, format!("it fails its checksum; {REBUILD}")));
+        if !verify(file.as_ref(), &checkpoint).map_err(failed)? {
+            return Err(Error::damaged(&path, format!("checksum mismatch; {REBUILD_HINT}")));
         }
-        *self.0.current.lock() = Some(Current { checkpoint: checkpoint.clone(), file });
+        *self.0.current.lock() = Some(OpenCheckpoint { checkpoint: checkpoint.clone(), file });
         Ok(Some(checkpoint))
     }
 
-    /// Finds what was received of a checkpoint, and how many bytes of it.
+    /// Opens a partly received checkpoint, if any, and returns it with the number of bytes
+    /// received.
     pub(crate) fn find_incoming(&self) -> Option<(Checkpoint, u64)> {
         let path = self.path("incoming");
         let file = self.0.disk.open(&path, OpenMode::Write).ok()?;
         let checkpoint = self.header(&path, file.as_ref()).ok()?;
-        let received = file.size().ok()?.checked_sub(HEADER as u64)?;
+        let received = file.size().ok()?.checked_sub(HEADER_SIZE as u64)?;
         if received > checkpoint.size {
             return None;
         }
@@ -117,17 +117,16 @@ impl Files {
         Some((checkpoint, received))
     }
 
-    /// Makes the checkpoint at `last` from what `encode` writes, and puts it in use unless a newer
-    /// one is.
-    pub(crate) fn make(
+    /// Writes the checkpoint at `last` with `encode`, and makes it current unless a newer one is.
+    pub(crate) fn create(
         &self,
         last: Position,
         configuration: Arc<Configuration>,
         encode: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<Checkpoint, Error> {
         let path = self.path("making");
-        let make = || {
-            // Not into a file that a host which was here before may still be writing.
+        let write = || {
+            // Use a new inode: a previous host may still be writing to the old file.
             if self.0.disk.exists(&path) {
                 self.0.disk.remove(&path)?;
             }
@@ -143,19 +142,24 @@ impl Files {
             }
             Ok((checkpoint, file))
         };
-        let (checkpoint, file) = make().map_err(|error| Error::file(&path, &error))?;
-        self.adopt(&path, checkpoint.clone(), file)?;
+        let (checkpoint, file) = write().map_err(|error| Error::file(&path, &error))?;
+        self.make_current(&path, checkpoint.clone(), file)?;
         Ok(checkpoint)
     }
 
-    /// Nothing is put in use after this.
+    /// Prevents any further checkpoint from becoming current.
     pub(crate) fn close(&self) {
         let _current = self.0.current.lock();
         self.0.closed.store(true, Ordering::Relaxed);
     }
 
-    /// Puts the file at `path` in use, unless a newer one is.
-    fn adopt(&self, path: &Path, checkpoint: Checkpoint, file: Arc<dyn File>) -> Result<(), Error> {
+    /// Makes the file at `path` the current checkpoint, unless a newer one is current.
+    fn make_current(
+        &self,
+        path: &Path,
+        checkpoint: Checkpoint,
+        file: Arc<dyn File>,
+    ) -> Result<(), Error> {
         let mut current = self.0.current.lock();
         if self.0.closed.load(Ordering::Relaxed) {
             return Ok(());
@@ -163,16 +167,16 @@ impl Files {
         if current.as_ref().is_some_and(|c| c.checkpoint.last.index >= checkpoint.last.index) {
             return Ok(());
         }
-        let place = self.path("checkpoint");
-        let renamed = self.0.disk.rename(path, &place);
+        let target = self.path("checkpoint");
+        let renamed = self.0.disk.rename(path, &target);
         let synced = renamed.and_then(|()| self.0.disk.sync_dir(&self.0.dir));
-        synced.map_err(|error| Error::file(&place, &error))?;
-        *self.0.previous.lock() = current.replace(Current { checkpoint, file });
+        synced.map_err(|error| Error::file(&target, &error))?;
+        *self.0.previous.lock() = current.replace(OpenCheckpoint { checkpoint, file });
         Ok(())
     }
 
-    /// Writes pieces of a checkpoint that is being received, durably. `false`: all are there, and
-    /// they do not have the digest that was announced.
+    /// Writes and syncs received chunks. Returns false if the checkpoint is now complete and its
+    /// digest does not match.
     pub(crate) fn receive(&self, chunks: &[Chunk]) -> Result<bool, Error> {
         let path = self.path("incoming");
         let mut incoming = self.0.incoming.lock();
@@ -185,7 +189,7 @@ impl Files {
         incoming: &mut Option<Incoming>,
         chunks: &[Chunk],
     ) -> io::Result<bool> {
-        let mut whole = false;
+        let mut complete = false;
         for chunk in chunks {
             if chunk.offset == 0 {
                 let file = self.0.disk.open(path, OpenMode::Create)?;
@@ -196,31 +200,31 @@ impl Files {
             let Some(Incoming { file, .. }) =
                 incoming.as_ref().filter(|incoming| incoming.checkpoint == chunk.checkpoint)
             else {
-                return Err(io::Error::other("a piece of a checkpoint follows no other"));
+                return Err(io::Error::other("a checkpoint chunk does not continue any transfer"));
             };
-            file.write_all_at(&chunk.data, HEADER as u64 + chunk.offset)?;
-            whole = chunk.offset + chunk.data.len() as u64 == chunk.checkpoint.size;
+            file.write_all_at(&chunk.data, HEADER_SIZE as u64 + chunk.offset)?;
+            complete = chunk.offset + chunk.data.len() as u64 == chunk.checkpoint.size;
         }
         let Some(Incoming { file, checkpoint }) = incoming.as_ref() else { return Ok(true) };
         file.sync()?;
         if chunks.iter().any(|chunk| chunk.offset == 0) {
             self.0.disk.sync_dir(&self.0.dir)?;
         }
-        Ok(!whole || is_sound(file.as_ref(), checkpoint)?)
+        Ok(!complete || verify(file.as_ref(), checkpoint)?)
     }
 
-    /// Puts the received checkpoint in use.
+    /// Makes the received checkpoint current.
     pub(crate) fn install(&self, checkpoint: &Checkpoint) -> Result<(), Error> {
         let path = self.path("incoming");
         let incoming = self.0.incoming.lock().take();
         match incoming.filter(|incoming| incoming.checkpoint == *checkpoint) {
-            Some(incoming) => self.adopt(&path, incoming.checkpoint, incoming.file),
+            Some(incoming) => self.make_current(&path, incoming.checkpoint, incoming.file),
             None => Err(Error::damaged(&path, "it is not the checkpoint that was received")),
         }
     }
 
-    /// A piece of the checkpoint in use or of the one before; `None` if it is neither.
-    pub(crate) fn piece(
+    /// Reads a chunk of the current or the previous checkpoint. Returns `None` for any other.
+    pub(crate) fn read_chunk(
         &self,
         checkpoint: &Checkpoint,
         offset: u64,
@@ -233,31 +237,31 @@ impl Files {
         };
         let limit = limit.min(checkpoint.size.saturating_sub(offset));
         let mut data = vec![0; usize::try_from(limit).unwrap_or(0)];
-        let read = current.file.read_exact_at(&mut data, HEADER as u64 + offset);
+        let read = current.file.read_exact_at(&mut data, HEADER_SIZE as u64 + offset);
         read.map_err(|error| Error::file(&self.path("checkpoint"), &error))?;
         Ok(Some(Chunk { checkpoint: checkpoint.clone(), offset, data: data.into() }))
     }
 
-    /// The encoding of the checkpoint in use.
+    /// Returns a reader for the current checkpoint's payload.
     pub(crate) fn read(&self) -> Option<Reader> {
         let current = self.0.current.lock().clone()?;
         Some(Reader::new(current.file, current.checkpoint.size))
     }
 
-    /// Moves what cannot be used out of the way.
-    pub(crate) fn set_aside(&self) -> Result<(), Error> {
+    /// Renames an unusable checkpoint so that it is no longer found.
+    pub(crate) fn quarantine(&self) -> Result<(), Error> {
         let path = self.path("checkpoint");
         if !self.0.disk.exists(&path) {
             return Ok(());
         }
         let aside = self.path("damaged");
-        // Or the one that takes its place could be taken for no newer.
+        // Otherwise a replacement with the same index would be rejected as not newer.
         (*self.0.current.lock(), *self.0.previous.lock()) = (None, None);
         self.0.disk.rename(&path, &aside).map_err(|error| Error::file(&path, &error))
     }
 
     fn encode_header(&self, checkpoint: &Checkpoint) -> BytesMut {
-        let mut out = BytesMut::with_capacity(HEADER);
+        let mut out = BytesMut::with_capacity(HEADER_SIZE);
         out.put_slice(MAGIC);
         out.put_u64_le(0);
         out.put_u128_le(self.0.owner.cluster.0);
@@ -269,22 +273,22 @@ impl Files {
         out.put_u64_le(self.0.owner.node.0);
         out.put_u32_le(0);
         codec::encode_configuration(&checkpoint.configuration, &mut out);
-        let configuration = (out.len() - FIXED) as u32;
-        out[FIXED - 4..FIXED].copy_from_slice(&configuration.to_le_bytes());
-        out.resize(HEADER, 0);
+        let configuration = (out.len() - FIXED_HEADER_SIZE) as u32;
+        out[FIXED_HEADER_SIZE - 4..FIXED_HEADER_SIZE].copy_from_slice(&configuration.to_le_bytes());
+        out.resize(HEADER_SIZE, 0);
         seal_header(&mut out, self.0.owner.versions.newest);
         out
     }
 
     fn header(&self, path: &Path, file: &dyn File) -> Result<Checkpoint, Error> {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = vec![0; HEADER_SIZE];
         file.read_exact_at(&mut bytes, 0)
             .map_err(|error| Error::damaged(path, format!("no header: {error}")))?;
         if &bytes[..8] != MAGIC {
             return Err(Error::damaged(path, "it is not a checkpoint"));
         }
         check_version(path, &bytes, self.0.owner.versions)?;
-        self.decode_header(&bytes).map_err(|odd| Error::damaged(path, odd))
+        self.decode_header(&bytes).map_err(|reason| Error::damaged(path, reason))
     }
 
     fn decode_header(&self, bytes: &[u8]) -> Result<Checkpoint, String> {
@@ -294,8 +298,10 @@ impl Files {
         if (cluster, word(32), word(72)) != (owner.cluster.0, self.0.group.0, owner.node.0) {
             return Err("it belongs to another cluster, group or node: check the directory".into());
         }
-        let length = (word(FIXED - 4) as u32) as usize;
-        let encoded = bytes.get(FIXED..FIXED + length).ok_or("its header is cut off")?;
+        let length = (word(FIXED_HEADER_SIZE - 4) as u32) as usize;
+        let encoded = bytes
+            .get(FIXED_HEADER_SIZE..FIXED_HEADER_SIZE + length)
+            .ok_or("its header is truncated")?;
         let mut encoded = Bytes::copy_from_slice(encoded);
         let configuration =
             codec::decode_configuration(&mut encoded).map_err(|error| error.to_string())?;
@@ -313,34 +319,34 @@ fn digest() -> Digest {
     Digest::new(CrcAlgorithm::Crc64Nvme)
 }
 
-/// Whether the bytes of a checkpoint have its size and digest.
-fn is_sound(file: &dyn File, checkpoint: &Checkpoint) -> io::Result<bool> {
-    if file.size()? != HEADER as u64 + checkpoint.size {
+/// Returns whether the file's payload has the checkpoint's size and digest.
+fn verify(file: &dyn File, checkpoint: &Checkpoint) -> io::Result<bool> {
+    if file.size()? != HEADER_SIZE as u64 + checkpoint.size {
         return Ok(false);
     }
     let mut digest = digest();
-    let mut piece = vec![0; PIECE];
+    let mut buffer = vec![0; BUFFER_SIZE];
     let mut at = 0;
     while at < checkpoint.size {
-        let length = (checkpoint.size - at).min(PIECE as u64) as usize;
-        file.read_exact_at(&mut piece[..length], HEADER as u64 + at)?;
-        digest.update(&piece[..length]);
+        let length = (checkpoint.size - at).min(BUFFER_SIZE as u64) as usize;
+        file.read_exact_at(&mut buffer[..length], HEADER_SIZE as u64 + at)?;
+        digest.update(&buffer[..length]);
         at += length as u64;
     }
     Ok(digest.finalize() == checkpoint.digest)
 }
 
-/// Writes an encoding behind the header, in large pieces, and counts and digests it.
+/// A buffered writer for a payload, which also computes its size and digest.
 struct Writer {
     file: Arc<dyn File>,
-    piece: Vec<u8>,
+    buffer: Vec<u8>,
     size: u64,
     digest: Digest,
 }
 
 impl Writer {
     fn new(file: Arc<dyn File>) -> Self {
-        Self { file, piece: Vec::with_capacity(PIECE), size: 0, digest: digest() }
+        Self { file, buffer: Vec::with_capacity(BUFFER_SIZE), size: 0, digest: digest() }
     }
 
     fn finish(mut self) -> io::Result<(u64, u64)> {
@@ -351,47 +357,47 @@ impl Writer {
 
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.piece.len() == PIECE {
+        if self.buffer.len() == BUFFER_SIZE {
             self.flush()?;
         }
-        let length = bytes.len().min(PIECE - self.piece.len());
-        self.piece.extend_from_slice(&bytes[..length]);
+        let length = bytes.len().min(BUFFER_SIZE - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..length]);
         Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.write_all_at(&self.piece, HEADER as u64 + self.size)?;
-        self.digest.update(&self.piece);
-        self.size += self.piece.len() as u64;
-        self.piece.clear();
+        self.file.write_all_at(&self.buffer, HEADER_SIZE as u64 + self.size)?;
+        self.digest.update(&self.buffer);
+        self.size += self.buffer.len() as u64;
+        self.buffer.clear();
         Ok(())
     }
 }
 
-/// Reads an encoding, a piece at a time.
+/// A buffered reader for a payload.
 pub(crate) struct Reader {
     file: Arc<dyn File>,
     at: u64,
     size: u64,
-    piece: Bytes,
+    buffer: Bytes,
 }
 
 impl Reader {
     fn new(file: Arc<dyn File>, size: u64) -> Self {
-        Self { file, at: 0, size, piece: Bytes::new() }
+        Self { file, at: 0, size, buffer: Bytes::new() }
     }
 }
 
 impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() {
-            let mut piece = vec![0; (self.size - self.at).min(PIECE as u64) as usize];
-            self.file.read_exact_at(&mut piece, HEADER as u64 + self.at)?;
-            self.at += piece.len() as u64;
-            self.piece = piece.into();
+        if self.buffer.is_empty() {
+            let mut buffer = vec![0; (self.size - self.at).min(BUFFER_SIZE as u64) as usize];
+            self.file.read_exact_at(&mut buffer, HEADER_SIZE as u64 + self.at)?;
+            self.at += buffer.len() as u64;
+            self.buffer = buffer.into();
         }
-        let length = out.len().min(self.piece.len());
-        self.piece.split_to(length).copy_to_slice(&mut out[..length]);
+        let length = out.len().min(self.buffer.len());
+        self.buffer.split_to(length).copy_to_slice(&mut out[..length]);
         Ok(length)
     }
 }

@@ -1,18 +1,19 @@
-//! The log of one node on disk, shared by all its groups: what [`raft::Persist`] says, one write and
-//! one sync per batch whichever groups it is of, in segments of preallocated (zeroed) space, so that
-//! a sync changes no file-system metadata.
+//! The on-disk Raft log of a node, shared by all of its groups.
 //!
-//! A segment begins with a header (version, cluster, node, number). Records follow, one per
-//! sync, each with its CRC32C and a number that grows by one; the first record of a segment repeats
-//! term and vote of every group, so that older segments can be dropped whole. Zeros end it.
+//! A batch of [`raft::Persist`] effects from any groups costs one write and one sync. Segments are
+//! preallocated with zeros, so a sync changes no file-system metadata.
 //!
-//! A record is written only after the one before it was synced. So at a start, an unreadable
-//! record with a readable later one behind it is damage, which is refused; without one it is the
-//! tail of a write that was never acknowledged, which is cut. (A rotted *last* record cannot be
-//! told from a torn one.)
+//! A segment has a header (version, cluster, node, number), then one record per sync, then zeros.
+//! Each record has a CRC32C and a consecutive number. A segment's first record repeats every
+//! group's term and vote, so that older segments can be deleted.
 //!
-//! A segment goes when no group needs an entry of it. A group that is idle could hold a segment for
-//! ever; it is then asked for a checkpoint. What the entries say is not known here.
+//! A record is written only after its predecessor was synced. During recovery, an invalid record
+//! followed by a valid later one is therefore corruption, and is refused. Otherwise it is an
+//! unacknowledged torn write, and is erased. Corruption of the *last* record is indistinguishable
+//! from a torn write.
+//!
+//! A segment is deleted when no group needs its entries. An idle group could pin a segment forever,
+//! so it is asked for a checkpoint.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,15 +38,15 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-use format::{HEADER, RECORD};
+use format::{HEADER_SIZE, RECORD_HEADER_SIZE};
 pub(crate) use format::{Part, check_version, seal_header, u64_at};
 
-/// Segments are made this large; one larger record makes its segment longer.
-pub(crate) const SEGMENT: u64 = 4 << 20;
-/// With more segments than this, those who hold the oldest are asked for a checkpoint.
-const MANY: usize = 16;
+/// The preallocated size of a segment. A single larger record extends its segment.
+pub(crate) const SEGMENT_SIZE: u64 = 4 << 20;
+/// With more segments than this, the groups that pin the oldest one are asked for a checkpoint.
+const MAX_SEGMENTS: usize = 16;
 
-/// Whose log it is, part of every segment header, and in which versions.
+/// The node that a log or checkpoint belongs to, as recorded in file headers, and its versions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
     pub(crate) cluster: ClusterId,
@@ -53,43 +54,46 @@ pub(crate) struct Owner {
     pub(crate) versions: Versions,
 }
 
-/// What a start found of one group.
+/// The state of one group that recovery found in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recovered {
     pub(crate) hard: HardState,
-    /// `None` if this node never took part in the group.
-    pub(crate) founded: Option<Vec<NodeId>>,
+    /// The initial voters; `None` if the group was never bootstrapped on this node.
+    pub(crate) initial_voters: Option<Vec<NodeId>>,
     pub(crate) entries: Vec<Entry>,
 }
 
-/// What the head of each segment repeats of a group.
+/// The state of a group that each segment's first record repeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Head {
+struct GroupMeta {
     hard: HardState,
-    founded: Option<Vec<NodeId>>,
+    initial_voters: Option<Vec<NodeId>>,
 }
 
-/// Up to where a group's entries are no longer needed.
+/// The indexes up to which a group's entries can be deleted.
 #[derive(Clone, Copy, Debug, Default)]
-struct Needs {
-    /// By the protocol, for followers that lag a little.
+struct Retention {
+    /// The Raft node retains no entries up to this index, even for lagging followers.
     trimmed: Index,
-    /// For a restart: a checkpoint stands for these.
+    /// A durable checkpoint covers the entries up to this index, so a restart does not need them.
     covered: Index,
 }
 
-/// The log, open for writing. One thread owns it.
+/// The open log, owned by the writer thread.
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     owner: Owner,
-    /// Oldest first; the last is being written.
+    /// Oldest first. Records are appended to the last one.
     segments: Vec<Segment>,
+    /// The last segment's file.
     file: Arc<dyn File>,
+    /// The offset of the next record in `file`.
     offset: u64,
     next_record: u64,
-    heads: BTreeMap<GroupId, Head>,
-    needs: BTreeMap<GroupId, Needs>,
+    metas: BTreeMap<GroupId, GroupMeta>,
+    retention: BTreeMap<GroupId, Retention>,
+    /// Reused for encoding records.
     buffer: BytesMut,
 }
 
@@ -97,7 +101,7 @@ struct Segment {
     number: u64,
     path: PathBuf,
     size: u64,
-    /// The highest index of an entry of each group ever written to it.
+    /// Each group's highest entry index ever written to this segment.
     highest: BTreeMap<GroupId, Index>,
 }
 
@@ -106,7 +110,7 @@ fn segment_path(dir: &Path, number: u64) -> PathBuf {
 }
 
 impl Log {
-    /// Bytes of all segments.
+    /// Returns the total size of the segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.size).sum()
     }
@@ -115,20 +119,20 @@ impl Log {
         self.segments.last_mut().expect("a log has at least one segment")
     }
 
-    /// Makes the parts of `persists` durable, in order, with one write and one sync. Their
-    /// checkpoints and chunks are not written here: they must be durable already.
+    /// Writes `persists` in order, with one write and one sync. Their checkpoints and chunks must
+    /// already be durable.
     pub(crate) fn append<'a>(
         &mut self,
         persists: impl IntoIterator<Item = (GroupId, &'a Persist)>,
     ) -> Result<(), Error> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
-        buffer.resize(RECORD, 0);
+        buffer.resize(RECORD_HEADER_SIZE, 0);
         let mut highest = BTreeMap::new();
-        let mut hards = Vec::new();
+        let mut hard_states = Vec::new();
         for (group, persist) in persists {
             if let Some(state) = persist.hard {
-                hards.push((group, state));
+                hard_states.push((group, state));
                 Part::Hard(state).encode(group, &mut buffer);
             }
             if let Some(checkpoint) = &persist.checkpoint {
@@ -148,8 +152,8 @@ impl Log {
         let written = self.write_record(&mut buffer);
         self.buffer = buffer;
         written?;
-        for (group, hard) in hards {
-            self.heads.entry(group).or_default().hard = hard;
+        for (group, hard) in hard_states {
+            self.metas.entry(group).or_default().hard = hard;
         }
         let segment = self.current();
         for (group, last) in highest {
@@ -159,35 +163,36 @@ impl Log {
         Ok(())
     }
 
-    /// Notes durably that this node takes part in a group, with nothing stored of it yet.
-    pub(crate) fn found(
+    /// Durably records a group's initial voters and hard state, with an empty log.
+    pub(crate) fn bootstrap(
         &mut self,
         group: GroupId,
         voters: Vec<NodeId>,
         hard: HardState,
     ) -> Result<(), Error> {
-        let mut buffer = BytesMut::zeroed(RECORD);
-        Part::Founded(voters.clone()).encode(group, &mut buffer);
+        let mut buffer = BytesMut::zeroed(RECORD_HEADER_SIZE);
+        Part::InitialVoters(voters.clone()).encode(group, &mut buffer);
         Part::Hard(hard).encode(group, &mut buffer);
         Part::Reset(Position::default()).encode(group, &mut buffer);
         self.write_record(&mut buffer)?;
-        self.heads.insert(group, Head { hard, founded: Some(voters) });
+        self.metas.insert(group, GroupMeta { hard, initial_voters: Some(voters) });
         Ok(())
     }
 
-    /// Drops all entries of a group: its log goes on after `position`, which a checkpoint covers.
+    /// Removes all entries of a group. Its log continues after `position`, which a checkpoint
+    /// covers.
     pub(crate) fn reset(&mut self, group: GroupId, position: Position) -> Result<(), Error> {
-        let mut buffer = BytesMut::zeroed(RECORD);
+        let mut buffer = BytesMut::zeroed(RECORD_HEADER_SIZE);
         Part::Reset(position).encode(group, &mut buffer);
         self.write_record(&mut buffer)
     }
 
-    /// Writes one record; `buffer` begins with room for its head.
+    /// Writes and syncs one record. `buffer` starts with space for the record header.
     fn write_record(&mut self, buffer: &mut BytesMut) -> Result<(), Error> {
         let padded = buffer.len().next_multiple_of(8);
         buffer.resize(padded, 0);
         let length = buffer.len() as u64;
-        if self.offset + length > SEGMENT && self.offset > HEADER as u64 {
+        if self.offset + length > SEGMENT_SIZE && self.offset > HEADER_SIZE as u64 {
             let number = self.current().number + 1;
             self.begin_segment(number)?;
         }
@@ -205,54 +210,58 @@ impl Log {
         Ok(())
     }
 
-    /// Makes a segment: zeros, header and a first record with what is known of each group, all
-    /// synced before the file gets its name, so that a segment with a bad header is always damage.
+    /// Starts a new segment. Its zeros, header and first record are synced before the file gets its
+    /// name, so a bad header always means corruption.
     fn begin_segment(&mut self, number: u64) -> Result<(), Error> {
         let path = segment_path(&self.dir, number);
         let (file, offset) = make_segment(
             self.disk.as_ref(),
             &path,
             format::header(self.owner, number),
-            &first_record(&self.heads, number, self.next_record),
+            &first_record(&self.metas, number, self.next_record),
         )
         .map_err(|error| Error::file(&path, &error))?;
         self.file = file;
         self.offset = offset;
         self.next_record += 1;
-        let size = SEGMENT.max(offset);
+        let size = SEGMENT_SIZE.max(offset);
         self.segments.push(Segment { number, path, size, highest: BTreeMap::new() });
         Ok(())
     }
 
-    /// The protocol needs no entries of a group up to `index` any more.
+    /// Records that the Raft node no longer needs a group's entries up to `index`.
     pub(crate) fn trim(&mut self, group: GroupId, index: Index) {
-        let needs = self.needs.entry(group).or_default();
-        needs.trimmed = needs.trimmed.max(index);
+        let retention = self.retention.entry(group).or_default();
+        retention.trimmed = retention.trimmed.max(index);
     }
 
-    /// A durable checkpoint of a group stands for its entries up to `index`.
+    /// Records that a durable checkpoint covers a group's entries up to `index`.
     pub(crate) fn cover(&mut self, group: GroupId, index: Index) {
-        let needs = self.needs.entry(group).or_default();
-        needs.covered = needs.covered.max(index);
+        let retention = self.retention.entry(group).or_default();
+        retention.covered = retention.covered.max(index);
     }
 
-    /// Drops the segments that nobody needs. Tells which groups hold up the dropping of too many
-    /// old ones; each should take a checkpoint.
-    pub(crate) fn sweep(&mut self) -> Result<BTreeSet<GroupId>, Error> {
+    /// Deletes the segments that no group needs. If too many remain, returns the groups that pin
+    /// the oldest one; each should take a checkpoint.
+    pub(crate) fn delete_unused_segments(&mut self) -> Result<BTreeSet<GroupId>, Error> {
         while self.segments.len() > 1 {
-            let many = self.segments.len() > MANY;
+            let too_many = self.segments.len() > MAX_SEGMENTS;
             let needed = |(group, highest): (&GroupId, &Index)| {
-                let needs = self.needs.get(group).copied().unwrap_or_default();
-                let upto = if many { needs.covered.max(needs.trimmed) } else { needs.trimmed };
+                let retention = self.retention.get(group).copied().unwrap_or_default();
+                let upto = if too_many {
+                    retention.covered.max(retention.trimmed)
+                } else {
+                    retention.trimmed
+                };
                 (*highest > upto).then_some(*group)
             };
-            let holders: BTreeSet<_> = self.segments[0].highest.iter().filter_map(needed).collect();
-            if !holders.is_empty() {
-                return Ok(if many { holders } else { BTreeSet::new() });
+            let pinning: BTreeSet<_> = self.segments[0].highest.iter().filter_map(needed).collect();
+            if !pinning.is_empty() {
+                return Ok(if too_many { pinning } else { BTreeSet::new() });
             }
             let segment = self.segments.remove(0);
             let removed = self.disk.remove(&segment.path);
-            // One by one and in order, so that what remains after a crash has no gap.
+            // Delete and sync one at a time, oldest first, so that a crash leaves no gap.
             let synced = removed.and_then(|()| self.disk.sync_dir(&self.dir));
             synced.map_err(|error| Error::file(&segment.path, &error))?;
         }
@@ -260,11 +269,11 @@ impl Log {
     }
 }
 
-fn first_record(heads: &BTreeMap<GroupId, Head>, segment: u64, record: u64) -> BytesMut {
-    let mut buffer = BytesMut::zeroed(RECORD);
-    for (group, head) in heads {
-        if let Some(voters) = &head.founded {
-            Part::Founded(voters.clone()).encode(*group, &mut buffer);
+fn first_record(metas: &BTreeMap<GroupId, GroupMeta>, segment: u64, record: u64) -> BytesMut {
+    let mut buffer = BytesMut::zeroed(RECORD_HEADER_SIZE);
+    for (group, head) in metas {
+        if let Some(voters) = &head.initial_voters {
+            Part::InitialVoters(voters.clone()).encode(*group, &mut buffer);
         }
         Part::Hard(head.hard).encode(*group, &mut buffer);
     }
@@ -273,23 +282,23 @@ fn first_record(heads: &BTreeMap<GroupId, Head>, segment: u64, record: u64) -> B
     buffer
 }
 
-/// Returns the file and the offset behind its first record.
+/// Creates a segment file. Returns the file and the offset after its first record.
 fn make_segment(
     disk: &dyn Disk,
     path: &Path,
-    header: [u8; HEADER],
+    header: [u8; HEADER_SIZE],
     first: &[u8],
 ) -> io::Result<(Arc<dyn File>, u64)> {
-    let beside = path.with_extension("new");
-    let file = disk.open(&beside, OpenMode::Create)?;
+    let temp_path = path.with_extension("new");
+    let file = disk.open(&temp_path, OpenMode::Create)?;
     file.set_size(0)?;
-    let end = HEADER + first.len();
-    let mut bytes = vec![0; end.max(SEGMENT as usize)];
-    bytes[..HEADER].copy_from_slice(&header);
-    bytes[HEADER..end].copy_from_slice(first);
+    let end = HEADER_SIZE + first.len();
+    let mut bytes = vec![0; end.max(SEGMENT_SIZE as usize)];
+    bytes[..HEADER_SIZE].copy_from_slice(&header);
+    bytes[HEADER_SIZE..end].copy_from_slice(first);
     file.write_all_at(&bytes, 0)?;
     file.sync()?;
-    disk.rename(&beside, path)?;
+    disk.rename(&temp_path, path)?;
     if !bug::is_enabled(Bug::LogNameUnsynced) {
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
     }

@@ -1,4 +1,4 @@
-//! A call takes effect once, whatever happens between its tries.
+//! A call takes effect exactly once, whatever happens between its retries.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,7 @@ fn caller(client: ClientId, number: u64, floor: u64) -> Caller {
 async fn try_call(cluster: &Cluster, caller: Caller, value: u64) -> Result<u64, Error> {
     loop {
         let leader = cluster.leader().await;
-        let call = cluster.host(leader).propose_once(caller, number(value), cluster.soon());
+        let call = cluster.host(leader).propose_once(caller, number(value), cluster.deadline());
         match call.await {
             Ok(reply) => return Ok(u64::from_le_bytes(reply[..].try_into().unwrap())),
             Err(Error::NotLeader { .. }) => {}
@@ -33,11 +33,11 @@ async fn try_call(cluster: &Cluster, caller: Caller, value: u64) -> Result<u64, 
 
 async fn enrol(cluster: &Cluster) -> ClientId {
     let leader = cluster.leader().await;
-    cluster.host(leader).enrol(cluster.soon()).await.unwrap()
+    cluster.host(leader).enrol(cluster.deadline()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retried_call_gets_the_first_reply_also_from_the_next_leader() {
+async fn retry_survives_leader_change() {
     let mut cluster = Cluster::local(3).await;
     let client = enrol(&cluster).await;
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Ok(10));
@@ -51,11 +51,11 @@ async fn a_retried_call_gets_the_first_reply_also_from_the_next_leader() {
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Err(Error::Spent));
     let nobody = caller(ClientId(u64::MAX), 1, 1);
     assert_eq!(try_call(&cluster, nobody, 10).await, Err(Error::Expired));
-    assert_eq!(cluster.add(0).await, 16, "what was refused was not applied");
+    assert_eq!(cluster.add(0).await, 16, "refused calls were not applied");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retried_call_gets_the_first_reply_after_a_restart_and_after_a_checkpoint() {
+async fn retry_survives_restart_and_checkpoint() {
     const ME: NodeId = NodeId(1);
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
@@ -66,7 +66,7 @@ async fn a_retried_call_gets_the_first_reply_after_a_restart_and_after_a_checkpo
     cluster.host(ME).stop().await;
     cluster.start(ME).await.unwrap();
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Ok(10), "by the log");
-    let deadline = cluster.soon();
+    let deadline = cluster.deadline();
     while cluster.host(ME).status().checkpoint.0 < 30 {
         assert!(cluster.world.clock.now() < deadline, "no checkpoint was taken");
         cluster.add(1).await;
@@ -80,7 +80,7 @@ async fn a_retried_call_gets_the_first_reply_after_a_restart_and_after_a_checkpo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_sent_a_checkpoint_knows_the_replies_too() {
+async fn installed_checkpoint_carries_replies() {
     let mut cluster = Cluster::empty(3);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
     cluster.checkpoint_every = 20;
@@ -91,7 +91,7 @@ async fn a_follower_that_was_sent_a_checkpoint_knows_the_replies_too() {
     let lagging = NodeId(leader.0 % 3 + 1);
     cluster.host(lagging).stop().await;
     cluster.nodes.remove(&lagging);
-    let deadline = cluster.soon();
+    let deadline = cluster.deadline();
     while cluster.host(cluster.leader().await).status().checkpoint.0 < 100 {
         assert!(cluster.world.clock.now() < deadline, "no checkpoint was taken");
         cluster.add(1).await;
@@ -102,7 +102,7 @@ async fn a_follower_that_was_sent_a_checkpoint_knows_the_replies_too() {
     let target = cluster.host(cluster.leader().await).status().commit;
     applied.wait_for(|index| *index >= target).await.unwrap();
     assert!(cluster.host(lagging).with(|sum| sum.restored), "by a checkpoint, not by the log");
-    // Only it and one other are left: whoever leads answers from what it was sent, or will be.
+    // Restart leaders until the lagging node leads. It must reply from the installed checkpoint.
     let third = NodeId(6 - leader.0 - lagging.0);
     drop(cluster.nodes.remove(&leader));
     while cluster.leader().await != lagging {
@@ -110,13 +110,13 @@ async fn a_follower_that_was_sent_a_checkpoint_knows_the_replies_too() {
         drop(cluster.nodes.remove(&leads));
         cluster.start(leads).await.unwrap();
         assert_eq!(leads, third);
-        assert!(cluster.world.clock.now() < deadline, "it never leads");
+        assert!(cluster.world.clock.now() < deadline, "the lagging node never became leader");
     }
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Ok(10));
     assert_eq!(cluster.add(0).await, total);
 }
 
-/// A way to a host that loses every third answer, after the command has happened.
+/// An endpoint that drops every third reply after the command was applied.
 struct Lossy {
     host: Host<crate::testing::cluster::Sum>,
     count: AtomicU64,
@@ -129,23 +129,23 @@ impl Endpoint for Lossy {
     }
 
     async fn call(&self, caller: Caller, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
-        let answer = self.host.propose_once(caller, command, deadline).await?;
+        let reply = self.host.propose_once(caller, command, deadline).await?;
         match self.count.fetch_add(1, Ordering::Relaxed) % 3 {
             0 => Err(Error::Deadline),
-            _ => Ok(answer),
+            _ => Ok(reply),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_loses_answers_has_each_command_done_once() {
+async fn lost_replies_cause_no_duplicates() {
     let cluster = Cluster::local(3).await;
-    let doors = cluster.nodes.iter().map(|(node, running)| {
-        let door = Lossy { host: running.host.clone(), count: AtomicU64::new(0) };
-        (*node, Arc::new(door) as Arc<dyn Endpoint>)
+    let endpoints = cluster.nodes.iter().map(|(node, running)| {
+        let endpoint = Lossy { host: running.host.clone(), count: AtomicU64::new(0) };
+        (*node, Arc::new(endpoint) as Arc<dyn Endpoint>)
     });
-    let client = Arc::new(Client::new(&cluster.world, doors.collect()));
-    let deadline = cluster.soon();
+    let client = Arc::new(Client::new(&cluster.world, endpoints.collect()));
+    let deadline = cluster.deadline();
     let calls = (0..300).map(|_| {
         let client = client.clone();
         tokio::spawn(async move { client.call(number(1), deadline).await })
@@ -155,24 +155,24 @@ async fn a_client_that_loses_answers_has_each_command_done_once() {
         let reply = call.await.unwrap().unwrap();
         replies.insert(u64::from_le_bytes(reply[..].try_into().unwrap()));
     }
-    assert_eq!(replies, (1..=300).collect(), "each has its own place in the sum");
+    assert_eq!(replies, (1..=300).collect(), "each command got a distinct sum");
     assert_eq!(cluster.add(0).await, 300);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_follows_a_change_of_leader() {
+async fn client_follows_leader_change() {
     let mut cluster = Cluster::local(3).await;
-    let doors = cluster.nodes.iter().map(|(node, running)| {
-        let door: Arc<dyn Endpoint> = Arc::new(running.host.clone());
-        (*node, door)
+    let endpoints = cluster.nodes.iter().map(|(node, running)| {
+        let endpoint: Arc<dyn Endpoint> = Arc::new(running.host.clone());
+        (*node, endpoint)
     });
-    let client = Client::new(&cluster.world, doors.collect());
+    let client = Client::new(&cluster.world, endpoints.collect());
     for value in 1..=5 {
-        client.call(number(value), cluster.soon()).await.unwrap();
+        client.call(number(value), cluster.deadline()).await.unwrap();
     }
     let old = cluster.leader().await;
     cluster.host(old).stop().await;
     cluster.nodes.remove(&old);
-    let reply = client.call(number(6), cluster.soon()).await.unwrap();
+    let reply = client.call(number(6), cluster.deadline()).await.unwrap();
     assert_eq!(u64::from_le_bytes(reply[..].try_into().unwrap()), 21);
 }

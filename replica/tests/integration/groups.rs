@@ -1,4 +1,4 @@
-//! Many groups on one log: they share its syncs and do not mix.
+//! Many groups share one log and its syncs, and keep separate state.
 
 use std::{path::Path, time::Duration};
 
@@ -24,7 +24,7 @@ async fn open(world: &World, dir: &Path) -> (Runtime, Vec<Host<Sum>>) {
         let mut role = host.role();
         let soon = world.clock.now() + Duration::from_secs(10);
         let leads = world.until(soon, role.wait_for(|role| role.is_ready_leader())).await;
-        leads.expect("a node alone leads").unwrap();
+        leads.expect("a single node becomes leader").unwrap();
         hosts.push(host);
     }
     (runtime, hosts)
@@ -46,7 +46,7 @@ async fn add_to_all(world: &World, hosts: &[Host<Sum>], times: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_share_syncs_and_each_has_its_own_state_after_a_restart() {
+async fn groups_share_syncs_but_not_state() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
     let fault = faulty_disk::install(&mut world);
@@ -54,7 +54,7 @@ async fn groups_share_syncs_and_each_has_its_own_state_after_a_restart() {
     let before = fault.syncs();
     add_to_all(&world, &hosts, 20).await;
     let spent = fault.syncs() - before;
-    // By itself each command would have needed a sync of its own.
+    // Without group commit, each command would need its own sync.
     assert!(spent < GROUPS * 20 / 2, "{spent} syncs for {} commands", GROUPS * 20);
     add_to_all(&world, &hosts, 40).await;
     for host in &hosts {
@@ -71,12 +71,12 @@ async fn groups_share_syncs_and_each_has_its_own_state_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_stopped_group_leaves_the_others_alone() {
+async fn stopped_group_does_not_affect_others() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::real();
     let (_runtime, hosts) = open(&world, dir.path()).await;
     hosts[0].stop().await;
-    // A machine that panics on a command that is too short takes only itself down.
+    // The state machine panics on a short command, which stops only its own group.
     let short = bytes::Bytes::from_static(b"short");
     let soon = world.clock.now() + Duration::from_secs(10);
     assert!(hosts[1].propose(short, soon).await.is_err());
@@ -87,7 +87,7 @@ async fn one_stopped_group_leaves_the_others_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_disk_stops_every_group() {
+async fn failed_disk_stops_every_group() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::real();
     let fault = faulty_disk::install(&mut world);

@@ -1,9 +1,9 @@
-//! What `replica` promises, tested through its public interface, in one program: each that links the room takes
-//! longer to build than all of its tests to run. What a module shows is told in its own first lines.
+//! Integration tests of `replica`. They share one binary, because linking takes longer than running
+//! them.
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "tests drive the real machine, and may panic"
+    reason = "the tests use the real operating system and may panic"
 )]
 
 mod exactly_once;

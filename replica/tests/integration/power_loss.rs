@@ -1,5 +1,5 @@
-//! Power goes, again and again, and takes with it what was not synced: no command that was
-//! acknowledged is lost, none happens twice.
+//! Repeated power loss, which discards unsynced data, loses no acknowledged command and applies
+//! none twice.
 
 use std::{
     collections::BTreeMap,
@@ -31,18 +31,18 @@ impl Machine {
     async fn start(&self, me: NodeId, mesh: &LocalMesh) {
         let nodes = (1..=NODES).map(NodeId).collect();
         let mut config = GroupConfig::new(CLUSTER, GROUP, me, nodes, "/node".into());
-        // Often, so that power goes in the middle of a checkpoint and of a transfer too.
+        // Frequent checkpoints, so that power also fails during checkpoints and transfers.
         config.checkpoint_every = 40;
         let host = Host::open(&self.world, config, Sum::default(), mesh.transport(me)).await;
         *self.host.lock() = Some(host.unwrap());
     }
 }
 
-/// The way to a node that is sometimes not there.
-struct Way(Arc<Mutex<Option<Host<Sum>>>>);
+/// An endpoint for a node that may be down.
+struct RestartableEndpoint(Arc<Mutex<Option<Host<Sum>>>>);
 
 #[async_trait]
-impl Endpoint for Way {
+impl Endpoint for RestartableEndpoint {
     async fn enrol(&self, deadline: Time) -> Result<ClientId, Error> {
         let host = self.0.lock().clone();
         host.ok_or(Error::NotLeader { leader: None })?.enrol(deadline).await
@@ -55,7 +55,7 @@ impl Endpoint for Way {
     }
 }
 
-async fn power_goes(seed: u64, all: bool) {
+async fn run_power_losses(seed: u64, all: bool) {
     let world = World::real();
     let mesh = LocalMesh::new(&world);
     let mut machines = BTreeMap::new();
@@ -66,11 +66,11 @@ async fn power_goes(seed: u64, all: bool) {
         machine.start(me, &mesh).await;
         machines.insert(me, machine);
     }
-    let doors = machines.iter().map(|(node, machine)| {
-        let door: Arc<dyn Endpoint> = Arc::new(Way(machine.host.clone()));
-        (*node, door)
+    let endpoints = machines.iter().map(|(node, machine)| {
+        let endpoint: Arc<dyn Endpoint> = Arc::new(RestartableEndpoint(machine.host.clone()));
+        (*node, endpoint)
     });
-    let client = Arc::new(Client::new(&world, doors.collect()));
+    let client = Arc::new(Client::new(&world, endpoints.collect()));
     let (deadline, stop) =
         (world.clock.now() + Duration::from_secs(60), Arc::new(AtomicU64::new(0)));
     let calls = (0..8).map(|_| {
@@ -103,44 +103,44 @@ async fn power_goes(seed: u64, all: bool) {
     }
     let reply = client.call(number(0), deadline).await.unwrap();
     assert_eq!(u64::from_le_bytes(reply[..].try_into().unwrap()), acknowledged);
-    assert!(acknowledged > 200, "only {acknowledged} commands: the group hardly ran");
+    assert!(acknowledged > 200, "only {acknowledged} commands: the group made too little progress");
 }
 
-/// A segment of the log is a file of its own: its name must be as durable as what is in it.
+/// A new segment's directory entry must be as durable as its contents.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_in_a_new_segment_of_the_log_outlives_a_power_loss() {
+async fn new_segment_survives_power_loss() {
     const COMMANDS: u64 = 40;
-    let alone = Alone::new();
-    let host = alone.start().await;
+    let node = SingleNode::new();
+    let host = node.start().await;
     let mut large = vec![0; 256 << 10];
     large[0] = 1;
     for _ in 0..COMMANDS {
-        alone.propose(&host, large.clone().into()).await;
+        node.propose(&host, large.clone().into()).await;
     }
-    assert_eq!(alone.after_power_loss(host).await, COMMANDS);
+    assert_eq!(node.after_power_loss(host).await, COMMANDS);
 }
 
-/// Only who made the segment synced its name.
+/// The process that created the segment was killed before it synced the directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_segment_whose_name_a_killed_node_had_not_synced_outlives_a_power_loss() {
-    let alone = Alone::new();
-    let killed = alone.start().await;
-    alone.propose(&killed, number(0)).await;
-    alone.disk.lose_power(1);
+async fn recovered_segment_survives_power_loss() {
+    let node = SingleNode::new();
+    let killed = node.start().await;
+    node.propose(&killed, number(0)).await;
+    node.disk.lose_power(1);
     drop(killed);
-    alone.disk.unsync_names();
-    let host = alone.start().await;
-    alone.propose(&host, number(7)).await;
-    assert_eq!(alone.after_power_loss(host).await, 7);
+    node.disk.unsync_names();
+    let host = node.start().await;
+    node.propose(&host, number(7)).await;
+    assert_eq!(node.after_power_loss(host).await, 7);
 }
 
-/// The machine of a group's only member: nobody brings it back what it loses.
-struct Alone {
+/// The machine of a single-member group, where no peer can restore lost data.
+struct SingleNode {
     world: World,
     disk: Arc<PowerDisk>,
 }
 
-impl Alone {
+impl SingleNode {
     fn new() -> Self {
         let disk = Arc::new(PowerDisk::default());
         Self { world: World { disk: disk.clone(), ..World::real() }, disk }
@@ -160,14 +160,14 @@ impl Alone {
         loop {
             match host.propose(command.clone(), deadline).await {
                 Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
-                // It has not elected itself yet.
+                // The node has not elected itself yet.
                 Err(error) => assert!(clock.now() < deadline, "{error}"),
             }
             clock.sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// The sum, when power has gone and come back.
+    /// Returns the sum after a power loss and a restart.
     async fn after_power_loss(&self, host: Host<Sum>) -> u64 {
         self.disk.lose_power(1);
         drop(host);
@@ -176,11 +176,11 @@ impl Alone {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_or_doubled_when_all_nodes_lose_power() {
-    power_goes(1, true).await;
+async fn all_nodes_lose_power() {
+    run_power_losses(1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_or_doubled_when_one_node_after_the_other_loses_power() {
-    power_goes(2, false).await;
+async fn nodes_lose_power_in_turn() {
+    run_power_losses(2, false).await;
 }

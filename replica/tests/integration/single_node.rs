@@ -1,4 +1,4 @@
-//! A host that is alone in its group: latency, restart, damage, stop.
+//! A single-member group: latency, restart, corruption and shutdown.
 
 use std::{fs, time::Duration};
 
@@ -10,12 +10,12 @@ use wire::NodeId;
 const ME: NodeId = NodeId(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_alone_leads_at_once_and_answers() {
+async fn single_node_leads_and_replies() {
     let cluster = Cluster::local(1).await;
     assert_eq!(cluster.add(5).await, 5);
     assert_eq!(cluster.add(7).await, 12);
     let host = cluster.host(ME);
-    host.barrier(cluster.soon()).await.unwrap();
+    host.barrier(cluster.deadline()).await.unwrap();
     assert_eq!(host.with(|sum| sum.sum), 12);
     let status = host.status();
     assert!(status.role.is_ready_leader());
@@ -24,7 +24,7 @@ async fn a_node_alone_leads_at_once_and_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_is_there_after_a_drop_and_after_a_stop() {
+async fn commands_survive_drop_and_stop() {
     let mut cluster = Cluster::local(1).await;
     for value in 1..=10 {
         cluster.add(value).await;
@@ -34,14 +34,14 @@ async fn what_was_answered_is_there_after_a_drop_and_after_a_stop() {
     assert_eq!(cluster.add(0).await, 55);
     cluster.host(ME).stop().await;
     assert_eq!(*cluster.host(ME).role().borrow(), Role::Stopped);
-    let refused = cluster.host(ME).propose(number(1), cluster.soon()).await;
+    let refused = cluster.host(ME).propose(number(1), cluster.deadline()).await;
     assert!(matches!(refused, Err(Error::Stopped(_))), "{refused:?}");
     cluster.start(ME).await.unwrap();
     assert_eq!(cluster.add(0).await, 55);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkpoint_takes_the_place_of_the_log() {
+async fn restart_restores_checkpoint() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
     cluster.checkpoint_every = 10;
@@ -49,7 +49,7 @@ async fn a_checkpoint_takes_the_place_of_the_log() {
     for _ in 0..100 {
         cluster.add(1).await;
     }
-    let deadline = cluster.soon();
+    let deadline = cluster.deadline();
     while cluster.host(ME).status().checkpoint.0 < 60 {
         assert!(cluster.world.clock.now() < deadline, "no checkpoint was taken");
         cluster.add(1).await;
@@ -62,10 +62,10 @@ async fn a_checkpoint_takes_the_place_of_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_proposals_share_their_syncs() {
+async fn concurrent_proposals_all_apply() {
     let cluster = Cluster::local(1).await;
     let leader = cluster.leader().await;
-    let deadline = cluster.soon();
+    let deadline = cluster.deadline();
     let proposals = (0..500).map(|_| {
         let host = cluster.host(leader).clone();
         tokio::spawn(async move { host.propose(number(1), deadline).await })
@@ -77,7 +77,7 @@ async fn many_proposals_share_their_syncs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_is_refused_by_name_and_a_torn_one_goes_on() {
+async fn corrupt_log_fails_but_torn_tail_opens() {
     let mut cluster = Cluster::local(1).await;
     for _ in 0..5 {
         cluster.add(1).await;
@@ -86,12 +86,12 @@ async fn a_damaged_log_is_refused_by_name_and_a_torn_one_goes_on() {
     let path = cluster.path(ME).join("log-0000000000000000");
     let whole = fs::read(&path).unwrap();
     let mut bytes = whole.clone();
-    // In the first record, with many synced behind it.
+    // Corrupt the first record, which many synced records follow.
     bytes[64 + 40] ^= 1;
     fs::write(&path, &bytes).unwrap();
     let refused = cluster.start(ME).await.unwrap_err().to_string();
     assert!(refused.contains("log-0000000000000000 is damaged"), "{refused}");
-    // A tail that was being written when the power went.
+    // Simulate a tail that a power loss tore.
     let mut bytes = whole;
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 64;
     bytes[end..end + 100].fill(0xaa);
@@ -101,7 +101,7 @@ async fn a_damaged_log_is_refused_by_name_and_a_torn_one_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_in_use_is_refused() {
+async fn directory_in_use_is_refused() {
     let mut cluster = Cluster::local(1).await;
     cluster.add(1).await;
     let running = cluster.nodes.remove(&ME).unwrap();
@@ -111,7 +111,7 @@ async fn a_directory_in_use_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_that_passed_is_said() {
+async fn expired_deadline_does_not_hang() {
     let cluster = Cluster::local(1).await;
     cluster.leader().await;
     let past = cluster.world.clock.now();
@@ -120,32 +120,32 @@ async fn a_deadline_that_passed_is_said() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_stops_the_node_and_is_not_tried_again() {
+async fn failed_sync_stops_node_without_retry() {
     let mut cluster = Cluster::empty(1);
     cluster.local = Some(replica::LocalMesh::new(&cluster.world));
     let fault = faulty_disk::install(&mut cluster.world);
     cluster.start_all().await;
     cluster.add(1).await;
     fault.fail_syncs();
-    let failed = cluster.host(ME).propose(number(1), cluster.soon()).await.unwrap_err();
+    let failed = cluster.host(ME).propose(number(1), cluster.deadline()).await.unwrap_err();
     assert!(matches!(failed, Error::Stopped(_)), "{failed}");
     assert!(failed.to_string().contains("log-0000000000000000"), "{failed}");
     let status = cluster.host(ME).status();
     assert_eq!((status.role, status.leader), (Role::Stopped, None));
     assert!(status.stopped.unwrap().contains("log-0000000000000000"));
     let tried = fault.syncs();
-    let refused = cluster.host(ME).propose(number(1), cluster.soon()).await;
+    let refused = cluster.host(ME).propose(number(1), cluster.deadline()).await;
     assert!(matches!(refused, Err(Error::Stopped(_))), "{refused:?}");
     assert_eq!(fault.syncs(), tried);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panicking_machine_stops_the_node_instead_of_hanging_it() {
+async fn state_machine_panic_stops_node() {
     let cluster = Cluster::local(1).await;
     cluster.add(1).await;
-    // Too short for the machine, which panics.
+    // The state machine panics on a short command.
     let short = bytes::Bytes::from_static(b"short");
-    let failed = cluster.host(ME).propose(short, cluster.soon()).await;
+    let failed = cluster.host(ME).propose(short, cluster.deadline()).await;
     assert!(matches!(failed, Err(Error::Stopped(_))), "{failed:?}");
     let mut role = cluster.host(ME).role();
     role.wait_for(|role| *role == Role::Stopped).await.unwrap();
@@ -153,9 +153,9 @@ async fn a_panicking_machine_stops_the_node_instead_of_hanging_it() {
     cluster.host(ME).stop().await;
 }
 
-/// Not a test of speed, but a look at it: `--run-ignored only --no-capture`.
+/// Prints latency and throughput. Run with `--run-ignored only --no-capture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints numbers"]
+#[ignore = "benchmark"]
 async fn latency_and_rate() {
     for size in [1, 3] {
         let cluster = Cluster::local(size).await;

@@ -1,4 +1,4 @@
-//! What callers ask for while the node is taken.
+//! Tests of requests that are submitted while the node is locked.
 
 use std::{thread, time::Duration};
 
@@ -11,9 +11,9 @@ use world::World;
 use super::Request;
 use crate::{Damaged, GroupConfig, GroupId, Host, Image, LocalMesh, StateMachine};
 
-struct Nothing;
+struct Echo;
 
-impl StateMachine for Nothing {
+impl StateMachine for Echo {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         Bytes::copy_from_slice(command)
     }
@@ -27,24 +27,24 @@ impl StateMachine for Nothing {
     }
 }
 
-/// Found by `sync-points`: a coordinator that was alone never did what was asked of it while it looked whether it takes part.
+/// Regression test: with no timer or message to wake the node, such a request was never processed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_asked_for_while_somebody_looks_at_the_node_is_done() {
+async fn request_during_lock_is_processed() {
     let (world, dir, me) = (World::real(), tempfile::tempdir().unwrap(), NodeId(1));
     let config = GroupConfig::new(ClusterId(7), GroupId(1), me, vec![me], dir.path().to_owned());
     let transport = LocalMesh::new(&world).transport(me);
-    let host = Host::open(&world, config, Nothing, transport).await.unwrap();
+    let host = Host::open(&world, config, Echo, transport).await.unwrap();
     host.role().wait_for(|role| role.is_ready_leader()).await.unwrap();
     host.barrier(world.clock.now() + Duration::from_secs(5)).await.unwrap();
-    // Nothing else is to wake it.
+    // Let the node go idle, so that no other event processes the queue.
     world.clock.sleep(Duration::from_millis(300)).await;
-    let (reply, answer) = oneshot::channel();
+    let (reply, receiver) = oneshot::channel();
     let shared = host.shared();
-    shared.look(|_| {
-        let ask = || shared.submit(Request::Plain(Bytes::from_static(b"x"), reply));
-        thread::scope(|threads| threads.spawn(ask).join()).unwrap();
+    shared.lock_core(|_| {
+        let request = || shared.submit(Request::Plain(Bytes::from_static(b"x"), reply));
+        thread::scope(|threads| threads.spawn(request).join()).unwrap();
     });
-    let soon = world.clock.now() + Duration::from_secs(5);
-    let answered = world.until(soon, answer).await;
-    assert_eq!(answered.expect("nobody looked again").unwrap().unwrap(), "x");
+    let deadline = world.clock.now() + Duration::from_secs(5);
+    let result = world.until(deadline, receiver).await;
+    assert_eq!(result.expect("the request was never processed").unwrap().unwrap(), "x");
 }

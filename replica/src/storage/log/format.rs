@@ -1,5 +1,5 @@
-//! The bytes of a segment, pure: header, records, parts. All little-endian. Lengths in the bytes
-//! are bounded by what is there before anything is allocated.
+//! The encoding of log segments: header, records and parts. Integers are little-endian. Decoding
+//! checks all lengths before anything is allocated.
 //!
 //! ```text
 //! header (64):  magic 8 | version u32 | CRC32C of all but this field u32 | cluster u128 | node u64
@@ -18,11 +18,11 @@ use wire::{ClusterId, NodeId, Version, Versions};
 use super::Owner;
 use crate::{
     config::GroupId,
-    error::{Error, REBUILD},
+    error::{Error, REBUILD_HINT},
 };
 
-pub(crate) const HEADER: usize = 64;
-pub(crate) const RECORD: usize = 32;
+pub(crate) const HEADER_SIZE: usize = 64;
+pub(crate) const RECORD_HEADER_SIZE: usize = 32;
 const MAGIC: &[u8; 8] = b"PLMRLOG\0";
 const RECORD_MAGIC: u32 = 0x4352_4c50;
 
@@ -30,9 +30,9 @@ const HARD: u8 = 1;
 const TRUNCATE: u8 = 2;
 const ENTRY: u8 = 3;
 const RESET: u8 = 4;
-const FOUNDED: u8 = 5;
-/// Kind, group and length of a part.
-const PART: usize = 13;
+const INITIAL_VOTERS: u8 = 5;
+/// The size of a part's kind, group and length fields.
+const PART_HEADER_SIZE: usize = 13;
 
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
@@ -46,8 +46,8 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-pub(crate) fn header(owner: Owner, segment: u64) -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
+pub(crate) fn header(owner: Owner, segment: u64) -> [u8; HEADER_SIZE] {
+    let mut bytes = [0; HEADER_SIZE];
     bytes[0..8].copy_from_slice(MAGIC);
     bytes[16..32].copy_from_slice(&owner.cluster.0.to_le_bytes());
     bytes[32..40].copy_from_slice(&owner.node.0.to_le_bytes());
@@ -56,8 +56,8 @@ pub(crate) fn header(owner: Owner, segment: u64) -> [u8; HEADER] {
     bytes
 }
 
-/// Fills in version and checksum of a file's header. Where they stand is the same in every release, so that each
-/// can tell another's file from a damaged one.
+/// Writes the version and checksum into a file header. Their offsets are the same in every release,
+/// so that an unsupported version can be told apart from corruption.
 pub(crate) fn seal_header(bytes: &mut [u8], version: Version) {
     bytes[8..12].copy_from_slice(&u32::from(version.0).to_le_bytes());
     let crc = header_crc(bytes);
@@ -65,22 +65,23 @@ pub(crate) fn seal_header(bytes: &mut [u8], version: Version) {
 }
 
 fn header_crc(bytes: &[u8]) -> u32 {
-    let mut plain = bytes.to_vec();
-    plain[12..16].fill(0);
-    crc32c(&plain)
+    let mut without_crc = bytes.to_vec();
+    without_crc[12..16].fill(0);
+    crc32c(&without_crc)
 }
 
-/// The version in a header that is sound.
+/// Verifies a header's checksum and returns its version.
 ///
 /// # Errors
-/// [`Error::Refused`] if it is another release's. That is no damage: what is damaged is set aside.
+/// [`Error::Damaged`] on a checksum mismatch. An unsupported version gives [`Error::Refused`]
+/// instead, so that the file is not quarantined.
 pub(crate) fn check_version(
     path: &Path,
     bytes: &[u8],
     versions: Versions,
 ) -> Result<Version, Error> {
     if header_crc(bytes) != u32_at(bytes, 12) {
-        return Err(Error::damaged(path, format!("its header fails its checksum; {REBUILD}")));
+        return Err(Error::damaged(path, format!("header checksum mismatch; {REBUILD_HINT}")));
     }
     let version = Version(u16::try_from(u32_at(bytes, 8)).unwrap_or(u16::MAX));
     if versions.contains(version) {
@@ -94,20 +95,20 @@ pub(crate) fn check_version(
     }
 }
 
-/// Checks the header of the segment at `path`, and tells its version.
+/// Validates the header of the segment at `path` and returns its version.
 ///
 /// # Errors
-/// [`Error::Damaged`], and [`Error::Refused`] for another release's.
+/// [`Error::Damaged`], or [`Error::Refused`] for an unsupported version.
 pub(crate) fn check_header(
     path: &Path,
     bytes: &[u8],
     owner: Owner,
     segment: u64,
 ) -> Result<Version, Error> {
-    if bytes.len() < HEADER || &bytes[0..8] != MAGIC {
+    if bytes.len() < HEADER_SIZE || &bytes[0..8] != MAGIC {
         return Err(Error::damaged(path, "it is not a log segment"));
     }
-    let version = check_version(path, &bytes[..HEADER], owner.versions)?;
+    let version = check_version(path, &bytes[..HEADER_SIZE], owner.versions)?;
     check_owner(bytes, owner, segment).map_err(|reason| Error::damaged(path, reason))?;
     Ok(version)
 }
@@ -128,10 +129,10 @@ fn check_owner(bytes: &[u8], owner: Owner, segment: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Fills in the head of a record whose payload stands in `buffer` behind it.
+/// Writes the header of a record whose payload is already in `buffer`.
 pub(crate) fn seal(buffer: &mut [u8], segment: u64, number: u64) {
-    let payload = crc32c(&buffer[RECORD..]);
-    let length = (buffer.len() - RECORD) as u32;
+    let payload = crc32c(&buffer[RECORD_HEADER_SIZE..]);
+    let length = (buffer.len() - RECORD_HEADER_SIZE) as u32;
     buffer[0..4].copy_from_slice(&RECORD_MAGIC.to_le_bytes());
     buffer[4..8].copy_from_slice(&length.to_le_bytes());
     buffer[8..16].copy_from_slice(&number.to_le_bytes());
@@ -141,16 +142,16 @@ pub(crate) fn seal(buffer: &mut [u8], segment: u64, number: u64) {
     buffer[28..32].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A whole and valid record at the front of `bytes`.
+/// A complete and valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) number: u64,
     pub(crate) payload: &'a [u8],
 }
 
-/// The record at the front of `bytes`, if there is a valid one of this segment.
+/// Decodes the record at the front of `bytes`, if it is valid and belongs to `segment`.
 pub(crate) fn record(bytes: &[u8], segment: u64) -> Option<Record<'_>> {
-    let head = bytes.get(..RECORD)?;
+    let head = bytes.get(..RECORD_HEADER_SIZE)?;
     if u32_at(head, 0) != RECORD_MAGIC
         || crc32c(&head[..28]) != u32_at(head, 28)
         || u64_at(head, 16) != segment
@@ -158,24 +159,25 @@ pub(crate) fn record(bytes: &[u8], segment: u64) -> Option<Record<'_>> {
         return None;
     }
     let length = u32_at(head, 4) as usize;
-    let payload = bytes.get(RECORD..RECORD.checked_add(length)?)?;
-    let sound = crc32c(payload) == u32_at(head, 24);
-    sound.then_some(Record { number: u64_at(head, 8), payload })
+    let payload = bytes.get(RECORD_HEADER_SIZE..RECORD_HEADER_SIZE.checked_add(length)?)?;
+    let valid = crc32c(payload) == u32_at(head, 24);
+    valid.then_some(Record { number: u64_at(head, 8), payload })
 }
 
-/// One thing that a record says of a group.
+/// One change to one group's state. A record is a sequence of parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Hard(HardState),
     Truncate(Index),
     Entry(Entry),
-    /// All entries are gone; the next one follows this position.
+    /// Removes all entries. The next entry follows this position.
     Reset(Position),
-    /// This node takes part, and these were the voters when the group began (none: it joined later).
-    Founded(Vec<NodeId>),
+    /// The group is bootstrapped on this node, with these initial voters (empty if the node
+    /// joined).
+    InitialVoters(Vec<NodeId>),
 }
 
-/// Adds a part whose bytes `fill` adds.
+/// Appends a part whose payload `fill` writes.
 fn put(kind: u8, group: GroupId, out: &mut BytesMut, fill: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);
     out.put_u64_le(group.0);
@@ -206,17 +208,17 @@ impl Part {
                 out.put_u64_le(at.index.0);
                 out.put_u64_le(at.term.0);
             }),
-            Self::Founded(voters) => put(FOUNDED, group, out, |out| {
+            Self::InitialVoters(voters) => put(INITIAL_VOTERS, group, out, |out| {
                 voters.iter().for_each(|voter| out.put_u64_le(voter.0));
             }),
         }
     }
 }
 
-/// The parts of a record's payload.
+/// Decodes a record's payload.
 ///
 /// # Errors
-/// If it is not exactly a sequence of parts.
+/// If the payload is not exactly a sequence of parts.
 pub(crate) fn parts(mut payload: &[u8]) -> Result<Vec<(GroupId, Part)>, &'static str> {
     let mut parts = Vec::new();
     while let Some((kind, rest)) = payload.split_first() {
@@ -224,13 +226,14 @@ pub(crate) fn parts(mut payload: &[u8]) -> Result<Vec<(GroupId, Part)>, &'static
             payload = rest;
             continue;
         }
-        if payload.len() < PART {
-            return Err("a part is cut off");
+        if payload.len() < PART_HEADER_SIZE {
+            return Err("a part is truncated");
         }
         let group = GroupId(u64_at(payload, 1));
         let length = u32_at(payload, 9) as usize;
-        let bytes = payload[PART..].get(..length).ok_or("a part is longer than its record")?;
-        payload = &payload[PART + length..];
+        let bytes =
+            payload[PART_HEADER_SIZE..].get(..length).ok_or("a part is longer than its record")?;
+        payload = &payload[PART_HEADER_SIZE + length..];
         parts.push((group, part(*kind, bytes)?));
     }
     Ok(parts)
@@ -249,14 +252,18 @@ fn part(kind: u8, bytes: &[u8]) -> Result<Part, &'static str> {
                 Position { index: Index(u64_at(bytes, 0)), term: Term(u64_at(bytes, 8)) };
             Ok(Part::Reset(position))
         }
-        (FOUNDED, length) if length % 8 == 0 => {
-            Ok(Part::Founded((0..length).step_by(8).map(|at| NodeId(u64_at(bytes, at))).collect()))
-        }
+        (INITIAL_VOTERS, length) if length % 8 == 0 => Ok(Part::InitialVoters(
+            (0..length).step_by(8).map(|at| NodeId(u64_at(bytes, at))).collect(),
+        )),
         (ENTRY, _) => {
-            // A copy of its own, so that a small entry in memory does not keep a segment there.
+            // Copy the bytes, so that a small entry does not keep the whole segment in memory.
             let mut bytes = Bytes::copy_from_slice(bytes);
             let entry = codec::decode_entry(&mut bytes).map_err(|_| "an entry cannot be read")?;
-            if bytes.is_empty() { Ok(Part::Entry(entry)) } else { Err("an entry has a tail") }
+            if bytes.is_empty() {
+                Ok(Part::Entry(entry))
+            } else {
+                Err("an entry has trailing bytes")
+            }
         }
         _ => Err("unknown part"),
     }

@@ -1,5 +1,5 @@
-//! Opening a log: reads all segments, tells a torn tail from damage, and continues behind the last
-//! sound record.
+//! Log recovery: replays all segments, distinguishes a torn tail from corruption, and resumes after
+//! the last valid record.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
@@ -9,38 +9,38 @@ use wire::Version;
 use world::{Disk, OpenMode};
 
 use super::{
-    Head, Log, Owner, Recovered, SEGMENT, Segment, first_record,
-    format::{self, HEADER, Part, RECORD},
+    GroupMeta, Log, Owner, Recovered, SEGMENT_SIZE, Segment, first_record,
+    format::{self, HEADER_SIZE, Part, RECORD_HEADER_SIZE},
     make_segment, segment_path,
 };
 use crate::{
     bug::{self, Bug},
     config::GroupId,
-    error::{Error, REBUILD},
+    error::{Error, REBUILD_HINT},
 };
 
-/// What has been read so far.
+/// The state accumulated while replaying segments.
 #[derive(Default)]
 struct Replay {
     groups: BTreeMap<GroupId, Group>,
     next_record: Option<u64>,
-    /// That of the last segment.
+    /// The version of the last segment read.
     version: Option<Version>,
 }
 
-/// What has been read of one group.
+/// The replayed state of one group.
 #[derive(Default)]
 struct Group {
-    head: Head,
+    head: GroupMeta,
     entries: Vec<Entry>,
-    /// Where the log goes on when there are no entries.
+    /// The index that the next entry follows if `entries` is empty.
     base: Option<Index>,
 }
 
 impl Group {
-    fn part(&mut self, part: Part) -> Result<(), &'static str> {
+    fn apply(&mut self, part: Part) -> Result<(), &'static str> {
         match part {
-            Part::Founded(voters) => self.head.founded = Some(voters),
+            Part::InitialVoters(voters) => self.head.initial_voters = Some(voters),
             Part::Hard(hard) => self.head.hard = hard,
             Part::Truncate(index) => {
                 let keep = self.entries.partition_point(|entry| entry.index < index);
@@ -63,17 +63,17 @@ impl Group {
 }
 
 impl Log {
-    /// Opens the log in `dir`, or makes an empty one; tells what it holds of each group.
+    /// Opens the log in `dir`, or creates an empty one, and returns each group's state.
     ///
     /// # Errors
-    /// [`Error::Damaged`] names the segment, as [`Error::Refused`] does if it is another release's;
-    /// nothing was changed then.
+    /// [`Error::Damaged`] for a corrupt segment, and [`Error::Refused`] for an unsupported version.
+    /// The segments are then unchanged.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
         owner: Owner,
     ) -> Result<(Self, BTreeMap<GroupId, Recovered>), Error> {
-        let numbers = list(disk.as_ref(), dir)?;
+        let numbers = list_segments(disk.as_ref(), dir)?;
         let Some((&last, _)) = numbers.split_last() else {
             return Self::create(disk, dir, owner);
         };
@@ -83,7 +83,7 @@ impl Log {
         for (at, number) in numbers.iter().enumerate() {
             let path = segment_path(dir, *number);
             if *number != numbers[0] + at as u64 {
-                let reason = format!("the segment before it is missing; {REBUILD}");
+                let reason = format!("the segment before it is missing; {REBUILD_HINT}");
                 return Err(Error::damaged(&path, reason));
             }
             let bytes = disk.read(&path).map_err(|error| Error::file(&path, &error))?;
@@ -94,8 +94,8 @@ impl Log {
         }
         let path = segment_path(dir, last);
         let file =
-            cut_tail(disk.as_ref(), &path, end).map_err(|error| Error::file(&path, &error))?;
-        // A process that was killed may have given a segment or a checkpoint its name and not synced that.
+            erase_tail(disk.as_ref(), &path, end).map_err(|error| Error::file(&path, &error))?;
+        // A killed process may have renamed a segment or checkpoint without syncing the directory.
         if !bug::is_enabled(Bug::FoundSegmentUnsynced) {
             disk.sync_dir(dir).map_err(|error| Error::file(dir, &error))?;
         }
@@ -108,17 +108,17 @@ impl Log {
             file,
             offset: end,
             next_record: next_record.unwrap_or(0),
-            heads: groups.iter().map(|(id, group)| (*id, group.head.clone())).collect(),
-            needs: BTreeMap::new(),
+            metas: groups.iter().map(|(id, group)| (*id, group.head.clone())).collect(),
+            retention: BTreeMap::new(),
             buffer: BytesMut::new(),
         };
         if version.is_some_and(|version| version < owner.versions.newest) {
-            // What this release writes stands in segments of its own.
+            // Write the newer version only to new segments.
             log.begin_segment(last + 1)?;
         }
         let recovered = groups.into_iter().map(|(id, group)| {
-            let Group { head: Head { hard, founded }, entries, .. } = group;
-            (id, Recovered { hard, founded, entries })
+            let Group { head: GroupMeta { hard, initial_voters }, entries, .. } = group;
+            (id, Recovered { hard, initial_voters, entries })
         });
         Ok((log, recovered.collect()))
     }
@@ -129,8 +129,8 @@ impl Log {
         owner: Owner,
     ) -> Result<(Self, BTreeMap<GroupId, Recovered>), Error> {
         let path = segment_path(dir, 0);
-        let heads = BTreeMap::new();
-        let first = first_record(&heads, 0, 0);
+        let metas = BTreeMap::new();
+        let first = first_record(&metas, 0, 0);
         let (file, offset) = make_segment(disk.as_ref(), &path, format::header(owner, 0), &first)
             .map_err(|error| Error::file(&path, &error))?;
         let highest = BTreeMap::new();
@@ -138,20 +138,20 @@ impl Log {
             disk: disk.clone(),
             dir: dir.to_owned(),
             owner,
-            segments: vec![Segment { number: 0, path, size: SEGMENT, highest }],
+            segments: vec![Segment { number: 0, path, size: SEGMENT_SIZE, highest }],
             file,
             offset,
             next_record: 1,
-            heads,
-            needs: BTreeMap::new(),
+            metas,
+            retention: BTreeMap::new(),
             buffer: BytesMut::new(),
         };
         Ok((log, BTreeMap::new()))
     }
 }
 
-/// The numbers of the segments in `dir`; left-overs of unfinished work are removed.
-fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
+/// Returns the sorted segment numbers in `dir`, and removes temporary segment files.
+fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
     let failed = |error: io::Error| Error::file(dir, &error);
     let mut numbers = Vec::new();
     for path in disk.list(dir).map_err(failed)? {
@@ -162,14 +162,14 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
         } else if let Ok(number) = u64::from_str_radix(text, 16) {
             numbers.push(number);
         } else {
-            return Err(Error::damaged(&path, "no segment has such a name; move it away"));
+            return Err(Error::damaged(&path, "invalid segment name; move the file away"));
         }
     }
     numbers.sort_unstable();
     Ok(numbers)
 }
 
-/// Replays one segment. Returns where its sound part ends and the highest entry of each group in it.
+/// Replays one segment. Returns the end of its valid records and each group's highest index in it.
 fn read_segment(
     path: &Path,
     bytes: &[u8],
@@ -179,38 +179,38 @@ fn read_segment(
     replay: &mut Replay,
 ) -> Result<(u64, BTreeMap<GroupId, Index>), Error> {
     replay.version = Some(format::check_header(path, bytes, owner, number)?);
-    let mut at = HEADER;
+    let mut at = HEADER_SIZE;
     let mut highest = BTreeMap::new();
     while let Some(record) = format::record(&bytes[at..], number) {
         if replay.next_record.is_some_and(|next| next != record.number) {
             break;
         }
         let damaged = |reason: &str| {
-            Error::damaged(path, format!("{reason} (record at byte {at}); {REBUILD}"))
+            Error::damaged(path, format!("{reason} (record at byte {at}); {REBUILD_HINT}"))
         };
         for (group, part) in format::parts(record.payload).map_err(damaged)? {
             if let Part::Entry(entry) = &part {
                 let seen = highest.entry(group).or_insert(entry.index);
                 *seen = entry.index.max(*seen);
             }
-            replay.groups.entry(group).or_default().part(part).map_err(damaged)?;
+            replay.groups.entry(group).or_default().apply(part).map_err(damaged)?;
         }
         replay.next_record = Some(record.number + 1);
-        at += RECORD + record.payload.len();
+        at += RECORD_HEADER_SIZE + record.payload.len();
     }
-    let later = later_record(&bytes[at..], number, replay.next_record);
+    let later = has_later_record(&bytes[at..], number, replay.next_record);
     let unfinished = !last && bytes[at..].iter().any(|byte| *byte != 0);
-    if later || unfinished || at == HEADER {
+    if later || unfinished || at == HEADER_SIZE {
         let reason = format!(
-            "the record at byte {at} cannot be read although synced ones follow it; {REBUILD}"
+            "the record at byte {at} cannot be read although synced ones follow it; {REBUILD_HINT}"
         );
         return Err(Error::damaged(path, reason));
     }
     Ok((at as u64, highest))
 }
 
-/// Whether there is a record behind the next one, which proves that the next one was synced.
-fn later_record(bytes: &[u8], segment: u64, next: Option<u64>) -> bool {
+/// Returns whether `bytes` holds a record after number `next`, which proves that `next` was synced.
+fn has_later_record(bytes: &[u8], segment: u64, next: Option<u64>) -> bool {
     let Some(next) = next else { return false };
     (0..bytes.len())
         .step_by(8)
@@ -218,8 +218,8 @@ fn later_record(bytes: &[u8], segment: u64, next: Option<u64>) -> bool {
         .any(|record| record.number > next)
 }
 
-/// Zeroes what follows the sound part, so that nothing of it is ever taken for a record.
-fn cut_tail(disk: &dyn Disk, path: &Path, end: u64) -> io::Result<Arc<dyn world::File>> {
+/// Zeroes everything after the valid records, so that it is never mistaken for a record.
+fn erase_tail(disk: &dyn Disk, path: &Path, end: u64) -> io::Result<Arc<dyn world::File>> {
     let file = disk.open(path, OpenMode::Write)?;
     let size = file.size()?;
     let mut rest = vec![0; usize::try_from(size.saturating_sub(end)).unwrap_or(0)];
@@ -227,13 +227,13 @@ fn cut_tail(disk: &dyn Disk, path: &Path, end: u64) -> io::Result<Arc<dyn world:
     if let Some(used) = rest.iter().rposition(|byte| *byte != 0)
         && !bug::is_enabled(Bug::TornEndStays)
     {
-        tracing::info!(path = %path.display(), bytes = used + 1, "cut a torn tail off the log");
+        tracing::info!(path = %path.display(), bytes = used + 1, "erasing the torn tail of the Raft log");
         rest.truncate(used + 1);
         rest.fill(0);
         file.write_all_at(&rest, end)?;
     }
-    if size < SEGMENT {
-        file.set_size(SEGMENT)?;
+    if size < SEGMENT_SIZE {
+        file.set_size(SEGMENT_SIZE)?;
     }
     file.sync()?;
     Ok(file)

@@ -1,5 +1,5 @@
-//! What the log promises about crashes, on the real disk.
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+//! Tests of log recovery and segment deletion on the real disk.
+#![expect(clippy::disallowed_methods, reason = "the tests use the real operating system")]
 
 use std::fs;
 
@@ -47,7 +47,7 @@ fn append(log: &mut Log, persists: &[Persist]) {
 
 fn trim(log: &mut Log, index: u64) -> BTreeSet<GroupId> {
     log.trim(GROUP, Index(index));
-    log.sweep().unwrap()
+    log.delete_unused_segments().unwrap()
 }
 
 fn indices(recovered: &Recovered) -> Vec<(u64, u64)> {
@@ -55,7 +55,7 @@ fn indices(recovered: &Recovered) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_was_appended_is_there_after_a_restart_in_its_last_form() {
+fn restart_recovers_latest_state() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, recovered) = open(dir.path()).unwrap();
     assert_eq!(recovered, Recovered::default());
@@ -71,18 +71,18 @@ fn what_was_appended_is_there_after_a_restart_in_its_last_form() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_at_every_length_and_the_log_goes_on() {
+fn torn_tail_is_erased_at_any_length() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     append(&mut log, &[entries(1..=2, 1)]);
-    let sound = log.offset;
+    let valid_end = log.offset;
     append(&mut log, &[entries(3..=3, 1)]);
     let end = log.offset;
     drop(log);
     let path = segment_path(dir.path(), 0);
-    let whole = fs::read(&path).unwrap();
-    for torn in (sound..end).step_by(8) {
-        let mut bytes = whole.clone();
+    let original = fs::read(&path).unwrap();
+    for torn in (valid_end..end).step_by(8) {
+        let mut bytes = original.clone();
         bytes[torn as usize..].fill(0);
         fs::write(&path, &bytes).unwrap();
         let (mut log, recovered) = open(dir.path()).unwrap();
@@ -95,24 +95,24 @@ fn a_torn_tail_is_cut_at_every_length_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_tail_whose_first_part_is_missing_is_cut_too() {
+fn tail_with_missing_start_is_erased() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     append(&mut log, &[entries(1..=2, 1)]);
-    let sound = log.offset as usize;
+    let valid_end = log.offset as usize;
     append(&mut log, &[entries(3..=90, 1)]);
     drop(log);
     let path = segment_path(dir.path(), 0);
     let mut bytes = fs::read(&path).unwrap();
-    bytes[sound..sound + 512].fill(0);
+    bytes[valid_end..valid_end + 512].fill(0);
     fs::write(&path, &bytes).unwrap();
     let (_, recovered) = open(dir.path()).unwrap();
     assert_eq!(indices(&recovered), [(1, 1), (2, 1)]);
-    assert!(fs::read(&path).unwrap()[sound..].iter().all(|byte| *byte == 0));
+    assert!(fs::read(&path).unwrap()[valid_end..].iter().all(|byte| *byte == 0));
 }
 
 #[test]
-fn a_damaged_middle_is_refused_and_named() {
+fn corrupt_middle_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     let mut starts = Vec::new();
@@ -122,10 +122,10 @@ fn a_damaged_middle_is_refused_and_named() {
     }
     drop(log);
     let path = segment_path(dir.path(), 0);
-    let whole = fs::read(&path).unwrap();
+    let original = fs::read(&path).unwrap();
     for start in &starts[..3] {
         for at in [*start, start + 6, start + 40] {
-            let mut bytes = whole.clone();
+            let mut bytes = original.clone();
             bytes[at] ^= 0x40;
             fs::write(&path, &bytes).unwrap();
             let error = open(dir.path()).err().expect("damage is refused").to_string();
@@ -136,7 +136,7 @@ fn a_damaged_middle_is_refused_and_named() {
 }
 
 #[test]
-fn a_log_of_another_node_is_refused() {
+fn log_of_another_node_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
     let other = Owner { node: NodeId(2), ..owner() };
@@ -145,7 +145,7 @@ fn a_log_of_another_node_is_refused() {
 }
 
 #[test]
-fn a_log_is_read_by_the_next_release_and_never_again_by_the_one_before() {
+fn upgraded_log_refuses_old_release() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     append(&mut log, &[entries(1..=3, 1)]);
@@ -155,7 +155,7 @@ fn a_log_is_read_by_the_next_release_and_never_again_by_the_one_before() {
     assert_eq!(indices(&groups[&GROUP]), [(1, 1), (2, 1), (3, 1)]);
     append(&mut log, &[entries(4..=5, 1)]);
     drop(log);
-    // It is no damage: a damaged log is set aside, and of all coordinators the same would be lost.
+    // This must not count as corruption: every coordinator would quarantine its log.
     let refused = open(dir.path()).err().unwrap();
     assert!(matches!(refused, Error::Refused(_)), "{refused}");
     let Version(newest) = VERSIONS.next().newest;
@@ -167,7 +167,7 @@ fn a_log_is_read_by_the_next_release_and_never_again_by_the_one_before() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_version_is_damage_and_no_other_release() {
+fn version_bit_flip_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
     let path = segment_path(dir.path(), 0);
@@ -178,7 +178,7 @@ fn a_flipped_bit_in_the_version_is_damage_and_no_other_release() {
 }
 
 #[test]
-fn segments_roll_and_are_dropped_whole() {
+fn segments_roll_and_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     let hard = HardState { term: Term(8), vote: None, rebuilding: true };
@@ -193,18 +193,18 @@ fn segments_roll_and_are_dropped_whole() {
     assert_eq!(log.segments.len(), 2, "entries 1 to 6 filled two segments");
     drop(log);
     let (log, recovered) = open(dir.path()).unwrap();
-    assert_eq!(recovered.hard, hard, "repeated at the head of each segment");
+    assert_eq!(recovered.hard, hard, "each segment's first record repeats it");
     assert_eq!(recovered.entries.first().map(|entry| entry.index), Some(Index(7)));
     assert_eq!(recovered.entries.last().map(|entry| entry.index), Some(Index(12)));
-    assert_eq!(log.bytes(), 2 * SEGMENT);
+    assert_eq!(log.bytes(), 2 * SEGMENT_SIZE);
     drop(log);
     fs::remove_file(segment_path(dir.path(), 2)).unwrap();
     fs::copy(segment_path(dir.path(), 3), segment_path(dir.path(), 5)).unwrap();
-    assert!(open(dir.path()).is_err(), "a missing segment is no short log");
+    assert!(open(dir.path()).is_err(), "a missing segment is an error");
 }
 
 #[test]
-fn a_record_larger_than_a_segment_is_read_back() {
+fn oversized_record_is_recovered() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     let payload = Payload::Command(Bytes::from(vec![7; 5 << 20]));
@@ -217,7 +217,7 @@ fn a_record_larger_than_a_segment_is_read_back() {
 }
 
 #[test]
-fn entries_before_an_installed_checkpoint_are_forgotten() {
+fn installed_checkpoint_resets_entries() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
     append(&mut log, &[entries(1..=3, 1)]);
@@ -237,11 +237,11 @@ fn entries_before_an_installed_checkpoint_are_forgotten() {
 }
 
 #[test]
-fn groups_share_records_and_are_told_apart() {
+fn groups_share_records() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, groups) = open_all(dir.path()).unwrap();
     assert!(groups.is_empty());
-    log.found(OTHER, vec![NodeId(1), NodeId(2)], HardState::default()).unwrap();
+    log.bootstrap(OTHER, vec![NodeId(1), NodeId(2)], HardState::default()).unwrap();
     let (one, two) = (entries(1..=3, 1), entries(1..=2, 2));
     let before = log.next_record;
     log.append([(GROUP, &one), (OTHER, &two), (GROUP, &entries(4..=4, 1))]).unwrap();
@@ -250,15 +250,15 @@ fn groups_share_records_and_are_told_apart() {
     let (_, groups) = open_all(dir.path()).unwrap();
     assert_eq!(indices(&groups[&GROUP]), [(1, 1), (2, 1), (3, 1), (4, 1)]);
     assert_eq!(indices(&groups[&OTHER]), [(1, 2), (2, 2)]);
-    assert_eq!(groups[&OTHER].founded, Some(vec![NodeId(1), NodeId(2)]));
-    assert_eq!(groups[&GROUP].founded, None);
+    assert_eq!(groups[&OTHER].initial_voters, Some(vec![NodeId(1), NodeId(2)]));
+    assert_eq!(groups[&GROUP].initial_voters, None);
 }
 
 #[test]
-fn an_idle_group_does_not_hold_the_segments_of_a_busy_one_for_ever() {
+fn idle_group_does_not_pin_segments() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path()).unwrap();
-    log.found(OTHER, vec![NodeId(1)], HardState::default()).unwrap();
+    log.bootstrap(OTHER, vec![NodeId(1)], HardState::default()).unwrap();
     log.append([(OTHER, &entries(1..=5, 1))]).unwrap();
     let large = Payload::Command(Bytes::from(vec![7; 2 << 20]));
     let mut asked = BTreeSet::new();
@@ -270,13 +270,17 @@ fn an_idle_group_does_not_hold_the_segments_of_a_busy_one_for_ever() {
             break;
         }
     }
-    assert_eq!(asked, BTreeSet::from([OTHER]), "it is asked for a checkpoint");
-    assert!(log.segments.len() > MANY);
+    assert_eq!(asked, BTreeSet::from([OTHER]), "the idle group is asked for a checkpoint");
+    assert!(log.segments.len() > MAX_SEGMENTS);
     log.cover(OTHER, Index(5));
-    assert!(log.sweep().unwrap().is_empty());
+    assert!(log.delete_unused_segments().unwrap().is_empty());
     assert!(log.segments.len() <= 2, "{} segments are left", log.segments.len());
     drop(log);
     let (_, groups) = open_all(dir.path()).unwrap();
     assert!(groups[&OTHER].entries.is_empty());
-    assert_eq!(groups[&OTHER].founded, Some(vec![NodeId(1)]), "repeated at each head");
+    assert_eq!(
+        groups[&OTHER].initial_voters,
+        Some(vec![NodeId(1)]),
+        "each segment's first record repeats them"
+    );
 }

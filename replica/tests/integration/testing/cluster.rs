@@ -1,5 +1,5 @@
-//! A small state machine and clusters of it, for the tests of the host.
-#![allow(unreachable_pub, reason = "one program, and its parts are called as if they were a room")]
+//! A small state machine, and a test cluster that replicates it.
+#![allow(unreachable_pub, reason = "helpers shared by the modules of one test binary")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use replica::{
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle, VERSIONS, Versions};
 use world::{Address, Time, World};
 
-/// Remembers the sum of all numbers and how many there were; each command is one number.
+/// Keeps the sum and count of its commands, each of which is one number.
 #[derive(Default)]
 pub struct Sum {
     pub sum: u64,
@@ -55,7 +55,7 @@ pub fn number(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-/// Nodes in one process over one kind of transport.
+/// Nodes in one process, connected in-process or over sockets.
 pub struct Cluster {
     pub world: World,
     pub dir: tempfile::TempDir,
@@ -63,7 +63,7 @@ pub struct Cluster {
     pub local: Option<LocalMesh>,
     pub checkpoint_every: u64,
     pub joining: BTreeSet<NodeId>,
-    /// The release that nodes are started from.
+    /// The versions of nodes started from now on.
     pub versions: Versions,
     size: u64,
 }
@@ -75,7 +75,7 @@ pub struct Node {
 }
 
 impl Cluster {
-    /// `size` nodes which talk without sockets.
+    /// Starts `size` nodes on a `LocalMesh`.
     pub async fn local(size: u64) -> Self {
         let mut cluster = Self::empty(size);
         cluster.local = Some(LocalMesh::new(&cluster.world));
@@ -83,7 +83,7 @@ impl Cluster {
         cluster
     }
 
-    /// `size` nodes which talk over Unix sockets.
+    /// Starts `size` nodes connected by Unix sockets.
     pub async fn sockets(size: u64) -> Self {
         let mut cluster = Self::empty(size);
         cluster.start_all().await;
@@ -159,9 +159,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Listens; the listener of a node that was just dropped may still be closing.
+    /// Listens, retrying while the listener of a dropped node is still closing.
     async fn listen(&self, me: NodeId) -> Box<dyn world::Listener> {
-        let deadline = self.soon();
+        let deadline = self.deadline();
         loop {
             match wire::listen(&self.world, &self.address(me)).await {
                 Ok(listener) => return listener,
@@ -175,7 +175,7 @@ impl Cluster {
         Host::open(&self.world, self.config(me), Sum::default(), transport).await
     }
 
-    pub fn soon(&self) -> Time {
+    pub fn deadline(&self) -> Time {
         self.world.clock.now() + Duration::from_secs(10)
     }
 
@@ -183,9 +183,9 @@ impl Cluster {
         &self.nodes[&node].host
     }
 
-    /// The node that leads and is ready.
+    /// Waits for a ready leader.
     pub async fn leader(&self) -> NodeId {
-        let deadline = self.soon();
+        let deadline = self.deadline();
         loop {
             for (node, running) in &self.nodes {
                 if running.host.role().borrow().is_ready_leader() {
@@ -197,11 +197,11 @@ impl Cluster {
         }
     }
 
-    /// Proposes to whoever leads until it is answered.
+    /// Proposes `value`, following leader changes, and returns the new sum.
     pub async fn add(&self, value: u64) -> u64 {
         loop {
             let leader = self.leader().await;
-            match self.host(leader).propose(number(value), self.soon()).await {
+            match self.host(leader).propose(number(value), self.deadline()).await {
                 Ok(reply) => return u64::from_le_bytes(reply[..].try_into().unwrap()),
                 Err(Error::NotLeader { .. }) => {}
                 Err(error) => panic!("{error}"),
@@ -211,7 +211,7 @@ impl Cluster {
 
     /// Waits until `node` has applied `count` commands.
     pub async fn applied(&self, node: NodeId, count: u64) {
-        let deadline = self.soon();
+        let deadline = self.deadline();
         let host = self.host(node);
         let mut applied = host.applied();
         while host.with(|sum| sum.count) < count {

@@ -1,5 +1,5 @@
 //! A disk whose syncs fail on demand.
-#![allow(unreachable_pub, reason = "a module of tests")]
+#![allow(unreachable_pub, reason = "helpers shared by the modules of one test binary")]
 
 use std::{
     io,
@@ -19,18 +19,18 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// From now on every sync fails.
+    /// Makes every further sync fail.
     pub fn fail_syncs(&self) {
         self.failing.store(true, Ordering::SeqCst);
     }
 
-    /// Syncs tried so far.
+    /// Returns the number of syncs attempted.
     pub fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::SeqCst)
     }
 }
 
-/// Puts a faulty disk over the world's.
+/// Wraps the world's disk, and returns the handle that injects faults.
 pub fn install(world: &mut World) -> Arc<Fault> {
     let fault = Arc::new(Fault::default());
     world.disk = Arc::new(FaultyDisk { disk: world.disk.clone(), fault: fault.clone() });

@@ -1,6 +1,6 @@
-//! A disk in memory that loses power: what was not synced is gone, in part or whole, and names come
-//! back as they were when their directory was last synced.
-#![allow(unreachable_pub, reason = "a module of tests")]
+//! An in-memory disk that can lose power. Unsynced writes are then lost in part or in full, and
+//! each directory reverts to its last synced entries.
+#![allow(unreachable_pub, reason = "helpers shared by the modules of one test binary")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,9 +13,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore as _, SeedableRng as _};
 use world::{Disk, File, OpenMode, disk::Space};
 
-/// Power is lost in the middle of a sector's neighbours, never within a sector.
+/// The unit of atomic writes.
 const SECTOR: usize = 512;
 
 #[derive(Default)]
@@ -23,7 +25,7 @@ pub struct PowerDisk(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    /// Files of an earlier power-on are dead.
+    /// Counts power losses. Files opened in an earlier epoch fail.
     epoch: AtomicU64,
     names: Mutex<Names>,
 }
@@ -40,7 +42,7 @@ struct Names {
 struct Inode {
     now: Vec<u8>,
     synced: Vec<u8>,
-    /// Since the last sync: writes, and changes of size.
+    /// The writes and size changes since the last sync.
     pending: Vec<Change>,
 }
 
@@ -62,7 +64,7 @@ impl Change {
         }
     }
 
-    /// What of it may have reached the disk: each sector or not, as `keep` says.
+    /// Applies the sectors of this change that `keep` selects.
     fn torn(&self, keep: &mut impl FnMut() -> bool, bytes: &mut Vec<u8>) {
         match self {
             Self::Size(_) if !keep() => {}
@@ -82,29 +84,24 @@ impl Change {
     }
 }
 
-struct Open {
+struct OpenFile {
     state: Arc<State>,
     epoch: u64,
     path: PathBuf,
     inode: Arc<Mutex<Inode>>,
-    holds: Mutex<bool>,
+    holds_lock: Mutex<bool>,
 }
 
 impl PowerDisk {
-    /// As if whoever gave the names had been killed before it synced them.
+    /// Marks all directory entries unsynced, as if their creator was killed before the sync.
     pub fn unsync_names(&self) {
         self.0.names.lock().synced.clear();
     }
 
-    /// Loses power and comes back: open files are dead, unsynced sectors are kept or lost by the dice.
+    /// Simulates a power loss: open files fail, and each unsynced sector is kept or lost at random.
     pub fn lose_power(&self, seed: u64) {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut keep = || {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state.is_multiple_of(3)
-        };
+        let mut rng = SplitMix64::seed_from_u64(seed);
+        let mut keep = || rng.next_u64().is_multiple_of(3);
         let mut names = self.0.names.lock();
         self.0.epoch.fetch_add(1, Ordering::SeqCst);
         names.locked.clear();
@@ -124,8 +121,8 @@ impl PowerDisk {
 impl Disk for PowerDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut names = self.0.names.lock();
-        let there = names.now.get(path).cloned();
-        let inode = match (there, mode) {
+        let existing = names.now.get(path).cloned();
+        let inode = match (existing, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(inode), _) => inode,
             (None, OpenMode::Create | OpenMode::CreateNew) => {
@@ -135,12 +132,12 @@ impl Disk for PowerDisk {
             }
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
         };
-        Ok(Arc::new(Open {
+        Ok(Arc::new(OpenFile {
             state: self.0.clone(),
             epoch: self.0.epoch.load(Ordering::SeqCst),
             path: path.to_owned(),
             inode,
-            holds: Mutex::new(false),
+            holds_lock: Mutex::new(false),
         }))
     }
 
@@ -186,11 +183,11 @@ impl Disk for PowerDisk {
     }
 }
 
-impl Open {
+impl OpenFile {
     fn alive(&self) -> io::Result<()> {
         match self.state.epoch.load(Ordering::SeqCst) == self.epoch {
             true => Ok(()),
-            false => Err(io::Error::other("the power went")),
+            false => Err(io::Error::other("power was lost")),
         }
     }
 
@@ -203,7 +200,7 @@ impl Open {
     }
 }
 
-impl File for Open {
+impl File for OpenFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let inode = self.inode.lock();
         self.alive()?;
@@ -249,15 +246,15 @@ impl File for Open {
         if !names.locked.insert(self.path.clone()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        *self.holds.lock() = true;
+        *self.holds_lock.lock() = true;
         Ok(())
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenFile {
     fn drop(&mut self) {
         let mut names = self.state.names.lock();
-        if *self.holds.lock() && self.alive().is_ok() {
+        if *self.holds_lock.lock() && self.alive().is_ok() {
             names.locked.remove(&self.path);
         }
     }
