@@ -107,10 +107,10 @@ impl Node {
                 self.send_reply(from, round, outcome, self.persist_for_hard());
             }
             Outcome::Accepted { .. } => {
-                self.send_reply(from, round, outcome, self.persist_for_all())
+                self.send_reply(from, round, outcome, self.persist_for_all());
             }
             Outcome::Rejected { .. } => {
-                self.send_reply(from, round, outcome, self.persist_for_hard())
+                self.send_reply(from, round, outcome, self.persist_for_hard());
             }
         }
     }

@@ -95,7 +95,7 @@ impl Node {
 
     pub(crate) fn handle_read_index_reply(&mut self, serial: Serial, index: Option<Index>) {
         let Some(in_flight) =
-            self.follower_reads.in_flight.take_if(|in_flight| in_flight.serial == serial)
+            self.follower_reads.in_flight.take_if(|request| request.serial == serial)
         else {
             return;
         };
@@ -117,12 +117,8 @@ impl Node {
         leader: Option<MemberId>,
         include_waiting: bool,
     ) {
-        let in_flight = self
-            .follower_reads
-            .in_flight
-            .take()
-            .into_iter()
-            .flat_map(|in_flight| in_flight.tickets);
+        let in_flight =
+            self.follower_reads.in_flight.take().into_iter().flat_map(|request| request.tickets);
         let mut tickets: Vec<Ticket> = in_flight.collect();
         if include_waiting {
             tickets.extend(self.follower_reads.waiting.drain(..).map(|(ticket, _)| ticket));

@@ -129,9 +129,9 @@ impl Node {
         let (now, removal_deadline) = (self.now, self.now + self.config.election_max * 4);
         let mut members = self.log.configuration().1.members();
         members.retain(|id| *id != me);
-        let possible_configurations =
+        let members_since_commit =
             self.log.possible_configurations(self.commit).iter().flat_map(|(_, c)| c.members());
-        let removed: Vec<MemberId> = possible_configurations.filter(|id| *id != me).collect();
+        let removed: Vec<MemberId> = members_since_commit.filter(|id| *id != me).collect();
         if let State::Leader(leader) = &mut self.state {
             leader.update_progress(&members, &removed, last, (now, removal_deadline));
         }
@@ -152,9 +152,7 @@ impl Node {
             leader.next_heartbeat = now + interval;
             leader.force_heartbeat = true;
             leader.begin_round(sent);
-            leader.progress.retain(|_, p| {
-                p.removal_deadline.is_none_or(|removal_deadline| now < removal_deadline)
-            });
+            leader.progress.retain(|_, p| p.removal_deadline.is_none_or(|deadline| now < deadline));
         }
     }
 
@@ -172,7 +170,7 @@ impl Node {
             }
             Outcome::Accepted { .. } => {}
             Outcome::Rejected { prev, conflict } => {
-                progress.handle_rejected(prev, conflict, &self.log)
+                progress.handle_rejected(prev, conflict, &self.log);
             }
         }
         self.maybe_send_rebuilt(from);

@@ -1,10 +1,10 @@
 //! Raft as a pure state machine: events go in, effects come out.
 //!
 //! The protocol follows *In Search of an Understandable Consensus Algorithm* (Ongaro and
-//! Ousterhout, 2014; cited as "section") and Ongaro's thesis. A [`Node`] does no I/O, reads no clock
-//! and treats commands as opaque. Its *driver* passes in the time and reports completed writes. The
-//! same seed and events give the same effects, so a whole group can be simulated and a failure
-//! replayed. A *checkpoint* is what the paper and etcd call a snapshot.
+//! Ousterhout, 2014; cited as "section") and Ongaro's thesis. A [`Node`] does no I/O, reads no
+//! clock and treats commands as opaque. Its *driver* passes in the time and reports completed
+//! writes. The same seed and events give the same effects, so a whole group can be simulated and a
+//! failure replayed. A *checkpoint* is what the paper and etcd call a snapshot.
 //!
 //! # Features
 //! | Feature | Source | Modules |

@@ -258,9 +258,8 @@ impl Node {
     /// Returns whether this member votes in a configuration that can still take effect. A member
     /// that is being removed may be the only one whose log can win an election (thesis, 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
-        let possible_configurations = self.log.possible_configurations(self.commit);
-        !self.hard.rebuilding
-            && possible_configurations.iter().any(|(_, c)| c.votes(self.config.id))
+        let possible = self.log.possible_configurations(self.commit);
+        !self.hard.rebuilding && possible.iter().any(|(_, c)| c.votes(self.config.id))
     }
 
     /// Returns whether `id` belongs to a configuration that can still take effect.

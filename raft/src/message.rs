@@ -119,7 +119,8 @@ pub struct Message {
     pub from: MemberId,
     /// The receiver.
     pub to: MemberId,
-    /// The sender's term; for [`Body::PreVote`] and its granted reply the term that the sender would campaign in.
+    /// The sender's term. In a [`Body::PreVote`] and a reply that grants it, the term of the
+    /// proposed election instead.
     pub term: Term,
     /// The contents.
     pub body: Body,

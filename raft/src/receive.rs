@@ -98,7 +98,7 @@ impl Node {
         for requester in old.reads.abandon() {
             match requester {
                 Requester::Local(ticket) => {
-                    self.outbox.push(Effect::ReadRefused { ticket, leader })
+                    self.outbox.push(Effect::ReadRefused { ticket, leader });
                 }
                 Requester::Follower(member, serial) => self.send_read_index(member, serial, None),
             }

@@ -132,7 +132,9 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (1..5u64).prop_map(|to| Event::Transfer { ticket: Ticket(5), to: MemberId(to) }),
         1 => checkpoint().prop_map(Event::CheckpointTaken),
         1 => checkpoint().prop_map(Event::CheckpointDamaged),
-        1 => (1..5u64, chunk()).prop_map(|(to, chunk)| Event::ChunkRead { to: MemberId(to), chunk }),
+        1 => (1..5u64, chunk()).prop_map(|(to, chunk)| {
+            Event::ChunkRead { to: MemberId(to), chunk }
+        }),
         1 => (1..5u64, checkpoint()).prop_map(|(to, checkpoint)| {
             Event::ChunkGone { to: MemberId(to), checkpoint }
         }),

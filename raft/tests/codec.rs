@@ -134,7 +134,11 @@ proptest! {
     }
 
     #[test]
-    fn corrupt_message_fails_or_round_trips(message in message(), at in any::<usize>(), with in any::<u8>()) {
+    fn corrupt_message_fails_or_round_trips(
+        message in message(),
+        at in any::<usize>(),
+        with in any::<u8>(),
+    ) {
         let mut bytes = codec::encode(&message).to_vec();
         let at = at % bytes.len();
         bytes[at] = with;
@@ -144,7 +148,10 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_do_not_panic(kind in 0..15u8, mut bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_do_not_panic(
+        kind in 0..15u8,
+        mut bytes in proptest::collection::vec(any::<u8>(), 0..64),
+    ) {
         bytes.splice(0..0, [2, kind]);
         let _ = codec::decode(bytes.clone().into());
         let _ = codec::decode_entry(&mut bytes.into());

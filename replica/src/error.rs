@@ -101,5 +101,6 @@ impl Error {
 }
 
 /// The remedy for a node whose stored state is corrupt.
-pub(crate) const REBUILD_HINT: &str = "a node that lost state must not vote: in a group of three or more voters the others rebuild \
- it; in a group of one or two, restore its directory from a backup";
+pub(crate) const REBUILD_HINT: &str = "a node that lost state must not vote: in a group of three \
+    or more voters the others rebuild it; in a group of one or two, restore its directory from a \
+    backup";

@@ -2,7 +2,7 @@
 //!
 //! | Command | Effect |
 //! |---|---|
-//! | `group N [OPTION=VALUE...]` | creates N stopped members; see `Cluster::group` for the options |
+//! | `group N [OPTION=VALUE...]` | creates N stopped members; `Cluster::group` has the options |
 //! | `join N...` | adds stopped members that have no configuration |
 //! | `stored N term=T [vote=V] [TERM...]` | sets the contents of N's disk; `same` keeps the log |
 //! | `start [N...]`, `crash N...` | starts all or some members; a crash loses unsynced writes |

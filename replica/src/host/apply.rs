@@ -54,6 +54,7 @@ impl<M: StateMachine> Shared<M> {
         self.process_queue(false);
     }
 
+    /// Runs the queued steps. Only a caller that `may_block` restores a checkpoint.
     fn process_queue(&self, may_block: bool) {
         loop {
             if self.steps.lock().is_empty() {

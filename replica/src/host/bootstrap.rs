@@ -22,19 +22,20 @@ use world::World;
 use super::{driver::Shared, runtime::Work};
 use crate::{error::Error, machine::StateMachine, status::Status};
 
-/// The minimum and maximum delay between rounds of queries.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// The first delay between rounds of queries.
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// The timeout of one status query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Queries the other nodes until this node can vote or has stopped. `initial_voters` is empty if this
-/// node is joining.
+/// Queries the other nodes until this node can vote or has stopped. `initial_voters` is empty if
+/// this node is joining.
 pub(crate) async fn run<M: StateMachine>(
     world: World,
     shared: Weak<Shared<M>>,
     initial_voters: Vec<NodeId>,
 ) {
-    let mut backoff = BACKOFF.0;
+    let mut backoff = MIN_BACKOFF;
     loop {
         let Some(shared) =
             shared.upgrade().filter(|shared| shared.lock_core(|core| core.is_rebuilding()))
@@ -62,7 +63,7 @@ pub(crate) async fn run<M: StateMachine>(
         }
         drop(shared);
         world.clock.sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF.1);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 

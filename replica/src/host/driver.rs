@@ -259,7 +259,7 @@ impl<M: StateMachine> Shared<M> {
                 );
             }
             Effect::Role { term, role } => {
-                steps.push(Step::Role(self.update_role(core, term, role)))
+                steps.push(Step::Role(self.update_role(core, term, role)));
             }
             Effect::Halted(_) => {}
         }
@@ -286,7 +286,11 @@ impl<M: StateMachine> Shared<M> {
                 Ok(Some(chunk)) => shared.event(Event::ChunkRead { to, chunk }),
                 Ok(None) => shared.event(Event::ChunkGone { to, checkpoint }),
                 Err(error) => {
-                    tracing::error!(group = %shared.config.group, %error, "cannot read the checkpoint for a follower; the transfer will be retried");
+                    tracing::error!(
+                        group = %shared.config.group,
+                        %error,
+                        "cannot read the checkpoint for a follower; the transfer will be retried"
+                    );
                     shared.event(Event::ChunkGone { to, checkpoint });
                 }
             }

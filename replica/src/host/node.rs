@@ -112,7 +112,7 @@ impl Core {
             }
             Request::Enrol(reply) => self.propose(now, &Command::Enrol(self.stamp(now)), reply),
             Request::SetAddresses(addresses, reply) => {
-                self.propose(now, &Command::SetAddresses(addresses), reply)
+                self.propose(now, &Command::SetAddresses(addresses), reply);
             }
             Request::Upgrade(version, reply) => {
                 self.propose(now, &Command::Upgrade(version), reply);

@@ -53,7 +53,11 @@ pub(super) async fn recover_group(
         if !config.has_peers() {
             return Err(Error::damaged(runtime.dir(), reason.clone()));
         }
-        tracing::error!(%group, reason, "group state is corrupt; starting empty and rebuilding from the peers");
+        tracing::error!(
+            %group,
+            reason,
+            "group state is corrupt; starting empty and rebuilding from the peers"
+        );
         (hard, entries) = (raft::HardState { rebuilding: true, ..hard }, Vec::new());
     }
     let voters = initial_voters.clone().unwrap_or_else(|| config.initial_voters());

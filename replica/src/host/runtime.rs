@@ -25,8 +25,10 @@ use crate::{
     config::GroupId,
     error::Error,
     net::send_queue::BatchScope,
-    storage::checkpoint::CheckpointStore,
-    storage::log::{Log, Owner, Recovered},
+    storage::{
+        checkpoint::CheckpointStore,
+        log::{Log, Owner, Recovered},
+    },
 };
 
 /// The callbacks from the writer thread and the timer into a group.
@@ -339,7 +341,10 @@ impl Inner {
             if !checkpoints.receive(&chunks)?
                 && let Some(chunk) = chunks.last()
             {
-                tracing::error!(%group, "received checkpoint has the wrong digest; restarting the transfer");
+                tracing::error!(
+                    %group,
+                    "received checkpoint has the wrong digest; restarting the transfer"
+                );
                 callbacks.damaged(chunk.checkpoint.clone());
             }
             if let Some(checkpoint) = &persist.checkpoint {
@@ -442,7 +447,10 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, owner: Owner, peers: bool) -> Result<O
     match Log::open(disk, dir, owner) {
         Ok((log, recovered)) => Ok((log, recovered, None)),
         Err(error @ Error::Damaged { .. }) if peers => {
-            tracing::error!(%error, "Raft log is corrupt; quarantining it and rebuilding from the peers");
+            tracing::error!(
+                %error,
+                "Raft log is corrupt; quarantining it and rebuilding from the peers"
+            );
             quarantine(disk.as_ref(), dir).map_err(|error| Error::file(dir, &error))?;
             let (log, recovered) = Log::open(disk, dir, owner)?;
             Ok((log, recovered, Some(error.to_string())))

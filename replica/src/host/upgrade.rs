@@ -65,11 +65,19 @@ impl<M: StateMachine> Shared<M> {
         let deadline = self.world.clock.now() + RPC_TIMEOUT;
         match self.request(deadline, |reply| Request::Upgrade(version, reply)).await {
             Ok(_) => {
-                tracing::info!(group = %self.config.group, %version, "Raft group upgraded to a new protocol version");
+                tracing::info!(
+                    group = %self.config.group,
+                    %version,
+                    "Raft group upgraded to a new protocol version"
+                );
             }
             // The current leader retries at its next poll.
             Err(error) => {
-                tracing::debug!(group = %self.config.group, %error, "cannot upgrade the Raft group; will retry");
+                tracing::debug!(
+                    group = %self.config.group,
+                    %error,
+                    "cannot upgrade the Raft group; will retry"
+                );
             }
         }
     }

@@ -25,7 +25,8 @@ const MAX_QUEUED: usize = 4096;
 thread_local! {
     /// Messages sent while this thread delivers another one. One loop delivers them afterwards, so
     /// replies never recurse.
-    static QUEUE: RefCell<VecDeque<(Arc<dyn Inbox>, Message)>> = const { RefCell::new(VecDeque::new()) };
+    static QUEUE: RefCell<VecDeque<(Arc<dyn Inbox>, Message)>> =
+        const { RefCell::new(VecDeque::new()) };
     static DELIVERING: Cell<bool> = const { Cell::new(false) };
 }
 

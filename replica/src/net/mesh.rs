@@ -16,9 +16,11 @@ use world::{Address, Task, Time, World};
 
 use crate::{
     config::{GroupId, node},
-    net::admin::{self, encode_failure},
-    net::send_queue::{BatchScope, SendQueue},
-    net::transport::{Inbox, Transport},
+    net::{
+        admin::{self, encode_failure},
+        send_queue::{BatchScope, SendQueue},
+        transport::{Inbox, Transport},
+    },
 };
 
 use super::proto::{
@@ -130,7 +132,7 @@ impl Transport for Mesh {
         match address.parse() {
             Ok(address) => self.connect(node, &address),
             Err(error) => {
-                tracing::error!(%node, %error, "invalid member address; the member is unreachable")
+                tracing::error!(%node, %error, "invalid member address; the member is unreachable");
             }
         }
     }

@@ -31,7 +31,8 @@ thread_local! {
     /// The nesting depth of [`BatchScope`] on this thread.
     static DEPTH: Cell<u32> = const { Cell::new(0) };
     /// The messages that this thread has deferred, by peer.
-    static DEFERRED: RefCell<Vec<(Arc<SendQueue>, Vec<Envelope>)>> = const { RefCell::new(Vec::new()) };
+    static DEFERRED: RefCell<Vec<(Arc<SendQueue>, Vec<Envelope>)>> =
+        const { RefCell::new(Vec::new()) };
 }
 
 /// The messages queued for one peer.

@@ -106,7 +106,10 @@ fn reply_cache_is_bounded() {
 proptest! {
     #[test]
     fn decoded_table_behaves_identically(
-        steps in proptest::collection::vec((0_u64..6, 1_u64..8, 0_u64..8, 0_u64..IDLE_TIMEOUT_MS), 1..80),
+        steps in proptest::collection::vec(
+            (0_u64..6, 1_u64..8, 0_u64..8, 0_u64..IDLE_TIMEOUT_MS),
+            1..80,
+        ),
     ) {
         let mut one = Sessions::default();
         let (mut index, mut stamp) = (0, 0);

@@ -49,8 +49,8 @@ async fn retry_survives_leader_change() {
     assert_eq!(cluster.add(0).await, 15, "it was applied once");
     assert_eq!(try_call(&cluster, caller(client, 2, 2), 1).await, Ok(16));
     assert_eq!(try_call(&cluster, caller(client, 1, 1), 10).await, Err(Error::Spent));
-    let nobody = caller(ClientId(u64::MAX), 1, 1);
-    assert_eq!(try_call(&cluster, nobody, 10).await, Err(Error::Expired));
+    let unknown = caller(ClientId(u64::MAX), 1, 1);
+    assert_eq!(try_call(&cluster, unknown, 10).await, Err(Error::Expired));
     assert_eq!(cluster.add(0).await, 16, "refused calls were not applied");
 }
 

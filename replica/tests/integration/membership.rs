@@ -93,8 +93,8 @@ async fn leadership_transfer_loses_nothing() {
     }
     assert_eq!(cluster.add(0).await, 4);
     let leader = cluster.leader().await;
-    let nobody = cluster.host(leader).transfer(NodeId(77), cluster.deadline()).await;
-    assert!(matches!(nobody, Err(Error::Unchanged(_))), "{nobody:?}");
+    let non_member = cluster.host(leader).transfer(NodeId(77), cluster.deadline()).await;
+    assert!(matches!(non_member, Err(Error::Unchanged(_))), "{non_member:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -318,7 +318,8 @@ mod tests {
         ) {
             let message = Message::new(kind, head, body);
             let header = Header::for_message(FrameType::Reply, id, ms, &message).unwrap();
-            prop_assert_eq!(Header::decode(&header.encode(VERSION), VERSION, FRAME_LIMIT), Ok(header));
+            let decoded = Header::decode(&header.encode(VERSION), VERSION, FRAME_LIMIT);
+            prop_assert_eq!(decoded, Ok(header));
             prop_assert_eq!(header.check(&message), Ok(()));
         }
     }

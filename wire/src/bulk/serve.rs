@@ -41,9 +41,9 @@ pub(crate) const PERMIT_BYTES: u32 = 1 << 10;
 
 /// Returns the number of permits that a message of `size` bytes needs.
 pub(crate) fn permits_for(size: usize, window: u32) -> u32 {
-    let permits_for = (size as u32 + 64).div_ceil(PERMIT_BYTES);
+    let permits = (size as u32 + 64).div_ceil(PERMIT_BYTES);
     // A message larger than the window takes the whole window.
-    permits_for.min((window / PERMIT_BYTES).max(1))
+    permits.min((window / PERMIT_BYTES).max(1))
 }
 
 /// Serves `service` on `listener`.
@@ -166,7 +166,7 @@ impl Connection {
             Ok(Err(_)) if handshake.is_closed() => {}
             Ok(Err(reason)) => tracing::warn!(me = %self.me, reason, "bulk connection refused"),
             Err(_) => {
-                tracing::debug!(me = %self.me, "bulk handshake timed out; closing the connection")
+                tracing::debug!(me = %self.me, "bulk handshake timed out; closing the connection");
             }
         }
         writer.close();
@@ -220,13 +220,20 @@ impl Connection {
                 Either::Left((Ok(Some(request)), _)) => request,
                 Either::Left((Ok(None), _)) => break,
                 Either::Left((Err(error), _)) => {
-                    tracing::debug!(%peer, %error, "cannot read a bulk request; closing the connection");
+                    tracing::debug!(
+                        %peer,
+                        %error,
+                        "cannot read a bulk request; closing the connection"
+                    );
                     break;
                 }
                 Either::Right((Either::Left(_), _)) => break,
                 // The peer would otherwise hold shared permits indefinitely.
                 Either::Right((Either::Right(_), _)) => {
-                    tracing::warn!(%peer, "peer is not reading replies; closing the bulk connection");
+                    tracing::warn!(
+                        %peer,
+                        "peer is not reading replies; closing the bulk connection"
+                    );
                     return;
                 }
             };

@@ -152,7 +152,7 @@ mod tests {
             command.arg("1000").current_dir(dir.path()).env(variable, "1").process_group(0);
             command.spawn().unwrap()
         };
-        let (mut orphan, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("LEFT_BY_NOBODY"));
+        let (mut orphan, mut other) = (sleeper("LEFT_BY_TEST"), sleeper("OTHER_VARIABLE"));
         super::kill_orphans(dir.path(), "LEFT_BY_TEST").unwrap();
         assert_eq!(super::exit(orphan.wait().unwrap()), Exit::Signal(9));
         assert!(other.try_wait().unwrap().is_none());

@@ -227,7 +227,11 @@ fn erase_tail(disk: &dyn Disk, path: &Path, end: u64) -> io::Result<Arc<dyn worl
     if let Some(used) = rest.iter().rposition(|byte| *byte != 0)
         && !bug::is_enabled(Bug::TornEndStays)
     {
-        tracing::info!(path = %path.display(), bytes = used + 1, "erasing the torn tail of the Raft log");
+        tracing::info!(
+            path = %path.display(),
+            bytes = used + 1,
+            "erasing the torn tail of the Raft log"
+        );
         rest.truncate(used + 1);
         rest.fill(0);
         file.write_all_at(&rest, end)?;
