@@ -249,7 +249,7 @@ impl Pair {
             Op::Transfer(_, to) => coverage.transferred += u64::from(after[to].leads),
             Op::Change(..) => coverage.changed += 1,
             Op::Checkpoint(at) => {
-                coverage.checkpoints += u64::from(after[at].base > before[at].base)
+                coverage.checkpoints += u64::from(after[at].base > before[at].base);
             }
             Op::Read(at, number) if after[at].reads.iter().any(|(read, _)| read == number) => {
                 coverage.read[usize::from(!after[at].leads)] += 1;

@@ -57,8 +57,8 @@ pub(crate) struct Quorum<A> {
 }
 
 impl<A> Quorum<A> {
-    /// Creates a group of `size` members that replicates the home shard. [`Self::add_machines`] adds the
-    /// machines.
+    /// Creates a group of `size` members that replicates the home shard. [`Self::add_machines`]
+    /// adds the machines.
     pub(crate) fn new(
         rng: &mut Rng,
         (size, shards): (u64, u32),

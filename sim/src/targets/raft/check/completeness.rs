@@ -51,7 +51,8 @@ impl LeaderCompleteness {
             let own = step.logs.term(member_index, *index);
             if *commit_term < leader.term && own != Some(*term) {
                 return Err(format!(
-                    "{:?} leads {:?} and has {own:?} at {index:?}, where {term:?} was committed in {commit_term:?}",
+                    "{:?} leads {:?} and has {own:?} at {index:?}, where {term:?} was committed \
+                     in {commit_term:?}",
                     leader.id, leader.term
                 ));
             }
