@@ -304,17 +304,12 @@ impl MapConnection {
 #[async_trait]
 impl MapService for MapConnection {
     async fn register(&self, x: Registration, deadline: Time) -> Result<Incarnation, MapError> {
-        self.relay(deadline, |map, remote_deadline| async move {
-            map.register(x, remote_deadline).await
-        })
-        .await
+        self.relay(deadline, |map, until| async move { map.register(x, until).await }).await
     }
 
     async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time) -> Result<Granted, MapError> {
-        self.relay(deadline, |map, remote_deadline| async move {
-            map.heartbeat(heartbeat, remote_deadline).await
-        })
-        .await
+        self.relay(deadline, |map, until| async move { map.heartbeat(heartbeat, until).await })
+            .await
     }
 
     async fn news(
@@ -324,8 +319,8 @@ impl MapService for MapConnection {
         known: Known,
         deadline: Time,
     ) -> Result<Option<News>, MapError> {
-        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
-            map.news(server, start, known, remote_deadline).await
+        let ask = move |map: Arc<MapServer>, until| async move {
+            map.news(server, start, known, until).await
         };
         self.relay(deadline, ask).await
     }
@@ -337,31 +332,23 @@ impl MapService for MapConnection {
         fences: u64,
         deadline: Time,
     ) -> Result<(), MapError> {
-        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
-            map.confirm(server, start, fences, remote_deadline).await
+        let ask = move |map: Arc<MapServer>, until| async move {
+            map.confirm(server, start, fences, until).await
         };
         self.relay(deadline, ask).await
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<Chart>, MapError> {
-        self.relay(deadline, move |map, remote_deadline| async move {
-            map.chart(newer_than, remote_deadline).await
-        })
-        .await
+        self.relay(deadline, move |map, until| async move { map.chart(newer_than, until).await })
+            .await
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, move |map, remote_deadline| async move {
-            map.fence(session, remote_deadline).await
-        })
-        .await
+        self.relay(deadline, move |map, until| async move { map.fence(session, until).await }).await
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, remote_deadline| async move {
-            map.change(change, remote_deadline).await
-        })
-        .await
+        self.relay(deadline, |map, until| async move { map.change(change, until).await }).await
     }
 
     async fn reserve(
@@ -370,24 +357,18 @@ impl MapService for MapConnection {
         ask: SpaceAsk,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
-            map.reserve(session, ask, remote_deadline).await
-        };
+        let ask =
+            move |map: Arc<MapServer>, until| async move { map.reserve(session, ask, until).await };
         self.relay(deadline, ask).await
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.relay(
-            deadline,
-            |map, remote_deadline| async move { map.servers(remote_deadline).await },
-        )
-        .await
+        self.relay(deadline, |map, until| async move { map.servers(until).await }).await
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let ask = move |map: Arc<MapServer>, remote_deadline| async move {
-            map.checked(claim, call, remote_deadline).await
-        };
+        let ask =
+            move |map: Arc<MapServer>, until| async move { map.checked(claim, call, until).await };
         self.relay(deadline, ask).await
     }
 }
