@@ -1,8 +1,8 @@
 //! The invariants of the lock service.
 //!
 //! The [`LockChecker`] has a global view that no coordinator or client has: all caches, the store
-//! and the effect of every command. It keeps the first violation. The checks that other targets share have
-//! their own modules.
+//! and the effect of every command. It keeps the first violation. The checks that other targets
+//! share have their own modules.
 
 pub(crate) mod exclusion;
 pub(crate) mod handover;

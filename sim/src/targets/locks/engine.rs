@@ -32,7 +32,7 @@ type EngineResult = Result<Bytes, Error>;
 #[derive(Default)]
 pub(super) struct EngineRequests {
     /// Requests that no member has received yet, each with the member's index.
-    pub(super) asked: VecDeque<(usize, Ticket, EngineRequest)>,
+    pub(super) queued: VecDeque<(usize, Ticket, EngineRequest)>,
     pub(super) waiting: BTreeMap<Ticket, oneshot::Sender<EngineResult>>,
     next: u64,
 }
@@ -45,18 +45,18 @@ impl EngineRequests {
     }
 
     /// Removes the oldest request whose member is not paused.
-    pub(super) fn first(
+    pub(super) fn pop_first(
         &mut self,
-        awake: impl Fn(usize) -> bool,
+        is_running: impl Fn(usize) -> bool,
     ) -> Option<(usize, Ticket, EngineRequest)> {
-        let at = self.asked.iter().position(|(member_index, ..)| awake(*member_index))?;
-        self.asked.remove(at)
+        let at = self.queued.iter().position(|(member_index, ..)| is_running(*member_index))?;
+        self.queued.remove(at)
     }
 
-    pub(super) fn answer(&mut self, ticket: Ticket, answer: EngineResult) {
+    pub(super) fn complete(&mut self, ticket: Ticket, result: EngineResult) {
         if let Some(waiter) = self.waiting.remove(&ticket) {
             // The server may have stopped waiting.
-            let _ = waiter.send(answer);
+            let _ = waiter.send(result);
         }
     }
 }
@@ -70,16 +70,16 @@ pub(crate) struct MemberEngine {
 }
 
 impl MemberEngine {
-    async fn ask(&self, request: EngineRequest, deadline: Time) -> EngineResult {
+    async fn submit(&self, request: EngineRequest, deadline: Time) -> EngineResult {
         let (sender, receiver) = oneshot::channel();
         {
             let mut requests = self.requests.lock();
             let ticket = requests.ticket();
             requests.waiting.insert(ticket, sender);
-            requests.asked.push_back((self.member_index, ticket, request));
+            requests.queued.push_back((self.member_index, ticket, request));
         }
         match self.world.until(deadline, receiver).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(Error::Unreachable),
         }
     }
@@ -88,11 +88,11 @@ impl MemberEngine {
 #[async_trait]
 impl Engine for MemberEngine {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.ask(EngineRequest::Propose(command.encode().into()), deadline).await
+        self.submit(EngineRequest::Propose(command.encode().into()), deadline).await
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {
-        self.ask(EngineRequest::Barrier, deadline).await.map(|_| ())
+        self.submit(EngineRequest::Barrier, deadline).await.map(|_| ())
     }
 
     fn look(&self, look: &mut dyn FnMut(&mut Table)) {

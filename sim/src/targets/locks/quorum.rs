@@ -34,7 +34,7 @@ struct Machine {
     id: MachineId,
     world: World,
     /// The member incarnation for which the servers were started.
-    life: Option<u64>,
+    incarnation: Option<u64>,
     frozen: bool,
     /// Until this time only Raft is paused, while the servers keep running.
     stalled: Duration,
@@ -88,7 +88,7 @@ impl<A> Quorum<A> {
         for _ in 0..self.replicas.len() {
             let (id, world) = executor.machine(skew());
             let stalled = Duration::ZERO;
-            self.machines.push(Machine { id, world, life: None, frozen: false, stalled });
+            self.machines.push(Machine { id, world, incarnation: None, frozen: false, stalled });
         }
     }
 
@@ -105,10 +105,10 @@ impl<A> Quorum<A> {
         let mut changes = Vec::new();
         for member_index in 0..self.machines.len() {
             let member = &self.group.members[member_index];
-            let life = member.node.is_some().then_some(member.life);
+            let incarnation = member.node.is_some().then_some(member.life);
             let paused = member.paused > self.group.now.max(self.machines[member_index].stalled);
-            if self.machines[member_index].life != life {
-                changes.push((member_index, self.restart(member_index, life, executor)));
+            if self.machines[member_index].incarnation != incarnation {
+                changes.push((member_index, self.restart(member_index, incarnation, executor)));
             }
             let machine = &mut self.machines[member_index];
             if machine.frozen != paused {
@@ -120,7 +120,8 @@ impl<A> Quorum<A> {
                     executor.thaw(machine.id);
                 }
             }
-            let status = self.group.statuses[member_index].as_ref().filter(|_| life.is_some());
+            let status =
+                self.group.statuses[member_index].as_ref().filter(|_| incarnation.is_some());
             let leads = status.filter(|s| matches!(s.role, Role::Leader { ready: true }));
             let leading = leads.map(|status| status.term.0);
             let mut replica = self.replicas[member_index].lock();
@@ -135,16 +136,16 @@ impl<A> Quorum<A> {
     fn restart(
         &mut self,
         member_index: usize,
-        life: Option<u64>,
+        incarnation: Option<u64>,
         executor: &Executor,
     ) -> ProcessChange {
         let machine = &mut self.machines[member_index];
-        machine.life = life;
+        machine.incarnation = incarnation;
         machine.frozen = false;
         // Drop the tasks of the old process.
         executor.kill(machine.id);
         self.replicas[member_index].lock().replies.clear();
-        ProcessChange::Restarted(life.is_some().then(|| {
+        ProcessChange::Restarted(incarnation.is_some().then(|| {
             let world = machine.world.clone();
             let engine = MemberEngine {
                 world: world.clone(),
@@ -166,8 +167,8 @@ impl<A> Quorum<A> {
         let mut any = false;
         loop {
             let now = self.group.now;
-            let awake = |member_index: usize| self.group.members[member_index].paused <= now;
-            let request = self.requests.lock().first(awake);
+            let is_running = |member_index: usize| self.group.members[member_index].paused <= now;
+            let request = self.requests.lock().pop_first(is_running);
             let Some((member_index, ticket, request)) = request else { return any };
             any = true;
             let status = self.group.statuses[member_index].as_ref();
@@ -177,7 +178,7 @@ impl<A> Quorum<A> {
                     Role::Follower { leader } => leader.map(|id| id.0),
                     _ => None,
                 });
-                self.requests.lock().answer(ticket, Err(Error::NotLeader { leader }));
+                self.requests.lock().complete(ticket, Err(Error::NotLeader { leader }));
                 continue;
             }
             match request {
@@ -196,7 +197,7 @@ impl<A> Quorum<A> {
         let replies = std::mem::take(&mut self.group.replies);
         let any = !replies.is_empty();
         for message in replies {
-            let (ticket, answer) = match message {
+            let (ticket, result) = match message {
                 ClientReply::Done(ticket, _) => {
                     let mut reply = None;
                     for replica in &self.replicas {
@@ -210,7 +211,7 @@ impl<A> Quorum<A> {
                     (ticket, Err(Error::NotLeader { leader: leader.map(|id| id.0) }))
                 }
             };
-            self.requests.lock().answer(ticket, answer);
+            self.requests.lock().complete(ticket, result);
         }
         any
     }

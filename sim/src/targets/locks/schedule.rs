@@ -57,7 +57,7 @@ enum Actor {
     /// A frozen client resumes.
     Thaw(usize, MachineId),
     /// A new client replaces one that ended.
-    Join(usize),
+    ReplaceClient(usize),
     /// The clients' message fault rate returns to its base level.
     EndFaultBurst,
     /// A client whose streams drop everything is cut off completely.
@@ -186,11 +186,11 @@ impl Schedule {
                 self.tick = Some(at);
                 self.quorum.group.at(at.max(self.quorum.group.now), Actor::Tick(at));
             }
-            let Some(turn) = self.quorum.group.next() else {
+            let Some(event) = self.quorum.group.next() else {
                 return Err(self.stuck("the event queue is empty"));
             };
             self.executor.advance(self.quorum.group.now);
-            if let Some(actor) = turn {
+            if let Some(actor) = event {
                 self.act(actor);
             }
         }
@@ -202,7 +202,7 @@ impl Schedule {
             Actor::Tick(at) => self.tick = self.tick.filter(|tick| *tick != at),
             Actor::Fault => self.inject_next_fault(),
             Actor::Thaw(slot, machine) => self.thaw(slot, machine),
-            Actor::Join(slot) => self.join(slot),
+            Actor::ReplaceClient(slot) => self.replace_client(slot),
             Actor::CutOff(slot) if self.healed.is_none() => {
                 let until = self.network.clock.now() + LEASE;
                 self.links.lock().cut_off(slot, until);

@@ -26,10 +26,10 @@ use crate::{
 
 enum GroupEvent<A> {
     Deliver { link: Link, number: u64, step: u64, bytes: Bytes },
-    Synced { member_index: usize, life: u64 },
-    ChunkRead { member_index: usize, life: u64, event: Box<Event> },
-    Wake { member_index: usize, life: u64, at: Duration },
-    Poll { member_index: usize, life: u64 },
+    Synced { member_index: usize, incarnation: u64 },
+    ChunkRead { member_index: usize, incarnation: u64, event: Box<Event> },
+    Wake { member_index: usize, incarnation: u64, at: Duration },
+    Poll { member_index: usize, incarnation: u64 },
     Restart { member_index: usize },
     Actor(A),
 }
@@ -154,11 +154,11 @@ impl<A> Group<A> {
             GroupEvent::Actor(_) => return,
             GroupEvent::Restart { member_index } => return self.restart(*member_index),
             GroupEvent::Deliver { link, .. } => link.1,
-            GroupEvent::Synced { member_index, life }
-            | GroupEvent::ChunkRead { member_index, life, .. }
-            | GroupEvent::Wake { member_index, life, .. }
-            | GroupEvent::Poll { member_index, life } => {
-                if self.members[*member_index].life != *life {
+            GroupEvent::Synced { member_index, incarnation }
+            | GroupEvent::ChunkRead { member_index, incarnation, .. }
+            | GroupEvent::Wake { member_index, incarnation, .. }
+            | GroupEvent::Poll { member_index, incarnation } => {
+                if self.members[*member_index].life != *incarnation {
                     return;
                 }
                 *member_index
@@ -227,9 +227,9 @@ impl<A> Group<A> {
         if self.rng.chance(self.lazy_poll_percent) {
             if !member.poll_scheduled {
                 member.poll_scheduled = true;
-                let life = member.life;
+                let incarnation = member.life;
                 let at = self.now + self.rng.millis(0, 2);
-                self.schedule(at, GroupEvent::Poll { member_index, life });
+                self.schedule(at, GroupEvent::Poll { member_index, incarnation });
             }
         } else {
             self.drain(member_index);
@@ -263,12 +263,12 @@ impl<A> Group<A> {
             }
         }
         let member = &mut self.members[member_index];
-        let life = member.life;
+        let incarnation = member.life;
         if let Some(at) = member.deadline() {
             let at = at.max(self.now + Duration::from_micros(1));
             if member.wake.is_none_or(|wake| at < wake) {
                 member.wake = Some(at);
-                self.schedule(at, GroupEvent::Wake { member_index, life, at });
+                self.schedule(at, GroupEvent::Wake { member_index, incarnation, at });
             }
         }
     }
@@ -287,8 +287,8 @@ impl<A> Group<A> {
             Action::Send(message) => self.send(member_index, &message),
             Action::Read(event) => {
                 let at = self.now + self.rng.millis(0, 3);
-                let (life, event) = (self.members[member_index].life, Box::new(event));
-                self.schedule(at, GroupEvent::ChunkRead { member_index, life, event });
+                let (incarnation, event) = (self.members[member_index].life, Box::new(event));
+                self.schedule(at, GroupEvent::ChunkRead { member_index, incarnation, event });
             }
             Action::Hint(leader) => {
                 let known = leader.map(|l| l.0 as usize - 1).filter(|l| *l < self.members.len());
@@ -326,15 +326,15 @@ impl<A> Group<A> {
         if slow {
             self.fault_counts.add(Fault::SlowDisk);
         }
-        let life = self.members[member_index].life;
-        self.schedule(self.now + duration, GroupEvent::Synced { member_index, life });
+        let incarnation = self.members[member_index].life;
+        self.schedule(self.now + duration, GroupEvent::Synced { member_index, incarnation });
     }
 
     fn synced(&mut self, member_index: usize) {
         if self.members[member_index].node.is_none() {
             return;
         }
-        let life = self.members[member_index].life;
+        let incarnation = self.members[member_index].life;
         for done in self.members[member_index].disk.done() {
             let event = match done {
                 Done::Persisted(sequence) => Event::Persisted(sequence),
@@ -342,7 +342,7 @@ impl<A> Group<A> {
                 Done::Damaged(name) => Event::CheckpointDamaged(name),
             };
             // The member may crash between two completions.
-            if self.members[member_index].life == life {
+            if self.members[member_index].life == incarnation {
                 self.step(member_index, event);
             }
         }

@@ -46,7 +46,7 @@ enum Actor {
     /// The operator changes the membership or transfers leadership.
     Operator,
     /// A session's timer fires.
-    Session { session: usize, turn: u64 },
+    Session { session: usize, generation: u64 },
     /// A session's request arrives at a member.
     Request { member_index: usize, asked: Box<Attempt> },
     /// A member's reply arrives at a session.
@@ -135,10 +135,10 @@ impl Schedule {
             self.group.at(Duration::from_millis(400), Actor::Operator);
         }
         for session in 0..self.sessions.count() {
-            self.group.at(Duration::from_millis(2), Actor::Session { session, turn: 0 });
+            self.group.at(Duration::from_millis(2), Actor::Session { session, generation: 0 });
         }
-        while let Some(turn) = self.group.next() {
-            if let Some(actor) = turn {
+        while let Some(event) = self.group.next() {
+            if let Some(actor) = event {
                 self.act(actor);
             }
             self.forward_replies();
@@ -159,7 +159,7 @@ impl Schedule {
             Actor::Fault => self.inject_next_fault(),
             Actor::Flap(one, other, times) => self.flap(one, other, times),
             Actor::Operator => self.send_admin_request(),
-            Actor::Session { session, turn } => self.session(session, turn),
+            Actor::Session { session, generation } => self.session(session, generation),
             Actor::Request { member_index, asked } => self.deliver_request(member_index, asked),
             Actor::Reply(reply) => self.deliver_reply(reply),
         }

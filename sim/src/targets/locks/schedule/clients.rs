@@ -55,7 +55,7 @@ impl Schedule {
     }
 
     /// Starts a new client in a slot whose client has ended.
-    pub(super) fn join(&mut self, slot: usize) {
+    pub(super) fn replace_client(&mut self, slot: usize) {
         if !self.slots[slot].alive {
             self.slots[slot] = self.start_client(slot);
             self.checker.lock().count("clients that came back");
@@ -173,7 +173,7 @@ impl Schedule {
         drop(client);
         let max_millis = if self.healed.is_some() { 20 } else { 3_000 };
         let at = self.quorum.group.now + self.rng.millis(1, max_millis);
-        self.quorum.group.at(at, Actor::Join(slot));
+        self.quorum.group.at(at, Actor::ReplaceClient(slot));
     }
 
     /// Resumes a client, unless it has been replaced since it was frozen.

@@ -22,7 +22,7 @@ pub struct Delta {
 
 #[derive(Debug, Default)]
 struct Log {
-    life: u64,
+    incarnation: u64,
     base: Position,
     entries: VecDeque<Position>,
 }
@@ -57,7 +57,7 @@ impl Logs {
     pub(crate) fn update(
         &mut self,
         member_index: usize,
-        life: u64,
+        incarnation: u64,
         node: Option<&Node>,
         step: u64,
     ) -> Result<Delta, String> {
@@ -67,8 +67,8 @@ impl Logs {
             return Ok(Delta::default());
         };
         let base = node.base();
-        if log.life != life || log.base.index > base.index {
-            *log = Log { life, base, entries: VecDeque::new() };
+        if log.incarnation != incarnation || log.base.index > base.index {
+            *log = Log { incarnation, base, entries: VecDeque::new() };
         }
         while log.entries.pop_front_if(|p| p.index <= base.index).is_some() {}
         log.base = base;

@@ -52,7 +52,7 @@ struct Session {
     /// Whether `hint` comes from a redirect and should be used for the next attempt.
     redirected: bool,
     /// The timer generation. Timers of earlier generations are ignored.
-    turn: u64,
+    generation: u64,
     pending: Option<Pending>,
     /// The last value read from each key.
     known: BTreeMap<u8, Option<Value>>,
@@ -79,7 +79,7 @@ impl Sessions {
             sequence: 0,
             hint: rng.pick(members),
             redirected: false,
-            turn: 0,
+            generation: 0,
             pending: None,
             known: BTreeMap::new(),
             abandoned: Vec::new(),
@@ -182,8 +182,8 @@ pub(super) fn unknown(history: &History) -> u64 {
 
 impl Schedule {
     /// Handles a session's timer: starts, retries or abandons an operation.
-    pub(super) fn session(&mut self, session: usize, turn: u64) {
-        if self.sessions.sessions[session].turn != turn {
+    pub(super) fn session(&mut self, session: usize, generation: u64) {
+        if self.sessions.sessions[session].generation != generation {
             return;
         }
         let now = self.group.now;
@@ -219,9 +219,9 @@ impl Schedule {
     fn set_timer(&mut self, session: usize, max_millis: u64) {
         let at = self.group.now + self.rng.millis(1, max_millis);
         let state = &mut self.sessions.sessions[session];
-        state.turn += 1;
-        let turn = state.turn;
-        self.group.at(at, Actor::Session { session, turn });
+        state.generation += 1;
+        let generation = state.generation;
+        self.group.at(at, Actor::Session { session, generation });
     }
 
     /// Sends the pending operation to the presumed leader.
@@ -295,8 +295,8 @@ impl Schedule {
         // Back off for longer if the leader is unknown.
         let max_millis = if known.is_some() { 3 } else { 60 };
         let at = self.group.now + self.rng.millis(1, max_millis);
-        state.turn += 1;
-        let turn = state.turn;
-        self.group.at(at, Actor::Session { session, turn });
+        state.generation += 1;
+        let generation = state.generation;
+        self.group.at(at, Actor::Session { session, generation });
     }
 }
