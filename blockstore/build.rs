@@ -1,4 +1,4 @@
-//! Compiles the protocol of the volume map, without protoc.
+//! Compiles the volume map's protobuf definitions without `protoc`.
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(["proto/blockstore.proto"], ["proto"])?;

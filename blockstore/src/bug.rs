@@ -4,105 +4,107 @@ world::seeded_bugs! {
     simulated {
         AnswerBeforeTail(
             "answer-before-tail",
-            "the head answers before the members after it have the write",
+            "the head acknowledges a write before its successors have it",
             Simulation
         ),
         FlushNothing(
             "flush-nothing",
-            "a flush is answered without a commit",
+            "a flush is acknowledged without a commit",
             Simulation
         ),
         RestartAsInSync(
             "restart-as-in-sync",
-            "a server that lost its memory says that it has everything",
+            "a server that lost its unflushed writes registers as up to date",
             Simulation
         ),
         ConfirmAtOnce(
             "confirm-at-once",
-            "a fence is confirmed with a write of its session under way",
+            "a fence is confirmed while a write of its session is in flight",
             Simulation
         ),
         ShowUncommitted(
             "show-uncommitted",
-            "a replica shows what the tail may not have yet",
+            "a replica returns data that the tail may not have yet",
             Simulation
         ),
         ForgetSequences(
             "forget-sequences",
-            "a retry is taken for a new mutation",
+            "a retry is treated as a new mutation",
             Simulation
         ),
         IgnoreLease(
             "ignore-lease",
-            "a server goes on without a lease",
+            "a server keeps serving without a lease",
             Simulation
         ),
         CutTooEarly(
             "cut-too-early",
-            "the map cuts a server off before its lease ran out",
+            "the map expires a server before its lease has ended",
             Simulation
         ),
         IgnoreVersion(
             "ignore-version",
-            "requests of another chain version are served",
+            "requests for another chain version are served",
             Simulation
         ),
         HighestWins(
             "highest-wins",
-            "the highest version of a block wins, whoever has it",
-            Test("a_stale_replica_with_a_higher_version_is_replaced")
+            "a resync picks the highest block version, even from an out-of-date replica",
+            Test("higher_version_on_joiner_is_replaced")
         ),
         JoinEmpty(
             "join-empty",
-            "a new member serves without what it lacks",
+            "a new member serves without the blocks that it is missing",
             Simulation
         ),
         AdmitFenced(
             "admit-fenced",
-            "the sessions that are fenced are not looked up",
+            "the head does not check whether a session is fenced",
             Simulation
         ),
     }
     test_only {
         FoundRecordUnsynced(
             "found-record-unsynced",
-            "what a killed block server left in its journal passes for synced",
+            "a journal record left by a killed block server is assumed to be synced",
             Test("a_record_that_a_killed_server_had_not_synced_outlives_a_power_loss_after_a_flush")
         ),
         JournalUnsynced(
             "journal-unsynced",
-            "a small write is acknowledged before the block server's journal is on the disk",
+            "a small write is acknowledged before the block server's journal is synced",
             Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
         ),
         SlotsGivenEarly(
             "slots-given-early",
-            "a block is written over another that the index on the disk still needs",
+            "a freed slot is reused while the durable index still refers to it",
             Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
         ),
         FoundExtentUnsynced(
             "found-extent-unsynced",
-            "so does the name of an extent file that it made",
+            "the name of an extent file created by a killed block server is assumed to be synced",
             Test("an_extent_file_whose_name_a_killed_server_had_not_synced_outlives_a_power_loss")
         ),
         ExtentsUnsynced(
             "extents-unsynced",
-            "a block server's index says where blocks are before these are on the disk",
+            "the index is synced before the extent files that it refers to",
             Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
         ),
         CleanMarkStays(
             "clean-mark-stays",
-            "a block server that was killed passes for one that was stopped",
-            Test("what_was_committed_is_there_after_a_crash_and_what_was_not_is_gone")
+            "a killed block server is treated as cleanly stopped",
+            Test("crash_keeps_only_committed_writes")
         ),
         JournalOvertakes(
             "journal-overtakes",
-            "a small write is acknowledged while earlier ones to its chunk are still on their way to slots",
-            Test("a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk")
+            "a small write is acknowledged while earlier writes to its chunk are still being \
+             checkpointed",
+            Test("light_commit_overtakes_other_chunks_only")
         ),
         EmptyFillingStays(
             "empty-filling-stays",
-            "after a start the index goes on naming an empty filling of the journal, and the next start misses the newest",
-            Test("light_commits_outlive_two_crashes_in_the_midst_of_heavy_ones")
+            "after a restart the index keeps an empty journal generation, so the next restart \
+             misses the newest one",
+            Test("light_commits_survive_two_crashes")
         ),
     }
 }

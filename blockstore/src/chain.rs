@@ -1,12 +1,12 @@
-//! One member's part in the chain of one group, as a pure machine: which mutation is ordered or
-//! applied next, which are complete, what a read may see, when the chain serves. Disk, network,
-//! time and leases are not known here; the block server asks and does what the answers say.
+//! Chain replication for one member of one group, as a pure state machine. The block server
+//! supplies disk, network, time and leases, and acts on the results.
 //!
-//! The head numbers mutations within a chain version from 1; every member applies them in that
-//! order, in memory, and passes them on; what the tail has is complete. A member that has applied
-//! what the tail may not have yet does not show it (`Machine::dirty`). A new chain version ends
-//! what is under way: its members are made equal first, clients send again what had no answer, and
-//! what any deciding member had applied counts as done.
+//! The head numbers mutations from 1 within each chain version. Every member applies them in that
+//! order, in memory, and forwards them. A mutation is *complete* once the tail has it, and strong
+//! reads must not return incomplete data ([`Machine::dirty`]).
+//!
+//! A new chain version aborts all mutations in flight. The members resync, clients retry unanswered
+//! requests, and a mutation that any authoritative member applied counts as done.
 
 mod dedup;
 pub(crate) mod listing;
@@ -29,75 +29,78 @@ use crate::{
     },
 };
 
-/// Whether the member serves.
+/// The server's role in the current chain version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// No member, or not of this start.
+    /// This incarnation is not a member.
     Out,
-    /// Being brought what it lacks, outside the chain.
+    /// The server is being backfilled, outside the chain.
     Joining,
-    /// A member until it heard of this version: it serves nothing, and gives what it has.
+    /// The server leaves with this version. It serves no clients, but is a source for the resync.
     Leaving,
-    /// The members are being made equal (by the head).
+    /// The head is resyncing the members.
     Equalizing,
-    /// Yes.
+    /// The server serves clients.
     Serving,
 }
 
-/// What the head does with a mutation of a client.
+/// The head's decision on a client's mutation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
-    /// Apply it under this order, now, and see it through.
+    /// Apply the mutation now at this position, and replicate it.
     New(Order),
-    /// It is on its way already: wait for this order.
+    /// A retry of a mutation in flight: wait for this position.
     Wait(Order),
-    /// It was done before.
+    /// A retry of a finished mutation.
     Done,
-    /// No.
+    /// The mutation is refused.
     Refused(Refusal),
 }
 
-/// What a member does with a mutation from its predecessor.
+/// A member's decision on a mutation from its predecessor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Receipt {
-    /// Apply it now, then pass it on.
+    /// Apply the mutation now, then forward it.
     Apply,
-    /// One before it has not come yet: wait.
+    /// An earlier mutation is missing: wait.
     Early,
-    /// It is applied already; it may still have to be passed on.
+    /// The mutation is already applied, but may still need forwarding.
     Duplicate,
-    /// No.
+    /// The mutation is refused.
     Refused(Refusal),
 }
 
-/// A mutation under way at this member.
+/// A mutation that is applied here, but not known to have reached the tail.
 #[derive(Clone, Debug)]
 struct Pending {
     ticket: Ticket,
     volume: Volume,
-    /// First and last byte.
+    /// The first and the last byte.
     span: (u64, u64),
     discard: bool,
 }
 
-/// One member's part in a chain.
+/// The replication state of one member.
 #[derive(Clone)]
 pub(crate) struct Machine {
     me: ServerId,
     incarnation: Incarnation,
+    /// The current configuration; `None` before the first update from the map.
     chain: Option<Chain>,
     phase: Phase,
-    /// The last order that was applied here.
+    /// The last mutation applied here.
     applied: Order,
-    /// The last order that the tail is known to have.
+    /// The last mutation known to have reached the tail.
     complete: Order,
+    /// The mutations after `complete`.
     pending: BTreeMap<Order, Pending>,
-    /// At the head: orders that were given and whose answer is not known yet.
+    /// At the head: ordered mutations that cannot be acknowledged yet.
     open: BTreeMap<Order, Ticket>,
     seen: SeenTable,
-    /// Discards applied under older versions that others may lack. They leave no block to compare.
+    /// Discards from older chain versions that other members may lack. A discard leaves no block
+    /// whose version a resync could compare.
     swept: Vec<Tombstone>,
-    /// Blocks brought to a member that has everything acknowledged, until the chain serves.
+    /// Blocks received during a resync and held back until it ends; see [`Machine::stage`].
     staged: BTreeMap<BlockId, BlockContent>,
 }
 
@@ -130,7 +133,7 @@ impl Machine {
         self.phase
     }
 
-    /// The server goes on as a new incarnation, with all that it has. The next row tells its part.
+    /// Switches to a new incarnation and keeps all state. The next configuration sets the phase.
     pub(crate) fn reborn(&mut self, incarnation: Incarnation) {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
@@ -138,7 +141,8 @@ impl Machine {
         }
     }
 
-    /// The group was split: this machine is at its end, and each part goes on with a copy of it, once its row is there.
+    /// Retires this machine because its group was split. Returns the state that each new group
+    /// starts from.
     pub(crate) fn split(&mut self) -> Self {
         self.phase = Phase::Out;
         self.clone()
@@ -148,12 +152,12 @@ impl Machine {
         member.server == self.me && member.incarnation == self.incarnation
     }
 
-    /// The place in the chain, of those that serve.
+    /// The position among the serving members; the head is 0.
     pub(crate) fn place(&self) -> Option<usize> {
         self.chain.as_ref()?.serving().position(|member| self.is_me(member))
     }
 
-    /// What the map says that this member has.
+    /// The state of this replica according to the map.
     fn standing(&self) -> Option<ReplicaState> {
         let mut members = self.chain.as_ref()?.members.iter();
         members.find(|member| self.is_me(member)).map(|member| member.standing)
@@ -167,8 +171,8 @@ impl Machine {
         self.chain.as_ref().and_then(|chain| chain.serving().last()).is_some_and(|m| self.is_me(m))
     }
 
-    /// A row of the map. Returns whether the version is new here; then everything that was under
-    /// way is over, and who waits for it must look again.
+    /// Applies a configuration from the map. Returns whether its version is new; all mutations in
+    /// flight are then aborted, and the caller must wake their waiters.
     pub(crate) fn install(&mut self, chain: Chain) -> bool {
         if chain.version < self.version() {
             return false;
@@ -177,7 +181,7 @@ impl Machine {
         let equal = chain.equal;
         self.chain = Some(chain);
         if !new {
-            // A member's part changes with versions only; who is brought what it lacks may change.
+            // Membership changes only with the version, but the joiner may change at any time.
             if self.standing().is_none() {
                 self.phase = self.outside();
             }
@@ -186,7 +190,7 @@ impl Machine {
             }
             return false;
         }
-        // What was applied here will be on all members once they are equal.
+        // The resync copies every mutation applied here to all members.
         for (order, pending) in std::mem::take(&mut self.pending) {
             self.seen.done(&pending.ticket);
             if pending.discard {
@@ -208,7 +212,7 @@ impl Machine {
             Some(_) => Phase::Equalizing,
         };
         if matches!(self.standing(), None | Some(ReplicaState::Syncing)) {
-            // What was applied here and nowhere else is lost: it must not count as done.
+            // Mutations applied only here are lost, so they must not count as done.
             self.seen = SeenTable::default();
             self.swept.clear();
         }
@@ -223,7 +227,8 @@ impl Machine {
         if joiner.is_some_and(|joiner| self.is_me(joiner)) { Phase::Joining } else { Phase::Out }
     }
 
-    /// Whether this server keeps nothing of the group any more: others serve it without.
+    /// Whether the group's blocks can be dropped, because an in-sync chain serves without this
+    /// server.
     pub(crate) fn is_done_with(&self) -> bool {
         self.chain.as_ref().is_some_and(|chain| {
             let member = chain.members.iter().any(|member| member.server == self.me);
@@ -231,7 +236,7 @@ impl Machine {
         })
     }
 
-    /// Whether this member is at chain version `chain`, whatever its phase.
+    /// Checks that this member has chain version `chain`, in any phase but `Out`.
     pub(crate) fn at(&self, chain: ChainVersion) -> Result<(), Refusal> {
         let other = chain != self.version() && !bug::is_enabled(Bug::IgnoreVersion);
         if self.chain.is_none() || other || self.phase == Phase::Out {
@@ -240,14 +245,15 @@ impl Machine {
         Ok(())
     }
 
-    /// Whether this member serves chain version `chain`.
+    /// Checks that this member serves chain version `chain`.
     pub(crate) fn serves(&self, chain: ChainVersion) -> Result<(), Refusal> {
         self.at(chain)?;
         if self.phase == Phase::Serving { Ok(()) } else { Err(Refusal::NotReady) }
     }
 
-    /// At the head: a client's mutation. `fenced`: its session is. `version` tells a block's version,
-    /// for a conditional write: everything ordered so far is applied.
+    /// At the head: admits a client's mutation. `fenced` says whether its session is fenced.
+    /// `version` looks up a block's version for a conditional write, and must reflect all mutations
+    /// ordered so far.
     pub(crate) fn admit(
         &mut self,
         chain: ChainVersion,
@@ -286,12 +292,12 @@ impl Machine {
         }
     }
 
-    /// Whether a mutation was ordered before, or answered.
+    /// Whether the ticket belongs to a mutation that was already ordered or answered.
     pub(crate) fn knows(&mut self, ticket: &Ticket) -> bool {
         self.seen.look(ticket) != DedupStatus::New
     }
 
-    /// At the others: a mutation from the predecessor.
+    /// At other members: receives a mutation from the predecessor.
     pub(crate) fn receive(
         &mut self,
         chain: ChainVersion,
@@ -319,7 +325,8 @@ impl Machine {
     }
 
     fn take(&mut self, order: Order, ticket: &Ticket, change: &Change) {
-        // The head serves after all others.
+        // The head is the last to start serving, so a mutation proves that the resync has ended
+        // everywhere.
         self.swept.clear();
         self.seen.ordered(ticket, order);
         self.applied = order;
@@ -336,19 +343,20 @@ impl Machine {
         self.pending.insert(order, Pending { ticket: *ticket, volume, span, discard });
     }
 
-    /// The tail has `order`, hence all before it.
+    /// Records that the tail has `order`, and therefore all earlier mutations.
     pub(crate) fn reached_tail(&mut self, order: Order) {
         self.complete = self.complete.max(order);
         let later = self.pending.split_off(&Order(order.0 + 1));
         for (order, pending) in std::mem::replace(&mut self.pending, later) {
-            // At the head, a mutation is done when it is answered: it may have to be durable.
+            // At the head, a mutation is done only when acknowledged, since it may still await its
+            // commit.
             if !self.open.contains_key(&order) {
                 self.seen.done(&pending.ticket);
             }
         }
     }
 
-    /// At the head: `order` is on all members, as durably as was asked for.
+    /// At the head: records that all members have `order`, as durably as the client requested.
     pub(crate) fn settled(&mut self, chain: ChainVersion, order: Order) {
         if chain != self.version() {
             return;
@@ -359,7 +367,7 @@ impl Machine {
         self.reached_tail(order);
     }
 
-    /// At the head: whether `order` still waits to be settled.
+    /// At the head: whether `order` still awaits its acknowledgement.
     pub(crate) fn is_open(&self, chain: ChainVersion, order: Order) -> bool {
         chain == self.version() && self.open.contains_key(&order)
     }
@@ -369,7 +377,7 @@ impl Machine {
         chain == self.version() && order <= self.complete
     }
 
-    /// The last mutation over these bytes that the tail may not have yet.
+    /// The last incomplete mutation that overlaps the range.
     pub(crate) fn dirty(&self, volume: Volume, offset: u64, length: u32) -> Option<Order> {
         let last = offset.saturating_add(u64::from(length).saturating_sub(1));
         self.pending
@@ -385,20 +393,21 @@ impl Machine {
         self.applied
     }
 
-    /// What is remembered of writers, for the other members.
+    /// The deduplication records, for the other members.
     pub(crate) fn seen(&self) -> Vec<DedupRecord> {
         self.seen.list()
     }
 
-    /// Discards that this member may have applied alone.
+    /// Discards that only this member may have applied.
     pub(crate) fn swept(&self) -> Vec<Tombstone> {
         self.swept.clone()
     }
 
-    /// A block that the head brings. Given back if it takes effect at once. Else it does so when the
-    /// chain is equal, together with the others and with what is remembered of writers: until then
-    /// this member may become the last one that has everything, and would take a retry of what it was
-    /// brought for something new.
+    /// Receives a block from the head. Returns the block if the caller should install it now.
+    ///
+    /// An up-to-date member holds the block back until the resync ends, and then installs it
+    /// together with the deduplication records. The member could otherwise become the only survivor
+    /// with the data but without the records, and apply a retry twice.
     pub(crate) fn stage(&mut self, block: BlockId, content: BlockContent) -> Option<BlockContent> {
         if self.phase != Phase::Equalizing || self.standing() != Some(ReplicaState::Serving) {
             return Some(content);
@@ -407,7 +416,8 @@ impl Machine {
         None
     }
 
-    /// All members are equal but for what was staged at them, which takes effect now, and know `seen`.
+    /// Ends the resync's transfer: merges the deduplication records and returns the staged blocks
+    /// for the caller to install.
     pub(crate) fn settle(
         &mut self,
         chain: ChainVersion,
@@ -429,20 +439,21 @@ impl Machine {
         Ok(staged)
     }
 
-    /// All of that is on stable storage: this member serves.
+    /// Starts serving. The result of the resync must be durable.
     pub(crate) fn serve(&mut self, chain: ChainVersion) -> Result<(), Refusal> {
         self.at(chain)?;
         if self.phase == Phase::Equalizing {
-            // What is gone is remembered until all serve: should the head die before, others may still have it.
+            // Tombstones stay until all members serve: if the head dies first, others may still
+            // have the discarded blocks.
             self.phase = Phase::Serving;
         }
         Ok(())
     }
 
-    /// Nothing of a fenced session is under way here, and, as far as this member heads the chain,
-    /// nothing of it can come to be (it must be refused from now on).
+    /// Whether this member can confirm the fence of `session`: it has no mutation of the session in
+    /// flight as a serving head. The caller must already refuse new ones.
     pub(crate) fn is_quiet(&mut self, session: Fence) -> bool {
-        // While members are made equal nothing is read; what they are then, they stay.
+        // Nothing is read during a resync, and its result is final.
         if self.phase != Phase::Serving || !self.is_head() || bug::is_enabled(Bug::ConfirmAtOnce) {
             return true;
         }
@@ -455,13 +466,13 @@ impl Machine {
         quiet
     }
 
-    /// Whether nothing is under way here.
+    /// Whether no mutation or resync is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         let quiet = self.open.is_empty() && self.pending.is_empty();
         self.phase == Phase::Out || (quiet && self.phase != Phase::Equalizing)
     }
 
-    /// The members after this one.
+    /// The next member of the chain.
     pub(crate) fn successor(&self) -> Option<&Member> {
         let place = self.place()?;
         self.chain.as_ref()?.serving().nth(place + 1)

@@ -1,8 +1,8 @@
-//! The client of the virtual disk: splits requests over chunks and groups, sends them to the heads
-//! of chains, repeats them until they are answered, keeps what no flush has covered and writes it
-//! again when a chain may have lost it.
+//! The client of the virtual disk.
 //!
-//! It does not know what it stores, nor how the servers are reached.
+//! The client splits requests by chunk and group, sends mutations to the heads of chains, and
+//! retries until they are answered. Unflushed mutations are retained, and replayed if a chain may
+//! have lost them.
 
 mod conditional;
 mod detach;
@@ -36,7 +36,10 @@ use self::{
     send::Outcome,
 };
 use crate::{
-    disk::{Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic, VirtualDisk},
+    disk::{
+        Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic, VirtualDisk,
+        check_range,
+    },
     error::Error,
     ids::{BlockVersion, ChainVersion, ServerId, Volume},
     map::{MAIN, MapClient, MapError, ServerState},
@@ -46,34 +49,35 @@ use crate::{
     },
 };
 
-/// The longest that a client waits for news of the volume map in one question.
+/// Duration of one long poll for changes of the volume map.
 const POLL: Duration = Duration::from_secs(20);
-/// The first and the longest pause before something is tried again.
+/// The initial delay before a retry.
 const PAUSE: Duration = Duration::from_millis(5);
+/// The longest delay before a retry.
 const LONG_PAUSE: Duration = Duration::from_millis(200);
-/// How long the map may take for what it knows.
+/// Timeout for fetching the current map view.
 const SOON: Duration = Duration::from_secs(2);
 
-/// How a client behaves.
+/// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// The volume.
     pub volume: Volume,
-    /// The session that it writes for.
+    /// The session that the client writes for.
     pub session: Fence,
-    /// How long a request waits before it is [`Error::Stalled`]. Longer than a server's lease and
-    /// restart, so that one crash is a pause and no error.
+    /// How long a request waits before it fails with [`Error::Stalled`]. Should exceed a server's
+    /// lease plus its restart time, so that a crash only delays requests.
     pub deadline: Duration,
-    /// The most bytes of one request; pieces are cut at its multiples.
+    /// The maximum size of one request in bytes. I/O is split at multiples of this size.
     pub piece: u64,
-    /// Unflushed bytes that are kept; a write that exceeds them flushes first.
+    /// Limit on retained unflushed bytes. Above it, a write flushes first.
     pub unflushed: u64,
-    /// The host that the client is on: replicas there are read first.
+    /// The client's host. Reads prefer replicas on this host.
     pub near: Option<String>,
 }
 
 impl ClientConfig {
-    /// The usual behaviour, for `session` on the volume that every cluster has.
+    /// The default configuration for `session` on the main volume.
     #[must_use]
     pub fn new(session: Fence) -> Self {
         Self {
@@ -93,37 +97,41 @@ pub struct Client {
     watch: Task,
 }
 
-/// A server, and where it was when it was dialled.
+/// A server's address, and the handle dialled for that address.
 type Line = (Address, Arc<dyn Service>);
 
-/// What requests share; they may outlive the client.
+/// The state shared by a client's requests, which may outlive the [`Client`].
 struct Inner {
     world: World,
     map: MapClient,
     dial: Arc<dyn Dial>,
     config: ClientConfig,
+    /// The identity under which mutations are deduplicated.
     writer: Writer,
     charts: Charts,
-    /// A server told of a newer chain than the chart has: the map is asked again at once, since its news may be lost.
+    /// Notified when a server reports a newer chain version than the cached view has. The map is
+    /// then queried again, because the long poll may be lost.
     outdated: Arc<Notify>,
+    /// The state of each group; replaced when the groups are split.
     lanes: RwLock<Arc<Lanes>>,
     services: Mutex<BTreeMap<ServerId, Line>>,
-    /// Servers that left a read without an answer, until when they are asked last.
+    /// Slow or unresponsive servers. Reads try each of them last until the given time.
     shunned: Mutex<BTreeMap<ServerId, Time>>,
-    /// Bytes that the lanes keep.
+    /// Bytes retained for replay, over all groups.
     kept: AtomicU64,
+    /// A server reported that this session is fenced.
     fenced: AtomicBool,
-    /// Nobody has the client any more: nothing is repeated.
+    /// The [`Client`] was dropped, so retries stop.
     closed: AtomicBool,
     counts: Counts,
 }
 
-/// The terms on which a mutation is done.
+/// The options of a mutation.
 #[derive(Clone, Copy, Default)]
 struct Terms {
-    /// It is on stable storage when it is answered.
+    /// The mutation must be durable before it is acknowledged.
     durable: bool,
-    /// Only if the block still has this version.
+    /// Apply the mutation only if the block has this version.
     seen: Option<BlockVersion>,
 }
 
@@ -137,13 +145,12 @@ struct Counts {
     discards: AtomicU64,
 }
 
-/// Adds to a counter.
 fn count(counter: &AtomicU64, add: u64) {
     counter.fetch_add(add, Ordering::Relaxed);
 }
 
 impl Client {
-    /// Opens the disk: asks the volume map for its chart.
+    /// Opens the disk by fetching the volume map.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no coordinator answered before the configured deadline.
@@ -175,8 +182,8 @@ impl Client {
         Ok(Arc::new(Self { inner, watch }))
     }
 
-    /// Reads as [`VirtualDisk::read`] does, but bytes that may be older. Such a read asks nobody but one replica, also
-    /// one that has lost its lease lately, and does not wait for what is being written again.
+    /// Like [`VirtualDisk::read`], with a choice of consistency. A weak read contacts one replica,
+    /// even one whose lease has recently ended, and does not wait for a replay.
     ///
     /// # Errors
     /// Those of [`VirtualDisk::read`].
@@ -186,7 +193,7 @@ impl Client {
         length: u64,
         freshness: Freshness,
     ) -> Result<Bytes, Error> {
-        check(at, length, SECTOR)?;
+        check_range(at, length, SECTOR)?;
         let inner = &self.inner;
         let deadline = inner.deadline();
         let read = |(offset, length): (u64, u64)| {
@@ -225,7 +232,7 @@ impl Drop for Client {
     }
 }
 
-/// Keeps the chart of a client fresh, as long as there is one.
+/// Keeps the cached map view current until the client is dropped.
 async fn watch_chart(client: Weak<Inner>) {
     while let Some(inner) = client.upgrade() {
         let (world, map) = (inner.world.clone(), inner.map.clone());
@@ -235,14 +242,15 @@ async fn watch_chart(client: Weak<Inner>) {
         let began = world.clock.now();
         let told = async {
             outdated.notified().await;
-            // However many servers tell of it, the map is asked now and then.
+            // Rate-limits map queries, however many servers report a newer version.
             world.clock.sleep_until(began + LONG_PAUSE).await;
         };
         let ask = map.view(known, began + POLL);
         futures_util::pin_mut!(told, ask);
         let news = match select(ask, told).await {
             Either::Left((news, _)) => news,
-            // There is a newer one. Whoever was asked for it may be frozen; any chart can be had at once.
+            // The polled coordinator may be frozen, whereas a request for any version is answered
+            // immediately.
             Either::Right(_) => map.view(0, world.clock.now() + SOON).await,
         };
         match news {
@@ -252,26 +260,15 @@ async fn watch_chart(client: Weak<Inner>) {
             }
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(%error, "no news of the volume map");
+                tracing::debug!(%error, "cannot poll the volume map; retrying");
                 world.clock.sleep(LONG_PAUSE).await;
             }
         }
     }
 }
 
-/// Checks that a range is made of whole `unit`s inside the disk.
-fn check(at: Offset, length: u64, unit: u64) -> Result<(), Error> {
-    if !at.0.is_multiple_of(unit) || !length.is_multiple_of(unit) {
-        return Err(Error::Invalid("offset and length must be whole sectors, or pages to discard"));
-    }
-    match at.0.checked_add(length) {
-        Some(_) => Ok(()),
-        None => Err(Error::Invalid("the range ends beyond the disk")),
-    }
-}
-
-/// What a caller is told when the map did not do what it was asked.
-#[expect(clippy::needless_pass_by_value, reason = "map_err gives it by value")]
+/// Converts a failed map request into an error of the disk.
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn unanswered(error: MapError) -> Error {
     match error {
         MapError::Refused(_) => Error::Invalid("refused by the volume map"),
@@ -279,7 +276,7 @@ fn unanswered(error: MapError) -> Error {
     }
 }
 
-/// Cuts a range at the multiples of `unit`, which divides a chunk.
+/// Splits a range at the multiples of `unit`, which must divide the chunk size.
 fn cut(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u64)> {
     let end = at + length;
     let mut start = at;
@@ -294,7 +291,7 @@ fn cut(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u64)> {
     })
 }
 
-/// One buffer of all pieces: copies only if there are several.
+/// Concatenates buffers; a single buffer is not copied.
 fn whole(mut data: Vec<Bytes>, length: u64) -> Bytes {
     if data.len() == 1 {
         return data.pop().unwrap_or_default();
@@ -307,7 +304,7 @@ fn whole(mut data: Vec<Bytes>, length: u64) -> Bytes {
 }
 
 impl Inner {
-    /// A server says that the chain of this lane has this version.
+    /// Refreshes the map view if a server reported a newer version of the group's chain.
     fn heard(&self, lane: &Lane, version: ChainVersion) {
         if self.chain(lane).is_some_and(|chain| chain.version < version) {
             self.outdated.notify_one();
@@ -318,7 +315,7 @@ impl Inner {
         self.world.clock.now() + self.config.deadline
     }
 
-    /// A member of a chain, ready to be called.
+    /// Returns the cached handle of a server, dialling again if its address changed.
     fn service(&self, server: ServerId, address: &Address) -> Arc<dyn Service> {
         let mut services = self.services.lock();
         if let Some((known, service)) = services.get(&server)
@@ -331,7 +328,7 @@ impl Inner {
         service
     }
 
-    /// Waits before the next try: until the chart moves, or for a little while that grows.
+    /// Waits before a retry, with exponential backoff. A new map view ends the wait.
     async fn pause(&self, tries: u32) {
         let for_long = (PAUSE * (1 << tries.min(8))).min(LONG_PAUSE);
         let moved = self.charts.moved();
@@ -339,7 +336,8 @@ impl Inner {
         select(moved, self.world.clock.sleep(for_long)).await;
     }
 
-    /// The error of a request in this lane that had no answer in time: names who is in the way.
+    /// Builds the error for a request that timed out, naming the servers that most likely blocked
+    /// it.
     async fn stalled(&self, lane: &Lane) -> Error {
         let trouble = lane.memory.lock().trouble;
         let chain = self.chain(lane);
@@ -371,7 +369,7 @@ impl Inner {
         Error::Stalled { server }
     }
 
-    /// Waits for `work` on the chunk that holds this byte until the deadline.
+    /// Awaits `work` until `deadline`. `at` selects the chain that a timeout is attributed to.
     async fn patiently<R>(
         &self,
         at: u64,
@@ -394,7 +392,7 @@ impl Inner {
             return Err(Error::Fenced(self.config.session.0));
         }
         let deadline = self.deadline();
-        // The mutation goes on when its caller is gone or waited for too long.
+        // A mutation continues after its caller is cancelled or times out.
         let send = |(lane, part): (Arc<Lane>, Part)| {
             let at = part.offset;
             let work = Driven::new(&self.world, Arc::clone(self).send(lane, part, terms));
@@ -420,7 +418,7 @@ impl VirtualDisk for Client {
 
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
-        check(at, length, SECTOR)?;
+        check_range(at, length, SECTOR)?;
         let inner = &self.inner;
         if inner.kept.load(Ordering::Relaxed) > inner.config.unflushed {
             inner.flush().await?;
@@ -449,7 +447,7 @@ impl VirtualDisk for Client {
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
-        check(at, length, PAGE)?;
+        check_range(at, length, PAGE)?;
         if length == 0 {
             return Ok(());
         }
@@ -466,10 +464,11 @@ impl VirtualDisk for Client {
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
         let inner = &self.inner;
         match inner.map.fence(dead, inner.deadline()).await {
-            // Nobody else remembers what the dead one had not flushed, and others see it from now on.
+            // Other sessions will now see the dead session's unflushed writes, and no client can
+            // replay them.
             Ok(()) => inner.flush_all().await,
             Err(error) => {
-                tracing::warn!(session = dead.0, %error, "the session is not fenced yet");
+                tracing::warn!(session = dead.0, %error, "cannot fence the session yet");
                 Err(Error::Unreachable)
             }
         }

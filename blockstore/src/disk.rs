@@ -1,5 +1,4 @@
-//! The virtual disk as its users see it: 2^64 bytes, sparse, replicated, checksummed. Who keeps
-//! the bytes, and how many copies, is not visible here; neither are locks or files.
+//! The interface of the virtual disk: 2^64 bytes, sparse, replicated and checksummed.
 
 use std::collections::BTreeSet;
 
@@ -8,71 +7,77 @@ use bytes::Bytes;
 
 use crate::{error::Error, version::BlockVersion};
 
-/// Bytes of a sector: writes are whole sectors.
+/// Bytes per sector. Reads and writes cover whole sectors.
 pub const SECTOR: u64 = 512;
-/// Bytes of a page: the unit of checksum, atomicity and discard.
+/// Bytes per page: the unit of checksums, atomicity and discards.
 pub const PAGE: u64 = 4096;
-/// Bytes of a block: the unit of the index.
+/// Bytes per block: the unit of the index.
 pub const BLOCK: u64 = 64 << 10;
-/// Bytes of a chunk: the unit of placement.
+/// Bytes per chunk: the unit of placement.
 pub const CHUNK: u64 = 64 << 20;
 
-/// A place on the virtual disk, in bytes from its start.
+/// A byte offset on the virtual disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Offset(pub u64);
 
-/// The session that a write is made for; a fenced one changes nothing any more (invariant B4).
-/// Opaque: the file system copies its lock session's number into it.
+/// Identifies the session that issues a write. A fenced session can no longer change the disk
+/// (invariant B4). The value is opaque; the file system uses its lock session's number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Fence(pub u64);
 
 /// When a write must be on stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// When a later flush covers it. Until then it is in the memory of every in-sync replica.
+    /// With a later flush. Until then the write is in the memory of every in-sync replica.
     Later,
-    /// Before it is acknowledged; it then also covers the session's earlier writes to the chunk.
+    /// Before the write is acknowledged. The session's earlier writes to the same chunk become
+    /// durable too.
     Now,
 }
 
-/// Space of the disk's servers, in bytes of user data (copies already divided out).
+/// Disk space in bytes. [`VirtualDisk::space`] reports user data, divided by the number of copies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Space {
-    /// All of it.
+    /// The capacity.
     pub total: u64,
-    /// What is free.
+    /// The free space.
     pub free: u64,
 }
 
 impl Space {
-    /// What a full disk keeps for logs, metadata, discards and repair: this part of it, or so many bytes.
+    /// The space withheld from grants for journals, metadata, discards and repair is the capacity
+    /// divided by this value, but at most `MAX_RESERVE`.
     const RESERVE_PART: u64 = 64;
     const RESERVE: u64 = 64 << 20;
 
-    /// What may be granted to sessions altogether.
+    /// The space that may be granted to all sessions together.
     #[must_use]
     pub fn grantable(&self) -> u64 {
         self.free.saturating_sub((self.total / Self::RESERVE_PART).min(Self::RESERVE))
     }
 }
 
-/// How much space a session asks to be granted, in bytes of user data.
+/// A session's request for a space grant, in bytes of user data.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SpaceRequest {
-    /// What it wrote to new places since it asked last: the servers may not have told yet that it is taken.
+    /// Bytes newly allocated since the previous request. The servers may not have reported them as
+    /// used yet.
     pub spent: u64,
-    /// What it still holds of its grant: in memory to be written, and not used at all.
+    /// The remainder of the current grant: dirty data plus unused space.
     pub holds: u64,
-    /// What it must have altogether: what it keeps in memory to be written, and what it is about to add.
+    /// The minimum total grant: dirty data plus the pending write.
     pub least: u64,
-    /// What it would like to have.
+    /// The preferred total grant.
     pub most: u64,
 }
 
 impl SpaceRequest {
-    /// What a session that was granted `had` has from now on, when the other sessions leave `left`: all that it must
-    /// have, and of what it would like a part of what is there, so that the less there is, the less lies idle with
-    /// anybody. If there is no more, what it still holds.
+    /// Computes the new grant of a session that was granted `had`, when the other sessions leave
+    /// `left` bytes.
+    ///
+    /// The session gets its minimum, and up to an eighth of `left` towards its preferred size, so
+    /// that less space lies unused as the disk fills. If the minimum is unavailable, the session
+    /// keeps what it still holds.
     #[must_use]
     pub fn share(&self, had: u64, left: u64) -> u64 {
         let holds = had.min(self.holds);
@@ -83,7 +88,7 @@ impl SpaceRequest {
     }
 }
 
-/// Requests and bytes that this client sent to block servers so far.
+/// Counters of the requests that a client has sent to block servers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Traffic {
     /// Read requests.
@@ -92,77 +97,95 @@ pub struct Traffic {
     pub read_bytes: u64,
     /// Write requests.
     pub writes: u64,
-    /// Bytes written, counted once whatever the number of copies.
+    /// Bytes written, counted once regardless of the number of copies.
     pub written_bytes: u64,
-    /// Flushes, one for each group that was asked.
+    /// Flushes, counted once per group.
     pub flushes: u64,
-    /// Discards.
+    /// Discard requests.
     pub discards: u64,
+}
+
+/// Checks that a range consists of whole `unit`s and lies within the disk.
+pub(crate) fn check_range(at: Offset, length: u64, unit: u64) -> Result<(), Error> {
+    if !at.0.is_multiple_of(unit) || !length.is_multiple_of(unit) {
+        return Err(Error::Invalid(
+            "offset and length must be whole sectors, or whole pages for a discard",
+        ));
+    }
+    match at.0.checked_add(length) {
+        Some(_) => Ok(()),
+        None => Err(Error::Invalid("the range ends beyond the disk")),
+    }
 }
 
 /// A virtual disk, opened for one session.
 ///
-/// Reads and writes may be of any length and cross pages, blocks and chunks; the client splits
-/// them. Requests that overlap in time have no order: the caller's locks keep them apart.
+/// Reads and writes may have any length and may cross pages, blocks and chunks; the client splits
+/// them. Concurrent requests are unordered, so the caller must serialize conflicting ones.
 #[async_trait]
 pub trait VirtualDisk: Send + Sync {
-    /// `length` bytes from `at`, both multiples of a sector. What was never written, or was
-    /// discarded, reads as zeros.
+    /// Reads `length` bytes at `at`; both are multiples of a sector. Unwritten and discarded ranges
+    /// read as zeros.
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error>;
 
-    /// Writes the pieces of `data`, one after the other, from `at`; the sum is whole sectors. The
-    /// part that falls in one page is atomic, power loss included.
+    /// Writes the concatenation of `data` at `at`; the total is whole sectors. The part within each
+    /// page is atomic, even across a power loss.
     ///
-    /// [`Error::Stalled`] ends only the wait: the write itself is repeated with the same sequence
+    /// [`Error::Stalled`] ends only the wait. The write is retried with the same sequence number
     /// until it is answered or the session ends, and [`VirtualDisk::flush`] waits for it.
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error>;
 
-    /// The version of the block that holds `at`. It rises with every change of the block; one without a byte has the
-    /// default version. What is read after the answer is of this version or a later one.
+    /// Returns the version of the block that contains `at`. The version increases with every
+    /// change; an empty block has the default version. Later reads see this version or a newer one.
     async fn version(&self, _at: Offset) -> Result<BlockVersion, Error> {
-        Err(Error::Invalid("this disk tells no versions of blocks"))
+        Err(Error::Invalid("this disk does not report block versions"))
     }
 
-    /// Writes whole sectors within one block, to stable storage, if the block still has the version `seen`: so clients
-    /// that hold no lock do not undo each other's changes. To change a block that way, ask its version, read it, write it;
-    /// and begin anew after [`Error::Changed`], which tells the version that it has. Done once or not at all, whatever
-    /// becomes of the servers; [`Error::Doubtful`] if nobody can tell. Not for blocks that others write on no condition.
+    /// Durably writes whole sectors within one block if the block still has version `seen`
+    /// (compare-and-swap).
+    ///
+    /// To update a block without a lock: get its version, read it, write it, and start over after
+    /// [`Error::Changed`]. The write is applied at most once, whichever servers fail;
+    /// [`Error::Doubtful`] means that the outcome is unknown. Do not mix conditional and
+    /// unconditional writes on one block.
     async fn write_if(
         &self,
         _at: Offset,
         _data: Vec<Bytes>,
         _seen: BlockVersion,
     ) -> Result<(), Error> {
-        Err(Error::Invalid("this disk has no conditional writes"))
+        Err(Error::Invalid("this disk does not support conditional writes"))
     }
 
-    /// Makes `length` bytes from `at` (whole pages) read as zeros and gives their space back.
+    /// Makes `length` bytes at `at` (whole pages) read as zeros, and frees their space.
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error>;
 
-    /// Brings all writes and discards that were called for before it to stable storage, waiting
-    /// for those that have no answer yet.
+    /// Makes all earlier writes and discards durable, including those still in flight.
     async fn flush(&self) -> Result<(), Error>;
 
-    /// Makes sure that nothing of session `dead` changes this disk any more: recorded, and
-    /// confirmed by every block server (or waited out), when it returns `Ok`. What it had changed until then is on stable
-    /// storage: whoever sees it could not flush it.
+    /// Prevents session `dead` from changing the disk. On `Ok`, the fence is recorded, and every
+    /// block server has confirmed it or lost its lease.
+    ///
+    /// The session's earlier changes are also made durable, because other sessions can now see them
+    /// but could not flush them.
     async fn fence(&self, dead: Fence) -> Result<(), Error>;
 
-    /// The space of the servers, as the volume map last heard it.
+    /// Returns the space of the servers, as last reported to the volume map.
     async fn space(&self) -> Result<Space, Error>;
 
-    /// Asks that this session be granted space; the answer is all that it may hold until it asks again, in memory or
-    /// written since. Less than `ask.least` says that there is no more, and is what it still holds. Whatever is
-    /// written within grants finds room, so that a full disk is told before anything is taken in. The grant ends
-    /// with the session.
+    /// Requests a space grant, and returns the total that the session may hold (dirty or newly
+    /// written) until its next request.
+    ///
+    /// A result below `ask.least` means that the disk is full; the result is then what the session
+    /// still holds. Writes within a grant always find space, so the caller can report a full disk
+    /// before it accepts data. The grant ends with the session.
     async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error>;
 
-    /// The hosts that keep a copy of the chunk that holds `at`, as far as is known: a hint for work that is better done
-    /// near its data.
+    /// Returns the hosts known to store the chunk that contains `at`, as a locality hint.
     fn hosts(&self, _at: Offset) -> BTreeSet<String> {
         BTreeSet::new()
     }
 
-    /// What was sent so far.
+    /// Returns the request counters of this client.
     fn traffic(&self) -> Traffic;
 }

@@ -1,8 +1,13 @@
-//! The storage engine of a block server: an index (RocksDB) keeps one row per 64 KiB block, with
-//! sixteen page checksums, and the allocation bitmaps; extent files keep the blocks, and a journal small
-//! changes until they are there. Changes wait in memory until a commit; one committer brings them to the disk, and
-//! writes over live data only what the journal has. Files and index are reached through traits, so that a disk that loses power can stand
-//! in. Chains, leases and clients are not known here.
+//! The storage engine of a block server.
+//!
+//! - Extent files store blocks in 64 KiB *slots*.
+//! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, and the
+//!   allocation bitmaps.
+//! - The journal holds small changes until a *checkpoint* writes them to their slots.
+//!
+//! Changes stay in memory until a commit. A *light* commit appends to the journal; a *heavy* commit
+//! runs a checkpoint. Live data is overwritten in place only with journaled pages. Files and index
+//! are behind traits, so that tests can simulate power loss.
 
 use std::{
     path::{Path, PathBuf},
@@ -56,29 +61,29 @@ use slots::Slots;
 #[doc(hidden)]
 pub use crate::compat::engine::*;
 
-/// What an engine needs to know.
+/// The configuration of an [`Engine`].
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
     /// The data directory.
     pub dir: PathBuf,
-    /// The cluster that it belongs to.
+    /// The cluster that the directory belongs to.
     pub cluster: u128,
-    /// The server that it belongs to.
+    /// The block server that the directory belongs to.
     pub server: ServerId,
-    /// What it reads; it writes the newest.
+    /// The format versions that the engine reads. The newest one is written.
     pub versions: wire::Versions,
-    /// Bytes of uncommitted changes from which on commits start by themselves; at three times as
-    /// many, writers wait.
+    /// Uncommitted bytes above which background commits start. Writers wait at three times this
+    /// value.
     pub dirty_limit: u64,
-    /// Pages kept in the journal from which on idle time is used to bring them to their slots.
+    /// Journaled pages above which an idle engine runs a checkpoint.
     pub noted: u64,
-    /// Bytes up to which a commit goes to the journal however they are spread over blocks: to write them twice costs less than
-    /// the second sync that slots and index need.
+    /// Commits of up to this many bytes go to the journal, however they are spread over blocks.
+    /// Writing the data twice costs less than the second sync of a checkpoint.
     pub light: u64,
 }
 
 impl EngineConfig {
-    /// With the usual limits.
+    /// The default limits.
     #[must_use]
     pub fn new(dir: PathBuf, cluster: u128, server: ServerId) -> Self {
         let versions = wire::VERSIONS;
@@ -94,54 +99,57 @@ impl EngineConfig {
     }
 }
 
-/// How long a drop waits for others to let the engine go, in milliseconds.
+/// How long dropping an engine waits for other threads to release it, in milliseconds.
 const LINGER: u32 = 2000;
 
-/// The storage engine. Dropping it stops it without a commit, as a crash would.
+/// The storage engine. Dropping the engine stops it without a commit, like a crash.
 pub struct Engine {
     inner: Arc<Inner>,
-    /// The committer, where it has no thread of its own.
+    /// The committer, in [`CommitterMode::Stepped`].
     stepped: Option<Arc<Mutex<commit::Committer>>>,
 }
 
-/// Who runs the committer.
+/// How the committer is run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommitterMode {
-    /// A thread of its own.
+    /// On a dedicated thread.
     Thread,
-    /// Blocking work of the world, when there is something to do: a simulated world has no threads.
-    /// There is then no idle work.
+    /// On demand, as blocking work, because a simulated world has no threads. No idle work is done.
     Stepped,
 }
 
+/// The engine's mutable state, including the layers of changes over the index.
 struct State {
+    /// Changes that no commit has taken yet.
     current: Layer,
+    /// Changes that the committer is writing to the journal.
     committing: Arc<Layer>,
-    /// What is durable in the journal alone.
+    /// Changes that are durable only in the journal.
     noted: Arc<Layer>,
-    /// What is coming to slots: what was noted before, and heavy changes over it.
+    /// Changes in the running checkpoint: journaled ones, and heavy changes over them.
     settling: Arc<Layer>,
-    /// Those heavy changes, perhaps none, while their round is under way.
+    /// Set while a checkpoint runs; describes its heavy changes, which may be empty.
     round: Option<Heavy>,
-    /// Rises before slots are written over and before they are given again.
+    /// Incremented before slots are overwritten or reused, so that readers detect the change and
+    /// retry.
     turns: u64,
-    /// Commits that were completed.
+    /// The number of completed commits.
     commits: u64,
-    /// Why nothing is taken any more.
+    /// Why the engine stopped, if it did.
     stopped: Option<String>,
-    /// Whether it stopped for a failure of the disk.
+    /// The engine stopped because of a disk failure.
     failed: bool,
-    /// Slots that are taken, and spare slots. A copy, because the allocator is locked during I/O.
+    /// The numbers of taken and spare slots. A copy, because the allocator is locked during I/O.
     slots: (u64, u64),
 }
 
 impl State {
-    /// All that lies over the index, the oldest first.
+    /// The layers over the index, oldest first.
     fn layers(&self) -> [&Layer; 4] {
         [&self.settling, &self.noted, &self.committing, &self.current]
     }
 
-    /// Bytes that are not durable.
+    /// Bytes that are not durable yet.
     fn dirty(&self) -> u64 {
         self.current.bytes
             + self.committing.bytes
@@ -149,7 +157,7 @@ impl State {
     }
 }
 
-/// What is not durable until a round has ended.
+/// The changes that become durable only when the running checkpoint ends.
 struct Heavy {
     scope: Vec<HashRange>,
     bytes: u64,
@@ -162,6 +170,7 @@ impl Heavy {
     }
 }
 
+/// The state shared by readers, the committer, the checkpointer and the reclaimer.
 struct Inner {
     world: World,
     config: EngineConfig,
@@ -171,21 +180,21 @@ struct Inner {
     slots: Mutex<Slots>,
     /// The block servers of this cluster on the same file system, where that can be detected.
     sharers: Option<Box<dyn Sharers>>,
-    /// Read-locked by who looks at slots; the committer passes through it before slots are reused.
+    /// Held shared while slots are read, and exclusively before they are overwritten or reused.
     gate: RwLock<()>,
     state: Mutex<State>,
     queue: Queue,
-    /// Bytes that are dirty, for those who wait for room. Sent while `state` is locked.
+    /// Publishes the dirty bytes to throttled writers. Updated while `state` is locked.
     dirty: watch::Sender<u64>,
-    /// Last, because fields are dropped in order: the lock goes when the index is closed.
+    /// Declared last, so that the directory is unlocked only after the index is closed.
     dir: dir::Dir,
 }
 
 impl Engine {
-    /// Opens the data directory, or makes it, and starts the committer. Blocks.
+    /// Opens or creates the data directory, and starts the committer. Blocks.
     ///
     /// # Errors
-    /// [`StoreError::Unusable`], which says what to do.
+    /// [`StoreError::Unusable`], with the remedy.
     #[cfg(feature = "engine")]
     pub fn open(world: &World, config: EngineConfig) -> Result<Self, StoreError> {
         let rocks = |path: &Path| {
@@ -195,10 +204,10 @@ impl Engine {
         Self::with_index(world, config, rocks, CommitterMode::Thread)
     }
 
-    /// The same, over the index that `open_index` opens, or makes, at a path.
+    /// Like `open`, with the index that `open_index` opens or creates at the given path.
     ///
     /// # Errors
-    /// [`StoreError::Unusable`], which says what to do.
+    /// [`StoreError::Unusable`], with the remedy.
     pub fn with_index(
         world: &World,
         config: EngineConfig,
@@ -251,7 +260,8 @@ impl Engine {
             dirty: watch::channel(0).0,
         });
         let mut settler = Settler::new(Arc::clone(&inner));
-        // Also if that filling was empty: a start looks no further than at the one after that which the index names.
+        // Checkpoint even an empty generation: recovery reads only the generation in the index and
+        // the next one.
         if journal.filling() != filling
             && !(older.is_empty() && bug::is_enabled(Bug::EmptyFillingStays))
         {
@@ -268,7 +278,7 @@ impl Engine {
         Ok(Self { inner, stepped })
     }
 
-    /// Has a committer without a thread look at the queue.
+    /// Schedules a step of a committer that has no thread.
     fn step(&self) {
         if let Some(committer) = self.stepped.clone() {
             self.inner.world.tasks.blocking(Box::new(move || commit::Committer::step(committer)));
@@ -283,7 +293,7 @@ impl Engine {
         Ok(())
     }
 
-    /// How many commits were completed that found something to do.
+    /// The number of completed non-empty commits.
     #[must_use]
     pub fn commits(&self) -> u64 {
         self.inner.state.lock().commits
@@ -293,14 +303,14 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         let inner = &self.inner;
-        inner.state.lock().stopped.get_or_insert_with(|| "it was dropped".to_owned());
-        // Who waits has the engine in hand, and would keep it and its directory.
+        inner.state.lock().stopped.get_or_insert_with(|| "the engine was dropped".to_owned());
+        // Waiters hold references, which would keep the engine open and its directory locked.
         inner.queue.abort();
         if self.stepped.is_some() {
             return;
         }
-        // The committer and readers let go soon; then the index is closed here and not by a thread that
-        // the end of the process may overtake, which RocksDB answers with an abort.
+        // Wait for the committer and readers, so that this thread closes the index. RocksDB aborts
+        // if the process exits while another thread closes it.
         for _ in 0..LINGER {
             if Arc::strong_count(inner) == 1 {
                 break;
@@ -310,7 +320,7 @@ impl Drop for Engine {
     }
 }
 
-/// What ends an engine whose disk gave this error.
+/// Converts a disk error into the error that stops the engine.
 fn failed(error: &std::io::Error) -> StoreError {
     StoreError::Stopped(format!("the disk failed: {error}"))
 }
@@ -318,10 +328,12 @@ fn failed(error: &std::io::Error) -> StoreError {
 impl Inner {
     fn stopped(&self) -> StoreError {
         let state = self.state.lock();
-        StoreError::Stopped(state.stopped.clone().unwrap_or_else(|| "it was closed".to_owned()))
+        StoreError::Stopped(
+            state.stopped.clone().unwrap_or_else(|| "the engine was closed".to_owned()),
+        )
     }
 
-    /// Changes the current layer; whether it has become so big that some of it must be committed.
+    /// Changes the current layer. Returns whether a background commit is due.
     fn change(&self, change: impl FnOnce(&mut Layer)) -> Result<bool, StoreError> {
         let mut state = self.state.lock();
         if let Some(reason) = &state.stopped {
@@ -329,22 +341,23 @@ impl Inner {
         }
         change(&mut state.current);
         self.tell_dirty(&state);
-        // The end of a round brings the committer back anyway.
+        // The end of a checkpoint wakes the committer anyway.
         Ok(state.current.bytes > self.config.dirty_limit && state.round.is_none())
     }
 
-    /// Called under the lock: an old number that comes last would hold writers back.
+    /// Requires the state lock: a stale value published last would block writers.
     fn tell_dirty(&self, state: &State) {
         self.dirty.send_replace(if state.failed { 0 } else { state.dirty() });
     }
 
-    /// Tells what became of a commit. After a failure nothing is tried again: what the disk has is unknown.
+    /// Completes the waiters of a commit. A failure stops the engine, because the disk's content is
+    /// then unknown.
     fn answer(&self, waiters: impl IntoIterator<Item = Waiter>, done: &Result<(), StoreError>) {
         if let Err(error) = done {
             self.fail(error);
         }
         for waiter in waiters {
-            // Who does not wait any more needs no answer.
+            // The waiter may have been cancelled.
             let _ = waiter.send(done.clone());
         }
     }
@@ -352,7 +365,7 @@ impl Inner {
     fn fail(&self, error: &StoreError) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.failed, true) {
-            tracing::error!(%error, "the block engine stops");
+            tracing::error!(%error, "storage engine failed and is stopping");
             state.stopped = Some(error.to_string());
             self.tell_dirty(&state);
             drop(state);
@@ -394,7 +407,7 @@ impl Store for Engine {
         }
         let mut dirty = self.inner.dirty.subscribe();
         async move {
-            // An error means that the engine is gone; then the next call says so.
+            // An error means that the engine is gone, which the next call reports.
             let _ = dirty.wait_for(|dirty| *dirty <= limit).await;
         }
         .boxed()
@@ -449,7 +462,7 @@ impl Store for Engine {
         let (sender, receiver) = oneshot::channel();
         self.inner.queue.close(clean, sender);
         if let Some(committer) = self.stepped.clone() {
-            // Here and now: nobody else would do it while this waits.
+            // Step inline, because no other thread runs while this call waits.
             commit::Committer::step(committer);
         }
         receiver.blocking_recv().unwrap_or_else(|_| Err(self.inner.stopped()))

@@ -1,38 +1,39 @@
-//! What can go wrong for a user of the virtual disk.
+//! The errors of the virtual disk.
 
 use crate::version::BlockVersion;
 
 /// An error of the virtual disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The session was fenced: it can change nothing any more.
-    #[error("session {0} is fenced: its lease was lost and another took over")]
+    /// The session was fenced and can no longer change the disk.
+    #[error("session {0} is fenced: it lost its lease and another session took over")]
     Fenced(u64),
-    /// No answer before the deadline; the request goes on behind the scenes.
+    /// The deadline passed. A write continues in the background.
     #[error("block server {server} does not answer; start it again")]
     Stalled {
-        /// Which server.
+        /// The unresponsive server, or a list of servers.
         server: String,
     },
-    /// Every replica that could answer failed its checksum.
+    /// Every reachable replica failed its checksum.
     #[error("damaged data at byte {offset} of the volume: no replica has a good copy")]
     Damaged {
-        /// Where.
+        /// The byte offset in the volume.
         offset: u64,
     },
-    /// The servers have no space.
+    /// The block servers are full.
     #[error("no space left on the block servers")]
     NoSpace,
     /// No coordinator could answer before the deadline.
     #[error("no coordinator answered before the deadline; are the coordinators up?")]
     Unreachable,
-    /// A conditional write was not done: the block has this version by now.
-    #[error("the block was changed by somebody else and has version {0} by now: read it again")]
+    /// A conditional write was rejected. The value is the block's current version.
+    #[error("the block was changed concurrently and now has version {0}; read it again")]
     Changed(BlockVersion),
-    /// All servers of the block started anew while it was being written on a condition: the version that it has now may be
-    /// that of this write, or of somebody else's.
+    /// All replicas of the block restarted during a conditional write. The block's current version
+    /// may come from this write or from another one.
     #[error(
-        "the block servers lost power during a conditional write, which was done or not; the block has version {0}: read it again"
+        "the block servers lost power during a conditional write, so its outcome is unknown; \
+         the block has version {0}; read it again"
     )]
     Doubtful(BlockVersion),
     /// The request was malformed.

@@ -1,5 +1,4 @@
-//! Names and numbers of the virtual disk: volumes, blocks, chunks, groups, servers, and
-//! the arithmetic between them. Which servers keep a group is the volume map's business.
+//! Identifiers of volumes, blocks, groups and servers, and the mapping from offsets to groups.
 
 use std::fmt;
 
@@ -10,7 +9,7 @@ pub use crate::version::{BlockVersion, ChainVersion, Order};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Volume(pub u64);
 
-/// A block server, by the number that its config gives it. Not zero.
+/// The configured number of a block server. Never zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ServerId(pub u64);
 
@@ -20,7 +19,7 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// One start of a block server; the map gives each start a higher number.
+/// One registration of a block server. The map assigns a higher number to each new registration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Incarnation(pub u64);
 
@@ -28,7 +27,7 @@ pub struct Incarnation(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Group(pub u32);
 
-/// The number that a client gives a mutation, growing from 1; a retry carries the same.
+/// A client's number for a mutation, counted from 1. A retry reuses the number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Sequence(pub u64);
 
@@ -42,30 +41,30 @@ pub struct BlockId {
 }
 
 impl BlockId {
-    /// The block that holds byte `offset` of `volume`.
+    /// The block that contains byte `offset` of `volume`.
     #[must_use]
     pub fn containing(volume: Volume, offset: u64) -> Self {
         Self { volume, block: offset / BLOCK }
     }
 
-    /// Its first byte.
+    /// The offset of the block's first byte.
     #[must_use]
     pub fn start(self) -> u64 {
         self.block.wrapping_mul(BLOCK)
     }
 
-    /// The hash of its chunk, which decides the group.
+    /// The hash of the block's chunk, which determines the group.
     #[must_use]
     pub fn hash(self) -> u64 {
         chunk_hash(self.volume, self.block / (CHUNK / BLOCK))
     }
 }
 
-/// The hash of a chunk (`chunk` is its first byte divided by [`CHUNK`]). It is part of the format:
-/// it decides where bytes lie.
+/// The hash of a chunk (`chunk` is its offset divided by [`CHUNK`]). The hash determines placement,
+/// so it is part of the on-disk format.
 #[must_use]
 pub fn chunk_hash(volume: Volume, chunk: u64) -> u64 {
-    // Twice the finalizer of splitmix64: neighbouring chunks fall on unrelated groups.
+    // Two rounds of the SplitMix64 finalizer spread adjacent chunks over unrelated groups.
     mix(mix(volume.0.wrapping_add(0x9e37_79b9_7f4a_7c15)) ^ chunk)
 }
 
@@ -76,15 +75,15 @@ fn mix(mut z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// How many groups there are: 2 to the power of this, at most 24. One bit more splits every group in two.
+/// Log2 of the number of groups, at most 24. One more bit splits every group in two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct GroupBits(pub u8);
 
 impl GroupBits {
-    /// There are never more.
+    /// The largest supported value.
     pub const MAX: Self = Self(24);
 
-    /// The fewest groups of which each server has at least `spread` replicas.
+    /// The fewest groups that give each server at least `spread` replicas.
     #[must_use]
     pub fn for_spread(spread: u64, servers: u64, copies: u8) -> Self {
         let copies = u64::from(copies).clamp(1, servers.max(1));
@@ -92,7 +91,7 @@ impl GroupBits {
         Self((0..Self::MAX.0).find(enough).unwrap_or(Self::MAX.0))
     }
 
-    /// The groups that this one becomes when there are `more` of them.
+    /// The groups that `group` is split into when the number of bits grows to `more`.
     pub fn parts(self, group: Group, more: Self) -> impl Iterator<Item = Group> {
         let deeper = more.0.saturating_sub(self.0);
         (group.0 << deeper..(group.0 + 1) << deeper).map(Group)
@@ -104,7 +103,7 @@ impl GroupBits {
         1 << self.0
     }
 
-    /// The group of a chunk hash: its top bits, so that the index rows of a group lie together.
+    /// The group of a chunk hash. Using the top bits keeps a group's index rows adjacent.
     #[must_use]
     pub fn of_hash(self, hash: u64) -> Group {
         if self.0 == 0 {
@@ -113,7 +112,7 @@ impl GroupBits {
         Group(u32::try_from(hash >> (64 - u32::from(self.0))).expect("at most 24 bits are left"))
     }
 
-    /// The group of the chunk that holds byte `offset` of `volume`.
+    /// The group of the chunk that contains byte `offset` of `volume`.
     #[must_use]
     pub fn of(self, volume: Volume, offset: u64) -> Group {
         self.of_hash(chunk_hash(volume, offset / CHUNK))
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_the_range_of_hashes_that_it_says() {
+    fn group_range_contains_its_hashes() {
         for bits in [0, 1, 6, 24] {
             let bits = GroupBits(bits);
             for chunk in 0..200 {
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_group_is_its_parts() {
+    fn split_groups_cover_the_parent() {
         let (few, many) = (GroupBits(3), GroupBits(5));
         let parts: Vec<Group> = few.parts(Group(6), many).collect();
         assert_eq!(parts, [24, 25, 26, 27].map(Group));
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_enough_groups_for_the_servers_that_there_are() {
+    fn group_count_meets_the_spread() {
         assert_eq!(GroupBits::for_spread(100, 3, 3), GroupBits(7));
         assert_eq!(GroupBits::for_spread(100, 1, 3), GroupBits(7));
         assert_eq!(GroupBits::for_spread(100, 100, 3), GroupBits(12));
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbouring_chunks_spread_over_all_groups() {
+    fn adjacent_chunks_spread_over_groups() {
         let bits = GroupBits(6);
         let mut seen = std::collections::BTreeMap::new();
         for chunk in 0..6400 {

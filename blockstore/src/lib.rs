@@ -1,7 +1,14 @@
-//! The `blockstore` room: a sparse, replicated, checksummed virtual disk.
+//! The block store: a sparse, replicated, checksummed virtual disk.
 //!
-//! It knows volumes, groups, chains, blocks and pages, and an opaque [`Fence`] per writer. It does
-//! not know what is stored, who locks it or why: no lock, no inode, nothing of `lockservice`.
+//! The crate deals in volumes, groups, chains, blocks and pages. Writers are identified by an
+//! opaque [`Fence`]; locks and files belong to the layers above.
+//!
+//! - [`VirtualDisk`] is the interface, and [`client`] implements it for a cluster.
+//! - [`map`] is the volume map, which assigns each group of chunks to a chain of servers.
+//! - [`server`] is the block server. The private module `chain` holds its replication rules.
+//! - [`store`] is the block server's storage interface, and [`engine`] implements it on disk.
+//! - [`protocol`] defines the messages between these parts, and [`ids`] their identifiers.
+//! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
 mod chain;

@@ -1,7 +1,8 @@
-//! The volume map: which servers keep which groups of chunks, who may act on them, and which
-//! sessions are fenced. A replicated state machine, the leader's service around it, and its wire.
+//! The volume map: which servers store each group of chunks, which servers hold leases, and which
+//! sessions are fenced.
 //!
-//! It is never on the data path and knows no block.
+//! [`Map`] is the replicated state machine, [`MapServer`] the leader's service around it, and
+//! [`MapClient`] finds that leader. The map is never on the data path.
 
 mod api;
 mod client;

@@ -1,6 +1,5 @@
-//! Where a block server keeps its blocks, as chains see it: changes are applied in memory in the
-//! chain's order and brought to stable storage by commits. Behind it are the engine (RocksDB and
-//! extent files) and a store in memory for tests. Chains, leases and clients are not known here.
+//! The storage interface of a block server. Changes are applied in memory in chain order, and a
+//! commit makes them durable. [`crate::engine::Engine`] implements the interface on disk.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,33 +16,33 @@ pub(crate) mod overlay;
 #[doc(hidden)]
 pub use crate::compat::store::*;
 
-/// A range of chunk hashes, both ends included: a group, or a single chunk.
+/// An inclusive range of chunk hashes: a group, or a single chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HashRange {
-    /// The first.
+    /// The first hash.
     pub first: u64,
-    /// The last.
+    /// The last hash.
     pub last: u64,
 }
 
 impl HashRange {
-    /// All of them.
+    /// The range of all hashes.
     pub const ALL: Self = Self { first: 0, last: u64::MAX };
 
-    /// Whether both have one in common.
+    /// Whether the ranges share a hash.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 
-    /// Whether `hash` is one of them.
+    /// Whether `hash` is in the range.
     #[must_use]
     pub fn contains(self, hash: u64) -> bool {
         self.first <= hash && hash <= self.last
     }
 }
 
-/// Bytes that were read.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadResult {
     /// CRC32C of the part in each page; empty if `body` is.
@@ -52,10 +51,10 @@ pub struct ReadResult {
     pub body: Bytes,
 }
 
-/// What a store uses.
+/// The resource usage of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Bytes of the disk, and those that are free for new blocks.
+    /// The disk's capacity, and the space available for new blocks.
     pub space: Space,
     /// Blocks that have a slot.
     pub slots: u64,
@@ -63,31 +62,31 @@ pub struct Usage {
     pub dirty: u64,
 }
 
-/// What can go wrong in a store.
+/// An error of a [`Store`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The bytes on disk fail their checksum.
     #[error("damaged data at byte {offset} of the volume")]
     Damaged {
-        /// Where in the volume.
+        /// The byte offset in the volume.
         offset: u64,
     },
-    /// The store has stopped: closed, or after a failure of its disk. It does not try again; what
-    /// was not committed is kept by the other members of the chains.
+    /// The store was closed, or its disk failed. The store does not retry; the other members of its
+    /// chains have the uncommitted data.
     #[error("the store has stopped: {0}")]
     Stopped(String),
-    /// The data directory cannot be used. Says what to do.
+    /// The data directory cannot be used. The text gives the remedy.
     #[error("{0}")]
     Unusable(String),
 }
 
-/// The result of a commit, when it is there.
+/// A commit in progress.
 pub type CommitFuture = BoxFuture<'static, Result<(), StoreError>>;
 
 /// A store of blocks.
 pub trait Store: Send + Sync {
-    /// Applies a change in memory; never waits for the disk. The caller calls it in the chain's
-    /// order. A discard touches only chunks of `group`.
+    /// Applies a change in memory, without waiting for the disk. Calls must be in chain order. A
+    /// discard affects only the chunks of `group`.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
@@ -98,23 +97,23 @@ pub trait Store: Send + Sync {
         version: BlockVersion,
     ) -> Result<(), StoreError>;
 
-    /// Reads if that needs no disk, else `None`.
+    /// Reads without disk I/O; returns `None` if that is not possible.
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult>;
 
-    /// Reads; may block as long as a disk does.
+    /// Reads; may block on the disk.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] or [`StoreError::Stopped`].
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError>;
 
-    /// Brings all that was applied to these chunks before the call to stable storage.
+    /// Makes all changes applied to `scope` before the call durable.
     fn commit(&self, scope: Vec<HashRange>) -> CommitFuture;
 
-    /// Ready when there is memory for more changes.
+    /// Completes when there is memory for more changes (backpressure).
     fn room(&self) -> BoxFuture<'static, ()>;
 
-    /// At most `limit` blocks of `group` after `after`, with their versions, in order; and whether
-    /// there are more. May block.
+    /// Lists at most `limit` blocks of `group` after `after`, in order and with their versions, and
+    /// returns whether more follow. May block.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
@@ -125,26 +124,26 @@ pub trait Store: Send + Sync {
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError>;
 
-    /// The version of a block; zero if there is none. May block for one look at the index.
+    /// The version of a block, or zero if the block does not exist. May block for one index lookup.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
     fn version(&self, block: BlockId) -> Result<BlockVersion, StoreError>;
 
-    /// The content of a block; version zero and no pages if there is none. Pages that fail their
+    /// Reads a whole block. A missing block has version zero and no pages. Pages that fail their
     /// checksum are [`BlockContent::lost`]. May block.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if nothing is known of the block, or [`StoreError::Stopped`].
+    /// [`StoreError::Damaged`] if the block's index entry is damaged, or [`StoreError::Stopped`].
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError>;
 
-    /// Replaces the content of a block, in memory. `content` is well formed ([`BlockContent::check`]).
+    /// Replaces a block in memory. `content` must pass [`BlockContent::check`].
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
     fn install(&self, block: BlockId, content: &BlockContent) -> Result<(), StoreError>;
 
-    /// What it uses.
+    /// The current resource usage.
     fn usage(&self) -> Usage;
 
     /// The space that clients may use if `reserve` bytes of the disk stay free. Servers that share
@@ -166,7 +165,7 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Stopped`]; the stop is then not clean.
     fn close(&self, clean: bool) -> Result<(), StoreError>;
 
-    /// Why it stopped by itself, if it did.
+    /// The reason why the store stopped, if it failed.
     fn failure(&self) -> Option<String>;
 
     /// The bytes last given to [`Store::set_map_stamp`], if any. May block.

@@ -1,22 +1,22 @@
-//! Versions of chains and of blocks: which mutation came later. Where blocks lie is not known here.
+//! Chain and block versions, which order mutations.
 
 use std::fmt;
 
-/// The version of a group's chain: raised by every change of its members or their incarnations.
-/// Zero: none known.
+/// The version of a group's chain. Any change of its members or their incarnations increments it.
+/// Zero means unknown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ChainVersion(pub u64);
 
-/// The number that a head gives a mutation, counted within one chain version from 1.
+/// The position that the head assigns to a mutation, counted from 1 within each chain version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Order(pub u64);
 
-/// The version of a block: the mutation that changed it last. A later one is greater.
+/// The version of a block: the mutation that last changed it. Later mutations compare greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct BlockVersion {
-    /// The chain version that the mutation was ordered under.
+    /// The chain version under which the mutation was ordered.
     pub chain: ChainVersion,
-    /// Its number there.
+    /// The mutation's position within that chain version.
     pub order: Order,
 }
 

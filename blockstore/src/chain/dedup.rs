@@ -1,5 +1,4 @@
-//! The sequences that a chain has seen, so that a retry happens once: per writer, from its floor on.
-//! Pure. What the mutations were is not known here.
+//! The table of sequence numbers that lets a chain apply a retried mutation only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,40 +9,44 @@ use crate::{
     protocol::message::{DedupRecord, Ticket, Writer},
 };
 
-/// Writers that a chain remembers; beyond it, the ones whose last mutation is oldest and has an
-/// answer are forgotten. Far more than there are mounts.
+/// Limit on tracked writers, far above the number of mounts. Beyond it, the least recently active
+/// writers without a mutation in flight are evicted.
 const WRITERS: usize = 4096;
 
 #[derive(Clone, Default)]
 struct Record {
+    /// All lower sequence numbers have been answered.
     floor: Sequence,
     done: BTreeSet<Sequence>,
+    /// Mutations in flight.
     ordered: BTreeMap<Sequence, Order>,
+    /// The table's `clock` at the last use.
     touched: u64,
 }
 
-/// What is known of a ticket.
+/// The result of looking up a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DedupStatus {
-    /// Nothing: it is new.
+    /// The mutation is new.
     New,
-    /// It is on its way, under this order.
+    /// The mutation is in flight at this position.
     Ordered(Order),
-    /// It was done.
+    /// The mutation has finished.
     Done,
-    /// It is below the floor: answered before.
+    /// The sequence number is below the writer's floor, so the client already has the reply.
     Below,
 }
 
-/// The table of a chain.
+/// The deduplication table of one chain.
 #[derive(Clone, Default)]
 pub(crate) struct SeenTable {
     writers: BTreeMap<Writer, Record>,
+    /// A logical clock for LRU eviction.
     clock: u64,
 }
 
 impl SeenTable {
-    /// Looks a ticket up, and raises the writer's floor.
+    /// Looks up a ticket, and raises the writer's floor.
     pub(crate) fn look(&mut self, ticket: &Ticket) -> DedupStatus {
         self.clock += 1;
         let clock = self.clock;
@@ -65,14 +68,14 @@ impl SeenTable {
         known
     }
 
-    /// The mutation has an order now.
+    /// Records the position of a mutation.
     pub(crate) fn ordered(&mut self, ticket: &Ticket, order: Order) {
         self.look(ticket);
         let record = self.writers.entry(ticket.writer).or_default();
         record.ordered.insert(ticket.sequence, order);
     }
 
-    /// The mutation is complete.
+    /// Records that a mutation has finished.
     pub(crate) fn done(&mut self, ticket: &Ticket) {
         if let Some(record) = self.writers.get_mut(&ticket.writer)
             && record.ordered.remove(&ticket.sequence).is_some()
@@ -82,12 +85,12 @@ impl SeenTable {
         }
     }
 
-    /// A fenced session needs no memory: it is refused.
+    /// Drops the records of a fenced session, whose mutations are refused anyway.
     pub(crate) fn drop_session(&mut self, session: Fence) {
         self.writers.retain(|writer, _| writer.session != session);
     }
 
-    /// What another member of the chain must know.
+    /// Exports the table for other members. Mutations in flight count as done.
     pub(crate) fn list(&self) -> Vec<DedupRecord> {
         self.writers
             .iter()
@@ -98,7 +101,7 @@ impl SeenTable {
             .collect()
     }
 
-    /// Takes in what another member knows: all of it is done.
+    /// Imports the records of another member.
     pub(crate) fn merge(&mut self, seen: &[DedupRecord]) {
         for other in seen {
             self.clock += 1;

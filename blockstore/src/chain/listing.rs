@@ -1,5 +1,5 @@
-//! The lists of blocks of a chain's members side by side, a page of each at a time, so that what is compared is bounded
-//! however many blocks a group has. Pure: how the pages come is not known here.
+//! Merges the paginated block lists of a chain's members, so that a resync needs bounded memory for
+//! a group of any size. The caller fetches the pages.
 
 use super::reconcile::Holding;
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     store::overlay::Key,
 };
 
-/// A page of a member's list, as it answers.
+/// One page of a member's block list.
 #[derive(Default)]
 pub(crate) struct Page {
     pub(crate) blocks: Vec<(BlockId, BlockVersion)>,
@@ -17,38 +17,38 @@ pub(crate) struct Page {
     pub(crate) swept: Vec<Tombstone>,
 }
 
-/// The list of one member, as far as it came and was not compared.
+/// The part of one member's list that was received but not yet compared.
 #[derive(Default)]
 struct List {
-    /// In order.
+    /// Sorted by `Key`.
     blocks: Vec<(BlockId, BlockVersion)>,
-    /// The last block that was told.
+    /// The last block received, where the next page starts.
     last: Option<BlockId>,
     ended: bool,
     seen: Vec<DedupRecord>,
     swept: Vec<Tombstone>,
 }
 
-/// The lists of all members.
+/// The lists of all members, by position in the chain.
 pub(crate) struct Pages {
     lists: Vec<List>,
     ended: bool,
 }
 
 impl Pages {
-    /// Nothing has come of so many lists.
+    /// Starts a comparison of `members` lists.
     pub(crate) fn new(members: usize) -> Self {
         Self { lists: (0..members).map(|_| List::default()).collect(), ended: false }
     }
 
-    /// The places of members whose next page is needed, each with the block that it begins after.
+    /// The members whose next page is needed, each with the block after which that page starts.
     pub(crate) fn wanted(&self) -> Vec<(usize, Option<BlockId>)> {
         let wants = |list: &List| !self.ended && !list.ended && list.blocks.is_empty();
         let lists = self.lists.iter().enumerate().filter(|(_, list)| wants(list));
         lists.map(|(place, list)| (place, list.last)).collect()
     }
 
-    /// The next page of a member has come.
+    /// Adds a member's next page.
     pub(crate) fn take(&mut self, place: usize, page: Page) {
         let list = &mut self.lists[place];
         list.ended = !page.more || page.blocks.is_empty();
@@ -60,7 +60,8 @@ impl Pages {
         }
     }
 
-    /// What all members have of the blocks up to where every list is known: no block is in two parts. `None` after the last.
+    /// Removes and returns each member's blocks up to the key that all lists have reached. No block
+    /// appears in two batches. Returns `None` after the last batch.
     pub(crate) fn part(&mut self) -> Option<Vec<Holding>> {
         if self.ended {
             return None;
@@ -79,7 +80,7 @@ impl Pages {
         Some(part.collect())
     }
 
-    /// What each member remembers of writers; known at the end.
+    /// Each member's deduplication records. Complete only after the last batch.
     pub(crate) fn seen(self) -> Vec<Vec<DedupRecord>> {
         self.lists.into_iter().map(|list| list.seen).collect()
     }
@@ -97,13 +98,13 @@ mod tests {
     };
 
     fn block(number: u64) -> BlockId {
-        // Of many chunks, whose order is another one than that of the blocks.
+        // Spans many chunks, so that key order differs from block order.
         BlockId { volume: Volume(1), block: number * 700 }
     }
 
     proptest! {
         #[test]
-        fn what_is_compared_in_parts_is_what_is_compared_as_a_whole(
+        fn batched_plan_equals_whole_plan(
             lists in prop::collection::vec(prop::collection::btree_map(0..60_u64, 1..4_u64, 0..50), 1..4),
             page in 1..9_usize, gone in 0..60_u64,
         ) {

@@ -1,7 +1,8 @@
-//! Which blocks go from whom to whom so that the members of a chain become equal, as a pure
-//! function. Whoever has everything acknowledged decides (CRAQ's and GFS's in-sync replicas): what
-//! the others have besides, or lack, is replaced, discarded blocks included. Only where all started
-//! anew does the highest version of each block count.
+//! Plans which blocks a resync or backfill copies, as a pure function.
+//!
+//! Up-to-date members are authoritative, like the in-sync replicas of CRAQ and GFS. Other members
+//! are overwritten, and their extra blocks deleted. Only if all members restarted does the highest
+//! version among them win.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +12,18 @@ use crate::{
     protocol::{link::ReplicaState, message::Tombstone},
 };
 
-/// What one member has.
+/// The blocks of one member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holding {
-    /// Its blocks, and their versions.
+    /// The version of each block.
     pub(crate) blocks: BTreeMap<BlockId, BlockVersion>,
-    /// Discards that may not be on all members: what they left nothing of is in no list.
+    /// Discards that may not have reached all members. Fully discarded blocks are absent from
+    /// `blocks`.
     pub(crate) swept: Vec<Tombstone>,
 }
 
 impl Holding {
-    /// The mutation that changed a block last, as far as the member can tell; zero: none.
+    /// The last mutation of `block` that the member knows of, or zero.
     fn version(&self, block: BlockId) -> BlockVersion {
         self.blocks.get(&block).copied().unwrap_or_else(|| {
             let swept = self.swept.iter().filter(|swept| swept.touches(block));
@@ -30,20 +32,21 @@ impl Holding {
     }
 }
 
-/// A block to be brought to members that have another version of it.
+/// A block to copy to the members that have another version of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Bring {
     pub(crate) block: BlockId,
-    /// What all are to have; zero: no such block. There may be none as of another version, too.
+    /// The target version; zero deletes the block. A tombstone's version also denotes a deleted
+    /// block.
     pub(crate) version: BlockVersion,
-    /// Places of members that have it, best first.
+    /// Positions of the members that have the target version, authoritative ones first.
     pub(crate) from: Vec<usize>,
-    /// Places of members that need it.
+    /// Positions of the members that need the target version.
     pub(crate) to: Vec<usize>,
 }
 
-/// The places of the members that decide: all that have everything; if there is none, those that
-/// started anew. None at all: nobody has the data.
+/// Positions of the authoritative members: the up-to-date ones, or else the restarted ones. Empty
+/// if no member has the data.
 pub(crate) fn judges(standings: &[ReplicaState]) -> Vec<usize> {
     let of = |wanted: &[ReplicaState]| -> Vec<usize> {
         let places = standings.iter().enumerate();
@@ -56,8 +59,11 @@ pub(crate) fn judges(standings: &[ReplicaState]) -> Vec<usize> {
     if fresh.is_empty() { of(&[ReplicaState::Stale]) } else { fresh }
 }
 
-/// Places of those who have an older version of a block that may be shown where nobody has a good copy of the newest one, the
-/// newest of them first. Only where all started anew: each of them has whatever was flushed, so what it lacks was not.
+/// Positions of members with an older version to fall back on, newest first, for pages of the
+/// target version that have no good copy.
+///
+/// Non-empty only if all members restarted. Each then has every flushed write, so a write that one
+/// of them lacks was never flushed.
 pub(crate) fn older(standings: &[ReplicaState], holdings: &[Holding], bring: &Bring) -> Vec<usize> {
     let mut older = judges(standings);
     let version = |place: &usize| holdings[*place].version(bring.block);
@@ -67,7 +73,8 @@ pub(crate) fn older(standings: &[ReplicaState], holdings: &[Holding], bring: &Br
     older
 }
 
-/// What is to be brought, in order of blocks. `standings` and `holdings` are by place in the chain.
+/// Lists the necessary transfers in block order. Both arguments are indexed by position in the
+/// chain.
 pub(crate) fn plan(standings: &[ReplicaState], holdings: &[Holding]) -> Vec<Bring> {
     let judges = judges(standings);
     let blocks: BTreeSet<BlockId> =
@@ -115,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_fresh_member_applied_goes_to_all() {
+    fn applied_write_is_copied_to_all() {
         let all = [ReplicaState::Serving, ReplicaState::Serving];
         let plan = plan(
             &all,
@@ -127,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_member_brings_no_discarded_block_back() {
+    fn stale_member_revives_no_discarded_block() {
         let all = [ReplicaState::Serving, ReplicaState::Stale];
         let plan = plan(&all, &[holding(&[]), holding(&[(1, version(3, 9))])]);
         let expected =
@@ -136,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_discard_that_one_fresh_member_applied_goes_to_all_but_not_over_what_came_later() {
+    fn tombstone_deletes_only_older_versions() {
         let (old, gone, later) = (version(3, 7), version(3, 8), version(3, 9));
         let (volume, last) = (Volume(1), 2 * crate::disk::BLOCK + 5);
         let swept = vec![Tombstone { volume, first: 0, last, version: gone }];
@@ -149,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_replica_with_a_higher_version_is_replaced() {
-        // It had applied what the others never did, and was cut off.
+    fn higher_version_on_joiner_is_replaced() {
+        // The second member applied a write that no other member received, and then lost its lease.
         let all = [ReplicaState::Serving, ReplicaState::Syncing];
         let plan = plan(&all, &[holding(&[(1, version(3, 8))]), holding(&[(1, version(3, 9))])]);
         assert_eq!(plan[0].version, version(3, 8));
@@ -158,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_started_anew_the_highest_version_counts_but_never_a_new_members() {
+    fn highest_stale_version_wins_over_joiner() {
         let all = [ReplicaState::Stale, ReplicaState::Stale, ReplicaState::Syncing];
         let plan = plan(
             &all,
@@ -173,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_version_may_be_shown_only_where_all_started_anew() {
+    fn fallback_requires_all_members_stale() {
         let held = [3, 9, 5].map(|order| holding(&[(1, version(3, order))]));
         let anew = [ReplicaState::Stale; 3];
         let bring = plan(&anew, &held).remove(0);
@@ -183,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_gives_and_takes_nothing() {
+    fn leaving_member_is_only_a_source() {
         let all = [ReplicaState::Syncing, ReplicaState::Leaving];
         let plan = plan(&all, &[holding(&[(2, version(1, 1))]), holding(&[(1, version(3, 9))])]);
         assert_eq!(plan.len(), 2);
@@ -191,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_from_members_that_are_all_new() {
+    fn joiners_are_never_authoritative() {
         assert!(plan(&[ReplicaState::Syncing], &[holding(&[(1, version(1, 1))])]).is_empty());
         assert!(judges(&[ReplicaState::Syncing]).is_empty());
     }

@@ -1,4 +1,4 @@
-//! The rules of a chain, one by one, without disk, network or time.
+//! Tests of the chain state machine, one rule each.
 
 use super::*;
 use crate::{
@@ -59,7 +59,7 @@ fn write(offset: u64) -> Change {
 }
 
 #[test]
-fn the_head_orders_and_a_retry_is_recognized_until_and_after_it_is_done() {
+fn head_orders_and_detects_retries() {
     let mut head = member(1);
     assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
     assert_eq!(head.admit(V1, &ticket(2, 1), &write(4096), false, none), Admission::New(Order(2)));
@@ -72,7 +72,7 @@ fn the_head_orders_and_a_retry_is_recognized_until_and_after_it_is_done() {
 }
 
 #[test]
-fn only_the_head_admits_and_only_at_the_chain_version_that_it_has() {
+fn only_current_head_admits() {
     let stale = Admission::Refused(Refusal::Stale(V1));
     assert_eq!(member(1).admit(ChainVersion(2), &ticket(1, 1), &write(0), false, none), stale);
     let misplaced = Admission::Refused(Refusal::Misplaced);
@@ -83,7 +83,7 @@ fn only_the_head_admits_and_only_at_the_chain_version_that_it_has() {
 }
 
 #[test]
-fn a_member_applies_in_order_and_knows_what_it_has() {
+fn member_applies_in_order_once() {
     let mut middle = member(2);
     assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Receipt::Early);
     assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Apply);
@@ -94,7 +94,7 @@ fn a_member_applies_in_order_and_knows_what_it_has() {
 }
 
 #[test]
-fn what_the_tail_may_not_have_is_dirty_and_the_tail_is_never_dirty() {
+fn incomplete_writes_are_dirty() {
     let mut middle = member(2);
     middle.receive(V1, Order(1), &ticket(1, 1), &write(0));
     middle.receive(V1, Order(2), &ticket(2, 1), &write(8192));
@@ -109,7 +109,7 @@ fn what_the_tail_may_not_have_is_dirty_and_the_tail_is_never_dirty() {
 }
 
 #[test]
-fn a_later_answer_does_not_settle_an_earlier_mutation_that_must_be_durable() {
+fn later_ack_leaves_earlier_write_open() {
     let mut head = member(1);
     head.admit(V1, &ticket(1, 1), &write(0), false, none);
     head.admit(V1, &ticket(2, 1), &write(0), false, none);
@@ -120,7 +120,7 @@ fn a_later_answer_does_not_settle_an_earlier_mutation_that_must_be_durable() {
 }
 
 #[test]
-fn a_fenced_session_is_refused_and_quiet_only_when_nothing_of_it_is_under_way() {
+fn fence_waits_for_mutations_in_flight() {
     let mut head = member(1);
     head.admit(V1, &ticket(1, 1), &write(0), false, none);
     assert!(!head.is_quiet(Fence(9)));
@@ -129,23 +129,23 @@ fn a_fenced_session_is_refused_and_quiet_only_when_nothing_of_it_is_under_way() 
     head.settled(V1, Order(1));
     assert!(head.is_quiet(Fence(9)));
     head.install(chain(2, false));
-    assert!(head.is_quiet(Fence(9)), "nothing is read before what it inherits is settled");
+    assert!(head.is_quiet(Fence(9)), "nothing is read before the resync ends");
     serve(&mut head, ChainVersion(2), &[]);
     assert!(head.is_quiet(Fence(9)));
 }
 
 #[test]
-fn a_new_chain_version_serves_only_when_its_members_are_equal_and_remembers_writes() {
+fn new_version_resyncs_and_keeps_dedup() {
     let mut head = member(1);
     head.admit(V1, &ticket(1, 1), &write(0), false, none);
     let discard = Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 });
     head.admit(V1, &ticket(2, 1), &discard, false, none);
     assert!(head.install(chain(2, false)));
-    assert!(!head.install(chain(1, true)), "an old row changes nothing");
+    assert!(!head.install(chain(1, true)), "an old configuration is ignored");
     assert!(!head.is_open(V1, Order(1)));
     let version = BlockVersion { chain: V1, order: Order(2) };
     let swept = Tombstone { volume: Volume(1), first: 0, last: 4095, version };
-    assert_eq!(head.swept(), [swept], "others may not have it, and it may have left no block");
+    assert_eq!(head.swept(), [swept], "others may lack the discard, which leaves no block");
     let v2 = ChainVersion(2);
     let refused = Admission::Refused(Refusal::NotReady);
     assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, none), refused);
@@ -155,14 +155,14 @@ fn a_new_chain_version_serves_only_when_its_members_are_equal_and_remembers_writ
     serve(&mut head, v2, &[]);
     assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, none), Admission::Done);
     assert_eq!(fresh.seen(), head.seen());
-    assert_eq!(head.swept(), [swept], "others may not have heard that they serve");
+    assert_eq!(head.swept(), [swept], "others may not be serving yet");
     assert!(!head.install(chain(2, true)));
-    assert!(head.swept().is_empty(), "all are equal");
+    assert!(head.swept().is_empty(), "all members are in sync");
     assert_eq!(head.admit(v2, &ticket(2, 1), &discard, false, none), Admission::Done);
 }
 
 #[test]
-fn a_conditional_write_is_ordered_only_if_the_block_has_that_version_and_its_retry_is_done() {
+fn conditional_write_checks_version_once() {
     let version = |order| BlockVersion { chain: V1, order: Order(order) };
     let Change::Write(write) = write(4096) else { panic!("a write") };
     let change = Change::Write(Write { condition: Some(version(4)), ..write });
@@ -180,7 +180,7 @@ fn a_conditional_write_is_ordered_only_if_the_block_has_that_version_and_its_ret
 }
 
 #[test]
-fn who_was_cut_off_remembers_nothing_of_what_only_it_applied() {
+fn removed_member_drops_dedup_records() {
     let mut head = member(1);
     assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
     let mut without = chain(2, true);
@@ -196,20 +196,20 @@ fn who_was_cut_off_remembers_nothing_of_what_only_it_applied() {
 }
 
 #[test]
-fn who_is_to_leave_serves_nothing_and_is_no_tail() {
+fn leaving_member_is_not_the_tail() {
     let mut row = chain(2, false);
     row.members[2].standing = ReplicaState::Leaving;
     let (mut middle, mut last) = (member(2), member(3));
     middle.install(row.clone());
     last.install(row);
     assert_eq!(last.phase(), Phase::Leaving);
-    assert_eq!(last.at(ChainVersion(2)), Ok(()), "it has heard of the version");
+    assert_eq!(last.at(ChainVersion(2)), Ok(()), "the member knows the version");
     assert_eq!(last.serves(ChainVersion(2)), Err(Refusal::NotReady));
     assert!(middle.is_tail() && middle.successor().is_none());
 }
 
 #[test]
-fn a_server_that_goes_on_as_a_new_incarnation_remembers_what_is_under_way() {
+fn new_incarnation_keeps_dedup_records() {
     let mut head = member(1);
     assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
     head.reborn(Incarnation(11));
@@ -223,21 +223,25 @@ fn a_server_that_goes_on_as_a_new_incarnation_remembers_what_is_under_way() {
 }
 
 #[test]
-fn what_a_member_is_brought_takes_effect_together_with_what_is_remembered_of_writers() {
+fn staged_blocks_wait_for_resync_end() {
     let (v2, v3) = (ChainVersion(2), ChainVersion(3));
     let block = BlockId { volume: Volume(1), block: 0 };
     let content = BlockContent { pages: 1, ..BlockContent::default() };
     let mut middle = member(2);
     middle.install(chain(2, false));
-    assert_eq!(middle.stage(block, content.clone()), None, "it has all that was acknowledged");
-    // The head dies before all are equal: this member goes on with what it had.
+    assert_eq!(middle.stage(block, content.clone()), None, "an up-to-date member stages the block");
+    // The head dies during the resync, so this member keeps its own blocks.
     middle.install(chain(3, false));
     assert!(middle.settle(v3, &[]).unwrap().is_empty());
     let mut joiner = member(2);
     let mut row = chain(2, false);
     row.members[1].standing = ReplicaState::Syncing;
     joiner.install(row);
-    assert_eq!(joiner.stage(block, content.clone()), Some(content.clone()), "at once");
+    assert_eq!(
+        joiner.stage(block, content.clone()),
+        Some(content.clone()),
+        "a new member installs immediately"
+    );
     let mut equal = member(2);
     equal.install(chain(2, false));
     equal.stage(block, content.clone());

@@ -1,25 +1,26 @@
-//! Writes that are done only if a block is still as the caller saw it, for who shares blocks without locks: which version a
-//! block has, and the write on that condition. What the bytes mean is not known here.
+//! Conditional writes and block version queries, for clients that share a block without locks.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    Inner, Outcome, Terms, check, detach::Driven, group_state::Content, group_state::Part, whole,
+    Inner, Outcome, Terms, detach::Driven, group_state::Content, group_state::Part, whole,
 };
 use crate::{
-    disk::{BLOCK, Offset, SECTOR},
+    disk::{BLOCK, Offset, SECTOR, check_range},
     error::Error,
     ids::{BlockVersion, ChainVersion, Order},
 };
 
-/// The version that no block ever has.
+/// A version that no block ever has.
 const NEVER: BlockVersion = BlockVersion { chain: ChainVersion(u64::MAX), order: Order(u64::MAX) };
 
-/// What a refusal means, if the write was first sent under the chain version `first` and now under one since whose
-/// `intact` nothing was lost. Members that started anew know no sequences, but what was on their disks they have: the block may
-/// have the version that this very write gave it.
+/// Classifies the rejection of a conditional write that was first sent under chain version `first`.
+///
+/// If the chain is intact only since a later version, all members restarted and lost their
+/// deduplication records, but not their disks. The block's version `now` may then come from this
+/// very write.
 pub(super) fn refused(now: BlockVersion, first: ChainVersion, intact: ChainVersion) -> Error {
     if first < intact && first <= now.chain { Error::Doubtful(now) } else { Error::Changed(now) }
 }
@@ -32,18 +33,17 @@ impl Inner {
         seen: BlockVersion,
     ) -> Result<(), Error> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
-        check(at, length, SECTOR)?;
+        check_range(at, length, SECTOR)?;
         if length == 0 || at.0 / BLOCK != (at.0 + (length - 1)) / BLOCK {
-            return Err(Error::Invalid("a conditional write lies within one block"));
+            return Err(Error::Invalid("a conditional write must stay within one block"));
         }
         let part = Part { offset: at.0, length, content: Content::Bytes(whole(data, length)) };
-        // What were lost later would be written again on no condition: it is durable at once.
+        // Always durable, because a replay after a power loss would be unconditional.
         let terms = Terms { durable: true, seen: Some(seen) };
         self.mutate(vec![(self.lane_at(at.0), part)], terms).await
     }
 
-    /// The version of the block that holds a byte: what the head says of it when it refuses a write on a condition that
-    /// is never met.
+    /// Gets a block's version from the head's rejection of a write with an impossible condition.
     pub(super) async fn version(self: &Arc<Self>, at: u64) -> Result<BlockVersion, Error> {
         let offset = at / BLOCK * BLOCK;
         let zeros = Content::Bytes(BytesMut::zeroed(SECTOR as usize).freeze());
@@ -64,7 +64,7 @@ impl Inner {
         loop {
             let lane = self.lane_at(part.offset);
             if let Some(chain) = self.ready(&lane).await? {
-                // No lane is divided while one has this.
+                // Holding the gate keeps the group from being split.
                 let _attempt = lane.gate.read().await;
                 let sequence = {
                     let mut memory = lane.memory.lock();
@@ -80,7 +80,11 @@ impl Inner {
                     Outcome::Never(Error::Changed(version)) => return Ok(version),
                     Outcome::Never(error) => return Err(error),
                     Outcome::Again(server) => memory.trouble = Some(server),
-                    Outcome::Done(_) => return Err(Error::Invalid("no block has that version")),
+                    Outcome::Done(_) => {
+                        return Err(Error::Invalid(
+                            "a write with an impossible condition succeeded",
+                        ));
+                    }
                 }
             }
             self.pause(tries).await;
@@ -94,13 +98,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_doubtful_only_if_the_version_may_be_that_of_the_write_itself() {
+    fn doubtful_only_if_write_may_have_applied() {
         let version = |chain| BlockVersion { chain: ChainVersion(chain), order: Order(1) };
         let refused =
             |now, first, intact| refused(version(now), ChainVersion(first), ChainVersion(intact));
-        assert_eq!(refused(5, 5, 0), Error::Changed(version(5)), "the chain knows its sequences");
+        assert_eq!(
+            refused(5, 5, 0),
+            Error::Changed(version(5)),
+            "the chain has its deduplication records"
+        );
         assert_eq!(refused(5, 5, 5), Error::Changed(version(5)));
-        assert_eq!(refused(4, 5, 6), Error::Changed(version(4)), "it was changed before");
+        assert_eq!(refused(4, 5, 6), Error::Changed(version(4)), "the change predates the write");
         assert_eq!(refused(5, 5, 6), Error::Doubtful(version(5)));
         assert_eq!(refused(6, 5, 6), Error::Doubtful(version(6)));
     }

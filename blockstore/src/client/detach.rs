@@ -1,5 +1,4 @@
-//! A future that goes on when whoever waits for it gives up: polled in place while somebody waits,
-//! handed to a task when dropped unfinished. So the usual request costs no task.
+//! A future that runs to completion even if its caller is cancelled.
 
 use std::{
     pin::Pin,
@@ -9,7 +8,8 @@ use std::{
 use futures_util::future::BoxFuture;
 use world::World;
 
-/// See the module.
+/// Polls a future in place, and moves it to a task only if it is dropped unfinished. A typical
+/// request therefore spawns no task.
 pub(super) struct Driven<R: Send + 'static> {
     world: World,
     future: Option<BoxFuture<'static, R>>,
@@ -37,7 +37,7 @@ impl<R: Send + 'static> Future for Driven<R> {
 impl<R: Send + 'static> Drop for Driven<R> {
     fn drop(&mut self) {
         if let Some(future) = self.future.take() {
-            self.world.spawn("a request that nobody waits for", async move {
+            self.world.spawn("detached block request", async move {
                 future.await;
             });
         }

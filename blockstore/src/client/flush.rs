@@ -1,5 +1,5 @@
-//! Flushes: one request to each server for all groups that have something unflushed, once every
-//! mutation that was issued before has its answer.
+//! Flushes. A flush waits until all earlier mutations are answered, and then sends one request to
+//! each server for all its unflushed groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,27 +24,27 @@ use crate::{
     },
 };
 
-/// The longest that one attempt waits: a server may have much to write.
+/// Timeout of one attempt. A server may have much to write.
 const ATTEMPT: Duration = Duration::from_secs(30);
 
-/// A server's share of a flush.
+/// The groups to flush on one server.
 struct Share {
     address: Address,
     groups: Vec<(Group, ChainVersion)>,
 }
 
 impl Inner {
-    /// Brings everything that was issued before the call to stable storage.
+    /// Makes all mutations issued before the call durable.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), Error> {
         let deadline = self.deadline();
         while !self.flush_lanes(&self.lanes(), deadline).await? {
-            // What the flush is to cover is in other lanes by now.
+            // The groups were split; start over with the new table.
             self.pause(0).await;
         }
         Ok(())
     }
 
-    /// Brings everything that the servers have to stable storage, whoever wrote it.
+    /// Makes all groups durable, including the writes of other clients.
     pub(super) async fn flush_all(self: &Arc<Self>) -> Result<(), Error> {
         let deadline = self.deadline();
         let mut lanes = self.lanes();
@@ -60,7 +60,7 @@ impl Inner {
                         open.remove(&group);
                     }
                 }
-                // Groups were split: all anew.
+                // The groups were split; start over.
                 None => {
                     lanes = self.lanes();
                     open = lanes.all.iter().map(|lane| lane.group).collect();
@@ -74,7 +74,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Flushes what is issued in these lanes; `false` if their groups were split meanwhile.
+    /// Flushes the mutations issued in `table`. Returns `false` if the groups were split meanwhile.
     async fn flush_lanes(self: &Arc<Self>, lanes: &Lanes, deadline: Time) -> Result<bool, Error> {
         let mut open: BTreeMap<Group, Cover> = BTreeMap::new();
         for lane in &lanes.all {
@@ -90,9 +90,10 @@ impl Inner {
                 self.wait_for_answers(lanes.of(*group), cover.upto, deadline).await?;
             }
             self.not_lost(&concerned)?;
-            // What was flushed or forgotten by others meanwhile needs nothing any more.
+            // Skip groups that a concurrent flush or durable write has covered.
             open.retain(|group, cover| lanes.of(*group).memory.lock().left(cover));
-            // The chart is replaced before any lane is divided, and so looks as if nothing were left in it.
+            // A split empties the old trackers, which then look flushed. The view is replaced
+            // first, so this check detects that case.
             if self.charts.newest().bits != lanes.bits {
                 return Ok(false);
             }
@@ -125,8 +126,8 @@ impl Inner {
         }
     }
 
-    /// Fails if acknowledged bytes of these groups were lost by their chains and could not be written
-    /// again: no flush brings them back.
+    /// Fails if the session is fenced, or if a chain lost acknowledged writes that could not be
+    /// replayed.
     fn not_lost(&self, lanes: &[&Lane]) -> Result<(), Error> {
         if self.fenced.load(Ordering::Relaxed) {
             return Err(Error::Fenced(self.config.session.0));
@@ -135,7 +136,7 @@ impl Inner {
         lanes.iter().find_map(failed).map_or(Ok(()), Err)
     }
 
-    /// Waits until every mutation of the lane up to `upto` has its answer.
+    /// Waits until all of the group's mutations up to `upto` are answered.
     async fn wait_for_answers(&self, lane: &Lane, upto: u64, deadline: Time) -> Result<(), Error> {
         loop {
             let answered = lane.answered.notified();
@@ -150,8 +151,8 @@ impl Inner {
         }
     }
 
-    /// The chains of these groups, each with all that this client knows acknowledged under its
-    /// version; `None` if a group was split.
+    /// Returns the chains of `groups` after any necessary replay, or `None` if the groups were
+    /// split.
     async fn ready_chains(
         self: &Arc<Self>,
         lanes: &Lanes,
@@ -168,8 +169,8 @@ impl Inner {
         join_all(ready).await.into_iter().collect()
     }
 
-    /// Asks each server once for all its groups; returns the groups that all their members flushed,
-    /// with the versions that this covers, from and to.
+    /// Sends one flush to each server. Returns the groups that all members flushed, each with the
+    /// first and last chain version that the flush covers.
     async fn flush_once(
         &self,
         lanes: &Lanes,
@@ -195,7 +196,7 @@ impl Inner {
                 Ok(Ok(Reply::Done { .. })) => return Vec::new(),
                 Ok(Ok(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other)))) => other,
                 Ok(Ok(Reply::Refused(Refusal::Stale(newer)))) => {
-                    // One of them, which it does not say. Asking the map once too often does no harm.
+                    // The reply does not name the stale group. A needless map query is harmless.
                     share.groups.iter().for_each(|(group, _)| self.heard(lanes.of(*group), newer));
                     server
                 }

@@ -1,5 +1,5 @@
-//! What a client remembers of one group: mutations without an answer, and those that no flush has
-//! covered yet, so that a chain which lost them gets them again, newest bytes only. Without I/O.
+//! The client's state for one group: mutations in flight, and unflushed mutations whose newest
+//! bytes must be replayed if the chain loses them. Performs no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,16 +13,16 @@ use crate::{
     ids::{ChainVersion, Group, GroupBits, Sequence, ServerId, Volume},
 };
 
-/// What a mutation makes of its range.
+/// The new content of a mutated range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Content {
-    /// These bytes.
+    /// Written data.
     Bytes(Bytes),
-    /// Zeros without space, in the chunks of the group.
+    /// A discard, which affects only the group's chunks.
     Nothing,
 }
 
-/// A range and what is in it.
+/// The part of a mutation that goes to one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Part {
     pub(super) offset: u64,
@@ -31,7 +31,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Bytes that remembering it costs.
+    /// The bytes of memory that retaining the part costs.
     pub(super) fn weight(&self) -> u64 {
         match &self.content {
             Content::Bytes(bytes) => bytes.len() as u64,
@@ -43,7 +43,7 @@ impl Part {
         self.offset + self.length
     }
 
-    /// The piece of it from `start` to `end`.
+    /// The subrange from `start` to `end`.
     fn cut(&self, start: u64, end: u64) -> Self {
         let content = match &self.content {
             Content::Bytes(bytes) => {
@@ -56,66 +56,73 @@ impl Part {
     }
 }
 
-/// A mutation in the order of issue; a second number tells the pieces of one apart.
+/// A mutation's number in order of issue, and the number of a fragment of that mutation.
 pub(super) type Issue = (u64, u32);
 
-/// When a mutation was acknowledged.
+/// The acknowledgement of a mutation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Ack {
     version: ChainVersion,
-    /// Its place in the order of acknowledgements of the lane.
+    /// The position among the group's acknowledgements.
     number: u64,
 }
 
+/// A mutation retained for replay; `ack` is `None` while it is in flight.
 #[derive(Clone, Debug)]
 struct Kept {
     part: Part,
     ack: Option<Ack>,
 }
 
-/// What a flush is to cover of a lane: mutations up to this one.
+/// The mutations of one group that a flush must cover.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cover {
+    /// The last mutation to cover.
     pub(super) upto: u64,
-    /// Since when the chain was intact then.
+    /// The chain's `intact` version when the flush began.
     intact: ChainVersion,
-    /// How many acknowledgements there were when the servers were asked.
+    /// The number of acknowledgements when the flush requests were sent.
     pub(super) acks: u64,
 }
 
-/// The memory of a lane.
+/// Tracks one group's mutations from issue until they are durable.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// The version under which everything acknowledged here was acknowledged; zero before the first.
+    /// The chain version that needs no further replay; initially zero.
     pub(super) version: ChainVersion,
-    /// Since when the chain is intact. What was acknowledged before, and is still kept once the lane
-    /// is settled, was lost and waits for the answer to a later mutation of the same bytes.
+    /// The chain's `intact` version. An older mutation that is still retained after a replay was
+    /// lost, but is shadowed by a mutation in flight. The older one is replayed if the newer one is
+    /// refused.
     intact: ChainVersion,
-    /// There may be such.
+    /// Such shadowed mutations may exist.
     hidden: bool,
-    /// Why acknowledged bytes that the chain lost could not be written again. No flush is good after that.
+    /// The error of a failed replay. Every later flush fails with it.
     pub(super) failed: Option<Error>,
-    /// Who was in the way of the last attempt.
+    /// The server that blocked the last attempt.
     pub(super) trouble: Option<ServerId>,
+    /// Unflushed mutations.
     kept: BTreeMap<Issue, Kept>,
-    /// Sequences without an answer, and the mutations that they were first given to.
+    /// Unanswered sequence numbers. Replays and version queries have no `Issue`.
     waiting: BTreeMap<Sequence, Option<Issue>>,
+    /// The last mutation number issued.
     issued: u64,
+    /// The last sequence number used.
     sequence: u64,
+    /// The number of acknowledgements so far.
     acks: u64,
-    /// The group was split: other lanes have taken this one's place.
+    /// The group was split, and its children have taken over.
     pub(super) over: bool,
 }
 
-/// A group, as this client uses it.
+/// The client's state for one group.
 pub(super) struct Lane {
     pub(super) group: Group,
-    /// How many groups there are where the group has this number.
+    /// The number of groups in the table that `group` refers to.
     pub(super) bits: GroupBits,
     pub(super) memory: Mutex<Memory>,
-    /// Held shared by an attempt, alone by who writes again what the chain may have lost.
+    /// Held shared by each attempt, and exclusively by a replay or a split.
     pub(super) gate: RwLock<()>,
-    /// A mutation was answered.
+    /// Notified when a mutation is answered.
     pub(super) answered: Notify,
 }
 
@@ -125,7 +132,7 @@ impl Lane {
         Self { group, bits, memory, gate, answered }
     }
 
-    /// The lanes that take the place of this one when there are more groups. Nothing may be under way.
+    /// Retires this group and returns its children. The caller must hold `gate` exclusively.
     pub(super) fn split(&self, volume: Volume, bits: GroupBits) -> Vec<Arc<Self>> {
         let parts: Vec<Group> = self.bits.parts(self.group, bits).collect();
         let has = |group: Group, offset: u64| bits.of(volume, offset) == group;
@@ -139,7 +146,7 @@ impl Lane {
     }
 }
 
-/// The lanes of all groups, as many as there are.
+/// The states of all groups, indexed by group number.
 pub(super) struct Lanes {
     pub(super) bits: GroupBits,
     pub(super) all: Vec<Arc<Lane>>,
@@ -157,7 +164,7 @@ impl Lanes {
 }
 
 impl Memory {
-    /// A new mutation.
+    /// Registers a new mutation.
     pub(super) fn issue(&mut self, part: Part) -> (Issue, Sequence) {
         self.issued += 1;
         let issue = (self.issued, 0);
@@ -167,7 +174,8 @@ impl Memory {
         (issue, sequence)
     }
 
-    /// What of it concerns one part of the group, which has these bytes. A write lies in one part, a discard in all.
+    /// Copies the state for the child group that contains the offsets accepted by `contains`. A
+    /// write belongs to one child, a discard to all.
     fn part(&self, has: impl Fn(u64) -> bool) -> Self {
         let concerns = |kept: &Kept| match kept.part.content {
             Content::Bytes(_) => has(kept.part.offset),
@@ -181,31 +189,30 @@ impl Memory {
         Self { kept, waiting, failed: self.failed.clone(), ..*self }
     }
 
-    /// A sequence for something to send.
+    /// Allocates a sequence number for a request.
     pub(super) fn begin(&mut self) -> Sequence {
         self.sequence += 1;
         self.waiting.insert(Sequence(self.sequence), None);
         Sequence(self.sequence)
     }
 
-    /// The lowest sequence without an answer.
+    /// The lowest unanswered sequence number.
     pub(super) fn floor(&self) -> Sequence {
         let first = self.waiting.first_key_value().map(|(sequence, _)| *sequence);
         first.unwrap_or(Sequence(self.sequence + 1))
     }
 
-    /// A sequence has its answer.
+    /// Marks a sequence number as answered.
     pub(super) fn end(&mut self, sequence: Sequence) {
         self.waiting.remove(&sequence);
     }
 
-    /// How many acknowledgements there were so far.
     pub(super) fn acks(&self) -> u64 {
         self.acks
     }
 
-    /// A mutation was acknowledged under `version`. Returns the weight of what it replaced that was
-    /// kept for the case that it is refused.
+    /// Records an acknowledgement under `version`. Returns the bytes released from the mutations
+    /// that this one shadowed.
     pub(super) fn ack(&mut self, issue: Issue, version: ChainVersion) -> u64 {
         self.acks += 1;
         let number = self.acks;
@@ -221,8 +228,8 @@ impl Memory {
         older.map(|older| self.cut_out(older, &newer)).sum()
     }
 
-    /// A mutation was refused for good; returns its weight. What it was to replace, and what the
-    /// chain has lost, is to be written again after all.
+    /// Drops a permanently refused mutation and returns its size. Lost data that the mutation
+    /// shadowed must now be replayed.
     pub(super) fn refused(&mut self, issue: Issue) -> u64 {
         if self.hidden {
             self.version = ChainVersion(0);
@@ -230,14 +237,14 @@ impl Memory {
         self.kept.remove(&issue).map_or(0, |kept| kept.part.weight())
     }
 
-    /// What was acknowledged before this version.
+    /// The mutations acknowledged before `version`.
     fn stale(&self, version: ChainVersion) -> Vec<Issue> {
         let stale = |kept: &Kept| kept.ack.is_some_and(|ack| ack.version < version);
         self.kept.iter().filter(|(_, kept)| stale(kept)).map(|(issue, _)| *issue).collect()
     }
 
-    /// Forgets what a flush under `version` covered: what was acknowledged before the servers were asked, under that
-    /// version or under one since which the chain has lost nothing. Returns the weight.
+    /// Releases the mutations that a flush covered: those acknowledged before the flush was sent,
+    /// under a chain version from `intact` to `version`. Returns the released bytes.
     pub(super) fn flushed(
         &mut self,
         cover: Cover,
@@ -249,9 +256,9 @@ impl Memory {
         })
     }
 
-    /// Forgets a flagged write that was acknowledged under the version that it was sent under, and
-    /// what it covered: what lies in its chunk and was acknowledged, under the same version, before
-    /// it was sent (`acks`). Returns the weight.
+    /// Releases a durable write that was sent and acknowledged under `version`, and the mutations
+    /// that it covered: those in its chunk that were among the first `acks` acknowledgements, under
+    /// the same version. Returns the released bytes.
     pub(super) fn covered(
         &mut self,
         flagged: Issue,
@@ -266,8 +273,8 @@ impl Memory {
         })
     }
 
-    /// Forgets what is on stable storage, and what that replaced: older bytes must not be written
-    /// again over it. Returns the weight.
+    /// Releases the durable mutations, and trims older ones that they overwrote, so that a replay
+    /// cannot restore older bytes. Returns the released bytes.
     fn forget_if(&mut self, covered: impl Fn(Issue, &Part, Ack) -> bool) -> u64 {
         let (mut gone, mut left) = (Vec::new(), None);
         for (issue, kept) in &self.kept {
@@ -286,7 +293,7 @@ impl Memory {
                 (issue, part.offset, part.end())
             })
             .collect();
-        // Mostly all that is older is gone, too.
+        // Usually no older mutation remains.
         let Some(oldest) = left.filter(|left| gone.last().is_some_and(|last| *left < last.0))
         else {
             return weight;
@@ -303,7 +310,7 @@ impl Memory {
         weight
     }
 
-    /// Keeps of a mutation only what is not in `newer`; returns the weight of the rest.
+    /// Removes the ranges in `newer` from a mutation. Returns the released bytes.
     fn cut_out(&mut self, issue: Issue, newer: &Ranges) -> u64 {
         let Some(Kept { part, ack }) = self.kept.remove(&issue) else { return 0 };
         let mut left = 0;
@@ -315,23 +322,24 @@ impl Memory {
         part.weight() - left
     }
 
-    /// Keeps a piece of a mutation.
+    /// Retains a fragment of a mutation.
     fn keep(&mut self, mut issue: Issue, part: Part, ack: Option<Ack>) {
-        // A piece that was itself a piece before may have the same number as a later one.
+        // Fragments of an earlier split may already use this number.
         while self.kept.contains_key(&issue) {
             issue.1 += 1;
         }
         self.kept.insert(issue, Kept { part, ack });
     }
 
-    /// What a flush that begins now is to cover: everything up to the last mutation issued, if any is not flushed.
+    /// The target of a flush that starts now; `None` if everything is flushed.
     pub(super) fn unflushed(&self) -> Option<Cover> {
         let upto = self.kept.last_key_value().map(|((issue, _), _)| *issue)?;
         Some(Cover { upto, intact: self.intact, acks: self.acks })
     }
 
-    /// Whether something is left that a flush is to cover. Where the chain has lost something since it began, of the
-    /// bytes that it is to cover only later ones may have been written again: then these, too.
+    /// Whether part of `target` is unflushed. If the chain lost data since the flush began, the
+    /// replay may have sent only later mutations of the same bytes, so the target grows to include
+    /// those.
     pub(super) fn left(&self, cover: &mut Cover) -> bool {
         if self.intact > cover.intact {
             match self.unflushed() {
@@ -342,18 +350,19 @@ impl Memory {
         self.unflushed_upto(cover.upto)
     }
 
-    /// Whether a mutation issued up to `upto` is not flushed.
+    /// Whether any mutation up to `upto` is unflushed.
     fn unflushed_upto(&self, upto: u64) -> bool {
         self.kept.first_key_value().is_some_and(|((issue, _), _)| *issue <= upto)
     }
 
-    /// Whether a mutation up to `upto` has no answer yet.
+    /// Whether any mutation up to `upto` is unanswered.
     pub(super) fn unanswered(&self, upto: u64) -> bool {
         self.kept.range(..=(upto, u32::MAX)).any(|(_, kept)| kept.ack.is_none())
     }
 
-    /// What a chain that is intact since `version` may have lost: the newest bytes of everything
-    /// acknowledged under an older one; disjoint. What a later mutation changed, or is about to change, is not in it.
+    /// The data to replay to a chain that is intact since `version`: disjoint fragments with the
+    /// newest bytes acknowledged under older versions. Omits ranges that a later mutation
+    /// overwrites, even one in flight.
     pub(super) fn lost(&self, version: ChainVersion) -> Vec<(Issue, Part)> {
         let (mut lost, mut newer) = (Vec::new(), Ranges::default());
         for ((issue, _), kept) in self.kept.iter().rev() {
@@ -375,10 +384,8 @@ impl Memory {
             .collect()
     }
 
-    /// Puts what was written again, and the version that acknowledged it, in the place of what was
-    /// acknowledged before `version`, since which the chain is intact. What a mutation without an
-    /// answer is about to replace stays, in case that one is refused. Returns the weight before and
-    /// after.
+    /// Replaces the mutations acknowledged before `version` with the replayed fragments. Shadowed
+    /// data stays, in case the mutation in flight is refused. Returns the bytes removed and added.
     pub(super) fn rewritten(
         &mut self,
         version: ChainVersion,
@@ -403,7 +410,7 @@ impl Memory {
         (before, after)
     }
 
-    /// The bytes acknowledged before `version` that only mutations without an answer replace.
+    /// The data acknowledged before `version` that only unanswered mutations overwrite.
     fn under_unanswered(&self, version: ChainVersion) -> Vec<(Issue, Part, Ack)> {
         let (mut answered, mut open) = (Ranges::default(), Ranges::default());
         let mut under = Vec::new();
@@ -427,8 +434,8 @@ impl Memory {
     }
 }
 
-/// A part in pieces that can be sent: a discard takes whole pages, so what is left of a page that
-/// was partly written since becomes zeros.
+/// Splits a part into valid requests. A discard covers whole pages, so partial pages at its ends
+/// become writes of zeros.
 fn pieces(part: &Part, mut each: impl FnMut(Part)) {
     if part.content != Content::Nothing {
         return each(part.clone());
@@ -452,7 +459,7 @@ fn pieces(part: &Part, mut each: impl FnMut(Part)) {
     }
 }
 
-/// A set of bytes as disjoint ranges.
+/// A set of disjoint byte ranges, as a map from start to end.
 #[derive(Default)]
 struct Ranges(BTreeMap<u64, u64>);
 
@@ -469,7 +476,7 @@ impl Ranges {
         self.0.insert(start, end);
     }
 
-    /// What of `start..end` is not in the set.
+    /// The parts of `start..end` outside the set.
     fn gaps(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let (mut gaps, mut at) = (Vec::new(), start);
         let first = self.0.range(..=start).next_back().map_or(start, |(from, _)| *from);
@@ -485,7 +492,7 @@ impl Ranges {
         gaps
     }
 
-    /// What of `start..end` is in the set.
+    /// The parts of `start..end` inside the set.
     fn common(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let (mut common, mut at) = (Vec::new(), start);
         for (from, to) in self.gaps(start, end).into_iter().chain([(end, end)]) {

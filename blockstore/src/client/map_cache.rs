@@ -1,5 +1,7 @@
-//! The chart as a client has it, and waiting for a newer one. Who waits is woken in the order of coming, which
-//! channels of tokio do not promise: a simulated cluster is to do the same again with the same seed.
+//! The client's cached view of the volume map.
+//!
+//! Waiters are woken in FIFO order, which tokio's `watch` channel does not guarantee. Simulations
+//! need that order to be deterministic.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use tokio::sync::{Notify, futures::Notified};
 
 use crate::map::MapView;
 
-/// The newest chart.
+/// The newest known [`MapView`].
 pub(super) struct Charts {
     newest: RwLock<Arc<MapView>>,
     moved: Notify,
@@ -28,17 +30,17 @@ impl Charts {
         self.wake();
     }
 
-    /// Has all who wait look again.
+    /// Wakes all waiters.
     pub(super) fn wake(&self) {
         self.moved.notify_waiters();
     }
 
-    /// Ready when another chart comes after this call.
+    /// Completes at the next change after this call.
     pub(super) fn moved(&self) -> Notified<'_> {
         self.moved.notified()
     }
 
-    /// Waits until the newest chart is one for which `holds`.
+    /// Waits until the newest view satisfies `condition`.
     pub(super) async fn until(&self, holds: impl Fn(&MapView) -> bool) {
         loop {
             let moved = self.moved();

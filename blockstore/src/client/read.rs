@@ -1,5 +1,5 @@
-//! Reads: from any member of the chain, spread over them, those on this host first; from another one when a member does not
-//! answer, is not ready, or its copy is damaged.
+//! Reads. Any member of a chain can serve a read: the client spreads the load, prefers its own
+//! host, and fails over if a member is slow, not ready or damaged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,31 +22,31 @@ use crate::{
     },
 };
 
-/// The longest that the first member is waited for; each round waits twice as long.
+/// Timeout of an attempt in the first round. Later rounds double it.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// A member that has not answered for so long is not waited for alone any more.
+/// Delay after which a hedged read is also sent to the next member.
 const HEDGE: Duration = Duration::from_millis(40);
-/// How long a server that did not answer, or not before another one that was asked later, is asked last.
+/// How long a server is tried last after it failed to answer or lost to a hedged read.
 const SHUN: Duration = Duration::from_secs(2);
-/// Neighbouring bytes are read from one member, so that its read-ahead is of use.
+/// Each stripe of this size is read from one member, so that the member's read-ahead is effective.
 const STRIPE: u64 = 4 << 20;
 
-/// What came of asking one member.
+/// The result of reading from one member.
 enum Outcome {
-    /// The bytes; none if they are all zeros.
+    /// The data; empty if all zeros.
     Bytes(Bytes),
-    /// The chain has another version than the chart says.
+    /// The cached chain version is out of date.
     Moved,
-    /// Its copy is damaged here.
+    /// The member's copy is damaged at this offset.
     Damaged(u64),
-    /// Ask another one.
+    /// Try another member.
     Other,
-    /// No member will answer this.
+    /// No member can serve the request.
     Never(Error),
 }
 
 impl Inner {
-    /// The bytes of a range within one chunk; none if they are all zeros.
+    /// Reads a range within one chunk. The result is empty if the range is all zeros.
     pub(super) async fn fetch(
         self: &Arc<Self>,
         offset: u64,
@@ -59,8 +59,7 @@ impl Inner {
             let known = self.chain(&lane).filter(|_| freshness != Freshness::Strong);
             let chain = match known {
                 Some(chain) => chain,
-                // What the chain may have lost is written again first: this client's reads must show
-                // what it wrote.
+                // Replay lost writes first, so that the client reads its own writes.
                 None => match self.ready(&lane).await? {
                     Some(chain) => chain,
                     None => {
@@ -91,7 +90,7 @@ impl Inner {
                         None => break,
                     }
                 }
-                // Who is slow is not waited for alone.
+                // Hedge if another member is available.
                 let hedge =
                     if next.len() == 0 { Time::NEVER } else { self.world.clock.now() + HEDGE };
                 let Ok(answer) = self.world.until(hedge, asked.next()).await else {
@@ -123,8 +122,8 @@ impl Inner {
         }
     }
 
-    /// A range that is damaged on every member, each of which named the first such byte: if these are of several pages,
-    /// what one member lacks another may have, so it is read in two parts.
+    /// Handles a range that every member reported as damaged, at the offsets in `damaged`. If the
+    /// pages differ, each page may still have a good copy, so the two halves are read separately.
     fn fetch_apart<'a>(
         self: &'a Arc<Self>,
         (offset, length): (u64, u64),
@@ -141,14 +140,14 @@ impl Inner {
             for (from, to) in [(offset, middle), (middle, end)] {
                 let part = self.fetch(from, to - from, freshness).await?;
                 let at = (from - offset) as usize;
-                // None: all zeros.
+                // An empty result means zeros.
                 bytes[at..at + part.len()].copy_from_slice(&part);
             }
             Ok(bytes.freeze())
         })
     }
 
-    /// The members of a chain in the order in which they are asked.
+    /// The members of a chain in the order in which a read tries them.
     fn in_order(&self, chain: &Chain, offset: u64) -> Vec<Member> {
         let mut members: Vec<Member> = chain.serving().cloned().collect();
         if !members.is_empty() {
@@ -204,18 +203,18 @@ impl Inner {
                     return Outcome::Bytes(body);
                 }
                 if body.len() as u64 != length || page_sums(offset, &body) != sums {
-                    tracing::warn!(server = %member.server, offset, "damaged on the way; again");
+                    tracing::warn!(server = %member.server, offset, "checksum mismatch in transit; retrying the read");
                     return Outcome::Other;
                 }
                 count(&self.counts.read_bytes, length);
                 Outcome::Bytes(body)
             }
             Some(Ok(Reply::Refused(Refusal::Damaged { offset }))) => {
-                tracing::warn!(server = %member.server, offset, "a damaged replica");
+                tracing::warn!(server = %member.server, offset, "replica is damaged; trying another one");
                 Outcome::Damaged(offset)
             }
             Some(Ok(Reply::Refused(Refusal::Invalid(reason)))) => {
-                tracing::error!(server = %member.server, reason, "a read was refused");
+                tracing::error!(server = %member.server, reason, "block server refused a read");
                 Outcome::Never(Error::Invalid("refused by the block server; see the log"))
             }
             Some(Ok(Reply::Refused(Refusal::Stale(version)))) if version > chain.version => {
@@ -223,14 +222,14 @@ impl Inner {
             }
             Some(Ok(_)) => Outcome::Other,
             Some(Err(error)) => {
-                tracing::debug!(server = %member.server, %error, "a read had no answer");
+                tracing::debug!(server = %member.server, %error, "read got no reply");
                 self.shun(member.server);
                 Outcome::Other
             }
         }
     }
 
-    /// Others are asked first for a while.
+    /// Makes reads try `server` last for a while.
     fn shun(&self, server: ServerId) {
         let until = self.world.clock.now() + SHUN;
         self.shunned.lock().insert(server, until);

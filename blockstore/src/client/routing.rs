@@ -1,5 +1,5 @@
-//! Which lane an offset belongs to, and what becomes of the lanes when the groups are split: what the client remembers of
-//! a group is divided among its parts, and requests under way go on there, with the sequences that they had.
+//! Maps offsets to groups, and handles splits. A split divides a group's state among its children,
+//! where requests in flight continue with their sequence numbers.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -14,17 +14,17 @@ impl Inner {
         Arc::clone(&self.lanes.read())
     }
 
-    /// The lane of the chunk that holds a byte.
+    /// The group of the chunk that contains byte `at`.
     pub(super) fn lane_at(&self, at: u64) -> Arc<Lane> {
         let lanes = self.lanes();
         Arc::clone(lanes.of(lanes.bits.of(self.config.volume, at)))
     }
 
-    /// The lanes of the chunks in a range.
+    /// The groups of the chunks in a range.
     pub(super) fn lanes_in(&self, at: u64, length: u64) -> Vec<Arc<Lane>> {
         let lanes = self.lanes();
         let (first, last) = (at / CHUNK, (at + length - 1) / CHUNK);
-        // So many chunks surely fall in all groups; and naming one too many does no harm.
+        // This many chunks almost certainly touch every group, and an extra group is harmless.
         if last - first >= u64::from(lanes.bits.groups()).saturating_mul(16) {
             return lanes.all.clone();
         }
@@ -33,23 +33,23 @@ impl Inner {
         groups.into_iter().map(|group| Arc::clone(lanes.of(group))).collect()
     }
 
-    /// The chain of a lane's group; none while the chart counts more groups than the lanes.
+    /// The group's chain; `None` while the view has more groups than the group's table.
     pub(super) fn chain(&self, lane: &Lane) -> Option<Chain> {
         let chart = self.charts.newest();
         chart.chain(lane.group).filter(|_| chart.bits == lane.bits).cloned()
     }
 
-    /// Whether the lane's group is another one by now, or its chain has a newer version.
+    /// Whether the group was split, or its chain is newer than `version`.
     pub(super) fn has_moved(chart: &MapView, lane: &Lane, version: ChainVersion) -> bool {
         let newer = || chart.chain(lane.group).is_some_and(|chain| chain.version > version);
         chart.bits != lane.bits || newer()
     }
 
-    /// Takes a newer chart in, and divides the lanes if it has more groups.
+    /// Installs a newer view, and splits the group states if the view has more groups.
     pub(super) async fn take_chart(&self, chart: MapView) {
         let (bits, lanes) = (chart.bits, self.lanes());
-        // Groups never become fewer: such a chart is none of this cluster. An older one comes from a leader that does
-        // not know yet that it is none any more.
+        // The number of groups never decreases, so such a view is not from this cluster. An older
+        // view comes from a deposed leader.
         if bits < lanes.bits || chart.version < self.charts.newest().version {
             return;
         }
@@ -57,10 +57,10 @@ impl Inner {
         if bits == lanes.bits {
             return;
         }
-        tracing::info!(groups = bits.groups(), "the groups were split");
+        tracing::info!(groups = bits.groups(), "the volume's groups were split");
         let mut all = Vec::with_capacity(bits.groups() as usize);
         for lane in &lanes.all {
-            // Attempts end, because the chart has moved.
+            // The new view aborts the attempts that hold the gate.
             let _alone = lane.gate.write().await;
             all.extend(lane.split(self.config.volume, bits));
         }
@@ -71,7 +71,7 @@ impl Inner {
         self.charts.wake();
     }
 
-    /// The lanes that have taken the place of one that is over, as far as they concern `part`.
+    /// Waits for the split of a retired group, and returns the children that `part` affects.
     pub(super) async fn successors(
         &self,
         lane: &Lane,
@@ -114,12 +114,12 @@ mod tests {
 
     impl Dial for Nobody {
         fn dial(&self, server: ServerId, _: &Address) -> Arc<dyn Service> {
-            panic!("{server} is asked")
+            panic!("unexpected dial of server {server}")
         }
     }
 
     #[tokio::test]
-    async fn an_older_chart_does_not_take_the_place_of_a_newer_one() {
+    async fn older_view_is_ignored() {
         let world = World::real();
         let config = MapConfig {
             cluster: 1,
@@ -137,7 +137,7 @@ mod tests {
         let inner = &client.inner;
         let old = MapView::clone(&inner.charts.newest());
         let new = MapView { version: old.version + 1, ..old.clone() };
-        // A leader that does not know yet that it is none any more may answer last.
+        // A deposed leader may answer last.
         for chart in [new.clone(), old] {
             inner.take_chart(chart).await;
         }

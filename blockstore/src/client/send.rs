@@ -1,6 +1,6 @@
-//! Mutations on their way: one is sent to the head of its chain, with the same sequence, until it
-//! is answered or the session ends. Before anything is sent under a new version of the chain, what
-//! the chain may have lost is written again.
+//! Sends mutations. Each one is retried at the head of its chain, with the same sequence number,
+//! until it is answered or the session ends. Before the client uses a new chain version, it replays
+//! the writes that the chain may have lost.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -26,30 +26,31 @@ use crate::{
     },
 };
 
-/// The longest that one attempt waits for its answer.
+/// Timeout of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(10);
-/// Pieces that are written again at the same time.
+/// Limit on concurrent requests during the replay of one group.
 const AT_ONCE: usize = 8;
 
-/// What came of an attempt.
+/// The result of one attempt.
 pub(super) enum Outcome {
-    /// Done, under this version.
+    /// Acknowledged under this chain version.
     Done(ChainVersion),
-    /// Not done, or nobody knows; try again. Who is in the way.
+    /// Failed or unknown; retry. The value is the server that blocked the attempt.
     Again(ServerId),
-    /// Will never be done.
+    /// Failed permanently.
     Never(Error),
 }
 
-/// A mutation on its way.
+/// A mutation in flight.
 #[derive(Clone)]
 struct Sending {
     part: Part,
     change: Change,
     terms: Terms,
-    /// The version of the chain that it was sent under first.
+    /// The chain version of the first attempt.
     first: Option<ChainVersion>,
-    /// Its place in the memory of its lane, and of those that take that one's place.
+    /// The mutation's entry in the group's tracker, which stays valid in the children after a
+    /// split.
     issued: Option<(Issue, Sequence)>,
 }
 
@@ -74,7 +75,7 @@ impl Inner {
         }
     }
 
-    /// The group of `lane` was split: the mutation goes on in each part that it concerns.
+    /// Continues a mutation in the affected children of a group that was split.
     fn send_on(
         self: Arc<Self>,
         lane: Arc<Lane>,
@@ -88,7 +89,7 @@ impl Inner {
         })
     }
 
-    /// The same in one lane; `None` if that was over before there was an answer.
+    /// Retries a mutation within one group. Returns `None` if the group is split before the reply.
     async fn send_in(
         self: &Arc<Self>,
         lane: &Arc<Lane>,
@@ -112,8 +113,8 @@ impl Inner {
                     if memory.over || memory.version != chain.version {
                         continue;
                     }
-                    // A repeated one is answered when the commit ends that the first one began: what was acknowledged
-                    // between them is not in it. Another version of the chain commits anew.
+                    // A retry is answered by the commit that the first attempt started, which omits
+                    // later acknowledgements. A new chain version commits again.
                     match first {
                         Some((version, acks)) if version == chain.version => acks,
                         _ => memory.acks(),
@@ -139,7 +140,7 @@ impl Inner {
         }
     }
 
-    /// Takes in what came of an attempt: `None` if there must be another.
+    /// Records the result of an attempt. Returns `None` if the mutation must be retried.
     fn judge(
         &self,
         lane: &Lane,
@@ -157,8 +158,8 @@ impl Inner {
             Outcome::Done(version) => {
                 memory.trouble = None;
                 let mut forgotten = memory.ack(issue, version);
-                // It is on stable storage itself, and what was acknowledged before it was sent
-                // is too, unless the chain changed meanwhile.
+                // A durable write also covers the mutations acknowledged before it was sent, unless
+                // the chain changed meanwhile.
                 if let Some((offset, acks, sent)) = covers
                     && sent == version
                 {
@@ -191,7 +192,7 @@ impl Inner {
         }
     }
 
-    /// One attempt at the head of `chain`. Ends early when the chart has another version of it.
+    /// Sends one attempt to the head of `chain`. A new chain version aborts the wait.
     pub(super) async fn attempt(
         &self,
         lane: &Lane,
@@ -212,13 +213,13 @@ impl Inner {
         let request = Request::Mutate { group: lane.group, chain: chain.version, ticket, change };
         let service = self.service(head.server, &head.address);
         let deadline = self.world.clock.now() + ATTEMPT;
-        // A call that is given up goes on: the server may be this very process.
+        // An abandoned call must run to completion, because the server may be in this process.
         let call = Driven::new(&self.world, async move { service.call(request, deadline).await });
         let reply = self.unless_moved(lane, chain.version, call).await;
         self.read_answer(head.server, reply)
     }
 
-    /// The answer of `call`, or `None` once the chart has another version of the chain.
+    /// Awaits `call`, or returns `None` as soon as the view has a newer chain.
     pub(super) async fn unless_moved(
         &self,
         lane: &Lane,
@@ -247,29 +248,29 @@ impl Inner {
                 Refusal::NoSpace(_) => Outcome::Never(Error::NoSpace),
                 Refusal::Damaged { offset } => Outcome::Never(Error::Damaged { offset }),
                 Refusal::Invalid(reason) => {
-                    tracing::error!(server = %head, reason, "a block server refused a mutation");
+                    tracing::error!(server = %head, reason, "block server refused a mutation");
                     Outcome::Never(Error::Invalid("refused by the block server; see the log"))
                 }
                 Refusal::Waiting(server) | Refusal::Stopped(server) => Outcome::Again(server),
                 other => {
-                    tracing::debug!(server = %head, %other, "a mutation has to wait");
+                    tracing::debug!(server = %head, %other, "mutation deferred; retrying");
                     Outcome::Again(head)
                 }
             },
             Some(Ok(other)) => {
-                tracing::error!(server = %head, ?other, "an answer to another question");
+                tracing::error!(server = %head, ?other, "unexpected reply type; retrying the mutation");
                 Outcome::Again(head)
             }
             Some(Err(error)) => {
-                tracing::debug!(server = %head, %error, "a mutation had no answer");
+                tracing::debug!(server = %head, %error, "mutation got no reply; retrying");
                 Outcome::Again(head)
             }
             None => Outcome::Again(head),
         }
     }
 
-    /// The chain of a lane, once everything that was acknowledged in the lane was acknowledged
-    /// under its version; `None` if the lane is over. Fails only when the client is gone.
+    /// Returns the group's chain after any necessary replay, or `None` if the group was split.
+    /// Fails only if the client was dropped.
     pub(super) async fn ready(self: &Arc<Self>, lane: &Arc<Lane>) -> Result<Option<Chain>, Error> {
         let mut tries = 0;
         loop {
@@ -286,7 +287,7 @@ impl Inner {
             match self.chain(lane) {
                 Some(chain) if version == chain.version => return Ok(Some(chain)),
                 Some(_) => {
-                    // Goes on when the request that began it is given up.
+                    // The replay continues even if this request is cancelled.
                     let (inner, lane) = (Arc::clone(self), Arc::clone(lane));
                     let settle = async move { inner.settle(&lane).await };
                     Driven::new(&self.world, settle).await;
@@ -297,7 +298,7 @@ impl Inner {
         }
     }
 
-    /// Writes again what a new version of the chain may have lost.
+    /// Replays the writes that a new chain version may have lost.
     async fn settle(&self, lane: &Lane) {
         let _alone = lane.gate.write().await;
         while let Some(chain) = self.chain(lane)
@@ -322,7 +323,7 @@ impl Inner {
                 group = lane.group.0,
                 version = version.0,
                 pieces = lost.len(),
-                "all members of a chain started anew: writing again what no flush has covered"
+                "all members of a chain restarted; replaying unflushed writes"
             );
             let again = lost.into_iter().map(|(issue, part)| async move {
                 let acked = self.write_again(lane, &part).await;
@@ -334,12 +335,12 @@ impl Inner {
                 match one {
                     Some(Ok(part)) => parts.push(part),
                     Some(Err(error)) => failed = Some(error),
-                    // Everything is still as it was: it is begun anew.
+                    // The tracker is unchanged, so the next replay starts over.
                     None => return,
                 }
             }
             let mut memory = lane.memory.lock();
-            // Whoever flushes is told, now and later.
+            // All current and future flushes report the error.
             memory.failed = failed.or(memory.failed.take());
             let change = memory.rewritten(version, parts);
             drop(memory);
@@ -352,7 +353,8 @@ impl Inner {
         self.kept.fetch_sub(before, Ordering::Relaxed);
     }
 
-    /// Sends one piece again until it is acknowledged; `None` if the group has no chain any more.
+    /// Replays one fragment until it is answered. Returns `None` if the group was split or the
+    /// client dropped.
     async fn write_again(&self, lane: &Lane, part: &Part) -> Option<Result<ChainVersion, Error>> {
         let sequence = lane.memory.lock().begin();
         let change = self.change(part, Terms::default());
@@ -367,7 +369,7 @@ impl Inner {
                 }
                 Outcome::Never(Error::NoSpace) => {}
                 Outcome::Never(error) => {
-                    tracing::error!(%error, "what a chain lost cannot be written again");
+                    tracing::error!(%error, "cannot replay writes that a chain lost; flushes will fail");
                     acked = Some(Err(error));
                     break;
                 }

@@ -1,6 +1,6 @@
-//! How changes come to their slots: pages that the journal has are written where they lie, blocks that change otherwise move to
-//! free slots, and one synced batch of the index makes all of it count. The journal need not have them then. Who asks for it, and
-//! when, is not known here.
+//! Checkpoints write changes to their slots. Journaled pages are overwritten in place; a block with
+//! other overwrites is copied to a free slot. One synced index batch then makes the checkpoint take
+//! effect, and releases the journal's previous generation.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,24 +24,27 @@ use crate::{
     },
 };
 
-/// Bytes written with one call.
+/// Limit on the size of one write call.
 const STAGE: usize = 1 << 20;
 
-/// Brings changes to slots, one round after the other.
+/// Runs checkpoints, one at a time.
 pub(super) struct Settler {
     inner: Arc<Inner>,
-    /// What slots are to have next, the filling of the journal that counts then, and who waits for it.
+    /// The scheduled checkpoint: its changes, the first journal generation that it omits, and its
+    /// waiters.
     next: Option<(Arc<Layer>, Filling, Vec<Waiter>)>,
 }
 
-/// What is on its way to the slots.
+/// The writes of one checkpoint.
 struct Round<'a> {
     batch: Batch,
     writer: Writer<'a>,
-    /// Slots of blocks that another server has brought, which shall not push out of memory what clients read.
+    /// Slots filled by a resync or backfill. They are evicted from the page cache, so that they do
+    /// not displace client data.
     brought: Vec<Slot>,
+    /// Adjacent pages, collected for one write call.
     stage: Vec<u8>,
-    /// Where what is staged begins: slot and page.
+    /// The slot and page where `buffer` starts.
     stage_at: Option<(Slot, usize)>,
 }
 
@@ -50,28 +53,28 @@ impl Settler {
         Self { inner, next: None }
     }
 
-    /// Leaves changes to whoever works next.
+    /// Schedules a checkpoint for the next call of [`Self::run`].
     pub(super) fn leave(&mut self, all: Arc<Layer>, filling: Filling, waiters: Vec<Waiter>) {
         self.next = Some((all, filling, waiters));
     }
 
-    /// Does what was left, if nobody has yet.
+    /// Runs the scheduled checkpoint, unless another thread already has.
     pub(super) fn work(&mut self) -> Result<(), StoreError> {
         let next = self.next.take();
-        // What the disk has after a failure is unknown.
+        // After a failure, the disk's content is unknown.
         if self.inner.state.lock().failed {
             return Err(self.inner.stopped());
         }
         let Some((all, filling, waiters)) = next else { return Ok(()) };
         let done = self.settle(&all, filling);
         self.inner.answer(waiters, &done);
-        // Before the next round can begin, and take memory of its own.
+        // Free the memory before the next checkpoint can begin.
         drop(all);
         self.inner.queue.kick();
         done
     }
 
-    /// Brings changes to slots and index; then the journal counts from this filling on.
+    /// Writes the changes to slots and index. Recovery then starts at `generation`.
     fn settle(&self, all: &Layer, filling: Filling) -> Result<(), StoreError> {
         let mut round = Round::new(&self.inner.files);
         for (key, dirty) in &all.blocks {
@@ -82,11 +85,11 @@ impl Settler {
         }
         round.batch.put(&rows::FILLING, rows::filling_value(filling).to_vec());
         self.seal(round)?;
-        tracing::trace!(blocks = all.blocks.len(), bytes = all.bytes, "settled");
+        tracing::trace!(blocks = all.blocks.len(), bytes = all.bytes, "checkpoint complete");
         Ok(())
     }
 
-    /// Blocks whose only change is that sweeps discard pages of them.
+    /// The blocks that only range discards change.
     fn swept(&self, all: &Layer) -> Result<BTreeMap<Key, Dirty>, StoreError> {
         let mut groups = BTreeMap::<HashRange, Vec<&Sweep>>::new();
         for sweep in &all.sweeps {
@@ -95,7 +98,8 @@ impl Settler {
         let mut found = BTreeMap::<Key, Dirty>::new();
         for (group, sweeps) in groups {
             let (mut from, to) = Key::span(group).into_inner();
-            // Of a chunk that no sweep meets one row is looked at: a full disk has millions, and all wait for this.
+            // Skip unaffected chunks after their first row. A full disk has millions of rows, and
+            // commits wait for this scan.
             while from <= to {
                 let mut next = None;
                 index::each_entry(&*self.inner.index, (from, to), |key, entry| {
@@ -120,7 +124,7 @@ impl Settler {
         Ok(found)
     }
 
-    /// Brings the changes of one block to a slot.
+    /// Writes the changes of one block to a slot.
     fn block(&self, round: &mut Round<'_>, key: Key, dirty: &Dirty) -> Result<(), StoreError> {
         let old = index::entry(&*self.inner.index, key)?;
         let changed = dirty.mask();
@@ -137,7 +141,7 @@ impl Settler {
             }
             return Ok(());
         }
-        // If the power goes, the journal says again what was written over something; what else must stay is not written over.
+        // Recovery can redo only journaled overwrites. Any other overwrite must go to a new slot.
         let moves = there & changed & !dirty.noted != 0;
         let slot = match &old {
             Some(old) if !moves => old.slot,
@@ -149,7 +153,8 @@ impl Settler {
             let (bytes, sum) = match (change, &old) {
                 (Some(Page::Whole { bytes, sum }), _) => (bytes.clone(), *sum),
                 (Some(_), _) => {
-                    // Zeros that fail their checksum, until somebody repairs the page.
+                    // Store zeros with a wrong checksum, so that the page stays damaged until it is
+                    // repaired.
                     let zeros = Bytes::from_static(&[0; PAGE_BYTES]);
                     let never = !checksum(&zeros);
                     (zeros, never)
@@ -177,7 +182,7 @@ impl Settler {
         }
     }
 
-    /// Makes the round durable, then true for readers.
+    /// Makes the checkpoint durable, and then visible to readers.
     fn seal(&self, mut round: Round<'_>) -> Result<(), StoreError> {
         round.flush()?;
         round.writer.sync().map_err(|error| failed(&error))?;
@@ -201,23 +206,23 @@ impl Settler {
 }
 
 impl Inner {
-    /// A page as its slot has it.
+    /// Reads a page from its slot, without verifying it.
     pub(super) fn committed(&self, old: &Entry, page: usize) -> Result<Option<Bytes>, StoreError> {
         if old.valid & (1 << page) == 0 {
             return Ok(None);
         }
-        // A file that cannot be opened says nothing of the page.
+        // A file that cannot be opened does not mean that the page is damaged.
         self.files.reach(old.slot).map_err(|error| failed(&error))?;
         let mut bytes = vec![0; PAGE_BYTES];
-        // One bad place does not end a server. Zeros fail the page's checksum, which stays: it is damaged until
-        // somebody repairs it.
+        // One bad sector must not stop the server. The zeros fail the page's checksum, so the page
+        // stays damaged until it is repaired.
         if !self.read_slot((old.slot, page), &mut bytes, Reach::Disk) {
             bytes.fill(0);
         }
         Ok(Some(bytes.into()))
     }
 
-    /// Changes what readers see once no read looks at slots any more; those that looked at memory before this will look again.
+    /// Changes the state while no read uses slots. Reads with an older snapshot will retry.
     pub(super) fn turn<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let _gate = self.gate.write();
         let mut state = self.state.lock();
@@ -225,8 +230,8 @@ impl Inner {
         change(&mut state)
     }
 
-    /// What these changes take beyond the bytes that count as dirty when they come to slots, at most: a block that moves takes a
-    /// whole slot, and the one that it had is free only afterwards; so does one that has none yet.
+    /// An upper bound on the space that checkpointing `changes` needs beyond their dirty bytes. A
+    /// new or relocated block takes a whole slot, and an old slot is freed only afterwards.
     pub(super) fn beyond(&self, changes: BTreeMap<Key, Coming>) -> u64 {
         let lies = |key| matches!(index::entry(&*self.index, key), Ok(Some(_)));
         let slots = changes.into_iter().filter(|(key, coming)| coming.moves || !lies(*key));
@@ -234,17 +239,17 @@ impl Inner {
     }
 }
 
-/// Changes of a block that are to come to a slot.
+/// The changes of a block that await a checkpoint.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Coming {
-    /// Bytes of them that count as dirty.
+    /// The bytes that count as dirty.
     dirty: u64,
-    /// Whether they are more than what is written where it lies.
+    /// The changes cannot be written in place.
     moves: bool,
 }
 
 impl State {
-    /// All changes that are to come to slots.
+    /// All changes that await a checkpoint.
     pub(super) fn coming(&self) -> BTreeMap<Key, Coming> {
         let mut all = BTreeMap::<Key, Coming>::new();
         for (key, dirty) in self.settling.blocks.iter().chain(&self.noted.blocks) {
@@ -271,7 +276,7 @@ impl<'a> Round<'a> {
         Self { batch, writer, brought: Vec::new(), stage: Vec::new(), stage_at: None }
     }
 
-    /// Stages a page for its place; neighbours go with one call.
+    /// Buffers a page, so that adjacent pages are written with one call.
     fn put(&mut self, (slot, page): (Slot, usize), bytes: &[u8]) -> Result<(), StoreError> {
         let place = |(slot, page): (Slot, usize)| slot.0 * PAGES as u64 + page as u64;
         let staged = (self.stage.len() / PAGE_BYTES) as u64;

@@ -1,6 +1,8 @@
-//! The committer: one thread that brings changes to stable storage, many at a time. Light ones are durable in the journal with
-//! one sync. Heavy ones go to slots in a round, which takes along what the journal has; one round is under way at a time, beside
-//! light commits of other chunks. A failure of the disk ends it. How changes come to their slots is not known here.
+//! The committer: one thread that makes changes durable in batches (group commit).
+//!
+//! A light commit is one synced append to the journal. A heavy commit runs a checkpoint, which also
+//! includes the journaled changes. One checkpoint runs at a time, concurrently with light commits
+//! of other chunks. A disk failure stops the committer.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,11 +26,11 @@ use crate::{
     },
 };
 
-/// So many times the pages that idle time is used for are brought from the journal to their slots even when there is other work.
+/// At this multiple of [`super::EngineConfig::noted`], even a busy engine runs a checkpoint.
 const ALWAYS: u64 = 4;
-/// Bytes of a commit that nobody waits for, so that those who come meanwhile wait less.
+/// Size of one background commit. Small batches keep the latency of concurrent flushes low.
 const PIECE: u64 = 16 << 20;
-/// After so many idle waits, what nobody flushed is committed too.
+/// Unflushed changes are committed after this many consecutive idle ticks.
 const IDLE_WAITS: u32 = 100;
 
 pub(super) struct Committer {
@@ -36,11 +38,11 @@ pub(super) struct Committer {
     journal: Journal,
     settler: Arc<Mutex<Settler>>,
     reclaimer: Reclaimer,
-    /// Who is not served yet: those who need a round, or the end of the one that is under way.
+    /// Requests that need a checkpoint, or wait for the running one to end.
     asks: Vec<Ask>,
-    /// A round was left to the settler, and nobody is sent to work at it yet.
+    /// A checkpoint is scheduled, but has not been handed to a thread.
     left: bool,
-    /// Waits without work, one after the other.
+    /// Consecutive idle ticks.
     idle: u32,
 }
 
@@ -51,7 +53,7 @@ impl Committer {
         Self { inner, journal, settler, reclaimer, asks: Vec::new(), left: false, idle: 0 }
     }
 
-    /// Works until the engine ends.
+    /// Runs until the engine stops.
     pub(super) fn run(mut self) {
         while self.perform(self.inner.queue.wait()) {
             if let Some(round) = self.take_round() {
@@ -63,7 +65,7 @@ impl Committer {
         }
     }
 
-    /// Does what there is to do, if anything, and does not wait for more.
+    /// Does the pending work, if any, without waiting for more.
     pub(super) fn step(shared: Arc<Mutex<Self>>) {
         let mut this = shared.lock();
         if let Some(pass) = this.reclaimer.due() {
@@ -72,7 +74,7 @@ impl Committer {
         let goes_on = this.inner.queue.next().is_some_and(|work| this.perform(work));
         let Some(round) = this.take_round().filter(|_| goes_on) else { return };
         let tasks = Arc::clone(&this.inner.world.tasks);
-        // The world may do it here and now.
+        // `blocking` may run the closure inline.
         drop(this);
         tasks.blocking(Box::new(move || {
             round();
@@ -80,14 +82,14 @@ impl Committer {
         }));
     }
 
-    /// The work at the round that was left, if one was.
+    /// The job that runs the scheduled checkpoint, if there is one.
     fn take_round(&mut self) -> Option<impl FnOnce() + Send + use<>> {
         let settler = std::mem::take(&mut self.left).then(|| Arc::clone(&self.settler))?;
-        // A failure ends the engine, which others hear of.
+        // A failure stops the engine and reaches the waiters, so the result can be dropped.
         Some(move || drop(settler.lock().work()))
     }
 
-    /// Does one piece of work; whether there can be more.
+    /// Does one piece of work. Returns `false` once the engine has stopped.
     fn perform(&mut self, work: Work) -> bool {
         self.idle = if matches!(work, Work::Idle) { self.idle + 1 } else { 0 };
         let ended = match work {
@@ -110,13 +112,14 @@ impl Committer {
         false
     }
 
-    /// Commits what is light, and begins a round if one is due and can begin.
+    /// Serves light commits, and begins a checkpoint if one is due and none is running.
     fn serve(&mut self) -> Result<(), StoreError> {
         if self.journal.is_long() {
-            // It must not grow on while slots take what it had before.
+            // Finish the running checkpoint first, to bound the journal's size.
             self.settler.lock().work()?;
         }
-        // Asked before: a round that ends later brings the committer back, and may leave nothing heavy to those who wait.
+        // Sampled before the light commits. A checkpoint that ends later wakes the committer again,
+        // and the remaining requests may then be light.
         let is_free = self.inner.state.lock().round.is_none();
         self.serve_light()?;
         let config = &self.inner.config;
@@ -137,12 +140,14 @@ impl Committer {
     fn serve_light(&mut self) -> Result<(), StoreError> {
         let (asks, frozen) = {
             let mut state = self.inner.state.lock();
-            // In the journal nothing may overtake what a round has of the same chunk: it builds on that, and vouches for it.
+            // A light commit must not overtake the running checkpoint on the same chunk: it builds
+            // on those changes and promises that they are durable.
             let judge = |scope: &Vec<HashRange>| {
                 !state.round.as_ref().is_some_and(|heavy| heavy.overlaps(scope))
                     && state.current.is_light(scope, self.inner.config.light)
             };
-            // Many ask for the same chunk, and judging walks over its blocks while writes wait.
+            // Many requests name the same chunk, and classifying one scans its blocks under the
+            // state lock.
             let mut judged = BTreeMap::new();
             let is_light =
                 |ask: &mut Ask| *judged.entry(ask.scope.clone()).or_insert_with_key(judge);
@@ -166,11 +171,12 @@ impl Committer {
         Ok(())
     }
 
-    /// Leaves a round to the settler: what the journal has, and over it what `freeze` takes. All who ask are answered by its end.
+    /// Schedules a checkpoint of the journaled changes, plus those that `freeze` takes. Its end
+    /// completes all waiting requests.
     fn begin_round(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Result<(), StoreError> {
         let settler = Arc::clone(&self.settler);
         let mut settler = settler.lock();
-        // The next filling goes where the one before lies: slots must have that.
+        // The next generation overwrites the previous one's file, so that one must be checkpointed.
         settler.work()?;
         let frozen = self.inner.state.lock().freeze(freeze);
         if frozen.is_empty() && self.asks.is_empty() && self.noted() == 0 {
@@ -192,7 +198,8 @@ impl Committer {
         Ok(())
     }
 
-    /// The changes as whole pages. The journal has them afterwards: `all`, or those that will be written over what they replace.
+    /// Completes partial pages and returns the changes. Journals `all` of them, or else only the
+    /// small overwrites, which a checkpoint writes in place.
     fn note(&mut self, frozen: &Layer, all: bool) -> Result<Vec<(Key, Dirty)>, StoreError> {
         let mut changes = Vec::with_capacity(frozen.blocks.len());
         for (key, dirty) in &frozen.blocks {
@@ -207,7 +214,7 @@ impl Committer {
         Ok(changes)
     }
 
-    /// Pages that only the journal has.
+    /// The number of pages that only the journal has.
     fn noted(&self) -> u64 {
         self.inner.state.lock().noted.bytes / PAGE
     }
@@ -224,7 +231,7 @@ impl Committer {
         }
     }
 
-    /// Brings everything to slots. Those who ask are not answered yet.
+    /// Checkpoints everything and stops. The caller completes the waiting requests.
     fn close(&mut self, clean: bool) -> Result<(), StoreError> {
         let asks = std::mem::take(&mut self.asks);
         let begun = self.begin_round(|layer| layer.freeze(&[HashRange::ALL]));
@@ -233,23 +240,23 @@ impl Committer {
         if clean {
             self.inner.dir.end(&self.inner.world)?;
         }
-        self.inner.state.lock().stopped = Some("it was closed".to_owned());
+        self.inner.state.lock().stopped = Some("the engine was closed".to_owned());
         Ok(())
     }
 
-    /// Whether the index has something of the pages that change.
+    /// Whether the change overwrites a page that the index has.
     fn hides(&self, key: Key, dirty: &Dirty) -> Result<bool, StoreError> {
         let entry = index::entry(&*self.inner.index, key)?;
         Ok(entry.is_some_and(|entry| entry.valid & dirty.mask() != 0))
     }
 
-    /// The same changes with whole pages: those of which only sectors changed are merged with what is below.
+    /// Merges each partially written page with its committed content.
     fn whole(&self, key: Key, dirty: &Dirty) -> Result<Dirty, StoreError> {
         let mut whole = dirty.clone();
         for (page, change) in whole.pages.iter_mut().enumerate() {
             let Some(Page::Parts { have, bytes }) = change else { continue };
             let parts = [(*have, Bytes::copy_from_slice(bytes))];
-            // What lay below was lost and stays so: a part does not make it good.
+            // A partial write does not repair a lost page.
             *change = Some(match self.below(key, dirty, page) {
                 Ok(below) => {
                     let mut bytes = below.map_or_else(
@@ -266,7 +273,7 @@ impl Committer {
         Ok(whole)
     }
 
-    /// What a page was at the last commit; none: zeros.
+    /// The content of a page as of the last commit; `None` means zeros.
     fn below(&self, key: Key, dirty: &Dirty, page: usize) -> Result<Option<Bytes>, StoreError> {
         let damaged = StoreError::Damaged { offset: key.id.start() + page as u64 * PAGE };
         if dirty.cleared & (1 << page) != 0 {
@@ -290,7 +297,7 @@ impl Committer {
     }
 }
 
-/// All chunks that these ask for.
+/// The union of the requests' scopes.
 fn scope_of(asks: &[Ask]) -> Vec<HashRange> {
     let mut scope: Vec<HashRange> = asks.iter().flat_map(|ask| &ask.scope).copied().collect();
     scope.sort_unstable();
@@ -299,7 +306,7 @@ fn scope_of(asks: &[Ask]) -> Vec<HashRange> {
 }
 
 impl State {
-    /// What `freeze` takes is being committed from now on.
+    /// Moves the changes that `freeze` takes to the `committing` layer.
     fn freeze(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Arc<Layer> {
         self.committing = Arc::new(freeze(&mut self.current));
         Arc::clone(&self.committing)

@@ -1,5 +1,4 @@
-//! The data directory of a block server: its version, whose it is, its lock, and the mark
-//! of a clean stop. What lies in it besides is not known here.
+//! The data directory of a block server: its format version, owner, lock and clean-stop marker.
 
 use std::{
     io,
@@ -52,7 +51,7 @@ pub(super) fn make_private(world: &World, path: &Path) -> Result<(), StoreError>
 }
 
 impl Dir {
-    /// Opens the directory, or makes it.
+    /// Opens or creates the directory.
     pub(crate) fn open(world: &World, config: &EngineConfig) -> Result<Self, StoreError> {
         let (disk, path) = (&world.disk, config.dir.as_path());
         make_private(world, path)?;
@@ -74,8 +73,8 @@ impl Dir {
         } else {
             if disk.exists(&path.join("index")) {
                 return Err(StoreError::Unusable(format!(
-                    "{} holds data but no format file; it is not a block server's directory, or \
-                     it is damaged",
+                    "{} holds data but no format file; it is not a block server's directory, \
+                     or it is damaged",
                     path.display()
                 )));
             }
@@ -83,7 +82,8 @@ impl Dir {
         };
         let can_punch = probe::probe(&**disk, path, &*lock)?;
         if version != Some(newest) {
-            // Before anything is written: from now on the release before must not touch it.
+            // Upgrade the version before any other write, so that the previous release refuses the
+            // directory.
             let text = format!(
                 "plumeria block server\nversion {newest}\ncluster {:032x}\nserver {}\n\
                  directory {directory:032x}\n",
@@ -96,7 +96,7 @@ impl Dir {
         Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, _lock: lock })
     }
 
-    /// Takes the mark of the clean stop away: from now on there may be something to lose.
+    /// Removes the clean-stop marker, because a crash can lose data from now on.
     pub(crate) fn begin(&self, world: &World) -> Result<(), StoreError> {
         let clean = self.path.join("clean");
         if world.disk.exists(&clean) && !bug::is_enabled(Bug::CleanMarkStays) {
@@ -132,7 +132,7 @@ fn fresh(world: &World) -> u128 {
     u128::from_le_bytes(bytes)
 }
 
-/// Which directory it is, and in which version.
+/// Validates the format file, and returns the directory's id and format version.
 fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Version>), StoreError> {
     let EngineConfig { cluster, server, versions, .. } = config;
     let path = config.dir.display();
@@ -145,9 +145,7 @@ fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Vers
         return refused("is not a block server's directory".to_owned());
     }
     let Ok(version) = field("version").parse().map(Version) else {
-        return refused(
-            "does not say its version; it is damaged or older than versions".to_owned(),
-        );
+        return refused("has no format version; it is damaged or predates versioning".to_owned());
     };
     if !versions.know(version) {
         return refused(format!("cannot be used: {}", versions.refusal(version)));

@@ -16,19 +16,19 @@ use super::{
 use crate::bug::{self, Bug};
 use crate::disk::BLOCK;
 
-/// Units of one extent file: 1 GiB.
+/// Units per extent file: 1 GiB.
 pub(super) const FILE_UNITS: u32 = 64;
 const FILE_SLOTS: u64 = FILE_UNITS as u64 * UNIT_SLOTS;
 /// Write-back of a write of this size starts at once, so that the device works while the next
 /// write is copied. Smaller writes are left to the sync, which sends them together.
 const STREAM: u64 = 4 * BLOCK;
 
-/// How far a read may go for its bytes.
+/// Whether a read may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reach {
-    /// What the kernel has in memory: it never waits for the disk.
+    /// Read only from the page cache.
     Memory,
-    /// The disk.
+    /// Read from the disk if necessary.
     Disk,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn open(world: &World, dir: &Path) -> io::Result<Self> {
         world.disk.create_dir_all(dir)?;
-        // A process that was killed may have made a file and not synced its name.
+        // A killed process may have created a file without syncing the directory.
         if !bug::is_enabled(Bug::FoundExtentUnsynced) {
             world.disk.sync_dir(dir)?;
         }
@@ -69,7 +69,8 @@ impl Files {
         self.file(Self::number(slot)).map(drop)
     }
 
-    /// Fills `buffer` from `within` of a slot; `WouldBlock` if that is out of reach.
+    /// Fills `buffer` from offset `within` of a slot. Fails with `WouldBlock` if `mode` forbids the
+    /// necessary I/O.
     pub(crate) fn read(
         &self,
         slot: Slot,
@@ -87,7 +88,7 @@ impl Files {
         }
     }
 
-    /// Lets these slots, which are synced, leave memory.
+    /// Evicts these synced slots from the page cache.
     pub(crate) fn uncache(&self, slots: &[Slot]) -> io::Result<()> {
         for run in slots.chunk_by(|a, b| a.0 + 1 == b.0 && Self::number(*a) == Self::number(*b)) {
             let file = self.file(Self::number(run[0]))?;
@@ -135,7 +136,8 @@ impl<'a> Writer<'a> {
         Self { files, unsynced: BTreeMap::new() }
     }
 
-    /// Writes from `within` of a slot on, also slots that follow it in its file.
+    /// Writes at offset `within` of a slot. The data may extend into the following slots of the
+    /// same file.
     pub(super) fn write(&mut self, slot: Slot, within: u64, bytes: &[u8]) -> io::Result<()> {
         let number = Files::number(slot);
         if !self.unsynced.contains_key(&number) {

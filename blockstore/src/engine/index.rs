@@ -1,5 +1,5 @@
-//! The index of an engine, as commits and reads see it: ordered rows, changed by batches that are
-//! durable when they are done. RocksDB is behind it, or what stands in for it on a simulated disk.
+//! The engine's index: an ordered key-value store with atomic, durable batches. RocksDB implements
+//! it, and simulations substitute their own.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::store::{StoreError, overlay::Key};
 
-/// Rows that are put (or deleted, without a value), in this order, all of them or none.
+/// An atomic sequence of puts, and of deletes (`None`).
 #[derive(Default, Debug)]
 pub struct Batch(pub Vec<(Vec<u8>, Option<Bytes>)>);
 
@@ -24,7 +24,7 @@ impl Batch {
     }
 }
 
-/// Rows that can be looked up.
+/// Point lookups in an index or a snapshot.
 pub trait Rows {
     /// The value of a row.
     ///
@@ -33,13 +33,12 @@ pub trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 }
 
-/// Ordered rows on stable storage. An error ends the engine; nothing is tried again.
+/// An ordered key-value store on stable storage. Any error stops the engine.
 pub trait Index: Rows + Send + Sync {
-    /// The rows as they are now, whatever is written from now on.
+    /// A snapshot of the rows.
     fn frozen(&self) -> Box<dyn Rows + '_>;
 
-    /// Calls `each` with the rows from `from` on and before `before`, in order of their keys, until
-    /// it says that it has enough.
+    /// Calls `each` for the rows in `from..before`, in key order, until it returns `false`.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
@@ -50,7 +49,7 @@ pub trait Index: Rows + Send + Sync {
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError>;
 
-    /// Makes a batch true and durable, whole or not at all.
+    /// Applies a batch atomically and durably.
     ///
     /// # Errors
     /// [`StoreError::Stopped`].
@@ -71,15 +70,14 @@ pub(crate) fn slots(index: &dyn Index) -> Result<Slots, StoreError> {
     Ok(Slots::new(units))
 }
 
-/// The filling of the journal from which on the index does not have what it says.
+/// The first journal generation that is not checkpointed.
 pub(crate) fn filling(rows: &dyn Rows) -> Result<Filling, StoreError> {
     let Some(value) = rows.get(&rows::FILLING)? else { return Ok(Filling::default()) };
-    let unknown =
-        || StoreError::Unusable("the index does not say which journal is its own".to_owned());
+    let unknown = || StoreError::Unusable("the index has a damaged journal generation".to_owned());
     rows::filling_of(&value).ok_or_else(unknown)
 }
 
-/// The row of a block.
+/// Reads the row of a block.
 pub(crate) fn entry(rows: &dyn Rows, key: Key) -> Result<Option<Entry>, StoreError> {
     match rows.get(&rows::block_key(key))? {
         None => Ok(None),
@@ -90,7 +88,7 @@ pub(crate) fn entry(rows: &dyn Rows, key: Key) -> Result<Option<Entry>, StoreErr
     }
 }
 
-/// Calls `each` with the block rows of `from..=to` until it says that it has enough.
+/// Calls `each` for the block rows in `from..=to`, until it returns `false`.
 pub(crate) fn each_entry(
     index: &dyn Index,
     (from, to): (Key, Key),
@@ -112,6 +110,6 @@ pub(crate) fn each_entry(
     if known {
         Ok(())
     } else {
-        Err(StoreError::Stopped("a row of the index has an unknown form".to_owned()))
+        Err(StoreError::Stopped("the index has a row in an unknown format".to_owned()))
     }
 }

@@ -1,7 +1,8 @@
-//! The journal of an engine: small changes are durable with one write and one sync of it, and come to their slots later, many
-//! at a time. It has two files, of which one is filled while slots take what the other has. Each is written over from its start:
-//! a sync of a file that keeps its size waits for the disk alone, and not for the local file system too. What slots and index
-//! are is not known here.
+//! The engine's journal, which makes small changes durable with one write and one sync.
+//!
+//! Two files alternate: one receives the current generation while the other is checkpointed. Each
+//! file is overwritten from its start, because syncing a file whose size is unchanged needs no
+//! commit of the local file system's journal.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -19,63 +20,69 @@ mod header;
 
 use header::{FRONT, Front, Head, Name};
 
-/// What the file grows by.
+/// A file grows in steps of this size.
 const STEP: u64 = 256 << 10;
-/// Beyond this the journal should be emptied, and keeps no more when it has been.
+/// A generation longer than this triggers a checkpoint. A reused file is truncated to this size.
 const LONG: u64 = 16 << 20;
-/// Bytes written with one call.
+/// Limit on the size of one write call.
 const STAGE: usize = 1 << 20;
 
-/// What the journal has from one time that it was begun anew to the next.
+/// One journal generation: the records between two rotations.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Filling {
-    /// How many there were before: the file changes with each.
+    /// The number of earlier generations. Its parity selects the file.
     pub(crate) number: u64,
-    /// The checksum of the last head before it. Every head has that of the one before: what lies behind damage, or was left
-    /// from earlier, follows nothing.
+    /// The checksum of the last header before this generation. Each header includes its
+    /// predecessor's checksum, so leftover records and records after a gap are never replayed.
     pub(crate) after: u32,
 }
 
-/// The journal. Each record begins on a page: a head, which says of each block what changed, a copy of the head before
-/// it, then the changed pages. By the copy a record that the disk lost costs its own pages, known as lost, and not all behind it.
+/// The journal. Each record starts on a page boundary and consists of a header that describes the
+/// changes, a copy of the previous header, and the changed pages.
+///
+/// The copy limits the damage of an unreadable record: its pages are marked as lost, and later
+/// records are still replayed.
 pub(super) struct Journal {
     files: [Part; 2],
-    /// Where the next record goes.
+    /// The position of the next record.
     next: Place,
-    /// The head before it; empty if that was not needed at the start.
+    /// The previous header; empty if recovery found no record.
     last: Bytes,
+    /// The reused write buffer.
     stage: Vec<u8>,
 }
 
 struct Part {
     file: Arc<dyn File>,
-    /// Up to where it was written before.
+    /// The initialized length of the file.
     size: u64,
 }
 
-/// Where a record is, or is to be.
+/// The position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Place {
     filling: Filling,
-    /// How many records of the filling are before it.
+    /// The record's number within its generation.
     number: u64,
+    /// The byte offset in the file.
     at: u64,
-    /// The checksum of the head before it.
+    /// The checksum of the previous header.
     after: u32,
 }
 
-/// What was found when a journal was opened, the older changes first.
+/// The changes found by recovery.
 pub(super) struct Noted {
-    /// Of a filling that slots do not have yet though the next one is begun.
+    /// The previous generation, if its checkpoint did not finish.
     pub(super) older: Layer,
+    /// The current generation.
     pub(super) newer: Layer,
 }
 
-/// A record that was found.
+/// A record read during recovery.
 struct Record {
     head: Bytes,
     blocks: Vec<(Key, Dirty)>,
-    /// Whether all of its pages are what they were.
+    /// All pages match their checksums.
     whole: bool,
     next: Place,
 }
@@ -85,7 +92,7 @@ impl Place {
         Self { filling, number: 0, at: 0, after: filling.after }
     }
 
-    /// The same in the next filling.
+    /// The start of the next generation, if the current one ends here.
     fn turned(self) -> Self {
         Self::first(Filling { number: self.filling.number + 1, after: self.after })
     }
@@ -100,14 +107,15 @@ impl Place {
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, or makes it, and reads what it has from this filling on.
+    /// Opens or creates the journal in `dir`, and replays it from `generation` on.
     pub(super) fn open(world: &World, dir: &Path, filling: Filling) -> io::Result<(Self, Noted)> {
-        // Before the first filling ends nothing is lost with files that are not there.
+        // After the first generation, a missing file means lost data.
         let mode = if filling.number == 0 { OpenMode::Create } else { OpenMode::Write };
         let part = |name| {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
-            // A process that was killed may have written a record and not synced it. What is read now passes for durable.
+            // A killed process may have left an unsynced record, and replayed records count as
+            // durable.
             if !bug::is_enabled(Bug::FoundRecordUnsynced) {
                 file.sync().map_err(named)?;
             }
@@ -128,13 +136,13 @@ impl Journal {
                 ?dir,
                 from,
                 at,
-                "the journal is damaged: what was written between is left to the other replicas"
+                "journal is damaged; later records are dropped and must come from other replicas"
             );
         }
         Ok((journal, noted))
     }
 
-    /// Takes what is there from the next place on.
+    /// Replays the current generation from `self.next` on.
     fn replay(&mut self) -> Layer {
         let mut layer = Layer::default();
         while let Some(record) = self.read(self.next) {
@@ -143,7 +151,7 @@ impl Journal {
                     .into_iter()
                     .any(|next| self.head(next).is_some())
             };
-            // Of the last one that is how a loss of power in the middle of it looks; nobody was told that it is durable.
+            // A damaged last record is a write torn by a power loss, which was never acknowledged.
             if !record.whole && !goes_on() {
                 break;
             }
@@ -153,17 +161,17 @@ impl Journal {
         layer
     }
 
-    /// The one that is being filled.
+    /// The current generation.
     pub(super) fn filling(&self) -> Filling {
         self.next.filling
     }
 
-    /// Whether the filling should end for its length.
+    /// Whether the current generation is long enough to need a checkpoint.
     pub(super) fn is_long(&self) -> bool {
         self.next.at > LONG
     }
 
-    /// Begins the next filling, in the other file: slots must have all that was in that.
+    /// Starts the next generation in the other file, whose records must be checkpointed.
     pub(super) fn turn(&mut self) -> io::Result<Filling> {
         self.next = self.next.turned();
         let part = &mut self.files[self.next.file()];
@@ -174,7 +182,7 @@ impl Journal {
         Ok(self.next.filling)
     }
 
-    /// Makes changes of whole pages durable, all of them or, if the power goes meanwhile, none.
+    /// Appends whole-page changes as one atomic, durable record.
     pub(super) fn append<'a>(
         &mut self,
         blocks: impl Iterator<Item = &'a (Key, Dirty)> + Clone,
@@ -205,7 +213,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes at a place, which moves on.
+    /// Writes at `to` and advances it.
     fn write(&mut self, bytes: &[u8], to: &mut Place) -> io::Result<()> {
         let part = &mut self.files[to.file()];
         let end = to.at + bytes.len() as u64;
@@ -218,7 +226,7 @@ impl Journal {
         Ok(())
     }
 
-    /// The head of the record that belongs at a place: from there, or as the next record has it.
+    /// Reads the header of the record at `position`, falling back on the copy in the next record.
     fn head(&self, place: Place) -> Option<Head> {
         let (name, part) = (place.name(), &self.files[place.file()]);
         if let Some((head, _)) = part.head(place.at, |found| found == name) {
@@ -246,7 +254,7 @@ impl Journal {
         Some(Record { head: head.bytes, blocks, whole, next })
     }
 
-    /// The page at a place, which moves on, if it has this checksum.
+    /// Reads the page at `position` and advances it. Returns `None` on a checksum mismatch.
     fn page(&self, place: &mut Place, sum: u32) -> Option<Bytes> {
         let mut bytes = vec![0; PAGE_BYTES];
         let read = self.files[place.file()].file.read_exact_at(&mut bytes, place.at);
@@ -254,7 +262,8 @@ impl Journal {
         (read.is_ok() && checksum(&bytes) == sum).then(|| bytes.into())
     }
 
-    /// Where a record of this filling lies behind the end. Nobody writes one before that in front of it is durable.
+    /// The offset of a record of this generation beyond the end of the replay. Records are written
+    /// only after their predecessors are durable, so such a record proves damage.
     fn later(&self) -> Option<u64> {
         let (end, part) = (self.next.name(), &self.files[self.next.file()]);
         let is_later = |name: Name| name.filling == end.filling && name.number > end.number;
@@ -263,12 +272,12 @@ impl Journal {
 }
 
 impl Part {
-    /// Where a record may begin, from a place on.
+    /// The possible record offsets from `from` on.
     fn pages(&self, from: u64) -> impl Iterator<Item = u64> {
         (from..self.size).step_by(PAGE_BYTES)
     }
 
-    /// The head that lies at a place, if it is sound and wanted, and the copy behind it.
+    /// Reads the header at offset `at` and the copy after it, if the header is valid and `wanted`.
     fn head(&self, at: u64, wanted: impl Fn(Name) -> bool) -> Option<(Head, Bytes)> {
         let mut front = [0; FRONT];
         self.file.read_exact_at(&mut front, at).ok()?;

@@ -9,7 +9,7 @@ use world::{Disk, File};
 
 use crate::{disk::PAGE, store::StoreError};
 
-/// The refusal of a file system on which `feature` failed.
+/// The error for a file system on which `feature` failed.
 pub(super) fn lacks(dir: &Path, feature: &str, error: &io::Error) -> StoreError {
     StoreError::Unusable(format!(
         "the file system of {} cannot hold a block server: {feature} failed: {error}; use a \

@@ -1,4 +1,4 @@
-//! What the committer is asked for, and how it waits for that. What it then does is not known here.
+//! The committer's work queue.
 
 use std::time::Duration;
 
@@ -7,26 +7,26 @@ use tokio::sync::oneshot;
 
 use crate::store::{HashRange, StoreError};
 
-/// How long the committer waits for work before it looks for idle work.
+/// How long the committer waits for work before an idle tick.
 const IDLE: Duration = Duration::from_millis(50);
 
-/// Who waits for a commit.
+/// Receives the result of a commit.
 pub(super) type Waiter = oneshot::Sender<Result<(), StoreError>>;
 
-/// A commit that somebody waits for.
+/// A requested commit.
 pub(super) struct Ask {
     pub(super) scope: Vec<HashRange>,
     pub(super) waiter: Waiter,
 }
 
-/// What is to be done next.
+/// The committer's next task.
 pub(super) enum Work {
-    /// These, perhaps none, and whatever else is due.
+    /// Serve these requests, which may be empty, and any background work that is due.
     Asked(Vec<Ask>),
     Idle,
-    /// The end, after a commit of everything, with the mark of a clean stop if the flag says so.
+    /// Commit everything and stop. If the flag is set, write the clean-stop marker.
     Close(bool, Vec<Ask>),
-    /// The end, at once.
+    /// Stop immediately.
     Abort,
 }
 
@@ -39,11 +39,11 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct Line {
     asks: Vec<Ask>,
-    /// Something may be due that nobody has just asked for.
+    /// Background work may be due.
     kicked: bool,
-    /// Nothing is queued any more.
+    /// The queue accepts no more requests.
     ended: bool,
-    /// The end is to be orderly, and whether clean.
+    /// An orderly close was requested, and whether it is clean.
     close: Option<bool>,
 }
 
@@ -63,17 +63,17 @@ impl Queue {
         self.wake.notify_one();
     }
 
-    /// Asks for a commit. After the end its waiter is dropped.
+    /// Queues a commit. If the queue has ended, the waiter is dropped.
     pub(super) fn ask(&self, ask: Ask) {
         self.change(|line| line.asks.extend((!line.ended).then_some(ask)));
     }
 
-    /// Has the committer look at what is due.
+    /// Wakes the committer to check for background work.
     pub(super) fn kick(&self) {
         self.change(|line| line.kicked = true);
     }
 
-    /// Asks for [`Work::Close`], unless it is the end already.
+    /// Queues [`Work::Close`], unless the queue has ended.
     pub(super) fn close(&self, clean: bool, waiter: Waiter) {
         self.change(|line| {
             if !std::mem::replace(&mut line.ended, true) {
@@ -83,7 +83,7 @@ impl Queue {
         });
     }
 
-    /// Asks for [`Work::Abort`]; all waiters are dropped.
+    /// Queues [`Work::Abort`] and drops all waiters.
     pub(super) fn abort(&self) {
         self.change(|line| *line = Line { ended: true, ..Line::default() });
     }
@@ -93,12 +93,12 @@ impl Queue {
         self.line.lock().ended
     }
 
-    /// What there is to do, if anything.
+    /// The pending work, if any.
     pub(super) fn next(&self) -> Option<Work> {
         self.line.lock().next()
     }
 
-    /// Blocks until there is something to do.
+    /// Blocks until there is work or an idle tick.
     pub(super) fn wait(&self) -> Work {
         let mut line = self.line.lock();
         loop {
@@ -111,7 +111,7 @@ impl Queue {
         }
     }
 
-    /// Blocks for so long.
+    /// Blocks the thread for `time`.
     pub(super) fn pause(&self, time: Duration) {
         Condvar::new().wait_for(&mut self.line.lock(), time);
     }

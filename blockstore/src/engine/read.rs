@@ -1,6 +1,8 @@
-//! Reads: what is in memory first, then slots, every page against its checksum.
-//! Commits go on meanwhile: a read sees memory and index as they were at one moment, and what is
-//! freed later is not reused while it holds the gate.
+//! Reads from the layers in memory, and then from slots, verifying the checksum of each page on
+//! disk.
+//!
+//! Commits run concurrently. A read sees a consistent snapshot of memory and index, and slots are
+//! not reused while it holds the gate.
 
 use std::collections::BTreeMap;
 
@@ -23,24 +25,26 @@ use crate::{
     },
 };
 
-/// A page that memory does not settle, and the sectors that memory has over it.
+/// A page that must be read from its slot, and the partial writes to apply to it.
 type Open = (Spot, Vec<(u8, Bytes)>);
 
-/// What memory has of a read and what it leaves open, at one moment.
+/// A consistent snapshot for one read.
 struct ReadSnapshot<'a> {
+    /// Pages found in memory, with their checksums.
     whole: Vec<(Spot, Bytes, u32)>,
     open: Vec<Open>,
-    /// The index of that moment, if anything is open.
+    /// The index, if any page must come from disk.
     rows: Option<Box<dyn Rows + 'a>>,
-    /// How often slots had changed.
+    /// The slot epoch at the time of the snapshot.
     turns: u64,
 }
 
-/// The most bytes that are copied and checked at once on behalf of whoever must not wait: as many as a write brings.
+/// Limit on a non-blocking read, which copies and checksums on the caller's thread. Equal to the
+/// default size of a write request.
 const AT_ONCE: u32 = 1 << 20;
 
 impl Inner {
-    /// Reads what is in memory, the kernel's included. Nothing if it is not, or if anything is wrong with it.
+    /// Reads from memory and the page cache. Returns `None` on a miss or any error.
     pub(super) fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
         if length > AT_ONCE {
             return None;
@@ -77,7 +81,7 @@ impl Inner {
                 Look::Below(parts) => open.push((spot, parts)),
             }
         }
-        // Before memory can change: what is committed later must not be taken for what lies below this.
+        // Taken under the state lock, so that the snapshot cannot include later commits.
         let rows = (!open.is_empty()).then(|| self.index.frozen());
         Ok(ReadSnapshot { whole, open, rows, turns: state.turns })
     }
@@ -93,7 +97,7 @@ impl Inner {
                 if gate.is_none() {
                     return Err(StoreError::Damaged { offset: open[0].0.offset() });
                 }
-                // Slots may hold other bytes by now than at the look.
+                // The slots may have been overwritten since the snapshot.
                 if self.state.lock().turns != turns {
                     continue;
                 }
@@ -116,7 +120,7 @@ impl Inner {
         for block in open.chunk_by(|(a, _), (b, _)| a.key == b.key) {
             let Some(entry) = index::entry(rows, block[0].0.key)? else { continue };
             let in_slot = |spot: &Spot| entry.valid & (1 << spot.page) != 0;
-            // Neighbours in the slot are read with one call.
+            // Adjacent pages are read with one call.
             let runs =
                 block.chunk_by(|(a, _), (b, _)| a.page + 1 == b.page && in_slot(a) && in_slot(b));
             for run in runs.filter(|run| in_slot(&run[0].0)) {
@@ -135,7 +139,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Fills `buffer` from a page of a slot on, unchecked; whether that could be done.
+    /// Fills `buffer` from a slot, starting at `page`, without verifying it. Returns whether the
+    /// read succeeded.
     pub(super) fn read_slot(
         &self,
         (slot, page): (Slot, usize),
@@ -144,7 +149,7 @@ impl Inner {
     ) -> bool {
         let read = self.files.read(slot, page as u64 * PAGE, buffer, reach);
         if let (Err(error), Reach::Disk) = (&read, reach) {
-            tracing::warn!(%error, slot = slot.0, "a slot cannot be read");
+            tracing::warn!(%error, slot = slot.0, "cannot read a slot; treating its pages as damaged");
         }
         read.is_ok()
     }
@@ -153,7 +158,8 @@ impl Inner {
         loop {
             let version = self.version(Key::of(id))?;
             let content = self.fetch_as(id, version)?;
-            // A change that came meanwhile must not lend its version to older bytes: who has them would pass for equal.
+            // Retry after a concurrent change. Data with the wrong version would make a replica
+            // appear to be in sync.
             if self.version(Key::of(id))? == version {
                 return Ok(content);
             }
@@ -188,7 +194,7 @@ impl Inner {
     }
 
     pub(super) fn version(&self, key: Key) -> Result<BlockVersion, StoreError> {
-        // Memory first: what is committed meanwhile is then found in the row.
+        // Read memory first, so that a concurrent commit is found in the index.
         let memory = {
             let state = self.state.lock();
             Remembered::of(state.layers(), key)
@@ -206,15 +212,15 @@ impl Inner {
         let after = after.map(Key::of);
         let from = after.map_or(least, |after| after.max(least));
         let fresh = |key: Key| after.is_none_or(|after| key > after);
-        // All that memory knows, at one moment, and before the rows: these stay as they were when the look at them
-        // began, and a commit that ends later takes from memory what they lack.
+        // Snapshot memory before iterating over the index. The iterator does not see later commits,
+        // which remove their changes from memory.
         let (known, sweeps) = {
             let state = self.state.lock();
             let layers = state.layers();
             let mut known = BTreeMap::new();
             for layer in layers {
                 let keys = layer.blocks.range(from..=most).map(|(key, _)| *key);
-                // More than that are not told.
+                // One entry beyond the limit shows whether more follow.
                 for key in keys.filter(|key| fresh(*key)).take(limit.saturating_add(1)) {
                     known.entry(key).or_insert_with(|| Remembered::of(layers, key));
                 }
@@ -239,30 +245,31 @@ impl Inner {
     }
 }
 
-/// What memory knows of a block's version.
+/// What the layers in memory know of a block's version.
 #[derive(Clone, Copy, Default)]
 struct Remembered {
     block: BlockVersion,
-    /// The block was installed whole: the row does not count.
+    /// The block was installed whole, so the index row is ignored.
     replaced: bool,
-    /// That of the latest sweep over it.
+    /// The version of the latest range discard over the block.
     swept: BlockVersion,
 }
 
 impl Remembered {
-    /// What these layers, the oldest first, know of a block.
+    /// Combines the layers, given oldest first.
     fn of(layers: [&Layer; 4], key: Key) -> Self {
         let mut found = Self::default();
         for layer in layers {
             let swept = latest(&layer.sweeps, key);
             match layer.blocks.get(&key) {
-                // What was installed hides what is older.
+                // An installed block overrides older layers.
                 Some(dirty) if dirty.replaced => {
                     found.replaced = true;
                     found.block = dirty.version;
                 }
                 Some(dirty) => found.block = found.block.max(dirty.version),
-                // The sweep is newer than the block of the layer below, which has perhaps no row yet.
+                // The discard is newer than the block in a lower layer, which may not have a row
+                // yet.
                 None if found.block != BlockVersion::default() => {
                     found.block = found.block.max(swept);
                 }
@@ -273,7 +280,7 @@ impl Remembered {
         found
     }
 
-    /// The version, given that of the row.
+    /// The block's version, given the version in its index row.
     fn over(self, row: Option<BlockVersion>) -> BlockVersion {
         match row {
             _ if self.replaced => self.block,
@@ -283,7 +290,7 @@ impl Remembered {
     }
 }
 
-/// The version of the latest of some sweeps over a block.
+/// The version of the latest range discard that covers a block.
 fn latest(sweeps: &[Sweep], key: Key) -> BlockVersion {
     let over = sweeps.iter().filter(|sweep| sweep.covers(key) != 0);
     over.map(|sweep| sweep.version).max().unwrap_or_default()

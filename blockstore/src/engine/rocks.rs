@@ -1,5 +1,7 @@
-//! The index in RocksDB: its options, and rows. An index that was found damaged is not opened again: what it says of
-//! other blocks may be wrong too, and the others of its chains have them. What the rows mean is not known here.
+//! The index in RocksDB.
+//!
+//! An index that was found corrupt is never opened again. Its other rows may be wrong too, and the
+//! other members of the server's chains have the data.
 
 use std::{
     path::{Path, PathBuf},
@@ -19,30 +21,31 @@ use crate::store::StoreError;
 
 const MEMTABLE: usize = 8 << 20;
 const CACHE: usize = 16 << 20;
-/// Logs that are kept and written over. A sync of a file that keeps its size waits for the disk alone, not for the journal of
-/// the local file system too: three quarters of the time of one that grows.
+/// RocksDB WAL files kept for reuse. Syncing a file whose size is unchanged needs no commit of the
+/// local file system's journal, and takes three quarters of the time.
 const OLD_LOGS: usize = 4;
 
 /// An open database.
 pub(super) struct Rocks {
     db: DB,
     disk: Arc<dyn Disk>,
-    /// The mark of an index that was found damaged.
+    /// The marker file of a corrupt index.
     damaged: PathBuf,
 }
 
-/// The rows at one moment.
+/// A snapshot of the database.
 struct Frozen<'a>(&'a Rocks, Snapshot<'a>);
 
 fn unusable(path: &Path, why: &str) -> StoreError {
     StoreError::Unusable(format!(
-        "cannot open the index {}: {why}; start the server on an empty directory, and the others bring it what it had",
+        "cannot open the index {}: {why}; start the server on an empty directory to backfill \
+         it from the other replicas",
         path.display()
     ))
 }
 
 impl Rocks {
-    /// Opens the index, or makes it.
+    /// Opens or creates the index.
     pub(super) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, StoreError> {
         let damaged = path.with_extension("damaged");
         if disk.exists(&damaged) {
@@ -85,7 +88,7 @@ impl Rocks {
         if error.kind() == ErrorKind::Corruption
             && let Err(error) = self.disk.replace(&self.damaged, error.as_ref().as_bytes())
         {
-            tracing::error!(%error, "the index is damaged, and cannot be marked so");
+            tracing::error!(%error, "index is corrupt, and the marker file cannot be written");
         }
         StoreError::Stopped(format!("the index failed: {error}"))
     }

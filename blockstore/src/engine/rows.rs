@@ -1,5 +1,4 @@
-//! The rows of the index: keys and values as bytes, format version 2. Decoders answer `None` to
-//! what they do not know. Where rows are kept is not known here.
+//! The encoding of the index's keys and values. Decoders return `None` for unknown formats.
 
 use super::journal::Filling;
 use crate::{
@@ -9,26 +8,27 @@ use crate::{
 
 const BLOCK_ROW: u8 = b'b';
 const UNIT_ROW: u8 = b'a';
-/// The key of the row that says from which filling on the journal counts.
+/// The key of the row with the first journal generation that is not checkpointed.
 pub(crate) const FILLING: [u8; 1] = *b"j";
 const KEY_LENGTH: usize = 25;
 const ENTRY_LENGTH: usize = 1 + 8 + 16 + 2 + 4 * PAGES;
+/// The first byte of a block row. Independent of the data directory's version.
 const ENTRY_FORMAT: u8 = 2;
 
-/// Slots of a unit: what an extent file grows by, and what one bitmap row tells.
+/// Slots per unit. Extent files grow by one unit, and each unit has one bitmap row.
 pub(crate) const UNIT_SLOTS: u64 = 256;
 
-/// A slot of 64 KiB, counted over all extent files.
+/// A 64 KiB slot, numbered across all extent files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Slot(pub(crate) u64);
 
 /// The row of a block.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Entry {
-    /// Where its pages are.
+    /// The slot that stores the block.
     pub(crate) slot: Slot,
     pub(crate) version: BlockVersion,
-    /// The pages that are there; the others are zeros.
+    /// Bitmap of the stored pages. The others read as zeros.
     pub(crate) valid: u16,
     pub(crate) sums: [u32; PAGES],
 }
@@ -42,7 +42,7 @@ pub(crate) fn block_key(of: Key) -> [u8; KEY_LENGTH] {
     bytes
 }
 
-/// The block of a block row's key.
+/// Decodes the key of a block row.
 pub(crate) fn key_of(bytes: &[u8]) -> Option<Key> {
     let hash = u64::from_be_bytes(bytes.get(1..9)?.try_into().ok()?);
     let volume = u64::from_be_bytes(bytes.get(9..17)?.try_into().ok()?);
@@ -57,7 +57,7 @@ pub(crate) fn unit_key(unit: u32) -> [u8; 5] {
     bytes
 }
 
-/// The unit of a bitmap row, and its bitmap. None: not a bitmap row.
+/// Decodes a bitmap row into its unit and bitmap.
 pub(crate) fn unit_of(key: &[u8], value: &[u8]) -> Option<(u32, [u64; 4])> {
     let [UNIT_ROW, rest @ ..] = key else { return None };
     let unit = u32::from_be_bytes(rest.try_into().ok()?);
@@ -86,7 +86,7 @@ pub(crate) fn filling_value(filling: Filling) -> [u8; 12] {
     value
 }
 
-/// Reads [`filling_value`].
+/// Decodes [`generation_value`].
 pub(crate) fn filling_of(value: &[u8]) -> Option<Filling> {
     let (number, after) = value.split_first_chunk()?;
     let after = u32::from_le_bytes(after.try_into().ok()?);
@@ -108,7 +108,7 @@ impl Entry {
         value
     }
 
-    /// Reads [`Entry::encode`].
+    /// Decodes [`Entry::encode`].
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
         if value.len() != ENTRY_LENGTH || value[0] != ENTRY_FORMAT {
             return None;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_read_back_as_they_were_written() {
+    fn rows_round_trip() {
         let mut entry = Entry { slot: Slot(77), valid: 0x8001, ..Entry::default() };
         entry.version = BlockVersion { chain: ChainVersion(3), order: Order(9) };
         entry.sums[15] = 5;
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_sort_as_their_keys_do() {
+    fn encoded_keys_keep_their_order() {
         let keys: Vec<_> =
             (0..5000).map(|block| Key::of(BlockId { volume: Volume(1), block })).collect();
         for pair in keys.windows(2) {

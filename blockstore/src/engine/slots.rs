@@ -1,5 +1,5 @@
-//! The allocator of 64 KiB slots. A slot that a commit frees is taken again only after the commit,
-//! and after every read that may still look at it.
+//! The allocator of 64 KiB slots. A freed slot is reused only after its commit is durable and all
+//! reads of it have ended.
 //!
 //! A free slot is either *spare* (its space on the host's disk is allocated) or a hole. Only spare
 //! slots are handed out, so a write to a slot cannot fail for lack of space. The index records
@@ -38,6 +38,7 @@ pub(crate) struct Slots {
     sparse: BTreeSet<u32>,
     /// Units whose bitmap row must be written.
     touched: BTreeSet<u32>,
+    /// Slots that the running checkpoint frees.
     freed: Vec<Slot>,
     used: u64,
     spare_count: u64,
@@ -45,14 +46,14 @@ pub(crate) struct Slots {
     low_water: u64,
 }
 
-/// Free slots of one unit that nobody can take until [`Slots::end_punch`].
+/// Free slots of one unit that cannot be allocated until [`Slots::end_punch`].
 pub(super) struct Punch {
     unit: u32,
     slots: Bitmap,
 }
 
 impl Slots {
-    /// From the bitmap of each unit.
+    /// Creates the allocator from the bitmap of each unit.
     pub(crate) fn new(units: Vec<Bitmap>) -> Self {
         let sparse = (0..).zip(&units).filter(|(_, bits)| **bits != FULL).map(|(unit, _)| unit);
         Self {
@@ -142,13 +143,13 @@ impl Slots {
         self.low_water = self.low_water.min(self.spare_count);
     }
 
-    /// Frees a slot with the next commit; nobody takes it before [`Slots::release`].
+    /// Frees a slot with the next commit. The slot is not reused before [`Slots::release`].
     pub(crate) fn free(&mut self, slot: Slot) {
         self.touched.insert(unit_of(slot));
         self.freed.push(slot);
     }
 
-    /// The bitmaps that the commit must write: as they are once the freed slots are free.
+    /// The bitmap rows that the commit must write, with the freed slots cleared.
     pub(crate) fn rows(&mut self) -> Vec<(u32, Bitmap)> {
         let mut rows: BTreeMap<u32, Bitmap> = std::mem::take(&mut self.touched)
             .into_iter()
@@ -163,7 +164,7 @@ impl Slots {
         rows.into_iter().collect()
     }
 
-    /// After the commit, when no read looks at the freed slots any more: they become spare.
+    /// Makes the freed slots spare. The commit must be durable, and no read may use the slots.
     pub(crate) fn release(&mut self) {
         for slot in std::mem::take(&mut self.freed) {
             let (word, bit) = place(slot);

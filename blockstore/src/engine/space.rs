@@ -11,7 +11,7 @@ use crate::{
     store::Usage,
 };
 
-/// A disk with less than so many times the dirty limit left may not have room for the next commit.
+/// Below this multiple of the dirty limit in free space, the next commit may not fit.
 const LITTLE: u64 = 64;
 
 /// Registers this server among those of its cluster on the same file system.
@@ -42,7 +42,7 @@ struct Sample {
 impl Inner {
     fn sample(&self) -> Sample {
         let disk = || self.world.disk.space(&self.config.dir).unwrap_or_default();
-        // Only then does it matter, and there may be many blocks to go through.
+        // Pending changes are costly to scan, and matter only on a nearly full disk.
         let little = disk().free < self.config.dirty_limit * LITTLE;
         let ((used_slots, spare), dirty, changes) = {
             let state = self.state.lock();
@@ -50,7 +50,8 @@ impl Inner {
             (state.slots, state.dirty(), changes)
         };
         let pending = self.beyond(changes);
-        // After the slots: what a commit takes meanwhile is missed in both rather than in none.
+        // Sample the disk last, so that a concurrent commit's space is subtracted twice rather than
+        // never.
         Sample { disk: disk(), used_slots, spare: spare * BLOCK, dirty, pending }
     }
 

@@ -1,5 +1,5 @@
-//! The engine on a real disk: what is committed stays, what is not may go, damage is told.
-#![expect(clippy::disallowed_methods, reason = "tests damage real files behind the engine's back")]
+//! Tests of the engine on a real disk: durability, crashes and damage.
+#![expect(clippy::disallowed_methods, reason = "tests damage the engine's files directly")]
 
 use std::{collections::BTreeSet, os::unix::fs::FileExt, path::Path};
 
@@ -26,7 +26,7 @@ fn on_runtime(test: impl FnOnce(&World, &Path)) {
     test(&World::real(), dir.path());
 }
 
-/// With these a few pages are enough to go to slots at once.
+/// A configuration in which any commit beyond a small change runs a checkpoint.
 fn settings(dir: &Path) -> EngineConfig {
     EngineConfig { light: 0, ..EngineConfig::new(dir.to_owned(), 5, ServerId(1)) }
 }
@@ -76,7 +76,7 @@ fn pattern(length: u64, seed: u8) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_committed_is_there_after_a_crash_and_what_was_not_is_gone() {
+fn crash_keeps_only_committed_writes() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         assert!(engine.was_clean(), "a new directory has nothing to lose");
@@ -99,11 +99,11 @@ fn what_was_committed_is_there_after_a_crash_and_what_was_not_is_gone() {
         );
         drop(engine);
         assert!(reopened(world, dir).was_clean());
-        assert!(!reopened(world, dir).was_clean(), "the mark counts once");
+        assert!(!reopened(world, dir).was_clean(), "opening removes the marker");
     });
 }
 
-/// Opens again as soon as the thread of the engine that was dropped has let the directory go.
+/// Opens the engine as soon as the previous one has unlocked the directory.
 fn reopen(world: &World, config: &EngineConfig) -> Result<Engine, StoreError> {
     for _ in 0..200 {
         match Engine::open(world, config.clone()) {
@@ -121,7 +121,7 @@ fn reopened(world: &World, dir: &Path) -> Engine {
 }
 
 #[test]
-fn sectors_are_merged_with_the_page_below_them_wherever_it_is() {
+fn sector_writes_merge_with_their_page() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let mut expected = pattern(BLOCK, 3);
@@ -145,7 +145,7 @@ fn sectors_are_merged_with_the_page_below_them_wherever_it_is() {
 }
 
 #[test]
-fn whole_blocks_are_durable_in_the_journal_if_their_commit_is_light() {
+fn light_commit_journals_whole_blocks() {
     on_runtime(|world, dir| {
         let config = EngineConfig { light: 2 * BLOCK, ..settings(dir) };
         let engine = Engine::open(world, config.clone()).unwrap();
@@ -157,12 +157,12 @@ fn whole_blocks_are_durable_in_the_journal_if_their_commit_is_light() {
         assert_eq!(read(&engine, 0, 2 * BLOCK as usize), pattern(2 * BLOCK, 1));
         write(&engine, CHUNK, &pattern(2 * BLOCK + PAGE, 2), 2);
         commit(&engine);
-        assert_eq!(engine.usage().slots, 5, "a heavy one takes them along");
+        assert_eq!(engine.usage().slots, 5, "a heavy commit includes journaled blocks");
     });
 }
 
 #[test]
-fn small_writes_are_durable_in_the_journal_and_come_to_slots_later() {
+fn small_writes_are_checkpointed_when_idle() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let pages = 1500_u64;
@@ -177,7 +177,7 @@ fn small_writes_are_durable_in_the_journal_and_come_to_slots_later() {
             std::thread::sleep(Duration::from_millis(10));
             engine.usage().slots > 60
         });
-        assert!(settled, "idle time empties the journal: {:?}", engine.usage());
+        assert!(settled, "no idle checkpoint ran: {:?}", engine.usage());
         for page in 0..pages {
             assert_eq!(read(&engine, page * PAGE, 4096), pattern(PAGE, page as u8), "page {page}");
         }
@@ -190,7 +190,7 @@ fn small_writes_are_durable_in_the_journal_and_come_to_slots_later() {
 }
 
 #[test]
-fn a_discard_reads_as_zeros_and_gives_the_slots_back() {
+fn discard_zeroes_and_frees_slots() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let bytes = pattern(200 * BLOCK, 4);
@@ -223,9 +223,9 @@ fn a_discard_reads_as_zeros_and_gives_the_slots_back() {
     });
 }
 
-/// Found by cutting the power of an engine: the pages that the sweep took came back with the commit.
+/// A later, narrow discard must not make the commit restore pages of an earlier range discard.
 #[test]
-fn what_a_sweep_took_stays_gone_when_a_page_of_the_block_is_discarded_after_it() {
+fn page_discard_keeps_range_discard() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         write(&engine, 0, &pattern(BLOCK, 4), 1);
@@ -239,7 +239,7 @@ fn what_a_sweep_took_stays_gone_when_a_page_of_the_block_is_discarded_after_it()
 }
 
 #[test]
-fn a_damaged_page_is_told_and_the_others_are_still_read() {
+fn damage_affects_only_its_page() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let bytes = pattern(BLOCK, 5);
@@ -250,7 +250,7 @@ fn a_damaged_page_is_told_and_the_others_are_still_read() {
         let told = engine.read(VOLUME, 0, 65536);
         assert_eq!(told, Err(StoreError::Damaged { offset: 5 * PAGE }));
         assert_eq!(read(&engine, 0, 5 * 4096), bytes[..5 * 4096]);
-        // A sector over it, or a move of the block, does not make it good.
+        // Neither a partial write nor a relocation of the block repairs the page.
         write(&engine, 5 * PAGE, &[1; 512], 2);
         commit(&engine);
         assert!(engine.read(VOLUME, 5 * PAGE, 4096).is_err());
@@ -265,9 +265,10 @@ fn a_damaged_page_is_told_and_the_others_are_still_read() {
     });
 }
 
-/// It stopped the server, again after each start.
+/// A read error during a commit must not stop the server, or it would stop again after every
+/// restart.
 #[test]
-fn a_page_that_cannot_be_read_is_damaged_and_commits_go_on() {
+fn unreadable_page_does_not_stop_commits() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let mut bytes = pattern(BLOCK, 5);
@@ -292,7 +293,7 @@ fn a_page_that_cannot_be_read_is_damaged_and_commits_go_on() {
 }
 
 #[test]
-fn a_block_is_fetched_and_installed_with_its_version() {
+fn fetch_and_install_keep_the_version() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         write(&engine, 2 * PAGE, &pattern(3 * PAGE, 6), 7);
@@ -318,7 +319,7 @@ fn a_block_is_fetched_and_installed_with_its_version() {
 }
 
 #[test]
-fn a_directory_of_another_owner_is_refused_with_a_sentence() {
+fn foreign_or_locked_directory_is_refused() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let again = Engine::open(world, settings(dir));
@@ -343,7 +344,7 @@ fn a_directory_of_another_owner_is_refused_with_a_sentence() {
 }
 
 #[test]
-fn a_directory_is_taken_over_by_the_next_release_and_refused_by_the_one_before() {
+fn directory_upgrades_but_never_downgrades() {
     on_runtime(|world, dir| {
         let mut engine = open(world, dir);
         write(&engine, 0, &[7; PAGE as usize], 1);
@@ -363,7 +364,7 @@ fn a_directory_is_taken_over_by_the_next_release_and_refused_by_the_one_before()
 }
 
 #[test]
-fn a_commit_of_nothing_is_done_at_once_and_costs_no_sync() {
+fn empty_commit_does_not_sync() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         commit(&engine);
@@ -372,7 +373,7 @@ fn a_commit_of_nothing_is_done_at_once_and_costs_no_sync() {
     });
 }
 
-/// Reads with `look` while pages are written, committed and brought to slots, each time with a higher version.
+/// Runs `check` repeatedly while one block is overwritten, committed and checkpointed.
 fn while_written(look: impl Fn(&Engine) + Sync) {
     on_runtime(|world, dir| {
         let config = EngineConfig { noted: 1, ..settings(dir) };
@@ -387,7 +388,7 @@ fn while_written(look: impl Fn(&Engine) + Sync) {
                 });
             }
             for order in 1..3000_u64 {
-                // Two sectors that belong together, and with some versions the whole block.
+                // Write two sectors that must stay consistent, and sometimes the whole block.
                 let bytes = order.to_le_bytes().repeat(if order % 7 == 0 { 8192 } else { 128 });
                 write(&engine, 0, &bytes, order);
                 if order % 3 == 0 {
@@ -404,15 +405,15 @@ fn numbers(bytes: &[u8]) -> BTreeSet<u64> {
 }
 
 #[test]
-fn who_reads_during_commits_finds_no_damage_and_nothing_torn() {
+fn reads_during_commits_are_consistent() {
     while_written(|engine| {
         let seen = numbers(&read(engine, 0, 1024));
-        assert_eq!(seen.len(), 1, "two writes at once: {seen:?}");
+        assert_eq!(seen.len(), 1, "torn read: {seen:?}");
     });
 }
 
 #[test]
-fn a_block_that_is_fetched_while_it_is_written_has_the_bytes_of_its_version() {
+fn fetch_during_writes_matches_version() {
     while_written(|engine| {
         let content = engine.fetch(BlockId { volume: VOLUME, block: 0 }).unwrap();
         assert_eq!(content.lost, 0);
@@ -423,7 +424,7 @@ fn a_block_that_is_fetched_while_it_is_written_has_the_bytes_of_its_version() {
 }
 
 #[test]
-fn an_index_whose_rows_are_damaged_is_not_opened_again() {
+fn corrupt_index_is_not_reopened() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         for block in 0..2000 {
@@ -432,14 +433,14 @@ fn an_index_whose_rows_are_damaged_is_not_opened_again() {
         }
         commit(&engine);
         drop(engine);
-        // What is in its log goes to a table when it is opened.
+        // Reopening flushes RocksDB's WAL to a table.
         drop(reopened(world, dir));
         let tables =
             std::fs::read_dir(dir.join("index")).unwrap().map(|entry| entry.unwrap().path());
         let mut spoilt = 0;
         for table in tables.filter(|path| path.extension().is_some_and(|end| end == "sst")) {
             let file = std::fs::OpenOptions::new().read(true).write(true).open(table).unwrap();
-            // The rows come first; what says where they are is behind them.
+            // The data blocks come first, followed by the table's index.
             let rows = file.metadata().unwrap().len() * 3 / 4;
             for at in (100..rows).step_by(1000) {
                 let mut byte = [0];

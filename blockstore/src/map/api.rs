@@ -1,6 +1,5 @@
-//! What the volume map answers, as a trait: block servers register and renew their leases, clients
-//! ask for the chart and for fences. Which coordinator answers, over which transport, is not known
-//! here.
+//! The interface of the volume map. Block servers register and renew their leases; clients fetch
+//! the map and request fences.
 
 use std::time::Duration;
 
@@ -16,23 +15,23 @@ use crate::{
     },
 };
 
-/// The volume map as clients cache it: which chain keeps which group.
+/// A client's snapshot of the volume map: the chain of each group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapView {
-    /// Rises with every change.
+    /// Increases with every change.
     pub version: u64,
-    /// How many groups there are.
+    /// The number of groups.
     pub bits: GroupBits,
     /// Copies of each group.
     pub replication: u8,
-    /// The chains, by group; those with a member that never registered are missing.
+    /// The chains, sorted by group. Omits chains with a member that never registered.
     pub chains: Vec<Chain>,
     /// Servers that never registered.
     pub absent: Vec<ServerId>,
 }
 
 impl MapView {
-    /// The group of the chunk that holds byte `offset` of `volume`.
+    /// The group of the chunk that contains byte `offset` of `volume`.
     #[must_use]
     pub fn group_of(&self, volume: Volume, offset: u64) -> Group {
         self.bits.of(volume, offset)
@@ -46,115 +45,115 @@ impl MapView {
     }
 }
 
-/// A block server, for people.
+/// The state of a block server, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
-    /// Its number.
+    /// The server's number.
     pub server: ServerId,
-    /// Where it listens; `None` before it ever registered.
+    /// The server's address; `None` until it first registers.
     pub address: Option<Address>,
-    /// Its latest start.
+    /// The latest incarnation.
     pub incarnation: Incarnation,
-    /// What it is doing.
+    /// The server's state.
     pub state: ServerState,
-    /// How long its lease holds without a renewal.
+    /// The remaining lease time.
     pub lease_left: Duration,
-    /// Its disk.
+    /// The space that the server offers.
     pub space: Space,
-    /// Bytes acknowledged and not yet on its stable storage.
+    /// Bytes acknowledged and not yet durable.
     pub dirty_bytes: u64,
-    /// Groups that it keeps a replica of.
+    /// The number of chains that the server is a member of.
     pub groups: u32,
-    /// Those that it is the head of: it orders their writes.
+    /// How many of those chains the server heads.
     pub heads: u32,
-    /// Groups of its that do not serve, because their members are not equal yet.
+    /// How many of those chains are resyncing.
     pub unequal: u32,
-    /// Groups that it is to keep and is still being brought.
+    /// The number of groups that the server still has to be backfilled with.
     pub missing: u32,
-    /// Bytes that it is known to lack of them.
+    /// The estimated backfill backlog in bytes.
     pub owed: u64,
-    /// Bytes a second at which that became less lately.
+    /// The recent backfill rate in bytes per second.
     pub pace: u64,
-    /// Its share of the replicas, relative to the others'.
+    /// The server's relative share of the replicas.
     pub weight: u32,
-    /// What it is likely to fail together with: a host or a rack.
+    /// The failure domain, such as a host or a rack.
     pub domain: String,
 }
 
-/// What a block server is doing.
+/// The state of a block server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerState {
-    /// It never registered.
+    /// The server has never registered.
     Expected,
-    /// It serves.
+    /// The server is serving.
     Up,
-    /// Some of its chains wait until their members are equal.
+    /// Some of the server's chains are resyncing.
     Equalizing,
-    /// It has not renewed its lease, and is about to be cut off.
+    /// The lease has ended, and the map is about to expire the server.
     Suspect,
-    /// It was cut off after its lease ran out.
+    /// The map has expired the server.
     Down,
-    /// Its replicas are on their way to others.
+    /// The server's replicas are moving to other servers.
     Draining,
 }
 
 /// A change by an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// This server may join.
+    /// Allows a server to join.
     Add {
-        /// Its number.
+        /// The server's number.
         server: ServerId,
-        /// Its share of the replicas, relative to the others'; not zero.
+        /// The relative share of the replicas; not zero.
         weight: u32,
-        /// What it is likely to fail together with; empty: nothing but itself.
+        /// The failure domain; if empty, the server fails independently.
         domain: String,
     },
-    /// What is told of a server that is there changes.
+    /// Changes the attributes of an existing server.
     Set {
-        /// Its number.
+        /// The server's number.
         server: ServerId,
-        /// Its share from now on; `None`: as it was.
+        /// The new weight; `None` keeps the current one.
         weight: Option<u32>,
-        /// What it is likely to fail together with; `None`: as it was.
+        /// The new failure domain; `None` keeps the current one.
         domain: Option<String>,
     },
-    /// Move all its replicas to other servers.
+    /// Moves all replicas of a server to other servers.
     Drain(ServerId),
-    /// It is gone for good.
+    /// Removes a server permanently.
     Remove(ServerId),
-    /// The volume has so many copies from now on, one to five.
+    /// Sets the number of copies, from one to five.
     Replicate(u8),
 }
 
-/// Why the map did not do what was asked.
+/// A failed request to the volume map.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapError {
     /// This coordinator is not the leader.
     #[error("not the leader of the volume map")]
     NotLeader {
-        /// Who is, if known, by node number.
+        /// The leader's node number, if known.
         leader: Option<u64>,
     },
-    /// No answer in time; it may have been done or not.
+    /// The request timed out, and its outcome is unknown.
     #[error("the volume map did not answer before the deadline")]
     Deadline,
-    /// The cluster has no map yet: its first leader is about to make it.
+    /// The first leader has not created the map yet.
     #[error("the volume map is not formatted yet")]
     NotFormatted,
-    /// A later start of the same server registered, or this one's lease was waited out.
-    #[error("this start of block server {0} is over")]
+    /// A newer incarnation of the server has registered.
+    #[error("a newer incarnation of block server {0} has registered")]
     Superseded(ServerId),
-    /// The lease of this start was waited out: it must register again.
-    #[error("block server {0} was cut off when its lease had run out")]
+    /// The lease of this incarnation expired. The server must register again.
+    #[error("the lease of block server {0} expired")]
     Expired(ServerId),
-    /// For good; says what to do.
+    /// A permanent refusal. The text gives the remedy.
     #[error("{0}")]
     Refused(String),
-    /// It must be asked again later.
+    /// A temporary refusal. Retry later.
     #[error("{0}")]
     NotYet(String),
-    /// The coordinator stops or cannot be reached.
+    /// The coordinator is stopping or unreachable.
     #[error("no coordinator answers for the volume map: {0}")]
     Stopped(String),
 }
@@ -162,18 +161,18 @@ pub enum MapError {
 /// One coordinator's volume map. All but the leader answer [`MapError::NotLeader`].
 #[async_trait]
 pub trait MapService: Send + Sync {
-    /// A block server started: see [`crate::protocol::link::MapLink::register`].
+    /// Registers a block server; see [`crate::protocol::link::MapLink::register`].
     async fn register(
         &self,
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, MapError>;
 
-    /// A block server renews its lease: see [`crate::protocol::link::MapLink::heartbeat`].
+    /// Renews a lease; see [`crate::protocol::link::MapLink::heartbeat`].
     async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time)
     -> Result<LeaseGrant, MapError>;
 
-    /// Waits for news for a server: see [`crate::protocol::link::MapLink::news`].
+    /// Long-polls for an update; see [`crate::protocol::link::MapLink::news`].
     async fn news(
         &self,
         server: ServerId,
@@ -182,7 +181,7 @@ pub trait MapService: Send + Sync {
         deadline: Time,
     ) -> Result<Option<MapUpdate>, MapError>;
 
-    /// A server has nothing of the first `fences` fenced sessions pending.
+    /// Confirms fences; see [`crate::protocol::link::MapLink::confirm_fences`].
     async fn confirm(
         &self,
         server: ServerId,
@@ -191,13 +190,13 @@ pub trait MapService: Send + Sync {
         deadline: Time,
     ) -> Result<(), MapError>;
 
-    /// A chart newer than `newer_than`; waits for one until the deadline, then `None`.
+    /// Long-polls for a view newer than version `newer_than`; returns `None` at the deadline.
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError>;
 
-    /// Fences a session; answered once no server can act for it any more.
+    /// Fences a session. Returns once no server can act for the session.
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError>;
 
-    /// Changes the set of servers, or how many copies there are.
+    /// Changes the set of servers or the number of copies.
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError>;
 
     /// Grants space to a session: see [`crate::VirtualDisk::reserve`].
@@ -208,7 +207,7 @@ pub trait MapService: Send + Sync {
         deadline: Time,
     ) -> Result<u64, MapError>;
 
-    /// All servers.
+    /// Lists all servers.
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError>;
 
     /// Executes a block server's call if the map satisfies the claim. The default suits a service

@@ -1,5 +1,5 @@
-//! Finds the coordinator that leads the volume map and asks it; repeats until the deadline what
-//! has no answer. Every request of the map can be repeated.
+//! The client of the volume map. It finds the leading coordinator and retries until the deadline;
+//! every map request is idempotent.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,35 +18,36 @@ use crate::{
     },
 };
 
-/// Between two rounds of asking all coordinators.
+/// The pause after each round over all coordinators.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a coordinator may be silent before the next is asked, or the same again if there is only one; and the least of
-/// it where little time is left. It doubles with each round: whoever is only slow must be waited for in the end.
+/// The initial timeout of one attempt. It doubles with each round, so that a slow leader eventually
+/// succeeds.
 const SILENCE: Duration = Duration::from_millis(400);
+/// The lower bound of that timeout when the deadline is near.
 const LEAST_SILENCE: Duration = Duration::from_millis(50);
-/// It doubles no more often than this.
+/// Limit on how often the timeout doubles.
 const DOUBLINGS: usize = 3;
 
-/// What a coordinator is asked for.
+/// How soon a reply is expected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum For {
-    /// Something that it can tell soon: one that is silent may be frozen, and another may lead.
+    /// Promptly. A silent coordinator may be frozen, so another one is tried.
     Immediate,
-    /// What may happen until the deadline. That another leads is learned from answers to other requests.
+    /// At any time until the deadline. Replies to other requests reveal a change of leader.
     LongPoll,
 }
 
-/// The volume map, whichever coordinator leads it. Cheap to clone.
+/// A client of the volume map that follows its leader. Cheap to clone.
 #[derive(Clone)]
 pub struct MapClient {
     world: World,
     peers: Arc<Vec<(u64, Arc<dyn MapService>)>>,
-    /// The coordinator that answered last, by place.
+    /// The index in `peers` of the coordinator that answered last.
     leader: Arc<watch::Sender<usize>>,
 }
 
 impl MapClient {
-    /// Asks these coordinators: node number and service (an object of this process, or
+    /// Creates a client for these coordinators: node number and service (local, or a
     /// [`super::RemoteMap`]).
     #[must_use]
     pub fn new(world: &World, peers: Vec<(u64, Arc<dyn MapService>)>) -> Self {
@@ -57,26 +58,26 @@ impl MapClient {
         }
     }
 
-    /// How long a coordinator may take in this try. A frozen one must not use up what a block server has to renew its
-    /// lease: its successor is elected in half a second.
+    /// The timeout of one attempt. A frozen coordinator must not use up the time that a block
+    /// server has to renew its lease; a new leader is elected within half a second.
     fn patience(&self, left: Duration, what: For, tries: usize) -> Duration {
         if what == For::LongPoll {
             return left;
         }
-        // Also where there is only one: its answer may be lost.
+        // Applies to a single coordinator too, because a reply may be lost.
         let silence = SILENCE * (1 << (tries / self.peers.len()).min(DOUBLINGS));
         silence.min(left / 4).max(LEAST_SILENCE).min(left)
     }
 
-    /// Ready when another than the one at `place`, and than who led until now, answers.
+    /// Completes when another request finds a new leader other than the peer at `index`.
     async fn moved(&self, place: usize) {
         let mut leader = self.leader.subscribe();
         let led = *leader.borrow();
-        // The sender is not dropped before this client.
+        // The sender lives as long as this client.
         let _ = leader.wait_for(|leader| *leader != led && *leader != place).await;
     }
 
-    /// Asks one coordinator. `None`: it was silent, or somebody else leads by now.
+    /// Makes one attempt. Returns `None` on a timeout or a change of leader.
     async fn ask<R>(
         &self,
         (place, limit): (usize, Time),
@@ -91,7 +92,7 @@ impl MapClient {
         }
     }
 
-    /// Asks the leader with `ask`, which is called again for every try with its own deadline.
+    /// Calls the leader. `call` runs once per attempt, with that attempt's deadline.
     async fn find<R, F>(
         &self,
         deadline: Time,
@@ -110,7 +111,7 @@ impl MapClient {
                 break;
             }
             let limit = now + self.patience(deadline.since(now), what, tries - 1);
-            // Whoever waits on the other side gives up a little earlier than this side does.
+            // The coordinator times out slightly earlier, so that its reply arrives in time.
             let early = limit - (limit.since(now) / 20).min(Duration::from_millis(50));
             let call = ask(Arc::clone(&self.peers[place].1), early);
             let error = match self.ask((place, limit), call).await {
@@ -131,14 +132,14 @@ impl MapClient {
                 MapError::NotLeader { leader: Some(leader) } => {
                     self.peers.iter().position(|(node, _)| *node == leader)
                 }
-                // Whoever has answered another request meanwhile.
+                // Another request may have found the leader meanwhile.
                 MapError::Deadline => Some(*self.leader.borrow()),
                 _ => None,
             };
-            // Whoever was silent is not asked again because another still takes it for the leader.
+            // Ignore redirects to a coordinator that has just timed out.
             let named = named.filter(|named| Some(*named) != silent);
-            // A leader that was named is asked at once; else everyone in turn, with a pause after
-            // each round, and after each try once it has become long.
+            // Follow the first two redirects immediately. Otherwise try the peers in turn, and
+            // pause after each round.
             let follow = named.is_some_and(|named| named != place) && tries <= 2;
             place = named.unwrap_or(place + 1) % self.peers.len();
             if !follow && tries % self.peers.len() == 0 {
@@ -153,21 +154,21 @@ impl MapClient {
         Err(last)
     }
 
-    /// A chart newer than version `newer_than`; waits for one until the deadline, then `None`.
+    /// Long-polls for a view newer than version `newer_than`; returns `None` at the deadline.
     ///
     /// # Errors
     /// When no leader answered.
     pub async fn view(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        // Who asks for any chart is answered at once, by whoever is not silent.
+        // Any view satisfies version 0, so the reply should be immediate.
         let what = if newer_than == 0 { For::Immediate } else { For::LongPoll };
         self.find(deadline, what, |peer, limit| async move { peer.chart(newer_than, limit).await })
             .await
     }
 
-    /// Fences a session at all block servers; answered once none can act for it any more.
+    /// Fences a session at all block servers. Returns once none can act for the session.
     ///
     /// # Errors
-    /// When that did not happen before the deadline; the fence itself may be recorded.
+    /// When the deadline passed first. The fence may still be recorded.
     pub async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
         self.find(deadline, For::Immediate, |peer, limit| async move {
             peer.fence(session, limit).await
@@ -191,10 +192,10 @@ impl MapClient {
         .await
     }
 
-    /// Changes the set of servers. What is to be moved because of it moves afterwards.
+    /// Changes the set of servers. Replicas move in the background afterwards.
     ///
     /// # Errors
-    /// When no leader answered, or the change cannot be: [`MapError::Refused`] says why.
+    /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
     pub async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
         self.find(deadline, For::Immediate, |peer, limit| {
             let change = change.clone();
@@ -223,7 +224,7 @@ impl MapClient {
         .await
     }
 
-    /// All block servers.
+    /// Lists all block servers.
     ///
     /// # Errors
     /// When no leader answered.

@@ -1,8 +1,8 @@
-//! The volume map's bytes: its commands, outcomes and checkpoint, and the questions and answers of
-//! its service. What is decoded is checked: numbers in range, addresses readable, sizes bounded by
-//! the input. What it means is the machine's business.
+//! Conversions between the volume map's types and their protobuf messages. Decoders validate ranges
+//! and addresses, and sizes are bounded by the input.
 
 mod checkpoint;
+mod command;
 pub(crate) mod identity;
 
 use std::time::Duration;
@@ -10,12 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{
-    api::{Change, MapError, MapView, ServerInfo, ServerState},
-    machine::Command,
-};
+use super::api::{Change, MapError, MapView, ServerInfo, ServerState};
 use crate::{
-    disk::{Fence, Space, SpaceRequest},
+    disk::{Fence, Space},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     pb,
     protocol::link::{
@@ -24,12 +21,12 @@ use crate::{
     },
 };
 
-/// The version of the checkpoint's and the commands' format, their first byte.
+/// The first byte of each checkpoint and command. Independent of `wire::Version`.
 const FORMAT: u8 = 3;
 
-/// Bytes that are no message, or not one that this version understands.
+/// The bytes are not a message that this version understands.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the volume map cannot read this: {0}")]
+#[error("malformed volume map message: {0}")]
 pub(crate) struct Malformed(pub(crate) String);
 
 impl Malformed {
@@ -45,6 +42,7 @@ impl From<prost::DecodeError> for Malformed {
 }
 
 pub(crate) use checkpoint::{decode_map, encode_map};
+pub(crate) use command::{decode_command, decode_outcome, encode_command, encode_outcome};
 
 type Result<T> = std::result::Result<T, Malformed>;
 
@@ -58,7 +56,7 @@ fn versioned(message: &impl Message) -> Bytes {
 fn unversioned<M: Message + Default>(bytes: &[u8]) -> Result<M> {
     match bytes.split_first() {
         Some((&FORMAT, rest)) => Ok(M::decode(rest)?),
-        Some((other, _)) => Err(Malformed(format!("format version {other}, this is {FORMAT}"))),
+        Some((other, _)) => Err(Malformed(format!("format version {other}, expected {FORMAT}"))),
         None => Err(Malformed::missing("the format version")),
     }
 }
@@ -142,7 +140,7 @@ pub(crate) fn from_registration(x: &pb::Registration) -> Result<Registration> {
             pb::registration::Past::Unbroken => RestartState::Unbroken,
             pb::registration::Past::Lost => RestartState::Lost,
             pb::registration::Past::Nothing => RestartState::Nothing,
-            pb::registration::Past::Unknown => return Err(Malformed::missing("what a server has")),
+            pb::registration::Past::Unknown => return Err(Malformed::missing("the restart state")),
         },
         space: from_space(x.space),
     })
@@ -206,7 +204,7 @@ fn from_standing(x: pb::Standing) -> Result<ReplicaState> {
         pb::Standing::Stale => ReplicaState::Stale,
         pb::Standing::Syncing => ReplicaState::Syncing,
         pb::Standing::Leaving => ReplicaState::Leaving,
-        pb::Standing::Unknown => return Err(Malformed::missing("what a member has")),
+        pb::Standing::Unknown => return Err(Malformed::missing("the replica state")),
     })
 }
 
@@ -290,7 +288,7 @@ pub(crate) fn granted(x: &LeaseGrant) -> pb::Granted {
 }
 
 pub(crate) fn from_granted(x: pb::Granted) -> Result<LeaseGrant> {
-    let news = x.news.ok_or_else(|| Malformed::missing("the news of a lease"))?;
+    let news = x.news.ok_or_else(|| Malformed::missing("the update of a lease grant"))?;
     Ok(LeaseGrant { lease: Duration::from_nanos(x.lease), news: from_news(news)?, rate: x.rate })
 }
 
@@ -307,7 +305,7 @@ pub(crate) fn chart(x: &MapView) -> pb::Chart {
 pub(crate) fn from_chart(x: pb::Chart) -> Result<MapView> {
     let chains = from_chains(x.chains)?;
     if !chains.is_sorted_by(|a, b| a.group < b.group) {
-        return Err(Malformed("the chains of the chart are not in order".to_owned()));
+        return Err(Malformed("the chains of the map view are not sorted".to_owned()));
     }
     Ok(MapView {
         version: x.version,
@@ -359,7 +357,7 @@ pub(crate) fn from_server_info(x: &pb::ServerInfo) -> Result<ServerInfo> {
             pb::server_info::State::Suspect => ServerState::Suspect,
             pb::server_info::State::Draining => ServerState::Draining,
             pb::server_info::State::Unknown => {
-                return Err(Malformed("a server is in no known state".to_owned()));
+                return Err(Malformed("unknown server state".to_owned()));
             }
         },
         lease_left: Duration::from_nanos(x.lease_left),
@@ -406,7 +404,7 @@ pub(crate) fn from_failure(x: pb::Failure) -> MapError {
         Kind::Stopped => MapError::Stopped(x.text),
         Kind::NotYet => MapError::NotYet(x.text),
         Kind::Expired => MapError::Expired(ServerId(x.node)),
-        Kind::Unknown => MapError::Stopped("an answer of a later version".to_owned()),
+        Kind::Unknown => MapError::Stopped("unknown error from a newer version".to_owned()),
     }
 }
 
@@ -439,119 +437,4 @@ pub(crate) fn from_change(x: pb::Change) -> Result<Change> {
         What::Remove(server) => Change::Remove(ServerId(server)),
         What::Replicate(copies) => Change::Replicate(from_copies(copies)?),
     })
-}
-
-fn start_of(server: ServerId, incarnation: Incarnation) -> pb::Start {
-    pb::Start { server: server.0, incarnation: incarnation.0 }
-}
-
-fn from_start(x: pb::Start) -> (ServerId, Incarnation) {
-    (ServerId(x.server), Incarnation(x.incarnation))
-}
-
-pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Bytes {
-    use pb::command::What;
-    let what = match command {
-        Command::Format { cluster, servers, replication, bits } => What::Format(pb::Format {
-            cluster: uuid(*cluster),
-            servers: servers.iter().map(|id| id.0).collect(),
-            replication: u32::from(*replication),
-            bits: u32::from(bits.0),
-        }),
-        Command::Register(x) => What::Register(registration(x)),
-        Command::Equal { server, incarnation, groups } => What::Equal(pb::Equal {
-            server: server.0,
-            incarnation: incarnation.0,
-            groups: versions(groups),
-        }),
-        Command::Ready { server, incarnation, groups } => What::Ready(pb::Ready {
-            server: server.0,
-            incarnation: incarnation.0,
-            groups: joined(groups),
-        }),
-        Command::Expire(starts) => What::Expire(pb::Starts {
-            starts: starts.iter().map(|(server, start)| start_of(*server, *start)).collect(),
-        }),
-        Command::Skip { server, incarnation } => What::Skip(start_of(*server, *incarnation)),
-        Command::Forsake { server, incarnation } => What::Forsake(start_of(*server, *incarnation)),
-        Command::Replace { server, incarnation } => What::Replace(start_of(*server, *incarnation)),
-        Command::Change(x) => What::Change(change(x)),
-        Command::Fence(session) => What::Fence(session.0),
-        Command::Forget(x) => What::Forget(bygone(x)),
-        Command::Grant { session, ask, room } => What::Grant(pb::Grant {
-            session: session.0,
-            holds: ask.holds,
-            least: ask.least,
-            most: ask.most,
-            room: *room,
-        }),
-        Command::Split(bits) => What::Split(u32::from(bits.0)),
-        Command::MarkFormatted => What::MarkFormatted(pb::MarkFormatted {}),
-    };
-    versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
-}
-
-pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
-    use pb::command::What;
-    let command: pb::Command = unversioned(bytes)?;
-    Ok(match command.what.ok_or_else(|| Malformed::missing("the command"))? {
-        What::Format(x) => Command::Format {
-            cluster: from_uuid(x.cluster),
-            servers: x.servers.into_iter().map(ServerId).collect(),
-            replication: from_copies(x.replication)?,
-            bits: from_bits(x.bits)?,
-        },
-        What::Register(x) => Command::Register(from_registration(&x)?),
-        What::Equal(x) => Command::Equal {
-            server: ServerId(x.server),
-            incarnation: Incarnation(x.incarnation),
-            groups: from_versions(&x.groups),
-        },
-        What::Ready(x) => Command::Ready {
-            server: ServerId(x.server),
-            incarnation: Incarnation(x.incarnation),
-            groups: from_joined(&x.groups),
-        },
-        What::Expire(x) => Command::Expire(x.starts.into_iter().map(from_start).collect()),
-        What::Skip(x) => {
-            let (server, incarnation) = from_start(x);
-            Command::Skip { server, incarnation }
-        }
-        What::Forsake(x) => {
-            let (server, incarnation) = from_start(x);
-            Command::Forsake { server, incarnation }
-        }
-        What::Replace(x) => {
-            let (server, incarnation) = from_start(x);
-            Command::Replace { server, incarnation }
-        }
-        What::Change(x) => Command::Change(from_change(x)?),
-        What::Fence(session) => Command::Fence(Fence(session)),
-        What::Forget(x) => Command::Forget(from_bygone(x)),
-        What::Grant(x) => Command::Grant {
-            session: Fence(x.session),
-            ask: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },
-            room: x.room,
-        },
-        What::Split(bits) => Command::Split(from_bits(bits)?),
-        What::MarkFormatted(_) => Command::MarkFormatted,
-    })
-}
-
-pub(crate) fn encode_outcome(outcome: &std::result::Result<u64, MapError>) -> Bytes {
-    use pb::outcome::What;
-    let what = match outcome {
-        Ok(number) => What::Number(*number),
-        Err(error) => What::Failure(failure(error)),
-    };
-    pb::Outcome { what: Some(what) }.encode_to_vec().into()
-}
-
-pub(crate) fn decode_outcome(bytes: &[u8]) -> Result<std::result::Result<u64, MapError>> {
-    use pb::outcome::What;
-    match pb::Outcome::decode(bytes)?.what {
-        Some(What::Number(number)) => Ok(Ok(number)),
-        Some(What::Failure(x)) => Ok(Err(from_failure(x))),
-        None => Err(Malformed::missing("the outcome")),
-    }
 }

@@ -1,5 +1,4 @@
-//! How the map's service reaches its replicated machine: through a `replica::Host`, or, in tests
-//! of clients and block servers, directly. All apply commands in one order and tell who leads.
+//! The replicated log under the map's service.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,26 +9,27 @@ use world::Time;
 
 use super::{api::MapError, codec, machine::Map};
 
-/// The replicated machine, as the service sees it. Commands are applied with its `replica::StateMachine`.
+/// Access to the replicated [`Map`]. Commands are applied through its `replica::StateMachine`.
 #[async_trait]
 pub trait Log: Send + Sync {
     /// Applies a command; the outcome is unknown after [`MapError::Deadline`].
     async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, MapError>;
-    /// Returns once this is known to be the leader after the call, with all before it applied.
+    /// A read barrier: confirms that this node is the leader, and waits until all earlier commands
+    /// are applied.
     async fn barrier(&self, deadline: Time) -> Result<(), MapError>;
-    /// Looks at the machine.
+    /// Calls `look` with the current state.
     fn look(&self, look: &mut dyn FnMut(&Map));
-    /// The term, if this is the leader and has applied an entry of it.
+    /// The term, if this node is the leader and has applied an entry of that term.
     fn lead(&self) -> Result<u64, MapError>;
-    /// Moves whenever something was applied or another leads.
+    /// Yields whenever a command is applied or the leader changes.
     fn moves(&self) -> BoxStream<'static, ()>;
-    /// The version that all replicas of the machine know.
+    /// The protocol version that all replicas support.
     fn version(&self) -> wire::Version {
         wire::VERSIONS.newest
     }
 }
 
-/// Applies an encoded command; a command that cannot be read changes nothing.
+/// Applies an encoded command. A malformed command changes nothing.
 pub(crate) fn apply(map: &mut Map, command: &[u8]) -> Bytes {
     let outcome =
         match (codec::decode_command(command), codec::identity::decode_leadership(command)) {
@@ -56,7 +56,7 @@ impl StateMachine for Map {
     }
 }
 
-/// The map on this node of its raft group.
+/// The map on one node of its Raft group.
 pub(crate) struct Replicated(pub(crate) Host<Map>);
 
 fn failed(error: replica::Error) -> MapError {

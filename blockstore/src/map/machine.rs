@@ -1,8 +1,8 @@
-//! The volume map itself, as a state machine: servers, groups, chains, fences. Deterministic and
-//! without time; who has a lease is known only to the leader's service around it.
+//! The state machine of the volume map: servers, groups, chains and fences. It is deterministic and
+//! has no clock; only the leader's service tracks leases.
 //!
-//! The rules of chains are in `rows` (after chain replication, OSDI'04, and GFS's chunk versions,
-//! SOSP'03 section 4.5), where replicas go is in `placement`.
+//! `rows` has the rules for chains (after chain replication, OSDI'04, and GFS's chunk versions,
+//! SOSP'03 section 4.5), and `placement` chooses the servers for replicas.
 
 mod fences;
 mod history;
@@ -26,70 +26,73 @@ pub(crate) use rows::{Row, Seat};
 
 /// The volume that every cluster has.
 pub const MAIN: Volume = Volume(1);
-/// The weight of the servers that a cluster is made with.
+/// The weight of a cluster's initial servers.
 const WEIGHT: u32 = 100;
 
 /// A change of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// Makes the map; done once, by the first leader.
+    /// Creates the map. Proposed by the first leader; repeating it changes nothing.
     Format {
         /// The cluster.
         cluster: u128,
-        /// Its first servers.
+        /// The initial servers.
         servers: BTreeSet<ServerId>,
         /// Copies of each group.
         replication: u8,
-        /// How many groups.
+        /// The number of groups.
         bits: GroupBits,
     },
-    /// A server started.
+    /// Registers a new incarnation of a server.
     Register(Registration),
-    /// The head of these chains made their members equal.
+    /// The head of these chains has resynced them.
     Equal { server: ServerId, incarnation: Incarnation, groups: Vec<(Group, ChainVersion)> },
-    /// The head of these chains has brought their joiners all but the last changes.
+    /// The head of these chains has backfilled their joiners, except for the latest changes.
     Ready {
         server: ServerId,
         incarnation: Incarnation,
         groups: Vec<(Group, ChainVersion, ServerId)>,
     },
-    /// The leases of these starts were waited out: they are cut off.
+    /// The leases of these incarnations have expired.
     Expire(Vec<(ServerId, Incarnation)>),
-    /// It is not back soon after others that were cut off with it: chains that have a member with everything go on
-    /// without it.
+    /// The server did not return with the others that expired with it. Chains that have an
+    /// up-to-date member continue without the server.
     Skip { server: ServerId, incarnation: Incarnation },
-    /// It was waited for long enough: chains go on without it though only members are left that
-    /// started anew.
+    /// The server stayed down. Chains continue without it, even if all remaining members have
+    /// restarted.
     Forsake { server: ServerId, incarnation: Incarnation },
-    /// It was down for long: others take its replicas.
+    /// The server has been down for too long. Other servers take over its replicas.
     Replace { server: ServerId, incarnation: Incarnation },
-    /// An operator's.
+    /// An operator's change.
     Change(Change),
-    /// This session changes nothing any more.
+    /// Fences a session.
     Fence(Fence),
-    /// These sessions are over for good: their fences are forgotten.
+    /// Prunes the fences that the watermark covers.
     Forget(FenceWatermark),
-    /// A session asks for space while the servers have `room` for all sessions together.
+    /// Requests space for a session. `room` is the space available to all sessions together.
     Grant { session: Fence, ask: SpaceRequest, room: u64 },
-    /// Every group is split in two, which makes so many.
+    /// Splits every group in two, to reach this number of groups.
     Split(GroupBits),
     /// The volume has a file system and must never be formatted again.
     MarkFormatted,
 }
 
-/// A server.
+/// The map's record of a block server.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Server {
-    /// `None` until it registered for the first time.
+    /// `None` until the first registration.
     pub(crate) address: Option<Address>,
     pub(crate) incarnation: Incarnation,
-    /// The incarnation may serve; its lease was not waited out.
+    /// The incarnation may serve, because the map has not expired it.
     pub(crate) up: bool,
+    /// The id of the registered data directory.
     pub(crate) directory: u128,
+    /// The id of the last registration, to detect retries.
     pub(crate) start: u128,
-    /// At its latest start.
+    /// The space at the last registration.
     pub(crate) space: Space,
     pub(crate) weight: u32,
+    /// The failure domain; empty if the server fails independently.
     pub(crate) domain: String,
     pub(crate) draining: bool,
 }
@@ -97,17 +100,19 @@ pub(crate) struct Server {
 /// The volume map.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Map {
-    /// `None` until it is formatted.
+    /// `None` until the map is formatted.
     pub(crate) cluster: Option<u128>,
+    /// Log2 of the number of groups.
     pub(crate) bits: u8,
     pub(crate) replication: u8,
-    /// Rises with every change of a server or row.
+    /// Increases with every change of a server or row.
     pub(crate) version: u64,
     pub(crate) servers: BTreeMap<ServerId, Server>,
+    /// One row per group, indexed by group number.
     pub(crate) rows: Vec<Row>,
     pub(crate) fences: Fences,
     pub(crate) volumes: BTreeMap<Volume, String>,
-    /// Space that sessions were granted, in bytes of user data.
+    /// The space granted to each session, in bytes of user data.
     pub(crate) grants: BTreeMap<Fence, u64>,
     /// `None` until all coordinators run version 5.
     pub(crate) history: Option<History>,
@@ -120,7 +125,8 @@ impl Map {
         Self::default()
     }
 
-    /// Applies a command; returns the number that its sender wants to know.
+    /// Applies a command. The result is an incarnation, a fence version, a grant or the map's
+    /// version, depending on the command.
     pub(crate) fn handle(&mut self, command: Command) -> Result<u64, MapError> {
         if let Command::Format { cluster, servers, replication, bits } = command {
             return self.format(cluster, &servers, replication, bits);
@@ -172,7 +178,11 @@ impl Map {
     ) -> Result<u64, MapError> {
         match self.cluster {
             Some(mine) if mine == cluster => return Ok(self.version),
-            Some(_) => return Err(MapError::Refused("the map is another cluster's".to_owned())),
+            Some(_) => {
+                return Err(MapError::Refused(
+                    "the volume map belongs to another cluster".to_owned(),
+                ));
+            }
             None => {}
         }
         if servers.is_empty() || !(1..=5).contains(&replication) || bits > GroupBits::MAX {
@@ -195,7 +205,8 @@ impl Map {
     fn register(&mut self, new: Registration) -> Result<u64, MapError> {
         let Some(server) = self.servers.get(&new.server) else {
             return Err(MapError::Refused(format!(
-                "block server {0} does not belong to this cluster; let it in with `plumeria server add CLUSTER {0}`",
+                "block server {0} does not belong to this cluster; add it with `plumeria \
+                 server add CLUSTER {0}`",
                 new.server
             )));
         };
@@ -218,8 +229,8 @@ impl Map {
         server.space = new.space;
         let incarnation = server.incarnation.0;
         self.version += 1;
-        // Between clean stops of some members the chain may have served with the others; only members
-        // that never held anything are known to be equal.
+        // Even between clean stops, the chain may have served without some members. Only members
+        // that never held data are known to be in sync.
         let fresh =
             matches!(new.past, RestartState::Clean | RestartState::Nothing) && incarnation == 1;
         if emptied {
@@ -230,8 +241,8 @@ impl Map {
         Ok(incarnation)
     }
 
-    /// Whether a server may begin anew on another directory than it was registered with: its disk was
-    /// lost and replaced by an empty one. What it had the others bring it.
+    /// Checks that a server may register with a new, empty directory in place of a lost disk. The
+    /// server is then backfilled.
     fn may_begin_empty(&self, new: &Registration) -> Result<(), MapError> {
         let id = new.server;
         let refused = |why: String| Err(MapError::Refused(format!("block server {id} {why}")));
@@ -242,9 +253,10 @@ impl Map {
             );
         }
         if self.servers.get(&id).is_some_and(|server| server.up) {
-            // The start on the other directory may live, and serve: its lease ends first.
+            // The incarnation on the old directory may still be serving.
             return Err(MapError::NotYet(format!(
-                "block server {id} begins on an empty directory once the lease of its last start is over"
+                "block server {id} can start on an empty directory once its previous lease \
+                 has expired"
             )));
         }
         let only = self.rows.iter().filter(|row| row.needs(id, &self.servers)).count();
@@ -258,7 +270,7 @@ impl Map {
 
     fn add(&mut self, id: ServerId, weight: u32, domain: String) -> Result<u64, MapError> {
         if id.0 == 0 {
-            return Err(MapError::Refused("a block server has a number above zero".to_owned()));
+            return Err(MapError::Refused("a block server's number must be above zero".to_owned()));
         }
         may_be_told(weight, &domain)?;
         let server = self.servers.entry(id).or_default();
@@ -274,7 +286,7 @@ impl Map {
         Ok(self.version)
     }
 
-    /// Replicas move as far as the new weight or failure domain asks for it.
+    /// Changes a server's weight or failure domain, and moves replicas accordingly.
     fn set(
         &mut self,
         id: ServerId,
@@ -283,7 +295,7 @@ impl Map {
     ) -> Result<u64, MapError> {
         let Some(server) = self.servers.get_mut(&id) else {
             return Err(MapError::Refused(format!(
-                "there is no block server {id}; `plumeria server ls` shows those that are there"
+                "there is no block server {id}; `plumeria server ls` lists the servers"
             )));
         };
         let weight = weight.unwrap_or(server.weight);
@@ -324,7 +336,8 @@ impl Map {
         let chains = self.rows.iter().filter(|row| row.seat(id).is_some()).count();
         if server.up && chains > 0 {
             return Err(MapError::Refused(format!(
-                "block server {id} is up and keeps {chains} groups; drain it first: `plumeria server drain`"
+                "block server {id} is up and stores {chains} groups; drain it first: \
+                 `plumeria server drain`"
             )));
         }
         let only = self.rows.iter().filter(|row| row.needs(id, &self.servers)).count();
@@ -341,7 +354,7 @@ impl Map {
         Ok(self.version)
     }
 
-    /// Grants space out of `room`, never more to all sessions together than there is.
+    /// Grants space. The total of all grants never grows beyond `room`.
     fn grant(&mut self, session: Fence, ask: SpaceRequest, room: u64) -> u64 {
         if self.fences.holds(session) {
             return 0;
@@ -357,7 +370,7 @@ impl Map {
         share
     }
 
-    /// Whether this start of the server is the one that may serve; if not, why.
+    /// Checks that this incarnation is the server's latest and has not expired.
     pub(crate) fn current(
         &self,
         server: ServerId,
@@ -371,12 +384,13 @@ impl Map {
         }
     }
 
-    /// What a server that knows all of this knows.
+    /// The current versions of the map and the fence list.
     pub(crate) fn known(&self) -> KnownVersions {
         KnownVersions { map: self.version, fences: self.fences.version }
     }
 
-    /// What a server has not heard yet. A chain is news only once all its members registered.
+    /// The changes that a server with versions `known` is missing. Omits chains with a member that
+    /// never registered.
     pub(crate) fn news(&self, server: ServerId, known: KnownVersions) -> MapUpdate {
         let chains = (0_u32..)
             .zip(&self.rows)
@@ -391,14 +405,14 @@ impl Map {
         }
     }
 
-    /// The starts of servers that were not cut off: only they may act.
+    /// The incarnations that have not expired. Only these may serve.
     #[must_use]
     pub fn active_servers(&self) -> Vec<(ServerId, Incarnation)> {
         let acting = self.servers.iter().filter(|(_, row)| row.up);
         acting.map(|(id, row)| (*id, row.incarnation)).collect()
     }
 
-    /// The chart for clients; of version 0 where nobody has made the map.
+    /// The view for clients. An unformatted map has version 0.
     #[must_use]
     pub fn view(&self) -> MapView {
         MapView {
@@ -412,9 +426,11 @@ impl Map {
 }
 
 impl Map {
-    /// How much user data the servers can take, where `space` says what each of them has. A server gets its share of
-    /// all replicas by its weight, and at most one of each group, so the first that is full ends it. One that is down
-    /// counts with what it last said: it comes back, or others will take what it had.
+    /// The user data that the servers can still take, given the `space` of each.
+    ///
+    /// A server gets replicas in proportion to its weight, and at most one per group, so the first
+    /// server to fill up sets the limit. A server that is down counts with its last report, because
+    /// it will return or be replaced.
     pub(crate) fn room(&self, space: impl Fn(ServerId, &Server) -> Space) -> u64 {
         let stays = |server: &Server| !server.draining && server.incarnation.0 > 0;
         let staying: Vec<_> = self.servers.iter().filter(|(_, server)| stays(server)).collect();
@@ -429,12 +445,12 @@ impl Map {
     }
 }
 
-/// Whether a server may have this weight and failure domain.
+/// Validates a server's weight and failure domain.
 fn may_be_told(weight: u32, domain: &str) -> Result<(), MapError> {
     if weight == 0 || domain.len() > 255 {
         return Err(MapError::Refused(
-            "the weight of a block server is above zero, and its failure domain has at most 255 bytes; \
-             to empty a server drain it: `plumeria server drain`"
+            "a block server's weight must be above zero, and its failure domain at most 255 \
+             bytes long; to empty a server, drain it: `plumeria server drain`"
                 .to_owned(),
         ));
     }
@@ -442,7 +458,7 @@ fn may_be_told(weight: u32, domain: &str) -> Result<(), MapError> {
 }
 
 impl Server {
-    /// Whether new replicas may go there.
+    /// Whether new replicas may be placed on the server.
     pub(crate) fn takes(&self) -> bool {
         self.up && !self.draining
     }

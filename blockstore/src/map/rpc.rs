@@ -1,5 +1,4 @@
-//! The volume map's service over gRPC: the adapter that serves a [`MapService`], and the client
-//! that is one. Which coordinator leads is not known here.
+//! The volume map over gRPC: [`MapRpc`] serves a [`MapService`], and [`RemoteMap`] calls one.
 
 mod checked;
 
@@ -29,7 +28,7 @@ use crate::{
     },
 };
 
-/// How long a caller may let the service wait, whatever it says.
+/// Limit on the wait that a caller may request.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Serves a [`MapService`] to other processes.
@@ -50,7 +49,7 @@ impl MapRpc {
         let wait = Duration::from_nanos(ask.wait).min(PATIENCE);
         let deadline = self.world.clock.now() + wait;
         let map = &self.service;
-        let what = ask.what.ok_or_else(|| Malformed("an empty question".to_owned()))?;
+        let what = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
         Ok(match what {
             Asked::Register(x) => {
                 let registration = codec::from_registration(&x)?;
@@ -111,7 +110,7 @@ impl MapRpc {
     }
 }
 
-/// A failure on its way to the caller.
+/// An error to return to the caller.
 struct Failed(MapError);
 
 impl From<MapError> for Failed {
@@ -145,7 +144,7 @@ pub struct RemoteMap {
 }
 
 impl RemoteMap {
-    /// The service at `address`; connects at the first call.
+    /// Creates a client for the coordinator at `address`. The first call connects.
     #[must_use]
     pub fn new(world: &World, me: wire::Identity, address: &Address) -> Self {
         let stub = wire::limits!(Stub::new(wire::channel(world, me, address)));
@@ -158,7 +157,7 @@ impl RemoteMap {
 
     async fn send(&self, what: Asked, deadline: Time) -> Result<pb::Answer, MapError> {
         let left = deadline.since(self.world.clock.now());
-        // The service answers "nothing yet" a little before this side gives up on it.
+        // The service ends a long poll slightly before this side times out.
         let early = (left / 10).clamp(Duration::from_millis(20), Duration::from_millis(100));
         let wait = left - early.min(left / 2);
         let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
@@ -182,9 +181,9 @@ fn unpack(answer: pb::Answer) -> Result<Option<Answered>, MapError> {
     }
 }
 
-/// The answer has not the shape of the question.
+/// The error for a reply that does not match its request.
 fn odd<T>() -> Result<T, MapError> {
-    Err(MapError::Stopped("an answer to another question".to_owned()))
+    Err(MapError::Stopped("unexpected reply type".to_owned()))
 }
 
 impl From<Malformed> for MapError {

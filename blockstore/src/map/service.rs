@@ -1,6 +1,7 @@
-//! The leader's side of the volume map: leases of block servers, what they say about their space,
-//! confirmations of fences, and the waiting for all of it. Leases live in this coordinator's
-//! memory; a new leader grants every server one full lease before it counts any as over.
+//! The leader's side of the volume map: leases, space reports, fence confirmations and long polls.
+//!
+//! Leases exist only in the leader's memory. A new leader gives every server a full lease before it
+//! expires any.
 
 mod admission;
 mod leases;
@@ -9,11 +10,7 @@ mod pending_fence;
 mod prune;
 mod space;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{
@@ -26,7 +23,8 @@ use tokio::sync::watch;
 use world::{Time, World};
 
 use self::{
-    monitor::{Acting, Down, Owed},
+    leases::{Lease, Leases},
+    monitor::Acting,
     pending_fence::PendingFence,
 };
 use super::{
@@ -36,7 +34,7 @@ use super::{
     machine::{Command, Map},
 };
 use crate::{
-    disk::{Fence, Space, SpaceRequest},
+    disk::{Fence, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     protocol::{
         identity::{Call, Checked, Claim, MapStatus},
@@ -44,44 +42,44 @@ use crate::{
     },
 };
 
-/// What the coordinators are told about the volume map. All of them are told the same.
+/// The configuration of the volume map, which must be the same on all coordinators.
 #[derive(Clone, Debug)]
 pub struct MapConfig {
     /// The cluster's number.
     pub cluster: u128,
-    /// Its block servers.
+    /// The initial block servers.
     pub servers: BTreeSet<ServerId>,
-    /// Copies of each group; no more than servers.
+    /// Copies of each group, limited to the number of servers.
     pub replication: u8,
-    /// How many groups; counts only when the map is made.
+    /// The initial number of groups.
     pub bits: GroupBits,
-    /// Replicas that each server should have, so that its load and its repair are spread over all others: while there
-    /// are fewer, groups are split.
+    /// The target number of replicas per server, which spreads a server's load and repair over all
+    /// others. Below the target, groups are split.
     pub spread: u64,
-    /// How long a block server may act without a renewal: see [`MapConfig::lease_for`].
+    /// How long a block server may act without a renewal; see [`MapConfig::lease_for`].
     pub lease: Duration,
-    /// How long a server may be down before others take its replicas.
+    /// How long a server may be down before its replicas are reassigned.
     pub replace: Duration,
-    /// Bytes a second that each server may send to repair others; zero: no limit.
+    /// Each server's backfill rate limit in bytes per second. Zero means unlimited.
     pub rate: u64,
 }
 
 impl MapConfig {
-    /// How long a server may be down before others take its replicas, unless told otherwise: a
-    /// restart of its machine is no reason to copy a disk.
+    /// The default for `replace`: long enough that a reboot does not cause a whole disk to be
+    /// copied.
     pub const REPLACE: Duration = Duration::from_secs(600);
 
-    /// The usual spread.
+    /// The default for `spread`.
     pub const SPREAD: u64 = 100;
 
-    /// The lease of block servers where sessions have leases of `session`.
+    /// The block server lease that suits a session lease of `session`.
     #[must_use]
     pub fn lease_for(session: Duration) -> Duration {
         (session / 3).max(Duration::from_secs(1))
     }
 }
 
-/// How long a grant of space lasts. Whoever has one asks every few seconds.
+/// How long a space grant lasts without a renewal. Sessions renew every few seconds.
 const GRANT: Duration = Duration::from_secs(60);
 
 /// The version from which on commands carry the leadership, and the map has an id.
@@ -93,47 +91,10 @@ pub struct MapServer {
     log: Arc<dyn Log>,
     config: MapConfig,
     leases: Mutex<Leases>,
-    /// Moves when a server has said something that a fence may wait for.
+    /// Incremented when a server reports something, to wake waiting requests.
     said: watch::Sender<u64>,
-    /// Who knows which sessions are over for good.
+    /// The source of the fence watermark, if pruning is enabled.
     sessions: Mutex<Option<prune::Sessions>>,
-}
-
-/// What this coordinator knows as the leader of `term`.
-#[derive(Default)]
-struct Leases {
-    term: u64,
-    /// The random number of this leadership.
-    leadership: u128,
-    refusals: admission::Refusals,
-    since: Time,
-    servers: BTreeMap<ServerId, Lease>,
-    /// Fences that somebody waits for, by number, and when this leader first heard of them: who
-    /// asks again does not wait for a silent server anew.
-    fences: BTreeMap<u64, Time>,
-    down: Down,
-    owed: Owed,
-    /// What sessions said that they wrote, and until when the servers may not have told that it is taken.
-    settling: Vec<(Time, u64)>,
-    /// When sessions asked for space last.
-    asked: BTreeMap<Fence, Time>,
-}
-
-/// A server, as it last spoke to this leader.
-#[derive(Clone, Copy, Default)]
-struct Lease {
-    incarnation: Incarnation,
-    until: Time,
-    known: KnownVersions,
-    confirmed: u64,
-    /// Not known until a heartbeat tells it: other words of a server say nothing of space.
-    space: Option<Space>,
-    report: space::Report,
-    dirty: u64,
-    /// It has spoken to this leader.
-    heard: bool,
-    /// This start gets no lease any more: it is being cut off.
-    cut: bool,
 }
 
 impl MapServer {
@@ -143,13 +104,13 @@ impl MapServer {
         Arc::new(Self { world: world.clone(), log, config, leases, said, sessions })
     }
 
-    /// The service of the map that `host` replicates. As the first leader it makes the map.
+    /// Starts the service for the map that `host` replicates. The first leader creates the map.
     #[must_use]
     pub fn open(world: &World, host: Host<Map>, config: MapConfig) -> Arc<Self> {
         Self::with_log(world, Arc::new(Replicated(host)), config)
     }
 
-    /// The service of the map that `log` replicates.
+    /// Starts the service for the map that `log` replicates.
     #[must_use]
     pub fn with_log(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Arc<Self> {
         let map = Self::new(world, log, config);
@@ -161,7 +122,8 @@ impl MapServer {
         self.config.lease
     }
 
-    /// As the leader, does what is due about servers that do not speak.
+    /// Runs one round of the leader's background work: expiry, splits, abandoned grants and fence
+    /// pruning.
     pub(super) async fn look_after(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
         self.lead(deadline).await?;
@@ -170,7 +132,10 @@ impl MapServer {
             self.propose(&command, deadline).await?;
         }
         if let Some(bits) = self.look(|map| map.outgrown(self.config.spread)) {
-            tracing::info!(groups = bits.groups(), "the cluster has grown: every group is split");
+            tracing::info!(
+                groups = bits.groups(),
+                "cluster has grown; splitting every group in two"
+            );
             self.split(bits, deadline).await?;
         }
         for session in self.silent() {
@@ -180,16 +145,17 @@ impl MapServer {
         self.forget_fences(deadline).await
     }
 
-    /// Splits every group in two, which makes so many, if there are not more already.
+    /// Splits every group in two to reach `bits`. Does nothing if there are already that many
+    /// groups.
     ///
     /// # Errors
-    /// [`MapError::NotYet`] while members of chains are made equal.
+    /// [`MapError::NotYet`] while any chain is resyncing.
     pub async fn split(&self, bits: GroupBits, deadline: Time) -> Result<(), MapError> {
         self.lead(deadline).await?;
         self.propose(&Command::Split(bits), deadline).await.map(drop)
     }
 
-    /// Sessions that have a grant and stopped asking for it: they ended, and could not say so.
+    /// Sessions that stopped renewing their grants, and are presumed to have ended.
     fn silent(&self) -> Vec<Fence> {
         let now = self.world.clock.now();
         let mut leases = self.leases.lock();
@@ -202,7 +168,7 @@ impl MapServer {
         self.look(|map| map.grants.keys().copied().filter(silent).collect())
     }
 
-    /// What is due; those that are to be cut off get no lease any more.
+    /// The monitor's due commands. Servers that are about to be expired get no further lease.
     fn due(&self) -> Vec<Command> {
         let now = self.world.clock.now();
         let (lease, replace) = (self.config.lease, self.config.replace);
@@ -227,7 +193,7 @@ impl MapServer {
         due
     }
 
-    /// What this coordinator knew of leases is gone, as when it becomes the leader anew.
+    /// Drops the volatile state, as a change of leader does.
     #[cfg(test)]
     pub(super) fn forget_leases(&self) {
         *self.leases.lock() = Leases::default();
@@ -237,14 +203,14 @@ impl MapServer {
         self.look(Map::active_servers)
     }
 
-    /// Checks that this is the leader, and that no block server has suspended the map.
+    /// Checks that this node is the leader, and that no block server has suspended the map.
     async fn lead(&self, deadline: Time) -> Result<(), MapError> {
         self.take_lead(deadline).await?;
         self.suspension().map_or(Ok(()), |reason| Err(MapError::NotYet(reason)))
     }
 
-    /// Checks that this is the leader; notes when it became so. Makes the map if there is none,
-    /// and gives the map an id once all coordinators know version 5.
+    /// Checks that this node is the leader, and resets the volatile state in a new term. Creates
+    /// the map if there is none, and gives it an id once all coordinators know version 5.
     async fn take_lead(&self, deadline: Time) -> Result<(), MapError> {
         let term = self.log.lead()?;
         {
@@ -276,7 +242,7 @@ impl MapServer {
                 result = Some(look(map));
             }
         });
-        result.expect("a log shows its machine once")
+        result.expect("`Log::look` calls its closure once")
     }
 
     async fn propose(&self, command: &Command, deadline: Time) -> Result<u64, MapError> {
@@ -285,8 +251,8 @@ impl MapServer {
         codec::decode_outcome(&reply)?
     }
 
-    /// Waits until `ready` gives something, looking again whenever the machine or a server's word
-    /// moved, until `limit`.
+    /// Waits until `ready` returns a value or `limit` passes. Polls again after each change of the
+    /// map and each server report.
     async fn wait<R>(
         &self,
         limit: Time,
@@ -308,14 +274,16 @@ impl MapServer {
             };
             match self.world.until(limit, moved).await {
                 Ok(true) => {}
-                Ok(false) => return Err(MapError::Stopped("the coordinator stops".to_owned())),
+                Ok(false) => {
+                    return Err(MapError::Stopped("the coordinator is stopping".to_owned()));
+                }
                 Err(_) => return ready(),
             }
         }
     }
 
-    /// Waits until all servers that may act have told this leader their space, for one lease at most: what the
-    /// machine knows is of their start.
+    /// Waits until all active servers have reported their space to this leader, at most for its
+    /// first lease. The map has only the space at registration.
     async fn hear_space(&self, deadline: Time) -> Result<(), MapError> {
         let limit = self.leases.lock().since + self.config.lease;
         let told = || {
@@ -335,7 +303,7 @@ impl MapServer {
         self.look(|map| map.current(server, incarnation))
     }
 
-    /// Changes what is remembered of a start that is not over, and wakes those who wait for it.
+    /// Updates the lease record of a current incarnation, and wakes waiting requests.
     fn note(
         &self,
         server: ServerId,
@@ -346,7 +314,7 @@ impl MapServer {
         {
             let mut leases = self.leases.lock();
             let lease = leases.of(server, incarnation, self.world.clock.now() + self.config.lease);
-            // A server that is being cut off gets no lease, or the fence would not hold it.
+            // A server that is being expired must get no lease, or it could escape a fence.
             if lease.cut {
                 return Err(MapError::Expired(server));
             }
@@ -360,7 +328,7 @@ impl MapServer {
         Ok(())
     }
 
-    /// The reported chains that the machine does not know to be equal yet, or that it still tells the server of.
+    /// The heartbeat's resynced chains and dropped groups that the map has not recorded yet.
     fn unknown_equals(&self, beat: &Heartbeat) -> Vec<(Group, ChainVersion)> {
         let news = |map: &Map, group: Group, version: ChainVersion| {
             let row = map.rows.get(group.0 as usize).filter(|row| row.version == version);
@@ -369,7 +337,7 @@ impl MapServer {
         self.look(|map| beat.equal.iter().copied().filter(|(g, v)| news(map, *g, *v)).collect())
     }
 
-    /// The joiners that the machine does not know to be ready yet.
+    /// The ready joiners that the map has not recorded yet.
     fn unknown_ready(
         &self,
         ready: &[(Group, ChainVersion, ServerId)],
@@ -380,27 +348,6 @@ impl MapServer {
             })
         };
         self.look(|map| ready.iter().copied().filter(|row| news(map, *row)).collect())
-    }
-}
-
-impl Leases {
-    /// What is known of a server, if `incarnation` is its latest start. One that has not spoken to
-    /// this leader yet may have a lease of the last leader, or have started a moment ago, however
-    /// long a fence has been waiting: it is given until `until` to speak.
-    fn of(&mut self, server: ServerId, incarnation: Incarnation, until: Time) -> &mut Lease {
-        let row = self.servers.entry(server).or_default();
-        if row.incarnation < incarnation {
-            *row = Lease { incarnation, until, ..Lease::default() };
-        }
-        row
-    }
-
-    /// These starts get no lease any more.
-    fn cut(&mut self, starts: &[(ServerId, Incarnation)]) {
-        for (server, incarnation) in starts {
-            self.of(*server, *incarnation, Time::ZERO).cut = true;
-            self.owed.forget(*server);
-        }
     }
 }
 
@@ -444,7 +391,7 @@ impl MapService for MapServer {
             (lease.space, lease.report.received) = (Some(beat.space), received);
             lease.dirty = beat.dirty_bytes;
         })?;
-        // Looked at after the lease was noted: whoever gets a lease gets every fence before it.
+        // Read the map after renewing the lease, so that the lease comes with every earlier fence.
         let news = self.look(|map| map.news(beat.server, beat.known));
         Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
     }
@@ -506,8 +453,9 @@ impl MapService for MapServer {
                 if fence.map > 0 {
                     break;
                 }
-                // Whoever was cut off or started anew before this may have left a write of the session on a part of its
-                // chain: the others may not serve before they are equal, so all must know of the new chain.
+                // A server that expired or restarted may have left the session's write on only part
+                // of a chain. All servers must learn of the new chain versions, so that none serves
+                // before the resync.
                 fence.map = self.look(|map| map.version);
                 continue;
             };
@@ -523,7 +471,7 @@ impl MapService for MapServer {
                 return Err(MapError::Deadline);
             }
         }
-        // Only a leader's word counts that was still one when all had confirmed.
+        // The confirmations count only if this node is still the leader.
         self.log.barrier(deadline).await?;
         self.leases.lock().fences.remove(&number);
         Ok(())
@@ -531,11 +479,11 @@ impl MapService for MapServer {
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
         self.lead_or_refuse(deadline).await?;
-        tracing::info!(?change, "an operator changes the block servers");
+        tracing::info!(?change, "applying an operator's change to the block servers");
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
         self.propose(&Command::Change(change), deadline).await?;
         if let Some(server) = removed {
-            // Should it be let in again, its starts are counted anew.
+            // If the server is added again, its incarnations restart from 1.
             self.leases.lock().servers.remove(&server);
         }
         Ok(())

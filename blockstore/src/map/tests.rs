@@ -1,4 +1,4 @@
-//! The volume map's rules: chains, versions, equality, fences; its codec; its leases.
+//! Tests of the volume map, and their shared fixtures.
 
 mod codec;
 mod identity;

@@ -1,5 +1,5 @@
-//! Block servers over the wire's bulk frames, and in this process: [`BulkService`] serves one,
-//! [`Remote`] calls one, [`ConnectionPool`] knows which is where. What the messages mean is not known here.
+//! The transport for block requests. [`BulkService`] serves a block server over `wire::bulk`,
+//! [`Remote`] calls one, and [`ConnectionPool`] chooses between a connection and a function call.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,12 +23,12 @@ mod tests;
 
 pub use codec::{Malformed, decode_reply, decode_request, encode_reply, encode_request};
 
-/// The deadline of a request travels in front of its head, in milliseconds from when it was sent.
+/// Size of the timeout that precedes a request's header: the milliseconds left when it was sent.
 const DEADLINE: usize = 4;
-/// The most bytes of a request: a body, and what is remembered of all writers.
+/// Limit on the size of a request: a body, plus the deduplication records of all writers.
 const REQUEST: u32 = 2 * MAX_BODY as u32;
 
-/// Serves a block server to `wire::bulk::serve`.
+/// Adapts a block server to `wire::bulk::serve`.
 pub struct BulkService {
     world: World,
     service: Arc<dyn Service>,
@@ -50,7 +50,7 @@ impl BulkService {
         let deadline = self.world.clock.now() + left;
         match decode_request(request.kind, head, request.body.clone()) {
             Ok(request) if request.is_internal() && peer.role != Role::Block => {
-                let reason = "only the members of a chain say this to each other";
+                let reason = "only block servers may send this request";
                 Ok(Reply::Refused(Refusal::Invalid(reason.to_owned())))
             }
             Ok(request) => self.service.call(request, deadline).await,
@@ -63,7 +63,7 @@ impl BulkService {
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
         let reply = self.answer(peer, request).await.unwrap_or_else(|unanswered| {
-            tracing::debug!(%unanswered, "a block request had no answer");
+            tracing::debug!(%unanswered, "block request failed without a reply");
             Reply::Refused(Refusal::NotReady)
         });
         let (kind, head, body) = encode_reply(&reply);
@@ -86,7 +86,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// The server at `address`; connects at the first call.
+    /// Creates a client for the server at `address`. The first call connects.
     #[must_use]
     pub fn new(world: &World, me: Identity, address: &Address) -> Self {
         Self { world: world.clone(), client: Client::new(world, me, address.clone()) }
@@ -114,12 +114,12 @@ impl Service for Remote {
 #[derive(Default)]
 struct Table {
     local: BTreeMap<ServerId, Arc<dyn Service>>,
-    /// By address and hops: a connection each.
+    /// One connection per address and hop count; see [`Dial::dial_hop`].
     remote: BTreeMap<(Address, usize), Arc<dyn Service>>,
 }
 
-/// Where block servers are: in this process (a function call) or at their addresses. Cheap to
-/// clone; clones share the table.
+/// Routes calls to block servers: directly to those in this process, otherwise over a connection.
+/// Clones share the pool.
 #[derive(Clone)]
 pub struct ConnectionPool {
     world: World,
@@ -128,18 +128,18 @@ pub struct ConnectionPool {
 }
 
 impl ConnectionPool {
-    /// Nobody is in this process yet. `me` is who calls.
+    /// Creates an empty pool. `me` identifies the caller to remote servers.
     #[must_use]
     pub fn new(world: &World, me: Identity) -> Self {
         Self { world: world.clone(), me, table: Arc::default() }
     }
 
-    /// A server runs in this process: from now on calls to it are function calls.
+    /// Registers a server that runs in this process. Calls to the server become function calls.
     pub fn attach(&self, server: ServerId, service: Arc<dyn Service>) {
         self.table.lock().local.insert(server, service);
     }
 
-    /// It does not any more.
+    /// Reverses [`Self::attach`].
     pub fn detach(&self, server: ServerId) {
         self.table.lock().local.remove(&server);
     }
@@ -167,7 +167,7 @@ impl Dial for ConnectionPool {
     }
 }
 
-/// A server that is looked up at each call: it may come to run in this process later.
+/// Resolves its server on each call, because the server may be attached later.
 struct Line {
     lines: ConnectionPool,
     server: ServerId,

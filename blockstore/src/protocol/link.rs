@@ -1,15 +1,17 @@
-//! What a block server and the volume map say to each other: registration, leases, chains, fences.
-//! The map's side, and how the words travel, are behind the [`MapLink`] trait.
+//! The protocol between a block server and the volume map: registration, leases, chains and fences.
+//! [`MapLink`] hides the transport.
 //!
-//! Rules for the map. Registration of a server number from the same directory proves that the
-//! older incarnation is dead (the directory is locked by its process): no lease is waited out. It
-//! raises the version of each chain that the server is a member of. A chain's [`Chain::equal`] is
-//! true only if every member has registered for the first time ever, or the head has made the members
-//! equal and reported it. A server whose
-//! lease ran out is cut from its chains, as long as a member remains that has everything. Nobody
-//! serves a new version before all its members, and those that leave with it, have heard of it. A
-//! lease is granted only by a leader under the rule of sessions (after a barrier), and is counted by
-//! the server from before it asked.
+//! The map guarantees the following:
+//!
+//! - A registration from the same data directory proves that the previous incarnation is dead,
+//!   because a running server locks its directory. The map does not wait for the old lease.
+//! - A registration increments the version of every chain that the server is a member of.
+//! - [`Chain::equal`] is set only if all members registered for the first time, or the head has
+//!   reported a completed resync.
+//! - A server whose lease expired is removed from each chain that has another up-to-date member.
+//! - No member serves a new chain version before all members, including leaving ones, know it.
+//! - Only a leader grants leases, after a read barrier. The server counts its lease from before it
+//!   sent the request.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,90 +24,89 @@ use crate::{
     protocol::identity::{Answer, Call, Checked, Claim},
 };
 
-/// What a server still has of what it acknowledged before it registered.
+/// How much of its acknowledged data a registering server still has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartState {
-    /// Everything, on its disk, and nothing was under way: its last stop was clean.
+    /// All of it, on disk: the server stopped cleanly with nothing in flight.
     Clean,
-    /// Everything: it is the same process, which had no lease for a while.
+    /// All of it: the process kept running, but its lease expired.
     Unbroken,
-    /// What its disk has: it may have lost what no flush covered.
+    /// Only the data on disk: unflushed writes may be lost.
     Lost,
-    /// Not one block. On the directory that it was registered with it has lost what no flush covered; on another one,
-    /// which took the place of a lost disk, everything.
+    /// No blocks. On its registered directory the server has lost only unflushed writes. On a new
+    /// directory, which replaces a failed disk, the server has lost everything.
     Nothing,
 }
 
-/// A server that has started, or comes back after its lease ran out.
+/// The registration of a server that has started, or whose lease has expired.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
-    /// Its number.
+    /// The server's number.
     pub server: ServerId,
-    /// The random number of its data directory, made when the directory was.
+    /// The random id that the data directory received when it was created.
     pub directory: u128,
-    /// A random number of this start, so that a repeated registration gets the same incarnation.
+    /// A random id of this registration, so that a retry gets the same incarnation.
     pub start: u128,
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: Address,
-    /// What it still has.
+    /// How much acknowledged data the server still has.
     pub past: RestartState,
-    /// Its space.
+    /// The space that the server offers.
     pub space: Space,
 }
 
-/// What a registered server tells from time to time, at least every third of its lease.
+/// A server's periodic report, sent at least three times per lease.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Heartbeat {
-    /// Who.
+    /// The sender.
     pub server: ServerId,
-    /// Its start.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// The news that it has.
+    /// The versions that the server has applied.
     pub known: KnownVersions,
-    /// Up to which version of the fence list it has confirmed; told again with each heartbeat,
-    /// because a new leader does not know what the last one was told.
+    /// The highest version of the fence list that the server has confirmed. Every heartbeat repeats
+    /// it, because a new leader starts without confirmations.
     pub confirmed: u64,
-    /// Its space.
+    /// The space that the server offers.
     pub space: Space,
     /// Bytes acknowledged and not yet on stable storage.
     pub dirty_bytes: u64,
-    /// Chains that it heads and has made equal under this version. Repeated until the map's news
-    /// (a row with [`Chain::equal`] set, no new version needed) show that it knows.
-    /// Or groups without it of which nothing is left on its disk.
+    /// Chains that this head has resynced, repeated until an update sets [`Chain::equal`] for the
+    /// same version. Also lists groups that the server has left and whose blocks it has dropped.
     pub equal: Vec<(Group, ChainVersion)>,
-    /// Chains that it heads, under this version, whose joiner has all but the last changes. Repeated
-    /// until the joiner is a member.
+    /// Chains of this head whose joiner is backfilled except for the latest changes. Repeated until
+    /// the joiner is a member.
     pub ready: Vec<(Group, ChainVersion, ServerId)>,
-    /// Bytes that joiners of chains that it heads still lack, as far as it knows.
+    /// The estimated backfill backlog in bytes for each joiner of this head's chains.
     pub owed: Vec<(ServerId, u64)>,
 }
 
-/// Up to where a server has heard.
+/// The versions of the map and the fence list that a server has applied.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KnownVersions {
-    /// The version of the map (rises with every change of any chain or server).
+    /// The version of the map, incremented by every change of a chain or server.
     pub map: u64,
-    /// The version of the fence list (rises with every fence, and when old ones are forgotten).
+    /// The version of the fence list, incremented by every fence and by pruning.
     pub fences: u64,
 }
 
-/// A chain: who keeps a group.
+/// The configuration of a chain: the servers that store one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     /// The group.
     pub group: Group,
-    /// Its version.
+    /// The chain version.
     pub version: ChainVersion,
-    /// The members, head first; at the end those that leave with this version.
+    /// The members, head first. Members that leave with this version come last.
     pub members: Vec<Member>,
-    /// Whether the members are known to be equal, so that they may serve at once.
+    /// The members are in sync and may serve without a resync.
     pub equal: bool,
-    /// What was acknowledged under this version or a later one is still there; what was
-    /// acknowledged before, and not flushed, may be lost.
+    /// Writes acknowledged under this version or a later one are still present. Unflushed writes
+    /// acknowledged earlier may be lost.
     pub intact: ChainVersion,
-    /// Who is brought the group's blocks, to become a member.
+    /// The server that is being backfilled to become a member.
     pub joiner: Option<Member>,
-    /// Servers that keep a replica outside the chain, the joiner among them.
+    /// Servers with a replica outside the chain, including the joiner.
     pub spare: Vec<ServerId>,
 }
 
@@ -116,62 +117,64 @@ impl Chain {
     }
 }
 
-/// What a member of a chain has of it.
+/// How current a member's replica is. The order matters: earlier variants are more trustworthy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReplicaState {
-    /// Everything that was acknowledged.
+    /// Up to date: the member has every acknowledged write.
     Serving,
-    /// It started anew: it may have lost what no flush covered.
+    /// The member restarted and may have lost unflushed writes.
     Stale,
-    /// It is new in the chain: it may lack anything, and nothing is taken from it.
+    /// The member is new. Any block may be missing, so its versions never decide a resync.
     Syncing,
-    /// It is no member any more once it has heard of this version.
+    /// The member leaves as soon as it learns of this chain version.
     Leaving,
 }
 
 /// A member of a chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Who.
+    /// The block server.
     pub server: ServerId,
-    /// Which start of it.
+    /// The server's incarnation.
     pub incarnation: Incarnation,
-    /// Where.
+    /// The server's address.
     pub address: Address,
-    /// What it has, as far as the map knows; all are [`ReplicaState::Serving`] once they are equal.
+    /// The state according to the map. After a resync, all members are [`ReplicaState::Serving`].
     pub standing: ReplicaState,
 }
 
-/// Sessions that are over for good, told by a rule, so that nobody must keep a list of all that ever were fenced.
+/// Describes the sessions that have ended permanently, so that the fence list stays bounded.
 ///
-/// Numbers of sessions rise and are never given again. So of all numbers that were given, those are over for good that
-/// whoever gives them does not know any more: they were closed, or they died, were fenced, and were recovered. That stays
-/// true, so it may be told late and by one that lags. A session is taken from the list of fences only in the version that
-/// brings a rule which covers it, and a server has a lease only with the newest version: at no time is one without both.
-/// A client that wakes up after a week is refused by the rule as it was by the list. Nobody waits for the confirmation of
-/// a fence that is forgotten: its session was recovered, which only begins when all servers had confirmed it, or were
-/// waited out.
+/// Session numbers increase and are never reused. An issued number that the lock service no longer
+/// lists therefore belongs to a session that was closed, or was fenced and recovered. That fact
+/// never changes, so a late or lagging source is harmless.
+///
+/// A session leaves the fence list only in the version that adds a watermark covering it, and a
+/// lease always comes with the newest version. A server therefore always rejects the session, by
+/// the list or by the watermark. No caller waits for the confirmation of a pruned fence: recovery
+/// begins only after all servers have confirmed the fence or lost their leases.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FenceWatermark {
-    /// All sessions with lower numbers are over...
+    /// Sessions with lower numbers have ended, except those in `but`.
     pub below: u64,
-    /// ...but these.
+    /// Sessions below `below` that may be alive or await recovery.
     pub but: BTreeSet<Fence>,
 }
 
 impl FenceWatermark {
-    /// All sessions up to the newest but those that are still known.
+    /// Covers all sessions up to and including `newest`, except those in `known`.
     pub fn up_to_except(newest: u64, known: impl Iterator<Item = u64>) -> Self {
         Self { below: newest + 1, but: known.map(Fence).collect() }
     }
 
-    /// Whether this session is over for good.
+    /// Whether the session has ended permanently.
     #[must_use]
     pub fn covers(&self, session: Fence) -> bool {
         session.0 < self.below && !self.but.contains(&session)
     }
 
-    /// Takes in what another one says; whether that is anything new. Who is over stays over, whoever says less.
+    /// Merges another watermark, and returns whether that changed anything. A covered session stays
+    /// covered.
     pub(crate) fn grow(&mut self, mut other: Self) -> bool {
         if other.below < self.below {
             return false;
@@ -183,46 +186,46 @@ impl FenceWatermark {
     }
 }
 
-/// What is new since a server's [`KnownVersions`].
+/// The changes since a server's [`KnownVersions`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MapUpdate {
-    /// What it knows with this.
+    /// The versions that the server has after applying this update.
     pub known: KnownVersions,
-    /// How many groups there are.
+    /// The number of groups.
     pub bits: GroupBits,
-    /// Rows that changed of chains that the server is or was a member of; all of its rows if its
+    /// The changed chains that the server belongs or belonged to; all of them if the server's
     /// `known.map` was zero.
     pub chains: Vec<Chain>,
     /// Sessions fenced since `known.fences`; the whole list if that was zero.
     pub fenced: Vec<Fence>,
-    /// Sessions that are fenced without being named; `None`: as was known.
+    /// The fence watermark, or `None` if unchanged.
     pub bygone: Option<FenceWatermark>,
 }
 
-/// A lease.
+/// The reply to a heartbeat: a renewed lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseGrant {
-    /// How long, from when the heartbeat was sent.
+    /// The duration, counted from when the heartbeat was sent.
     pub lease: Duration,
-    /// What the lease relies on: with it the server knows all fences and chains of its grant.
+    /// The fences and chains that the server must apply before it uses the lease.
     pub news: MapUpdate,
-    /// Bytes a second that the server may send to bring joiners what they lack; zero: no limit.
+    /// The server's backfill rate limit in bytes per second. Zero means unlimited.
     pub rate: u64,
 }
 
-/// The map did not do it.
+/// A failed request to the volume map.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LinkError {
-    /// No leader answered before the deadline. Try again.
+    /// No leader answered before the deadline. The server should retry.
     #[error("no coordinator answered: {0}")]
     Unreachable(String),
-    /// A later start of the same server has registered: stop.
+    /// A newer incarnation of this server has registered. The server must stop.
     #[error("another process has started as block server {0}")]
     Superseded(ServerId),
-    /// The lease of this start was waited out: register again.
-    #[error("block server {0} had no lease for so long that it was cut off")]
+    /// The lease of this incarnation expired. The server must register again.
+    #[error("the lease of block server {0} expired")]
     Expired(ServerId),
-    /// The map refuses this server for good: stop. Says what to do.
+    /// The map permanently refuses this server, which must stop. The text gives the remedy.
     #[error("{0}")]
     Refused(String),
 }
@@ -230,22 +233,22 @@ pub enum LinkError {
 /// The volume map, as a block server sees it.
 #[async_trait]
 pub trait MapLink: Send + Sync {
-    /// Makes this start known; returns its incarnation. Repeated until answered.
+    /// Registers the server and returns its incarnation. Idempotent.
     async fn register(
         &self,
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, LinkError>;
 
-    /// Reports, and renews the lease.
+    /// Reports the server's state and renews its lease.
     async fn heartbeat(
         &self,
         heartbeat: Heartbeat,
         deadline: Time,
     ) -> Result<LeaseGrant, LinkError>;
 
-    /// Waits for news beyond `known`, at the longest until `deadline`; then `None`. A fence must
-    /// arrive this way at once.
+    /// Long-polls for an update newer than `known`; returns `None` at `deadline`. A new fence must
+    /// end the poll immediately.
     async fn news(
         &self,
         server: ServerId,
@@ -254,8 +257,8 @@ pub trait MapLink: Send + Sync {
         deadline: Time,
     ) -> Result<Option<MapUpdate>, LinkError>;
 
-    /// Nothing of session `dead` is pending on any chain that this server heads, and nothing of it
-    /// will be admitted: of all fences up to and with list version `fences`.
+    /// Confirms all fences up to and including list version `fences`: no chain that this server
+    /// heads has a mutation of those sessions in flight, or will admit one.
     async fn confirm_fences(
         &self,
         server: ServerId,

@@ -1,6 +1,5 @@
-//! What clients and block servers say to each other: requests about one chunk, mutations on their
-//! way down a chain, and the messages that make members of a chain equal. How they travel (a
-//! function call or `wire::bulk` frames) is not known here; their bytes are in `codec`.
+//! Requests to block servers and their replies: client I/O, replication along a chain, resync and
+//! backfill. [`super::bulk`] encodes and transports them.
 
 use std::time::Duration;
 
@@ -15,28 +14,27 @@ use crate::{
     },
 };
 
-/// The most bytes that one request or reply carries as its body.
+/// Limit on the body of a request or reply, in bytes.
 pub const MAX_BODY: usize = 4 << 20;
 
-/// Who mutates: the session, which can be fenced, and the client object within it, which numbers
-/// its mutations.
+/// The origin of a mutation: a session, which can be fenced, and one client within that session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Writer {
     /// The session.
     pub session: Fence,
-    /// A random number of this client object: its sequences start from 1.
+    /// The client's random id. Each client has its own sequence numbers, starting at 1.
     pub client: u64,
 }
 
-/// What every mutation states besides what it changes.
+/// Identifies a mutation, so that servers can detect retries.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Ticket {
-    /// Who mutates.
+    /// The origin.
     pub writer: Writer,
-    /// Its number; the same in every retry.
+    /// The sequence number, which is the same in every retry.
     pub sequence: Sequence,
-    /// The writer's lowest sequence without an answer (this one, if it is the only one): everything
-    /// below is answered, and is refused should it still come.
+    /// The writer's lowest unanswered sequence number, possibly `sequence` itself. Servers reject
+    /// late duplicates below it.
     pub floor: Sequence,
 }
 
@@ -47,9 +45,9 @@ pub struct Write {
     pub volume: Volume,
     /// The first byte; a multiple of a sector.
     pub offset: u64,
-    /// Whether it must be on stable storage before the answer, with everything before it in the chunk.
+    /// The write, and all earlier writes to the chunk, must be durable before the reply.
     pub durable: bool,
-    /// Only if the (one) block that it touches has this version.
+    /// Apply the write only if its single block has this version.
     pub condition: Option<BlockVersion>,
     /// CRC32C of the part that falls in each page, in order: see [`page_sums`].
     pub sums: Vec<u32>,
@@ -57,19 +55,19 @@ pub struct Write {
     pub body: Bytes,
 }
 
-/// A range of whole pages that becomes zeros; of it, the chunks of the request's group. It may
-/// span any number of chunks.
+/// Zeroes a range of whole pages. The range may span any number of chunks, but only the chunks of
+/// the request's group are affected.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Discard {
     /// The volume.
     pub volume: Volume,
     /// The first byte.
     pub offset: u64,
-    /// How many bytes; at most to the end of the volume.
+    /// The length in bytes. The range ends within the volume.
     pub length: u64,
 }
 
-/// A change of bytes.
+/// The payload of a mutation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// A write.
@@ -78,120 +76,121 @@ pub enum Change {
     Discard(Discard),
 }
 
-/// How new the bytes of a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
-    /// Every write that completed before the read began.
+    /// Reflects every write that completed before the read began.
     Strong,
-    /// Every write that had completed so long before the read began. One that is not complete may show.
+    /// Reflects every write that completed at least this long before the read began. Incomplete
+    /// writes may be visible.
     Bounded(Duration),
-    /// Whatever the replica has.
+    /// Returns whatever the replica has.
     Any,
 }
 
-/// A request. `group` and `chain` say which chain the sender means; a server that knows another
-/// version refuses with [`Refusal::Stale`].
+/// A request to a block server. A server whose version of the group's chain differs from `chain`
+/// refuses with [`Refusal::Stale`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Bytes of one chunk, from any member. Answer: [`Reply::Data`].
+    /// Reads from one chunk, at any member. Reply: [`Reply::Data`].
     Read {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
         /// The volume.
         volume: Volume,
         /// The first byte; a multiple of a sector.
         offset: u64,
-        /// How many; whole sectors, within one chunk, at most [`MAX_BODY`].
+        /// The length: whole sectors within one chunk, at most [`MAX_BODY`].
         length: u32,
-        /// How new.
+        /// The consistency level.
         freshness: Freshness,
     },
-    /// A mutation, to the head. Answer: [`Reply::Done`].
+    /// A mutation, sent to the head. Reply: [`Reply::Done`].
     Mutate {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
-        /// Who and which.
+        /// Identifies the mutation.
         ticket: Ticket,
-        /// What.
+        /// The write or discard.
         change: Change,
     },
-    /// To every member of the groups: bring to stable storage all that you acknowledged for them.
-    /// Answer: [`Reply::Done`] for all, or the refusal of the first that is refused.
+    /// Makes all acknowledged mutations of the groups durable; sent to every member. Reply:
+    /// [`Reply::Done`], or the first refusal.
     Flush {
         /// The groups, each with the version that the sender's writes were acknowledged under.
         groups: Vec<(Group, ChainVersion)>,
     },
-    /// From a member to its successor: a mutation that the head has ordered. Answered with
-    /// [`Reply::Done`] when this member and all after it have it.
+    /// Passes an ordered mutation to a member's successor. Reply: [`Reply::Done`], once that member
+    /// and all its successors have the mutation.
     Forward {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
-        /// The head's number.
+        /// The position assigned by the head.
         order: Order,
-        /// The client's.
+        /// The client's ticket.
         ticket: Ticket,
-        /// What.
+        /// The write or discard.
         change: Change,
     },
-    /// From a member to the tail: up to which mutation are you? Answer: [`Reply::Applied`].
+    /// Asks the tail for its last applied mutation. Reply: [`Reply::Applied`].
     Applied {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
     },
-    /// From the head to members of a chain whose version is new: which blocks have you?
-    /// Answer: [`Reply::Blocks`].
+    /// Lists a replica's blocks for a resync or backfill; sent by the head. Reply:
+    /// [`Reply::Blocks`].
     List {
         /// The group.
         group: Group,
-        /// Its new chain version; from now on the member refuses older ones.
+        /// The chain version. A member that answers also refuses older versions.
         chain: ChainVersion,
-        /// Blocks after this one, in order of (hash, volume, block).
+        /// List the blocks after this one, ordered by (hash, volume, block).
         after: Option<BlockId>,
     },
-    /// The content of a block, for members that lack it. Answer: [`Reply::Block`].
+    /// Reads a whole block, to copy it to another replica. Reply: [`Reply::Block`].
     Fetch {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
-        /// Which.
+        /// The block.
         block: BlockId,
     },
-    /// Take this content for a block. Answer: [`Reply::Done`].
+    /// Replaces a whole block. Reply: [`Reply::Done`].
     Install {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
-        /// Which.
+        /// The block.
         block: BlockId,
-        /// Its content.
+        /// The new content.
         content: BlockContent,
     },
-    /// From the head: all members are equal, serve this chain version. Answer: [`Reply::Done`],
-    /// once what was installed is on stable storage.
+    /// Ends a resync and starts serving; sent by the head. Reply: [`Reply::Done`], once the
+    /// installed blocks are durable.
     Serve {
         /// The group.
         group: Group,
-        /// Its chain version.
+        /// The chain version.
         chain: ChainVersion,
-        /// The sequences that any member has seen.
+        /// The deduplication records of all authoritative members.
         seen: Vec<DedupRecord>,
     },
-    /// What are you doing? Answer: [`Reply::Status`].
+    /// Asks for the server's status. Reply: [`Reply::Status`].
     Status,
 }
 
 impl Request {
-    /// Whether only members of a chain ask this, of each other.
+    /// Whether only block servers may send this request.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         match self {
@@ -206,24 +205,24 @@ impl Request {
     }
 }
 
-/// The content of a block: valid pages, one after the other, and their checksums.
+/// The content of a block: its valid pages, concatenated, and their checksums.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct BlockContent {
-    /// Its version.
+    /// The block's version.
     pub version: BlockVersion,
-    /// Bit i: page i is there; the others are zeros, or lost.
+    /// Bit i: page i is present. Other pages are zeros or lost.
     pub pages: u16,
-    /// Bit i: page i was there, and nobody has a good copy of it: reads of it fail, until it is written.
+    /// Bit i: page i has no good copy. Reading the page fails until it is overwritten.
     pub lost: u16,
-    /// CRC32C of each page that is there.
+    /// The CRC32C of each present page.
     pub sums: Vec<u32>,
-    /// The pages that are there.
+    /// The present pages.
     pub body: Bytes,
 }
 
 impl BlockContent {
-    /// Takes the pages that are lost here from another copy of the same version, as far as they are
-    /// good there. Both are well formed.
+    /// Replaces lost pages with the good pages of another copy of the same version. Both copies
+    /// must be well formed.
     pub fn repair_from(&mut self, other: &Self) {
         if other.version != self.version || other.pages & self.lost == 0 {
             return;
@@ -231,7 +230,7 @@ impl BlockContent {
         *self = self.completed(other);
     }
 
-    /// Takes the pages that are lost here from a copy of an older version, as far as they are good there, or were zeros.
+    /// Replaces lost pages with the good or zero pages of an older version.
     pub fn fall_back(&mut self, older: &Self) {
         if self.lost & !older.lost != 0 {
             let mut taken = self.completed(older);
@@ -266,7 +265,7 @@ impl BlockContent {
         self.sums.iter().copied().zip(self.body.chunks(page))
     }
 
-    /// Whether it is well formed and its pages match their checksums.
+    /// Whether the content is well formed and its pages match their checksums.
     #[must_use]
     pub fn check(&self) -> bool {
         let count = usize::try_from(self.pages.count_ones()).expect("at most sixteen");
@@ -279,7 +278,7 @@ impl BlockContent {
 }
 
 impl Change {
-    /// Whether it is well formed and whole: aligned, within its bounds, checksums right.
+    /// Validates alignment, bounds and checksums.
     ///
     /// # Errors
     /// [`Refusal::Invalid`] or [`Refusal::Garbled`].
@@ -289,19 +288,19 @@ impl Change {
             Self::Write(write) => {
                 let length = write.body.len() as u64;
                 if length == 0 || write.body.len() > MAX_BODY {
-                    return invalid("a write has between one sector and 4 MiB");
+                    return invalid("a write must be between one sector and 4 MiB long");
                 }
                 if !write.offset.is_multiple_of(SECTOR) || !length.is_multiple_of(SECTOR) {
-                    return invalid("a write is whole sectors");
+                    return invalid("a write must cover whole sectors");
                 }
                 let Some(last) = write.offset.checked_add(length - 1) else {
-                    return invalid("a write ends within the volume");
+                    return invalid("a write must end within the volume");
                 };
                 if write.offset / CHUNK != last / CHUNK {
-                    return invalid("a write stays within one chunk");
+                    return invalid("a write must stay within one chunk");
                 }
                 if write.condition.is_some() && write.offset / BLOCK != last / BLOCK {
-                    return invalid("a conditional write stays within one block");
+                    return invalid("a conditional write must stay within one block");
                 }
                 if write.sums != page_sums(write.offset, &write.body) {
                     return Err(Refusal::Garbled);
@@ -312,10 +311,10 @@ impl Change {
                 let whole =
                     discard.offset.is_multiple_of(PAGE) && discard.length.is_multiple_of(PAGE);
                 if !whole || discard.length == 0 {
-                    return invalid("a discard is whole pages");
+                    return invalid("a discard must cover whole pages");
                 }
                 if discard.offset.checked_add(discard.length - 1).is_none() {
-                    return invalid("a discard ends within the volume");
+                    return invalid("a discard must end within the volume");
                 }
                 Ok(())
             }
@@ -323,19 +322,20 @@ impl Change {
     }
 }
 
-/// What a chain remembers of a writer, so that a retry happens once.
+/// The sequence numbers that a chain has applied for one writer, so that a retry is not applied
+/// twice.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DedupRecord {
     /// The writer.
     pub writer: Writer,
-    /// Below it everything was answered.
+    /// All lower sequence numbers have been answered.
     pub floor: Sequence,
-    /// Those from the floor on that were done.
+    /// The applied sequence numbers at or above `floor`.
     pub done: Vec<Sequence>,
 }
 
-/// A discard that a member applied under an older version of the chain, and that the tail was not
-/// known to have: a block in its range that is not there is gone since that version.
+/// A discard that a member applied under an older chain version, and that may not have reached the
+/// tail. In a resync, a missing block in its range counts as deleted at `version`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tombstone {
     /// The volume.
@@ -344,12 +344,12 @@ pub struct Tombstone {
     pub first: u64,
     /// The last byte.
     pub last: u64,
-    /// The discard.
+    /// The version of the discard.
     pub version: BlockVersion,
 }
 
 impl Tombstone {
-    /// Whether it changed bytes of this block, if there were any.
+    /// Whether the discarded range overlaps `block`.
     #[must_use]
     pub fn touches(&self, block: BlockId) -> bool {
         let first = block.start();
@@ -358,10 +358,10 @@ impl Tombstone {
     }
 }
 
-/// An answer. Those that matter to the caller's knowledge of the chain carry its version.
+/// A block server's reply. Most replies carry the server's chain version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Bytes read.
+    /// The result of a read.
     Data {
         /// The chain version.
         chain: ChainVersion,
@@ -370,131 +370,135 @@ pub enum Reply {
         /// The bytes; empty if all of the range is zeros.
         body: Bytes,
     },
-    /// It is done.
+    /// The request succeeded.
     Done {
         /// The chain version (for a flush: of its last group).
         chain: ChainVersion,
     },
-    /// The tail is there.
+    /// The tail's progress.
     Applied {
         /// The chain version.
         chain: ChainVersion,
-        /// The last mutation that it has.
+        /// The last mutation that the tail applied.
         order: Order,
     },
-    /// Blocks of a group.
+    /// One page of a group's block list.
     Blocks {
         /// The chain version.
         chain: ChainVersion,
         /// Blocks and their versions, in order.
         blocks: Vec<(BlockId, BlockVersion)>,
-        /// Whether there are more after the last.
+        /// More blocks follow.
         more: bool,
-        /// What the member remembers of writers; only with the last blocks.
+        /// The member's deduplication records; sent with the last page only.
         seen: Vec<DedupRecord>,
-        /// Discards that it may have applied alone; only with the first blocks.
+        /// The member's tombstones; sent with the first page only.
         swept: Vec<Tombstone>,
     },
     /// The content of a block.
     Block {
         /// The chain version.
         chain: ChainVersion,
-        /// The content; no pages if there is no such block.
+        /// The content; without pages if the block does not exist.
         content: BlockContent,
     },
-    /// What the server is doing.
+    /// The server's status.
     Status(ServerStatus),
-    /// It was not done.
+    /// The request was refused.
     Refused(Refusal),
 }
 
-/// Why a request was not done.
+/// The reason for refusing a request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The server knows another version of the chain, this one; look at the map again if it is
-    /// newer, try again later if it is older. Zero: it is no member.
+    /// The server has this other chain version. If that version is newer, refresh the map; if
+    /// older, retry later. Zero: the server is not a member.
     #[error("the server has chain version {} of this group", .0.0)]
     Stale(ChainVersion),
-    /// The chain is not serving yet (its members are being made equal), or the server has no valid
-    /// lease. Try again.
+    /// The chain is resyncing, or the server has no valid lease. Retry.
     #[error("the chain is not ready")]
     NotReady,
-    /// A mutation came to a server that is not the chain's head, or a forward to none of its successors.
-    #[error("the server has another place in the chain")]
+    /// The request does not fit the server's position, such as a mutation sent to a member other
+    /// than the head.
+    #[error("the request does not fit the server's position in the chain")]
     Misplaced,
-    /// The session is fenced: for good.
+    /// The session is permanently fenced.
     #[error("session {} is fenced", .0.0)]
     Fenced(Fence),
-    /// The sequence is below the writer's floor: it was answered before.
-    #[error("the sequence was answered before")]
+    /// The sequence number is below the writer's floor, so the request is a late duplicate.
+    #[error("the sequence number was already answered")]
     Answered,
-    /// The block has another version than the condition says.
-    #[error("the block has another version")]
+    /// A conditional write failed. The value is the block's current version.
+    #[error("the block has a different version")]
     Changed(BlockVersion),
-    /// A member of the chain does not answer; the mutation is not complete. Try again.
+    /// This member does not answer, so the request is incomplete. Retry.
     #[error("block server {0} does not answer")]
     Waiting(ServerId),
-    /// The bytes at this offset fail their checksum on this server. Ask another member.
+    /// The data fails its checksum on this server. Try another member.
     #[error("damaged data at byte {offset}")]
     Damaged {
-        /// Where in the volume.
+        /// The byte offset in the volume.
         offset: u64,
     },
-    /// The bytes of the request do not match their checksums: damaged on the way. Send them again.
-    #[error("the request was damaged on its way")]
+    /// The request's body does not match its checksums. Send the request again.
+    #[error("the request was corrupted in transit")]
     Garbled,
-    /// The server has no space.
+    /// The server's disk is full.
     #[error("no space on block server {0}")]
     NoSpace(ServerId),
     /// The server has stopped serving, for instance after a failed sync.
     #[error("block server {0} has stopped")]
     Stopped(ServerId),
-    /// The request makes no sense.
+    /// The request is malformed.
     #[error("invalid request: {0}")]
     Invalid(String),
 }
 
-/// What a block server tells of itself.
+/// The status of a block server.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ServerStatus {
-    /// Who.
+    /// The server's number.
     pub server: ServerId,
-    /// Its start.
+    /// The server's incarnation.
     pub incarnation: Incarnation,
-    /// Chains that it is a member of.
+    /// The number of chains that the server belongs to.
     pub chains: u32,
-    /// Those of them that are serving.
+    /// How many of those chains are serving.
     pub serving: u32,
-    /// Bytes of its disk.
+    /// The space of the server's disk.
     pub space: Space,
     /// Blocks that have a slot.
     pub used_slots: u64,
     /// Bytes acknowledged and not yet on stable storage.
     pub dirty_bytes: u64,
-    /// Milliseconds until its lease ends.
+    /// Milliseconds until the lease ends.
     pub lease_left_ms: u64,
 }
 
-/// A call had no answer: not sent, lost, or later than its deadline. It may have happened.
+/// A call got no reply: it was not sent, was lost, or timed out. The request may have been
+/// executed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("no answer: {0}")]
+#[error("no reply: {0}")]
 pub struct Unanswered(pub String);
 
 /// A block server, as clients and other block servers see it.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Asks and waits, at the longest until `deadline` of the caller's clock.
+    /// Sends a request and waits for the reply until `deadline`, on the caller's clock.
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered>;
 }
 
-/// How to reach block servers: in this process or over the wire.
+/// Connects to block servers, in this process or remote.
 pub trait Dial: Send + Sync {
-    /// The server with this number, which the map says is at `address`. Never waits: the first
-    /// call connects. A new dial for the same server may return the same object.
+    /// Returns a handle for `server` at `address`. Never blocks: the first call connects. Repeated
+    /// dials may return the same handle.
     fn dial(&self, server: ServerId, address: &Address) -> std::sync::Arc<dyn Service>;
 
-    /// The same for a mutation that has gone down its chain for so many hops, none at the head. Calls of other hops take
-    /// no room from these: each waits for one of the next hop, and in a circle of chains for ever if they shared it.
+    /// Like [`Dial::dial`], for forwarding a mutation that has already travelled `hops` hops (zero
+    /// at the head).
+    ///
+    /// Each hop count needs its own flow-control window. A forward waits for the next hop, so
+    /// chains that form a cycle would deadlock on a shared window.
     fn dial_hop(
         &self,
         server: ServerId,
@@ -511,7 +515,8 @@ pub fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// The checksums of the parts of `bytes`, which begin at `offset` of a volume, that fall in each page.
+/// Splits `bytes`, which start at volume offset `offset`, at page boundaries and checksums each
+/// part.
 #[must_use]
 pub fn page_sums(offset: u64, bytes: &[u8]) -> Vec<u32> {
     let first = usize::try_from(PAGE - offset % PAGE).expect("a page is small").min(bytes.len());

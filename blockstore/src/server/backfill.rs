@@ -1,15 +1,21 @@
-//! Bringing a server that is to become a member what it lacks, while the chain serves: the head
-//! compares block versions, sends what differs, and looks again, until only the last changes are
-//! missing. Those are brought when the chain takes the server in. A returning server so gets only
-//! what it missed; one rate bounds what a head sends.
+//! Backfills a joiner while its chain keeps serving.
+//!
+//! The head compares block versions and sends the differences, in rounds, until only the latest
+//! changes are missing. The resync that adds the joiner copies those. A returning server therefore
+//! receives only what it missed. One rate limit covers all backfills of a head.
 
 use std::{
-    sync::{Arc, atomic::Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use world::Time;
 
 use super::{Inner, Seat};
 use crate::{
@@ -26,23 +32,54 @@ use crate::{
     },
 };
 
-/// Joiners that one head brings up to date at the same time: it compares lists with one while the other writes.
-pub(super) const ABREAST: usize = 2;
-/// Windows that one head has under way. A joiner answers when they are on its disk, and a client's sync of that disk waits for
-/// them: with more a server is filled little faster, and clients wait much longer.
-pub(super) const WINDOWS: usize = 4;
-/// Bytes that are read for a joiner at a time.
+/// Limit on concurrent backfills per head. With two, one compares lists while the other writes.
+const ABREAST: usize = 2;
+/// Limit on windows in flight per head. A joiner commits each window, which delays client syncs on
+/// its disk: more windows barely speed up the backfill, but slow clients down considerably.
+const WINDOWS: usize = 4;
+/// Bytes read for a joiner at a time.
 const WINDOW: usize = 1 << 20;
-/// What a block of few pages counts for: it is a write of its own there.
+/// The minimum size that a block counts for, since each block is a separate write at the joiner.
 const LEAST: usize = 16 << 10;
-/// Rounds after which a chain that changes faster than it can be copied takes the joiner in anyway.
+/// After this many rounds the joiner is added anyway, even if the chain changes faster than it is
+/// copied.
 const ROUNDS: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
+/// The limits that all backfills of one head share.
+pub(super) struct Backfill {
+    /// Permits to count a joiner's missing blocks.
+    surveys: Semaphore,
+    /// Permits to copy blocks to a joiner.
+    syncs: Semaphore,
+    /// Permits for windows in flight.
+    windows: Semaphore,
+    /// The rate limit in bytes per second. Zero means unlimited.
+    rate: AtomicU64,
+    /// When the rate limit allows the next block.
+    next: Mutex<Time>,
+}
+
+impl Backfill {
+    pub(super) fn new() -> Self {
+        Self {
+            surveys: Semaphore::new(ABREAST),
+            syncs: Semaphore::new(ABREAST),
+            windows: Semaphore::new(WINDOWS),
+            rate: AtomicU64::new(0),
+            next: Mutex::default(),
+        }
+    }
+
+    pub(super) fn set_rate(&self, bytes_per_second: u64) {
+        self.rate.store(bytes_per_second, SeqCst);
+    }
+}
+
 impl Inner {
-    /// Starts to bring the joiner of a chain what it lacks, if this server heads the chain and has
-    /// not started yet.
+    /// Starts a backfill if this server heads a chain with a joiner, unless that backfill is
+    /// already running.
     pub(super) fn sync_joiner(self: &Arc<Self>, seat: &Arc<Seat>) {
         let target = self.joiner(seat);
         let mut bringing = seat.bringing.lock();
@@ -57,7 +94,7 @@ impl Inner {
         }
     }
 
-    /// Whom this server is to bring what it lacks, under which version of the chain.
+    /// The chain version and joiner that this server should backfill.
     fn joiner(&self, seat: &Seat) -> Option<(ChainVersion, Member)> {
         let machine = seat.machine.lock();
         if machine.phase() != Phase::Serving || !machine.is_head() {
@@ -69,24 +106,23 @@ impl Inner {
 
     async fn sync(self: Arc<Self>, seat: Arc<Seat>, target: (ChainVersion, Member)) {
         let mut pause = FIRST_PAUSE;
-        let wanted = || {
-            self.joiner(&seat).as_ref() == Some(&target) && self.authority.lock().stopped.is_none()
-        };
+        let wanted = || self.joiner(&seat).as_ref() == Some(&target) && !self.lease.is_stopped();
         while wanted() {
             match self.bring_joiner(&seat, &target).await {
                 Ok(()) => {
-                    // If the groups were split meanwhile another one has this number now, and a word of its own.
+                    // After a split, this group number belongs to another group with its own
+                    // backfill.
                     if wanted() {
                         let (version, joiner) = target;
-                        self.ready.lock().insert(seat.group, (version, joiner.server));
-                        self.poke.notify_one();
+                        self.reports.ready.lock().insert(seat.group, (version, joiner.server));
+                        self.reports.wake.notify_one();
                     }
                     return;
                 }
                 Err((member, refusal)) => {
-                    tracing::debug!(group = seat.group.0, server = member.server.0, %refusal, "a joiner waits");
+                    tracing::debug!(group = seat.group.0, server = member.server.0, %refusal, "backfill failed; retrying");
                     if matches!(refusal, Refusal::NoSpace(_)) {
-                        // Nothing helps but space, which comes seldom.
+                        // Space rarely becomes free quickly.
                         pause = LONGEST_PAUSE;
                     }
                 }
@@ -116,25 +152,25 @@ impl Inner {
         };
         let both = [me.clone(), joiner.clone()];
         let standings = [ReplicaState::Serving, ReplicaState::Syncing];
-        // Blocks are counted without waiting for the chains that are being copied: what is told of the work that is left is of
-        // all chains, and a joiner that lacks nothing is in at once.
-        let mut turn = self.turn_for(&self.surveys, seat, target).await?;
+        // Counting has its own permits, so that the reported backlog covers all chains, and a
+        // joiner that lacks nothing joins immediately.
+        let mut turn = self.turn_for(&self.backfill.surveys, seat, target).await?;
         for round in 1..=ROUNDS {
-            // The lists are looked at twice, so that it is known how much there is to bring without keeping them.
+            // The lists are read twice, to count the blocks without keeping the lists in memory.
             let (mut pages, mut blocks) = (Pages::new(2), 0);
             while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
                 blocks += plan(&standings, &part).len();
             }
-            tracing::debug!(group = seat.group.0, round, blocks, "a joiner lacks blocks");
+            tracing::debug!(group = seat.group.0, round, blocks, "counted the blocks to backfill");
             seat.owed.store(blocks as u64 * BLOCK, SeqCst);
-            // The last changes come with the chain's new version. That cannot be refused for want of space, so whatever
-            // the joiner lacked before goes first.
+            // The final resync copies the last changes, and cannot be refused for lack of space.
+            // The first round must therefore copy even a few blocks.
             if blocks == 0 || round > 1 && blocks <= self.config.few {
                 break;
             }
             if round == 1 {
                 drop(turn);
-                turn = self.turn_for(&self.syncs, seat, target).await?;
+                turn = self.turn_for(&self.backfill.syncs, seat, target).await?;
             }
             let mut pages = Pages::new(2);
             while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
@@ -144,7 +180,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Reads window after window, and sends each while the joiner still writes those before.
+    /// Sends the blocks in `plan`. Each window is read while the joiner writes the previous ones.
     async fn give_all(
         &self,
         seat: &Seat,
@@ -154,7 +190,7 @@ impl Inner {
     ) -> Result<(), (Member, Refusal)> {
         let windows = stream::unfold(0, |from| async move {
             let rest = Some(&plan[from..]).filter(|rest| !rest.is_empty())?;
-            let turn = self.windows.acquire().await;
+            let turn = self.backfill.windows.acquire().await;
             let own = self.sound(rest).await;
             let next = from + own.len();
             Some((Ok((turn, from, own)), next))
@@ -168,7 +204,7 @@ impl Inner {
         given.boxed().await
     }
 
-    /// Waits for one of `turns`; refused if the chain has another joiner by then, or none.
+    /// Acquires a permit. Fails if the chain's joiner has changed meanwhile.
     async fn turn_for<'a>(
         &self,
         turns: &'a Semaphore,
@@ -181,7 +217,8 @@ impl Inner {
         }
     }
 
-    /// This server's copies of the first blocks, a window of them, where it has one without damage; read by one thread, in order.
+    /// Reads the local copies of one window from the start of `blocks`, sequentially. Missing and
+    /// damaged blocks are `None`.
     async fn sound(&self, blocks: &[Bring]) -> Vec<Option<BlockContent>> {
         let store = Arc::clone(&self.store);
         let blocks: Vec<BlockId> =
@@ -205,16 +242,16 @@ impl Inner {
         bring: &Bring,
         own: Option<BlockContent>,
     ) -> Result<(), (Member, Refusal)> {
-        // What was read under another version of the chain is not what the joiner is to have under this one.
+        // Data read under another chain version must not be sent under this one.
         seat.machine.lock().at(version).map_err(|refusal| (joiner.clone(), refusal))?;
         let content = match own {
             Some(content) => content,
-            // The head's copy may be damaged, and the member that leaves for the joiner have the last good one.
+            // The head's copy may be damaged, and the leaving member may have the last good one.
             None => self.content(seat, version, &Vec::from_iter(members), bring).await?,
         };
         if content.lost != 0 {
-            // Perhaps only because a write is under way and some have another version. With this the joiner would pass
-            // for equal, so it is brought the block when the chain takes it in: nothing is under way then.
+            // A write in flight may have left the members with different versions. Sending the
+            // block would make the joiner appear to be in sync, so leave it to the final resync.
             return Ok(());
         }
         self.pace(content.body.len() as u64 + PAGE).await;
@@ -229,14 +266,14 @@ impl Inner {
         Ok(())
     }
 
-    /// Waits until so many bytes more may go to joiners.
+    /// Waits until the rate limit allows `bytes` more.
     async fn pace(&self, bytes: u64) {
-        let rate = self.rate.load(SeqCst);
+        let rate = self.backfill.rate.load(SeqCst);
         if rate == 0 {
             return;
         }
         let until = {
-            let mut next = self.next.lock();
+            let mut next = self.backfill.next.lock();
             let from = (*next).max(self.world.clock.now());
             *next = from + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
             from
@@ -244,7 +281,7 @@ impl Inner {
         self.world.clock.sleep_until(until).await;
     }
 
-    /// What joiners of chains that this server heads still lack, in bytes.
+    /// The backlog in bytes of each joiner of the chains that this server heads.
     pub(super) fn owed(&self) -> Vec<(ServerId, u64)> {
         let mut owed = std::collections::BTreeMap::<ServerId, u64>::new();
         for seat in self.seats.read().values() {

@@ -1,5 +1,5 @@
-//! Mutations on their way down a chain: admitted and ordered at the head, applied by every member,
-//! passed on while they are committed, repeated by the head until all members have them.
+//! The write path of a chain. The head admits and orders a mutation. Each member applies it, and
+//! forwards it while committing. The head retries until all members have the mutation.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -19,15 +19,15 @@ use crate::{
     store::{HashRange, StoreError},
 };
 
-/// How long one attempt to reach the next member may take.
+/// Timeout of one attempt to forward a mutation.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// How long a mutation waits for the one before it; then the head sends it again. Those that wait
-/// take room on the connection that the one before it needs.
+/// How long an out-of-order mutation waits for its predecessor before the head must resend it.
+/// Waiting mutations occupy the flow-control window that the predecessor needs.
 const EARLY: Duration = Duration::from_millis(250);
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// A mutation with its place in the order of its chain.
+/// A mutation with its position in the chain's order.
 #[derive(Clone)]
 pub(super) struct Link {
     pub(super) chain: ChainVersion,
@@ -42,7 +42,7 @@ impl Link {
     }
 }
 
-/// The chunk that must be durable before the change is answered, if one must.
+/// The chunk to commit before the reply, if the change is a durable write.
 fn durable(change: &Change) -> Option<HashRange> {
     match change {
         Change::Write(write) if write.durable => {
@@ -54,7 +54,7 @@ fn durable(change: &Change) -> Option<HashRange> {
 }
 
 impl Inner {
-    /// A client's mutation, at the head.
+    /// Handles a client's mutation at the head.
     pub(super) async fn mutate(
         self: &Arc<Self>,
         (group, chain): (Group, ChainVersion),
@@ -70,7 +70,7 @@ impl Inner {
         if self.draining.load(SeqCst) {
             return Err(Refusal::NotReady);
         }
-        // What was ordered before is no new write: it will be done, so it may not be refused.
+        // A mutation that is already ordered will be applied, so its retry must not be refused.
         if self.is_full(&change) && !seat.machine.lock().knows(&ticket) {
             return Err(Refusal::NoSpace(self.config.server));
         }
@@ -78,7 +78,7 @@ impl Inner {
         let admission = self.admit(&seat, chain, &ticket, &change)?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
-                // Whoever is told of a version reads the block next, from any member: all have it by then.
+                // The client may next read this version from any member, so wait until all have it.
                 if now.chain == chain {
                     self.settled(&seat, chain, now.order, deadline).await?;
                 }
@@ -95,8 +95,8 @@ impl Inner {
             Admission::New(order) => {
                 let link = Link { chain, order, ticket, change };
                 let mut work = Arc::clone(self).see_through(Arc::clone(&seat), link).boxed();
-                // Often done at once where all members are in this process. Else by a task of its
-                // own: the caller may go, the members after this one must get it.
+                // Often completes inline if all members are in this process. Otherwise spawn a
+                // task, because replication must continue if the caller is cancelled.
                 if (&mut work).now_or_never().is_none() {
                     self.world.spawn("block-chain", work);
                 }
@@ -106,29 +106,12 @@ impl Inner {
         self.settled(&seat, chain, order, deadline).await
     }
 
-    /// Whether the disk has no space for clients any more.
-    fn is_full(&self, change: &Change) -> bool {
-        let Change::Write(write) = change else { return false };
-        let full = self.fills(write.body.len() as u64);
-        self.out.load(SeqCst) || full && !write.durable
-    }
-
-    /// So many bytes more come: whether only the reserve is left. Looked up again whenever so much came that it may have
-    /// run out since.
-    pub(super) fn fills(&self, more: u64) -> bool {
-        let admitted = self.admitted.fetch_add(more, SeqCst) + more;
-        if admitted > self.config.reserve / 8 {
-            self.look_at_space();
-        }
-        self.full.load(SeqCst)
-    }
-
     pub(super) async fn room(&self, deadline: Time) -> Result<(), Refusal> {
         let room = self.world.until(deadline, self.store.room()).await;
         room.map_err(|_| Refusal::Waiting(self.config.server))
     }
 
-    /// Orders and applies in one step, so that what is applied is in order.
+    /// Orders and applies a mutation under one lock, so that the store sees mutations in order.
     fn admit(
         &self,
         seat: &Seat,
@@ -136,15 +119,15 @@ impl Inner {
         ticket: &Ticket,
         change: &Change,
     ) -> Result<Admission, Refusal> {
-        // Errors are looked at once the lock is released: a store that has stopped ends the server, which wakes all who
-        // wait for the machine.
+        // Store errors are handled after the lock is released, because they stop the server and
+        // wake the machine's waiters.
         let mut unknown = None;
         let (admission, applied) = {
             let mut machine = seat.machine.lock();
-            // Looked up under the lock: who learns of a fence passes through it afterwards.
+            // Checked under the lock, which the confirmation of a fence takes afterwards.
             self.live()?;
-            let fenced = self.fences.read().holds(ticket.writer.session)
-                && !bug::is_enabled(Bug::AdmitFenced);
+            let fenced =
+                self.fences.contains(ticket.writer.session) && !bug::is_enabled(Bug::AdmitFenced);
             let version = |block| {
                 self.store.version(block).map_err(|error| {
                     unknown = Some(error);
@@ -165,12 +148,12 @@ impl Inner {
         }
         if let Admission::Refused(Refusal::Fenced(session)) = admission {
             let (session, group) = (session.0, seat.group.0);
-            tracing::warn!(session, group, "a late write of a dead session is refused");
+            tracing::warn!(session, group, "refused a write from a fenced session");
         }
         Ok(admission)
     }
 
-    /// Sees an ordered mutation through: committed here if it must be, and on all other members.
+    /// Replicates an ordered mutation to all members, and commits it locally if it is durable.
     async fn see_through(self: Arc<Self>, seat: Arc<Seat>, link: Link) {
         if bug::is_enabled(Bug::AnswerBeforeTail) {
             seat.machine.lock().settled(link.chain, link.order);
@@ -190,7 +173,8 @@ impl Inner {
         }
     }
 
-    /// Asked for only when it is polled, after the change was passed on: the last member commits last, and all wait for it.
+    /// The commit starts when first polled, which is after the forward: the tail commits last and
+    /// determines the latency.
     async fn commit(&self, change: &Change) -> Result<(), StoreError> {
         match durable(change) {
             Some(chunk) => self.store.commit(vec![chunk]).await,
@@ -198,13 +182,12 @@ impl Inner {
         }
     }
 
-    /// Repeats until the members after this one have it, or the chain has changed (`false`).
+    /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
+    /// server stopped.
     async fn pass_until_done(&self, seat: &Seat, link: &Link) -> bool {
         let mut pause = FIRST_PAUSE;
         loop {
-            if seat.machine.lock().at(link.chain).is_err()
-                || self.authority.lock().stopped.is_some()
-            {
+            if seat.machine.lock().at(link.chain).is_err() || self.lease.is_stopped() {
                 return false;
             }
             let deadline = self.world.clock.now() + ATTEMPT;
@@ -217,7 +200,7 @@ impl Inner {
                     if let Refusal::Waiting(server) = refusal {
                         *seat.stuck.lock() = Some(server);
                     }
-                    tracing::debug!(group = seat.group.0, %refusal, "a mutation waits");
+                    tracing::debug!(group = seat.group.0, %refusal, "cannot forward a mutation; retrying");
                 }
             }
             self.world.clock.sleep(pause).await;
@@ -225,7 +208,7 @@ impl Inner {
         }
     }
 
-    /// Gives a mutation to the next member, if there is one.
+    /// Forwards a mutation to the successor, if there is one.
     async fn pass(&self, seat: &Seat, link: &Link, deadline: Time) -> Result<(), Refusal> {
         let (next, hops) = {
             let machine = seat.machine.lock();
@@ -246,17 +229,17 @@ impl Inner {
             Ok(Reply::Done { .. }) => Ok(()),
             Ok(Reply::Refused(waiting @ Refusal::Waiting(_))) => Err(waiting),
             Ok(other) => {
-                tracing::debug!(server = next.server.0, ?other, "the next member refuses");
+                tracing::debug!(server = next.server.0, ?other, "successor refused a mutation");
                 Err(Refusal::Waiting(next.server))
             }
             Err(lost) => {
-                tracing::debug!(server = next.server.0, %lost, "the next member does not answer");
+                tracing::debug!(server = next.server.0, %lost, "successor did not reply");
                 Err(Refusal::Waiting(next.server))
             }
         }
     }
 
-    /// Waits until the head has settled `order`.
+    /// Waits until the head can acknowledge `order`.
     async fn settled(
         &self,
         seat: &Seat,
@@ -266,9 +249,7 @@ impl Inner {
     ) -> Result<Reply, Refusal> {
         let is_over = || {
             let machine = seat.machine.lock();
-            machine.at(chain).is_err()
-                || !machine.is_open(chain, order)
-                || self.authority.lock().stopped.is_some()
+            machine.at(chain).is_err() || !machine.is_open(chain, order) || self.lease.is_stopped()
         };
         let wait = async {
             loop {
@@ -283,13 +264,13 @@ impl Inner {
             return Err(Refusal::Waiting(seat.stuck.lock().unwrap_or(self.config.server)));
         }
         seat.machine.lock().at(chain)?;
-        if self.authority.lock().stopped.is_some() {
+        if self.lease.is_stopped() {
             return Err(Refusal::Stopped(self.config.server));
         }
         Ok(Reply::Done { chain })
     }
 
-    /// A mutation from the predecessor.
+    /// Handles a mutation from the predecessor.
     pub(super) async fn forward(
         self: &Arc<Self>,
         group: Group,
@@ -316,7 +297,8 @@ impl Inner {
         Ok(Reply::Done { chain: link.chain })
     }
 
-    /// Applies a forwarded mutation when its turn has come; returns whether it was known.
+    /// Applies a forwarded mutation once all earlier ones are applied. Returns whether it is a
+    /// duplicate.
     async fn receive(&self, seat: &Seat, link: &Link, deadline: Time) -> Result<bool, Refusal> {
         loop {
             let turn = seat.turn(link.order).notified();

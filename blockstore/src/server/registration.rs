@@ -1,6 +1,6 @@
 //! A block server's registration with the volume map.
 
-use std::{sync::atomic::Ordering::SeqCst, time::Duration};
+use std::time::Duration;
 
 use super::{
     Inner, UNREGISTERED,
@@ -18,10 +18,10 @@ use crate::{
 const QUIET_WAIT: Duration = Duration::from_secs(5);
 
 impl Inner {
-    /// Registers this start. The server stays unregistered if the map is the wrong one.
+    /// Registers a newly started server. The server stays unregistered if the map is the wrong one.
     pub(super) async fn register_start(&self, past: RestartState) -> Result<(), LinkError> {
         let incarnation = self.register(past).await?;
-        self.incarnation.store(incarnation.unwrap_or(UNREGISTERED).0, SeqCst);
+        self.lease.set_incarnation(incarnation.unwrap_or(UNREGISTERED));
         Ok(())
     }
 
@@ -53,7 +53,7 @@ impl Inner {
                 Ok(_) => return Err(unexpected_answer()),
                 Err(LinkError::Unreachable(_)) if self.stamps.is_refused() => return Ok(None),
                 Err(LinkError::Unreachable(reason)) => {
-                    tracing::debug!(server = server.0, reason, "no coordinator yet");
+                    tracing::debug!(server = server.0, reason, "no coordinator is reachable yet");
                     if warn_at.take_if(|at| *at <= world.clock.now()).is_some() {
                         tracing::warn!(
                             server = server.0,
@@ -64,7 +64,8 @@ impl Inner {
                     }
                     world.clock.sleep(PAUSE).await;
                 }
-                // The answer was lost, and the lease that had begun is over: nothing was done under it.
+                // The reply was lost and that incarnation has expired, unused. Register as a new
+                // one.
                 Err(LinkError::Expired(_)) => registration.start = fresh(),
                 Err(fatal) => return Err(fatal),
             }

@@ -1,5 +1,5 @@
-//! Repair of a damaged block: other members of the chain have the same version, whose pages take the
-//! place of what the checksum refused. The client was answered from one of them meanwhile.
+//! Read repair. Pages that fail their checksum are replaced from other members that have the same
+//! block version. Meanwhile the client reads from another member.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +12,12 @@ use crate::{
     },
 };
 
-/// How often it is tried: a block that is written all the time has another version each time.
+/// Limit on repair attempts. Concurrent writes change the block's version, which fails an attempt.
 const TRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Inner {
-    /// Starts to repair a block, unless that is under way.
+    /// Starts to repair a block, unless a repair is already running.
     pub(super) fn mend(self: &Arc<Self>, seat: &Arc<Seat>, block: BlockId) {
         if self.mending.lock().insert(block) {
             let (inner, seat) = (Arc::clone(self), Arc::clone(seat));
@@ -25,12 +25,12 @@ impl Inner {
                 let mended = inner.mend_block(&seat, block).await;
                 let server = inner.config.server.0;
                 if mended {
-                    tracing::info!(server, at = block.start(), "a damaged block is repaired");
+                    tracing::info!(server, at = block.start(), "repaired a damaged block");
                 } else {
                     tracing::error!(
                         server,
                         at = block.start(),
-                        "a damaged block could not be repaired yet; the next read tries again"
+                        "cannot repair a damaged block yet; the next read retries"
                     );
                 }
                 inner.mending.lock().remove(&block);
@@ -51,7 +51,7 @@ impl Inner {
             {
                 return self.store.commit(vec![seat.hashes]).await.is_ok();
             }
-            if self.authority.lock().stopped.is_some() {
+            if self.lease.is_stopped() {
                 return false;
             }
             self.world.clock.sleep(PAUSE).await;
@@ -59,7 +59,8 @@ impl Inner {
         false
     }
 
-    /// The block as it is here, its damaged pages taken from the others; `None` if one is damaged everywhere.
+    /// Returns the local block with its damaged pages replaced from `others`; `None` if a page has
+    /// no good copy.
     async fn complete(
         &self,
         seat: &Seat,
@@ -83,8 +84,8 @@ impl Inner {
         (content.lost == 0).then_some(content)
     }
 
-    /// Puts the content in the place of the block's, if that has the same version. No mutation
-    /// comes between, because all are applied under the machine's lock.
+    /// Installs `content` if the block still has the same version. The machine's lock excludes
+    /// mutations.
     fn replace(
         &self,
         seat: &Seat,

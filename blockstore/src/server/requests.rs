@@ -1,4 +1,4 @@
-//! Reads, flushes, and what the head of a chain asks of its members.
+//! Handlers for reads, flushes, and the head's requests during a resync or backfill.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     store::{ReadResult, StoreError},
 };
 
-/// A read, as it was asked.
+/// The fields of a [`Request::Read`].
 #[derive(Clone, Copy)]
 pub(super) struct Read {
     pub(super) group: Group,
@@ -30,11 +30,13 @@ impl Read {
         let length = u64::from(self.length);
         let aligned = self.offset.is_multiple_of(SECTOR) && length.is_multiple_of(SECTOR);
         if !aligned || length == 0 || length > MAX_BODY as u64 {
-            return Err(Refusal::Invalid("a read is whole sectors, at most 4 MiB".to_owned()));
+            return Err(Refusal::Invalid(
+                "a read must cover whole sectors, at most 4 MiB".to_owned(),
+            ));
         }
         let last = self.offset.checked_add(length - 1);
         if last.is_none_or(|last| self.offset / CHUNK != last / CHUNK) {
-            return Err(Refusal::Invalid("a read stays within one chunk".to_owned()));
+            return Err(Refusal::Invalid("a read must stay within one chunk".to_owned()));
         }
         Ok(())
     }
@@ -78,7 +80,8 @@ impl Inner {
             }
         };
         self.world.pass("chain: read").await;
-        // Looked at after the bytes were: whatever they show, the tail must have it.
+        // Checked after the read, so that the tail must have every mutation that the data may
+        // include.
         let (dirty, tail) = {
             let machine = seat.machine.lock();
             machine.serves(read.chain)?;
@@ -155,7 +158,7 @@ impl Inner {
         let listed = self.world.blocking(move || store.list(hashes, after, page)).await;
         let (blocks, more) = listed.map_err(|error| self.refuse(&error))?;
         let seen = if more { Vec::new() } else { seen };
-        // Needed from the first block on.
+        // Tombstones are needed from the first page on.
         let swept = if after.is_some() { Vec::new() } else { swept };
         Ok(Reply::Blocks { chain, blocks, more, seen, swept })
     }
@@ -195,10 +198,10 @@ impl Inner {
             machine.at(chain)?;
             match machine.phase() {
                 Phase::Equalizing => {}
-                // It would take the space of those that it is a member of, and stop for want of it.
+                // A backfill must not use the space that this server's own chains need.
                 Phase::Joining if full => return Err(Refusal::NoSpace(self.config.server)),
                 Phase::Joining => {}
-                // It was told that all are equal, so it has this; only its answer was lost.
+                // A retry after the resync has ended: the block is already installed.
                 Phase::Serving => return Ok(Reply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
@@ -207,8 +210,9 @@ impl Inner {
         };
         installed.map_err(|error| self.refuse(&error))?;
         if phase == Phase::Joining {
-            // So blocks come as fast as the disk takes them and no faster. Were they to pile up, clients of other chains would
-            // wait behind large commits, and those of this one for all of them when it takes this server in.
+            // Committing each block paces the backfill to the disk. A backlog would delay the
+            // clients of other chains with large commits, and those of this chain during the final
+            // resync.
             self.store.commit(vec![seat.hashes]).await.map_err(|error| self.refuse(&error))?;
         }
         Ok(Reply::Done { chain })

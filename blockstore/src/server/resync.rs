@@ -1,6 +1,5 @@
-//! Making the members of a chain equal after its version changed: the head asks all which blocks
-//! they have, brings what `chain::reconcile` says to those that lack it, and lets them serve. Also
-//! the flush of a chain by its head.
+//! Resyncs a chain after its version changes. The head lists the blocks of all members, copies
+//! those that `chain::reconcile` selects, and then lets the members serve.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,16 +20,19 @@ use crate::{
     },
 };
 
+/// Timeout of a request to another member.
 const ATTEMPT: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
-/// How long a member may take to say that it is there.
+/// Timeout of the check that a member is reachable.
 const PRESENT: Duration = Duration::from_secs(1);
-/// Blocks that are brought to members at the same time.
+/// Limit on the blocks that one resync copies concurrently.
 const ABREAST: usize = 16;
+/// Limit on the chains that one head resyncs concurrently.
+pub(super) const MAX_CONCURRENT_RESYNCS: usize = 8;
 
 impl Inner {
-    /// Makes the chain equal, trying until it is or its version has changed.
+    /// Retries the resync until it succeeds or the chain version changes.
     pub(super) async fn equalize(self: Arc<Self>, seat: Arc<Seat>, chain: ChainVersion) {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -40,24 +42,24 @@ impl Inner {
                     return;
                 }
             }
-            if self.authority.lock().stopped.is_some() {
+            if self.lease.is_stopped() {
                 return;
             }
-            let tried = match self.equalizers.acquire().await {
+            let tried = match self.resync_permits.acquire().await {
                 Ok(_turn) => self.make_equal(&seat, chain).await,
                 Err(_) => return,
             };
             match tried {
                 Ok(brought) => {
-                    tracing::debug!(group = seat.group.0, brought, "the chain is equal");
+                    tracing::debug!(group = seat.group.0, brought, "chain resynced");
                     *seat.stuck.lock() = None;
                     seat.moved();
-                    self.equal.lock().insert(seat.group, chain);
-                    self.poke.notify_one();
+                    self.reports.resynced.lock().insert(seat.group, chain);
+                    self.reports.wake.notify_one();
                     return;
                 }
                 Err((server, refusal)) => {
-                    tracing::debug!(group = seat.group.0, server = server.server.0, %refusal, "the chain is not equal yet");
+                    tracing::debug!(group = seat.group.0, server = server.server.0, %refusal, "resync failed; retrying");
                     *seat.stuck.lock() = Some(match refusal {
                         Refusal::Waiting(server) => server,
                         _ => server.server,
@@ -69,7 +71,7 @@ impl Inner {
         }
     }
 
-    /// One attempt; returns how many blocks were brought to members, or who refused.
+    /// Makes one attempt. Returns the number of blocks copied, or the member that refused.
     async fn make_equal(
         &self,
         seat: &Seat,
@@ -79,15 +81,19 @@ impl Inner {
             Some(row) if row.version == chain => row.members.clone(),
             _ => return Ok(0),
         };
-        // Before the lists, which cost something: is everybody there?
+        // Listing is expensive, so first check that all members are reachable.
         try_join_all(members.iter().map(|member| self.present(member))).await?;
         let standings: Vec<ReplicaState> = members.iter().map(|member| member.standing).collect();
         let judges = judges(&standings);
         let Some(first) = judges.first() else {
-            // Nobody who had the data is left in the chain; the map will say when one is back.
+            // No member has the data. The map sends a new version when one returns.
             return Err((members[0].clone(), Refusal::NotReady));
         };
-        tracing::trace!(group = seat.group.0, judge = members[*first].server.0, "making equal");
+        tracing::trace!(
+            group = seat.group.0,
+            judge = members[*first].server.0,
+            "starting a resync"
+        );
         let (mut pages, mut count) = (Pages::new(members.len()), 0);
         while let Some(holdings) = self.compare((seat, chain), &members, &mut pages).await? {
             let plan = plan(&standings, &holdings);
@@ -101,7 +107,7 @@ impl Inner {
             count += plan.len();
         }
         let mut seen = pages.seen();
-        // What a member saw that does not decide was done nowhere else, perhaps.
+        // Only authoritative members count: another member's mutations may have been lost.
         let seen: Vec<DedupRecord> =
             judges.iter().flat_map(|place| std::mem::take(&mut seen[*place])).collect();
         let serve = |member: &Member| {
@@ -115,7 +121,7 @@ impl Inner {
         Ok(count)
     }
 
-    /// Asks a member, or this server itself, and waits.
+    /// Sends a request to a member, which may be this server.
     pub(super) async fn ask(
         &self,
         member: &Member,
@@ -132,7 +138,7 @@ impl Inner {
                 }
                 Request::Serve { group, chain, seen } => self.serve(group, chain, &seen).await,
                 Request::Flush { groups } => self.flush(&groups).await,
-                _ => Err(Refusal::Invalid("not a question among members".to_owned())),
+                _ => Err(Refusal::Invalid("not a request between chain members".to_owned())),
             }
             .map_err(refused);
         }
@@ -154,7 +160,8 @@ impl Inner {
         }
     }
 
-    /// What the members have of the next blocks, as far as all their lists are known; `None` after the last.
+    /// Fetches the next pages of the members' lists, and returns the next batch to compare; `None`
+    /// after the last.
     pub(super) async fn compare(
         &self,
         (seat, chain): (&Seat, ChainVersion),
@@ -167,7 +174,10 @@ impl Inner {
                 Reply::Blocks { blocks, more, seen, swept, .. } => {
                     Ok((place, Page { blocks, more, seen, swept }))
                 }
-                _ => Err((members[place].clone(), Refusal::Invalid("not a list".to_owned()))),
+                _ => Err((
+                    members[place].clone(),
+                    Refusal::Invalid("unexpected reply to a list request".to_owned()),
+                )),
             }
         });
         for (place, page) in try_join_all(asked).await? {
@@ -176,8 +186,8 @@ impl Inner {
         Ok(pages.part())
     }
 
-    /// Brings a block to the members that have another version of it. `older`: who may help out with that where the version that
-    /// counts is damaged everywhere.
+    /// Copies a block to the members that have another version. `fallbacks` lists the members with
+    /// an older version, for pages that have no good copy.
     async fn bring(
         &self,
         (seat, chain): (&Seat, ChainVersion),
@@ -199,9 +209,9 @@ impl Inner {
             }
         }
         if content.lost != 0 {
-            // Reads will say so on every member: none may show what it has of an older version.
+            // The pages are installed as lost, so that no member returns an older version of them.
             let (block, pages) = (bring.block.start(), content.lost.count_ones());
-            tracing::error!(block, pages, "no member has a good copy of pages of a block");
+            tracing::error!(block, pages, "pages of a block are damaged on all replicas");
         }
         let installs = bring.to.iter().map(|place| {
             let (block, content) = (bring.block, content.clone());
@@ -211,7 +221,7 @@ impl Inner {
         try_join_all(installs).await.map(drop)
     }
 
-    /// A block from these members, which have it; what none has a good copy of is lost.
+    /// Assembles a block from `sources`. Pages without a good copy are marked as lost.
     pub(super) async fn content(
         &self,
         seat: &Seat,
@@ -243,13 +253,13 @@ impl Inner {
             }
         }
         if best.pages | best.lost == 0 {
-            // Where nothing is left, no block tells since when.
+            // A deleted block has no version of its own, so use the tombstone's.
             best.version = bring.version;
         }
         Ok(best)
     }
 
-    /// Commits the chain on all its members, as a client's flush would.
+    /// Commits the group on all members, like a client's flush.
     pub(super) async fn flush_members(
         &self,
         seat: &Seat,

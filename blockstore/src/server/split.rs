@@ -1,5 +1,4 @@
-//! What a server does when the groups are split: each of its chains becomes several, and they go on with what it knew of
-//! the whole. When groups are split is the map's business.
+//! Handles a split of the groups. Each new group starts with a copy of its parent's chain state.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,8 +6,8 @@ use super::{Inner, Seat};
 use crate::ids::GroupBits;
 
 impl Inner {
-    /// There are so many groups now. Nothing is served before the rows of the new ones are there, and whatever was under
-    /// way in the old ones is told that they are over.
+    /// Switches to `bits`. Requests in the old groups are aborted, and the new groups serve once
+    /// their configurations arrive.
     pub(super) fn count_groups(&self, bits: GroupBits) {
         let before = *self.bits.read();
         if before == bits {
@@ -23,8 +22,8 @@ impl Inner {
             }
             seat.moved();
         }
-        self.equal.lock().clear();
-        self.ready.lock().clear();
+        self.reports.resynced.lock().clear();
+        self.reports.ready.lock().clear();
         *self.seats.write() = parts;
         *self.bits.write() = bits;
     }

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_round_trips_and_every_flipped_bit_is_detected() {
+    fn stamp_round_trips_and_detects_bit_flips() {
         let stamp = Stamp { map: u128::MAX / 7, epoch: 0xabc, version: 120 };
         let bytes = encode(stamp).into_bytes();
         assert_eq!(decode(&bytes), Some(stamp));

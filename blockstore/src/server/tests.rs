@@ -1,5 +1,4 @@
-//! Three block servers in one process, over stores in memory and over the engine: chains, retries,
-//! restarts, fences.
+//! Tests of three block servers in one process: replication, retries, restarts and fences.
 
 #[cfg(feature = "engine")]
 mod damage;
@@ -21,7 +20,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_is_read_from_every_member() {
+async fn write_is_readable_on_every_member() {
     let cluster = Cluster::start().await;
     let bytes = pattern(3 * PAGE, 1);
     let done = cluster.write(1, 8192, &bytes, false).await;
@@ -34,7 +33,7 @@ async fn a_write_is_read_from_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_happens_once_and_what_was_answered_is_refused() {
+async fn retry_is_applied_once() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     cluster.write(2, 0, &pattern(PAGE, 2), false).await;
@@ -47,7 +46,7 @@ async fn a_retry_happens_once_and_what_was_answered_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_writes_at_once_leave_all_members_equal() {
+async fn concurrent_writes_keep_members_in_sync() {
     let cluster = Cluster::start().await;
     let writes = (1..=64).map(|sequence| {
         let cluster = &cluster;
@@ -64,7 +63,7 @@ async fn many_writes_at_once_leave_all_members_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_durable_write_and_a_flush_survive_the_loss_of_power_of_all() {
+async fn durable_data_survives_power_loss() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     cluster.write(2, CHUNK, &pattern(PAGE, 2), false).await;
@@ -87,7 +86,7 @@ async fn a_durable_write_and_a_flush_survive_the_loss_of_power_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_started_anew_is_made_equal_before_the_chain_serves() {
+async fn restarted_member_is_resynced() {
     let mut cluster = Cluster::start().await;
     let before = cluster.chain(0);
     for page in 0..40 {
@@ -101,17 +100,21 @@ async fn a_member_that_started_anew_is_made_equal_before_the_chain_serves() {
         assert!(cluster.chain(0) > before);
         for page in 0..40 {
             let read = cluster.read(place, page * PAGE, 4096).await;
-            assert_eq!(read, pattern(PAGE, page as u8), "page {page} after place {place}");
+            assert_eq!(
+                read,
+                pattern(PAGE, page as u8),
+                "page {page} after restarting member {place}"
+            );
         }
     }
     let again = cluster.write_with_floor(40, 40, 39 * PAGE, &pattern(PAGE, 99), false).await;
     assert!(matches!(again, Reply::Done { .. }));
     let read = cluster.read(0, 39 * PAGE, 4096).await;
-    assert_eq!(read, pattern(PAGE, 39), "the chain remembers across all restarts");
+    assert_eq!(read, pattern(PAGE, 39), "deduplication survives the restarts");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_down_is_a_pause_then_a_refusal_that_names_it() {
+async fn refusal_names_the_member_that_is_down() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     let middle = cluster.member(1, 0);
@@ -129,7 +132,7 @@ async fn one_member_down_is_a_pause_then_a_refusal_that_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fenced_session_changes_nothing_any_more() {
+async fn fenced_session_cannot_write() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     cluster.fence(Fence(harness::SESSION)).await;
@@ -139,7 +142,7 @@ async fn a_fenced_session_changes_nothing_any_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_chain_version_is_refused_with_the_one_that_is_known() {
+async fn other_chain_version_is_refused() {
     let cluster = Cluster::start().await;
     let group = cluster.group(0);
     let chain = cluster.chain(0);
@@ -158,7 +161,7 @@ async fn another_chain_version_is_refused_with_the_one_that_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_discard_of_many_chunks_reaches_all_members() {
+async fn wide_discard_reaches_all_members() {
     let cluster = Cluster::start().await;
     let group = cluster.group(0);
     cluster.write(1, 0, &pattern(16 * PAGE, 1), false).await;
@@ -172,11 +175,11 @@ async fn a_discard_of_many_chunks_reaches_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_clean_stop_of_all_nothing_is_missing() {
+async fn clean_stop_loses_nothing() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     for server in 1..=3 {
-        assert!(cluster.stop(server).await, "nothing was under way");
+        assert!(cluster.stop(server).await, "nothing was in flight");
     }
     for server in 1..=3 {
         assert!(cluster.store(server).was_clean());
@@ -188,7 +191,7 @@ async fn after_a_clean_stop_of_all_nothing_is_missing() {
 
 #[cfg(feature = "engine")]
 #[tokio::test(flavor = "multi_thread")]
-async fn three_engines_keep_what_was_flushed_across_a_crash() {
+async fn engines_keep_flushed_data_after_crash() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
     let big = pattern(1 << 20, 5);
@@ -214,11 +217,11 @@ async fn three_engines_keep_what_was_flushed_across_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_the_newest_copy_is_damaged_nobody_answers_with_an_older_one() {
+async fn damaged_page_never_reads_as_older_data() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(2 * PAGE, 1), true).await;
     cluster.write(2, 0, &pattern(PAGE, 2), false).await;
-    // One member alone has the second write on its disk, and that rots; the others lose their memory.
+    // Only one member commits the second write, and that copy is corrupted. The others crash.
     let survivor = cluster.member(0, 0);
     cluster.store(survivor).commit(vec![HashRange::ALL]).await.unwrap();
     assert!(cluster.store(survivor).damage(VOLUME, 0));
@@ -237,14 +240,18 @@ async fn where_the_newest_copy_is_damaged_nobody_answers_with_an_older_one() {
     }
     cluster.write(3, 0, &pattern(PAGE, 3), true).await;
     for place in 0..3 {
-        assert_eq!(cluster.read(place, 0, 4096).await, pattern(PAGE, 3), "a write makes it good");
+        assert_eq!(
+            cluster.read(place, 0, 4096).await,
+            pattern(PAGE, 3),
+            "a write repairs the page"
+        );
     }
 }
 
-/// As in seed 47 of whole clusters: all lose power, one of them has a damaged page of a write that nobody else has kept, and that
-/// nobody flushed. What was flushed before it is on the others.
+/// All members lose power. Only one has an unflushed write, and that copy is damaged. The others
+/// still have the earlier, flushed data.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_flushed_is_shown_where_only_a_later_write_is_damaged_and_all_lost_power() {
+async fn damaged_unflushed_write_falls_back() {
     let mut cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(2 * PAGE, 1), true).await;
     cluster.write(2, 0, &pattern(PAGE, 2), false).await;
@@ -262,7 +269,7 @@ async fn what_was_flushed_is_shown_where_only_a_later_write_is_damaged_and_all_l
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn news_that_comes_late_takes_no_joiner_away() {
+async fn late_update_keeps_the_joiner() {
     let cluster = Cluster::start().await;
     let (row, head) = (cluster.row(0), cluster.server(cluster.member(0, 0)));
     let inner = &head.inner;
@@ -274,12 +281,12 @@ async fn news_that_comes_late_takes_no_joiner_away() {
     let joiner = Member { server: ServerId(9), ..row.members[2].clone() };
     let (now, past) = (inner.incarnation(), Incarnation(0));
     assert_eq!(tell(5, now, Some(joiner.clone())), Some(joiner.clone()));
-    assert_eq!(tell(4, now, None), Some(joiner.clone()), "an older answer that came second");
-    assert_eq!(tell(6, past, None), Some(joiner), "an answer to a start that is over");
+    assert_eq!(tell(4, now, None), Some(joiner.clone()), "an older update arrived second");
+    assert_eq!(tell(6, past, None), Some(joiner), "an update for an earlier incarnation");
     assert_eq!(tell(6, now, None), None);
 }
 
-/// A row of the map comes to a server.
+/// Delivers a chain configuration to a server.
 fn tell(server: &Server, map: u64, start: Incarnation, chain: Chain) {
     let (known, bits) = (KnownVersions { map, fences: 0 }, *server.inner.bits.read());
     let (chains, fenced) = (vec![chain], Vec::new());
@@ -287,7 +294,7 @@ fn tell(server: &Server, map: u64, start: Incarnation, chain: Chain) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_server_gave_up_does_not_pass_for_whole_when_it_comes_back_at_once() {
+async fn dropped_blocks_match_no_real_version() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (row, tail) = (cluster.row(0), cluster.server(cluster.member(2, 0)));
@@ -307,7 +314,7 @@ async fn what_a_server_gave_up_does_not_pass_for_whole_when_it_comes_back_at_onc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joiner_answers_for_a_block_when_that_is_on_its_disk() {
+async fn joiner_commits_before_replying() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (row, id) = (cluster.row(0), cluster.member(2, 0));
@@ -323,27 +330,27 @@ async fn a_joiner_answers_for_a_block_when_that_is_on_its_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_is_not_wanted_as_a_replica_any_more_keeps_nothing_of_the_group() {
+async fn dismissed_spare_drops_its_blocks() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (row, id) = (cluster.row(0), cluster.member(2, 0));
     let tail = cluster.server(id);
     let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
     let members = row.members[..2].to_vec();
-    // It waits to be brought what it lacks, behind another one; then it is not to come back at all.
+    // The server first waits for a backfill behind another spare, and is then dismissed.
     let waits = Chain { members, spare: vec![ServerId(9), ServerId(id)], ..row };
     tell(tail, known + 1, start, waits.clone());
     tell(tail, known + 2, start, Chain { spare: vec![ServerId(9)], ..waits });
     let clock = &tail.inner.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
     while !cluster.store(id).list(HashRange::ALL, None, 1).unwrap().0.is_empty() {
-        assert!(clock.now() < deadline, "its blocks are still there");
+        assert!(clock.now() < deadline, "the blocks were not dropped");
         clock.sleep(Duration::from_millis(2)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_of_a_block_with_different_damaged_pages_repair_each_other() {
+async fn replicas_repair_each_other() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(3 * PAGE, 1), true).await;
     let at = |place: usize| place as u64 * PAGE;
@@ -354,7 +361,7 @@ async fn copies_of_a_block_with_different_damaged_pages_repair_each_other() {
     let deadline = clock.now() + Duration::from_secs(10);
     for place in 0..3 {
         while !matches!(cluster.read_reply(place, at(place), 4096).await, Reply::Data { .. }) {
-            assert!(clock.now() < deadline, "they stay damaged");
+            assert!(clock.now() < deadline, "the page was not repaired");
             clock.sleep(Duration::from_millis(2)).await;
         }
         assert_eq!(cluster.read(place, 0, 3 * 4096).await, pattern(3 * PAGE, 1));
@@ -362,18 +369,18 @@ async fn copies_of_a_block_with_different_damaged_pages_repair_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bounded_read_is_answered_for_so_long_after_the_lease_and_any_read_for_ever() {
+async fn weak_reads_outlast_the_lease() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     let (row, tail) = (cluster.row(0), cluster.server(cluster.member(2, 0)));
-    // It renews no lease any more.
+    // Stop the heartbeats.
     tail.tasks.iter().for_each(world::Task::abort);
     let read = async |freshness| {
         let (group, chain, volume) = (row.group, row.version, VOLUME);
         let request = Request::Read { group, chain, volume, offset: 0, length: 512, freshness };
-        // Ten seconds ago its lease ended.
+        // The lease ended ten seconds ago.
         let now = tail.inner.world.clock.now();
-        tail.inner.authority.lock().until = now - Duration::from_secs(10);
+        tail.inner.lease.set_until(now - Duration::from_secs(10));
         tail.inner.answer(request, now + Duration::from_secs(5)).await
     };
     let bounded = |seconds| Freshness::Bounded(Duration::from_secs(seconds));
@@ -387,8 +394,9 @@ async fn a_bounded_read_is_answered_for_so_long_after_the_lease_and_any_read_for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_serves_already_is_brought_nothing_and_refuses_nothing() {
-    // Its answer that it serves was lost, and the head tried once more: a refusal would go on for ever.
+async fn install_after_resync_is_a_no_op() {
+    // The member's reply to `Serve` was lost, so the head retries the resync. A refusal would
+    // repeat forever.
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &[7; 4096], false).await;
     let (group, chain) = (cluster.group(0), cluster.chain(0));

@@ -1,4 +1,4 @@
-//! Puts the pages of a read together, in the one buffer that is its answer. Where pages come from is not known here.
+//! Assembles the pages of a read in the buffer that becomes the reply.
 
 use std::ops::Range;
 
@@ -14,27 +14,29 @@ use crate::{
     protocol::message::{BlockContent, checksum},
 };
 
-/// The pages of a read, in order; zeros until something else is put there.
+/// The pages of a read. Pages that are never filled read as zeros.
 pub(crate) struct Gather {
     volume: Volume,
     offset: u64,
     length: usize,
-    /// Whole pages, up to the last one that was touched.
+    /// Whole pages, up to the last one filled.
     body: BytesMut,
-    /// Of each page that is there.
+    /// The checksum of each filled page.
     sums: Vec<Option<u32>>,
 }
 
-/// A page of a read: where it lies in the volume, and which of the read it is.
+/// The address of one page of a read.
 #[derive(Clone, Copy)]
 pub(crate) struct Spot {
     pub(crate) key: Key,
+    /// The page's number within its block.
     pub(crate) page: usize,
+    /// The page's number within the read.
     pub(crate) index: usize,
 }
 
 impl Spot {
-    /// Its first byte in the volume.
+    /// The page's byte offset in the volume.
     pub(crate) fn offset(&self) -> u64 {
         self.key.id.start() + self.page as u64 * PAGE
     }
@@ -48,7 +50,7 @@ impl Gather {
         Self { volume, offset, length, body: BytesMut::new(), sums: vec![None; count] }
     }
 
-    /// The pages by block.
+    /// The addresses of all pages, in order.
     pub(crate) fn spots(&self) -> Vec<Spot> {
         let first = self.offset / PAGE;
         let mut key = None::<Key>;
@@ -66,7 +68,7 @@ impl Gather {
             .collect()
     }
 
-    /// Where these pages go. Who fills them has each one checked by [`Self::accept`].
+    /// The buffer for these pages. After filling it, pass each page to [`Self::verify`].
     pub(crate) fn room(&mut self, pages: Range<usize>) -> &mut [u8] {
         let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
         if self.body.len() < bytes.end {
@@ -76,20 +78,20 @@ impl Gather {
         &mut self.body[bytes]
     }
 
-    /// Whether a page that was filled has this checksum; only then does it count.
+    /// Checks a filled page against `sum`. Only a matching page counts as present.
     pub(crate) fn accept(&mut self, index: usize, sum: u32) -> bool {
         let good = checksum(self.room(index..index + 1)) == sum;
         self.sums[index] = good.then_some(sum);
         good
     }
 
-    /// A page from memory, with its checksum.
+    /// Stores a page from memory, whose checksum is known.
     pub(crate) fn put(&mut self, index: usize, bytes: &[u8], sum: u32) {
         self.room(index..index + 1).copy_from_slice(bytes);
         self.sums[index] = Some(sum);
     }
 
-    /// Lays sectors, newest first, over a page.
+    /// Applies partial writes, given newest first, to a page.
     pub(crate) fn lay_over(&mut self, index: usize, parts: &[(u8, Bytes)]) {
         if !parts.is_empty() {
             let page = self.room(index..index + 1);
@@ -98,7 +100,7 @@ impl Gather {
         }
     }
 
-    /// The bytes that were asked for.
+    /// Returns the requested range.
     pub(crate) fn finish(mut self) -> ReadResult {
         if self.sums.iter().all(Option::is_none) {
             return ReadResult::default();
@@ -113,7 +115,7 @@ impl Gather {
         ReadResult { sums: sums.collect(), body: body.slice(first..end) }
     }
 
-    /// The pages that are there, of a read of one whole block; without a version.
+    /// Converts a read of one whole block to its present pages. The version is left at zero.
     pub(crate) fn into_block(mut self) -> BlockContent {
         let mut content = BlockContent::default();
         for (page, sum) in self.sums.iter().enumerate() {
@@ -125,7 +127,8 @@ impl Gather {
             content.pages |= 1 << page;
             content.sums.push(*sum);
         }
-        // Whoever keeps it counts its pages, and must not hold more memory than these.
+        // Memory accounting counts present pages, so a sparse block must not keep the whole buffer
+        // alive.
         content.body = match content.pages {
             u16::MAX => self.body.freeze(),
             _ => Bytes::copy_from_slice(&self.body[..content.sums.len() * PAGE_BYTES]),
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
     use crate::protocol::message::page_sums;
 
-    /// Of the pages of a read only these are there, each full of its number.
+    /// A read in which only `pages` are present, each filled with its own number.
     fn with(offset: u64, length: u64, pages: &[u8]) -> Gather {
         let mut gather = Gather::new(Volume(1), offset, length as u32);
         for page in pages {
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_are_zeros_and_parts_of_pages_have_checksums_of_their_own() {
+    fn holes_and_partial_pages_are_checksummed() {
         let found = with(512, 3 * PAGE, &[1, 3]).finish();
         assert_eq!(found.body, [&[0; 3584][..], &[1; 4096], &[0; 4096], &[3; 512]].concat());
         assert_eq!(found.sums, page_sums(512, &found.body));
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_travels_without_its_holes() {
+    fn block_content_omits_holes() {
         let content = with(0, BLOCK, &[9, 2]).into_block();
         assert_eq!(content.pages, 1 << 2 | 1 << 9);
         assert_eq!(content.body, [[2; PAGE_BYTES], [9; PAGE_BYTES]].concat());

@@ -1,6 +1,5 @@
-//! Changes in memory that are not committed yet: dirty pages by block, and sweeps (discards of
-//! many blocks). Two layers of it lie over a store's committed rows: the one being filled and the
-//! one being committed. Where the rows are is not known here.
+//! Layers of changes in memory, stacked over a store's committed blocks. A layer holds dirty pages
+//! by block, and wide discards as ranges.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +12,17 @@ use crate::{
     protocol::message::{BlockContent, Change, Discard, Write, checksum},
 };
 
-/// Bytes of a page, for indexing.
+/// Bytes per page, as a `usize`.
 pub(crate) const PAGE_BYTES: usize = PAGE as usize;
-/// Pages of a block.
+/// Pages per block.
 pub(crate) const PAGES: usize = (BLOCK / PAGE) as usize;
 const ALL_SECTORS: u8 = 0xff;
-/// Changed pages of a block up to which the change is small.
+/// A change of at most this many pages of a block is small, and goes to the journal.
 const SMALL: u32 = 4;
-/// A discard of more blocks than this is kept as one sweep.
+/// A discard of more blocks than this is stored as one [`RangeDiscard`].
 const SWEEP_BLOCKS: u64 = 64;
 
-/// The order of blocks in an index: chunk hash first, so that a group lies together.
+/// The sort key of a block. The chunk hash comes first, so that a group's blocks are adjacent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
     pub(crate) hash: u64,
@@ -35,45 +34,45 @@ impl Key {
         Self { hash: id.hash(), id }
     }
 
-    /// The least and the greatest key of a range of hashes.
+    /// The keys of a range of hashes.
     pub(crate) fn span(hashes: HashRange) -> std::ops::RangeInclusive<Self> {
         let least = BlockId::default();
         let most = BlockId { volume: Volume(u64::MAX), block: u64::MAX };
         Self { hash: hashes.first, id: least }..=Self { hash: hashes.last, id: most }
     }
 
-    /// The first key behind those of its chunk: they lie together.
+    /// The first key after this block's chunk.
     pub(crate) fn behind_chunk(self) -> Self {
         let block = (self.id.start() / CHUNK + 1).saturating_mul(CHUNK / BLOCK);
         Self { hash: self.hash, id: BlockId { block, ..self.id } }
     }
 }
 
-/// A page with changes.
+/// A changed page.
 #[derive(Clone)]
 pub(crate) enum Page {
-    /// All of it is here.
+    /// The whole page and its checksum.
     Whole { bytes: Bytes, sum: u32 },
-    /// Only the sectors in `have` are here; the others are what lies below.
+    /// Only the sectors in `mask` changed; the others come from lower layers.
     Parts { have: u8, bytes: BytesMut },
-    /// Nobody has it any more; only a write of all of it makes it good.
+    /// The page has no good copy. Only a write of the whole page repairs it.
     Lost,
 }
 
-/// A block with changes.
+/// The changes of one block.
 #[derive(Clone, Default)]
 pub(crate) struct Dirty {
     pub(crate) version: BlockVersion,
-    /// It was installed whole: no version below counts, even if it is higher.
+    /// The block was installed whole, so `version` overrides even a higher version below.
     pub(crate) replaced: bool,
-    /// Pages of which nothing below counts any more.
+    /// Bitmap of the pages whose content in lower layers is discarded.
     pub(crate) cleared: u16,
-    /// Changed pages that are durable, though not yet where they belong.
+    /// Bitmap of the changed pages that are durable in the journal, but not checkpointed.
     pub(crate) noted: u16,
     pub(crate) pages: [Option<Page>; PAGES],
 }
 
-/// A discard of a wide range, within the chunks of one group.
+/// A discard of a wide range, limited to the chunks of one group.
 #[derive(Clone, Copy)]
 pub(crate) struct Sweep {
     pub(crate) group: HashRange,
@@ -84,7 +83,7 @@ pub(crate) struct Sweep {
 }
 
 impl Sweep {
-    /// The pages of a block that it discards.
+    /// Bitmap of the block's discarded pages.
     pub(crate) fn covers(&self, key: Key) -> u16 {
         if key.id.volume != self.volume || !self.group.contains(key.hash) {
             return 0;
@@ -92,14 +91,14 @@ impl Sweep {
         covered(key.id, self.first, self.last)
     }
 
-    /// Whether it discards anything of the chunk that a block is in.
+    /// Whether the range overlaps the chunk that contains `id`.
     pub(crate) fn meets_chunk(&self, id: BlockId) -> bool {
         let chunk = id.start() / CHUNK;
         id.volume == self.volume && (self.first / CHUNK..=self.last / CHUNK).contains(&chunk)
     }
 }
 
-/// The pages of a block in the byte range `first..=last` (whole pages).
+/// Bitmap of the block's pages in the page-aligned byte range `first..=last`.
 fn covered(id: BlockId, first: u64, last: u64) -> u16 {
     let start = id.start();
     let end = start + (BLOCK - 1);
@@ -119,18 +118,19 @@ fn covered(id: BlockId, first: u64, last: u64) -> u16 {
 pub(crate) struct Layer {
     pub(crate) blocks: BTreeMap<Key, Dirty>,
     pub(crate) sweeps: Vec<Sweep>,
+    /// The total size of the changed pages.
     pub(crate) bytes: u64,
 }
 
-/// What a layer, or a pile of them, says about a page.
+/// The result of looking up a page in one or more layers.
 pub(crate) enum Look {
-    /// This.
+    /// The page and its checksum.
     Whole(Bytes, u32),
-    /// Zeros.
+    /// The page was discarded.
     Zero,
-    /// Nobody has it any more.
+    /// The page has no good copy.
     Lost,
-    /// What lies below, with these sectors over it, newest first.
+    /// The page comes from below, with these partial writes (newest first) applied.
     Below(Vec<(u8, Bytes)>),
 }
 
@@ -168,7 +168,7 @@ impl Layer {
         }
     }
 
-    /// The pages of a block that sweeps of this layer discarded.
+    /// Bitmap of the block's pages that this layer's range discards cover.
     pub(crate) fn swept(&self, key: Key) -> u16 {
         self.sweeps.iter().fold(0, |mask, sweep| mask | sweep.covers(key))
     }
@@ -186,7 +186,7 @@ impl Layer {
                     let mask = covered(key.id, discard.offset, last);
                     let swept = self.swept(key);
                     let dirty = self.blocks.entry(key).or_default();
-                    // A block that is new in this layer has no pages that a sweep of it took.
+                    // A new entry must inherit this layer's earlier range discards.
                     dirty.cleared |= swept;
                     self.bytes -= dirty.clear(mask, version);
                 }
@@ -196,7 +196,7 @@ impl Layer {
         self.sweep(Sweep { group, volume: discard.volume, first: discard.offset, last, version });
     }
 
-    /// Discards what a sweep covers.
+    /// Applies a range discard.
     pub(crate) fn sweep(&mut self, sweep: Sweep) {
         for (key, dirty) in self.blocks.range_mut(Key::span(sweep.group)) {
             let mask = sweep.covers(*key);
@@ -207,7 +207,7 @@ impl Layer {
         self.sweeps.push(sweep);
     }
 
-    /// Lays newer changes of a block, of whole pages, over those that are here.
+    /// Merges newer whole-page changes of a block into this layer.
     pub(crate) fn absorb(&mut self, key: Key, newer: Dirty) {
         let here = self.blocks.entry(key).or_default();
         self.bytes -= here.bytes();
@@ -232,7 +232,7 @@ impl Layer {
         }
     }
 
-    /// What this layer says of a page.
+    /// Looks up a page in this layer.
     pub(crate) fn look(&self, key: Key, page: usize) -> Look {
         if let Some(dirty) = self.blocks.get(&key) {
             match &dirty.pages[page] {
@@ -248,7 +248,7 @@ impl Layer {
         if self.swept(key) & (1 << page) != 0 { Look::Zero } else { Look::Below(Vec::new()) }
     }
 
-    /// The chunks that it has changes of.
+    /// The chunks that this layer changes.
     pub(crate) fn scope(&self) -> Vec<HashRange> {
         let chunks = self.blocks.keys().map(|key| HashRange { first: key.hash, last: key.hash });
         let mut scope: Vec<HashRange> =
@@ -257,7 +257,8 @@ impl Layer {
         scope
     }
 
-    /// Whether a journal takes the changes of `scope`: all of them are small, or they are `most` bytes together.
+    /// Whether the changes in `scope` should go to the journal: they contain only writes, and are
+    /// all small or total at most `max_bytes`.
     pub(crate) fn is_light(&self, scope: &[HashRange], most: u64) -> bool {
         let is_met = |sweep: &Sweep| scope.iter().any(|hashes| hashes.overlaps(sweep.group));
         let (mut bytes, mut small) = (0, true);
@@ -269,8 +270,8 @@ impl Layer {
             })
     }
 
-    /// Moves what concerns the hashes of `scope` to a layer of its own, widened where a sweep
-    /// concerns more: a sweep and what came after it go together.
+    /// Moves the changes in `scope` to a new layer. The scope grows to the whole group of each
+    /// overlapping range discard, so that a discard and later writes commit together.
     pub(crate) fn freeze(&mut self, scope: &[HashRange]) -> Self {
         let mut scope = scope.to_vec();
         let mut frozen = Self::default();
@@ -293,7 +294,8 @@ impl Layer {
         frozen
     }
 
-    /// Moves about `bytes` bytes of it to a layer of its own; all of it if there are sweeps.
+    /// Moves about `bytes` bytes of changes to a new layer, or everything if there are range
+    /// discards.
     pub(crate) fn freeze_some(&mut self, bytes: u64) -> Self {
         if !self.sweeps.is_empty() {
             return self.freeze(&[HashRange::ALL]);
@@ -311,7 +313,7 @@ impl Layer {
 }
 
 impl Dirty {
-    /// Puts a part of a page; returns by how many bytes of memory that grew the block.
+    /// Writes part of a page. Returns the bytes of memory added.
     fn put(&mut self, page: usize, within: usize, part: Bytes, sum: u32) -> u64 {
         let slot = &mut self.pages[page];
         let grown = if slot.is_none() { PAGE } else { 0 };
@@ -342,7 +344,7 @@ impl Dirty {
         grown
     }
 
-    /// Discards pages; returns by how many bytes of memory that shrank the block.
+    /// Discards pages. Returns the bytes of memory freed.
     fn clear(&mut self, mask: u16, version: BlockVersion) -> u64 {
         self.version = self.version.max(version);
         self.cleared |= mask;
@@ -371,34 +373,34 @@ impl Dirty {
         }
     }
 
-    /// Whether a journal can take it: pages, and nothing that must be discarded.
+    /// Whether the change can be journaled: it writes pages and discards none.
     fn is_plain(&self) -> bool {
         !self.replaced && self.cleared == 0 && self.mask() != 0
     }
 
-    /// Whether a journal takes it, however much else is committed with it.
+    /// Whether the change goes to the journal regardless of the size of its commit.
     pub(crate) fn is_small(&self) -> bool {
         self.is_plain() && self.mask().count_ones() <= SMALL
     }
 
-    /// Bytes of the pages that have changes.
+    /// The total size of the changed pages.
     pub(crate) fn bytes(&self) -> u64 {
         self.pages.iter().flatten().count() as u64 * PAGE
     }
 
-    /// The pages that have changes.
+    /// Bitmap of the changed pages.
     pub(crate) fn mask(&self) -> u16 {
         (0..PAGES).fold(0, |mask, page| mask | (u16::from(self.pages[page].is_some()) << page))
     }
 }
 
-/// The sectors that a part of a page covers.
+/// Bitmap of the sectors in a part of a page.
 fn sectors(within: usize, length: usize) -> u8 {
     let sector = usize::try_from(SECTOR).expect("a sector is small");
     (within / sector..(within + length) / sector).fold(0, |mask, sector| mask | (1 << sector))
 }
 
-/// Lays sectors, newest first, over the bytes of a page.
+/// Applies partial writes, given newest first, to a page.
 pub(crate) fn lay_over(base: &mut [u8], parts: &[(u8, Bytes)]) {
     let sector = usize::try_from(SECTOR).expect("a sector is small");
     for (have, bytes) in parts.iter().rev() {
@@ -409,7 +411,7 @@ pub(crate) fn lay_over(base: &mut [u8], parts: &[(u8, Bytes)]) {
     }
 }
 
-/// What a pile of layers, newest first, says of a page.
+/// Looks up a page in a stack of layers, given newest first.
 pub(crate) fn look_through(layers: &[&Layer], key: Key, page: usize) -> Look {
     let mut parts = Vec::new();
     for layer in layers {

@@ -1,5 +1,5 @@
-//! A store in memory, for tests of chains and servers: committed blocks in a map, changes over
-//! them. A crash forgets what was not committed, or tears nothing more than that.
+//! A [`Store`] in memory, for tests of chains and servers. A restart loses exactly the uncommitted
+//! changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -34,7 +34,7 @@ struct State {
     map_stamp: Option<Vec<u8>>,
 }
 
-/// A store in memory.
+/// A [`Store`] in memory. Clones share the data.
 #[derive(Clone)]
 pub struct MemStore {
     state: Arc<Mutex<State>>,
@@ -43,14 +43,14 @@ pub struct MemStore {
 }
 
 impl MemStore {
-    /// An empty one, as of the directory with this number.
+    /// Creates an empty store with the directory id `directory`.
     #[must_use]
     pub fn new(directory: u128) -> Self {
         let state = State { clean: true, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), directory, was_clean: true }
     }
 
-    /// The store as the next start finds it: without what was not committed, unless it was closed.
+    /// Stops this store, and returns a new one with only the committed data.
     #[must_use]
     pub fn restart(&self) -> Self {
         let mut old = self.state.lock();
@@ -61,7 +61,7 @@ impl MemStore {
         Self { state: Arc::new(Mutex::new(state)), directory: self.directory, was_clean }
     }
 
-    /// Flips a bit of the committed bytes of the page at `offset`, if it is there.
+    /// Flips a bit in the committed page at `offset`. Returns whether the page exists.
     pub fn damage(&self, volume: Volume, offset: u64) -> bool {
         let gather = Gather::new(volume, offset, 512);
         let spot = gather.spots()[0];
@@ -76,7 +76,7 @@ impl MemStore {
         })
     }
 
-    /// How many commits there were.
+    /// The number of commits so far.
     #[must_use]
     pub fn commits(&self) -> u64 {
         self.state.lock().commits
@@ -89,7 +89,11 @@ fn damaged(key: Key, page: usize) -> StoreError {
 
 impl State {
     fn live(&self) -> Result<(), StoreError> {
-        if self.stopped { Err(StoreError::Stopped("it was closed".to_owned())) } else { Ok(()) }
+        if self.stopped {
+            Err(StoreError::Stopped("the store was closed".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 
     fn page(&self, key: Key, page: usize) -> Result<Option<(Bytes, u32)>, StoreError> {
@@ -130,7 +134,7 @@ impl State {
         for key in changed {
             let mut block = Block { version: under.version(key), ..Block::default() };
             for page in 0..PAGES {
-                // A damaged page stays damaged: its checksum goes on failing.
+                // A damaged page must keep failing its checksum.
                 block.pages[page] = match under.page(key, page) {
                     Ok(page) => page,
                     Err(_) => Some((Bytes::from_static(&[0; PAGE_BYTES]), 0)),

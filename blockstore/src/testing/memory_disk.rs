@@ -1,9 +1,8 @@
-//! A virtual disk in memory, for tests of what is built on top of one: sessions with fences, a
-//! power loss that keeps only what was flushed and a random part of the rest, a connection that
-//! breaks after so many requests.
+//! A [`VirtualDisk`] in memory, for tests of the layers above. It models fencing, power loss and a
+//! connection that breaks after a given number of requests.
 //!
-//! It promises no more than [`VirtualDisk`] does: a flush covers what its own session wrote and
-//! nothing else, so code that leans on another session's flush fails here. Not for real data.
+//! The disk gives only the guarantees of [`VirtualDisk`]. A flush covers only its own session's
+//! writes, so code that relies on another session's flush fails here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +12,15 @@ use std::{
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore, SeedableRng},
+};
 
 use crate::{
     disk::{
         BLOCK, CHUNK, Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic,
-        VirtualDisk,
+        VirtualDisk, check_range,
     },
     error::Error,
     ids::{BlockVersion, ChainVersion, Order},
@@ -26,8 +29,8 @@ use crate::{
 /// The bytes of a page; `None` reads as zeros.
 type Image = Option<Arc<[u8]>>;
 
-/// Unflushed states of a page that are remembered for [`MemoryDisk::crash`]; older ones are
-/// forgotten, newest kept, so that a test that never flushes does not eat the machine.
+/// Limit on the unflushed states of a page that [`MemoryDisk::crash`] chooses from. The oldest are
+/// dropped, which bounds the memory of a test that never flushes.
 const STATES: usize = 4;
 
 /// A disk in memory; clones share it. [`MemoryDisk::open`] gives handles for sessions.
@@ -43,25 +46,26 @@ pub struct MemorySession {
     traffic: Mutex<Traffic>,
 }
 
-/// What all sessions share.
+/// The state that all sessions share.
 #[derive(Default)]
 struct Platter {
     pages: BTreeMap<u64, Page>,
     fenced: BTreeSet<Fence>,
-    /// Pages that a session wrote and did not flush since.
+    /// The unflushed pages of each session.
     dirty: BTreeMap<Fence, BTreeSet<u64>>,
-    /// Mutating requests that are still let through, if the connection is going to break.
+    /// The number of mutating requests left before the connection breaks.
     allowance: Option<u64>,
-    /// Bytes that the disk holds at most, if it is bounded.
+    /// The capacity in bytes, if limited.
     capacity: Option<u64>,
-    /// Changes so far, and which of them was the last of each block.
+    /// The number of changes so far.
     changes: u64,
+    /// The last change of each block.
     changed: BTreeMap<u64, u64>,
-    /// Space that sessions were granted.
+    /// The space granted to each session.
     grants: BTreeMap<Fence, u64>,
 }
 
-/// A page: what a power loss keeps, and the states since then, in order.
+/// The flushed state of a page, and its later states in order.
 #[derive(Default)]
 struct Page {
     flushed: Image,
@@ -99,7 +103,7 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// An empty disk that holds at most `bytes`; a write that needs more is [`Error::NoSpace`].
+    /// An empty disk with a capacity of `bytes`. Writes beyond it fail with [`Error::NoSpace`].
     #[must_use]
     pub fn with_capacity(bytes: u64) -> Self {
         let disk = Self::default();
@@ -117,22 +121,22 @@ impl MemoryDisk {
         })
     }
 
-    /// Power loss of all servers: every page goes back to its flushed state or to one of the
-    /// states since, as `seed` decides, each page for itself (a page is never torn). Fences stay.
-    /// A broken connection ([`MemoryDisk::break_after`]) works again.
+    /// Simulates a power loss of all servers. Each page independently reverts to its flushed state
+    /// or a later one, chosen by `seed`; pages are never torn. Fences survive, and a broken
+    /// connection ([`MemoryDisk::break_after`]) is restored.
     pub fn crash(&self, seed: u64) {
         let mut platter = self.shared.lock();
-        let mut roll = Splitmix(seed);
+        let mut rng = SplitMix64::seed_from_u64(seed);
         platter.unsettle();
         for page in platter.pages.values_mut() {
-            let keep = roll.below(page.since.len() as u64 + 1) as usize;
+            let keep = (rng.next_u64() % (page.since.len() as u64 + 1)) as usize;
             page.since.truncate(keep);
             page.flush();
         }
         platter.recovered();
     }
 
-    /// Power loss that keeps nothing but what was flushed.
+    /// Simulates a power loss that keeps only flushed data.
     pub fn crash_to_flushed(&self) {
         let mut platter = self.shared.lock();
         platter.unsettle();
@@ -142,9 +146,9 @@ impl MemoryDisk {
         platter.recovered();
     }
 
-    /// Lets `requests` more writes, discards and flushes through; later ones change nothing and
-    /// return [`Error::Stalled`], until [`MemoryDisk::reconnect`] or a crash. For cutting a workload
-    /// at every step.
+    /// Allows `requests` more writes, discards and flushes. Later ones have no effect and return
+    /// [`Error::Stalled`], until [`MemoryDisk::reconnect`] or a crash. Use this to interrupt a
+    /// workload at every step.
     pub fn break_after(&self, requests: u64) {
         self.shared.lock().allowance = Some(requests);
     }
@@ -154,12 +158,12 @@ impl MemoryDisk {
         self.shared.lock().allowance = None;
     }
 
-    /// Fences `session` at once, as if another session had asked for it.
+    /// Fences `session` immediately, as if another session had requested it.
     pub fn fence(&self, session: Fence) {
         self.shared.lock().fenced.insert(session);
     }
 
-    /// Bytes that the disk holds, in whole pages.
+    /// The used space in bytes, counted in whole pages.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.shared.lock().used()
@@ -172,14 +176,14 @@ impl Platter {
         block * (BLOCK / PAGE)..(block + 1) * (BLOCK / PAGE)
     }
 
-    /// Notes a change of blocks.
+    /// Gives the blocks a new version.
     fn change(&mut self, blocks: impl IntoIterator<Item = u64>) {
         self.changes += 1;
         let changes = self.changes;
         self.changed.extend(blocks.into_iter().map(|block| (block, changes)));
     }
 
-    /// Blocks that are not flushed may become older ones: whoever saw them saw something else.
+    /// Gives unflushed blocks a new version, because a crash may change their content.
     fn unsettle(&mut self) {
         let unflushed = self.pages.iter().filter(|(_, page)| !page.since.is_empty());
         let blocks: Vec<u64> = unflushed.map(|(number, _)| number * PAGE / BLOCK).collect();
@@ -209,7 +213,7 @@ impl Platter {
         self.pages.values().filter(|page| page.newest().is_some()).count() as u64 * PAGE
     }
 
-    /// Whether `session` may change anything now; counts the request.
+    /// Checks that `session` may change the disk, and counts the request.
     fn admit(&mut self, session: Fence) -> Result<(), Error> {
         if self.fenced.contains(&session) {
             return Err(Error::Fenced(session.0));
@@ -245,7 +249,7 @@ impl Platter {
         }
     }
 
-    /// Flushes what `session` wrote to pages `from` up to, not including, `to`.
+    /// Flushes the session's writes to the pages `from..to`.
     fn flush(&mut self, session: Fence, from: u64, to: u64) {
         let Some(dirty) = self.dirty.get_mut(&session) else { return };
         let covered: Vec<u64> = dirty.range(from..to).copied().collect();
@@ -268,7 +272,7 @@ impl MemorySession {
         self.session
     }
 
-    /// Writes, if the block has the version that is asked for.
+    /// Writes, if the block has the expected version or none is given.
     fn put(
         &self,
         at: Offset,
@@ -276,12 +280,12 @@ impl MemorySession {
         (when, seen): (Durability, Option<BlockVersion>),
     ) -> Result<(), Error> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
-        check(at, length, SECTOR)?;
+        check_range(at, length, SECTOR)?;
         let mut platter = self.shared.lock();
         platter.admit(self.session)?;
         if let Some(seen) = seen {
             if length == 0 || at.0 / BLOCK != (at.0 + (length - 1)) / BLOCK {
-                return Err(Error::Invalid("a conditional write lies within one block"));
+                return Err(Error::Invalid("a conditional write must stay within one block"));
             }
             let now = platter.version(at.0 / BLOCK);
             if now != seen {
@@ -299,8 +303,7 @@ impl MemorySession {
                 return Err(Error::NoSpace);
             }
         }
-        // One copy into a contiguous buffer, so that pieces of odd lengths still change each page
-        // once.
+        // Concatenate first, so that unaligned pieces change each page only once.
         let whole = data.concat();
         platter.write(self.session, at.0, &whole);
         if when == Durability::Now && length > 0 {
@@ -316,21 +319,10 @@ impl MemorySession {
     }
 }
 
-/// Checks that a range is made of whole `unit`s inside the disk.
-fn check(at: Offset, length: u64, unit: u64) -> Result<(), Error> {
-    if !at.0.is_multiple_of(unit) || !length.is_multiple_of(unit) {
-        return Err(Error::Invalid("offset and length must be whole sectors, or pages to discard"));
-    }
-    match at.0.checked_add(length) {
-        Some(_) => Ok(()),
-        None => Err(Error::Invalid("the range ends beyond the disk")),
-    }
-}
-
 #[async_trait]
 impl VirtualDisk for MemorySession {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
-        check(at, length, SECTOR)?;
+        check_range(at, length, SECTOR)?;
         {
             let mut traffic = self.traffic.lock();
             traffic.reads += 1;
@@ -370,7 +362,7 @@ impl VirtualDisk for MemorySession {
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
-        check(at, length, PAGE)?;
+        check_range(at, length, PAGE)?;
         let mut platter = self.shared.lock();
         platter.admit(self.session)?;
         let (first, last) = (at.0 / PAGE, (at.0 + length) / PAGE);
@@ -421,22 +413,5 @@ impl VirtualDisk for MemorySession {
 
     fn traffic(&self) -> Traffic {
         *self.traffic.lock()
-    }
-}
-
-/// A small generator whose sequence depends on the seed only.
-struct Splitmix(u64);
-
-impl Splitmix {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
     }
 }

@@ -1,10 +1,10 @@
-//! Golden transcripts: one scenario a file in `scripts`, played on the volume map and the chain
-//! machines of a few servers, one step a line, with what each step answered below it.
+//! Golden transcripts of the volume map and the chain state machines. Each file in `scripts` is one
+//! scenario, with one step per line and the step's output indented below it.
 //!
-//! `PLUMERIA_GOLDEN=write cargo test` writes the answers anew; read the difference before you
-//! believe it. The stores are only block versions here: that is all that chains decide by.
+//! `PLUMERIA_GOLDEN=write cargo test` regenerates the output; review the diff. The model stores
+//! only block versions, because chains decide by nothing else.
 
-#![expect(clippy::disallowed_methods, reason = "transcripts are files of the checkout")]
+#![expect(clippy::disallowed_methods, reason = "transcripts are files in the source tree")]
 
 mod model;
 
@@ -20,7 +20,7 @@ fn scripts() -> Vec<PathBuf> {
     all
 }
 
-/// Plays the steps of a script, and gives it back with their answers.
+/// Runs the steps of a script, and returns the script with their output.
 fn play(text: &str) -> String {
     let mut stage = Stage::default();
     let mut out = String::new();
@@ -38,11 +38,11 @@ fn play(text: &str) -> String {
 }
 
 #[test]
-fn every_transcript_is_what_the_machines_do() {
+fn transcripts_match() {
     let write = std::env::var("PLUMERIA_GOLDEN").is_ok_and(|value| value == "write");
     let mut wrong = Vec::new();
     let scripts = scripts();
-    assert!(scripts.len() >= 20, "the transcripts are not there");
+    assert!(scripts.len() >= 20, "the transcripts are missing");
     for path in scripts {
         let text = fs::read_to_string(&path).unwrap();
         let played = play(&text);
@@ -52,5 +52,5 @@ fn every_transcript_is_what_the_machines_do() {
             wrong.push(format!("{}:\n{played}", path.display()));
         }
     }
-    assert!(wrong.is_empty(), "these went another way:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "these transcripts differ:\n{}", wrong.join("\n"));
 }

@@ -1,5 +1,4 @@
-//! The client of the virtual disk against servers in memory: what it sends, what it repeats, what
-//! it writes again, and what it says when nobody answers.
+//! Tests of the client against fake servers: requests, retries, replay and timeouts.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +22,7 @@ async fn first_byte(disk: &Client, at: u64) -> u8 {
 }
 
 #[tokio::test]
-async fn the_client_passes_the_suite() {
+async fn client_passes_the_suite() {
     let fake = Fake::new().await;
     let mut disks = BTreeMap::new();
     for session in 1..=8 {
@@ -42,7 +41,7 @@ async fn the_client_passes_the_suite() {
 }
 
 #[tokio::test]
-async fn a_megabyte_is_one_request_to_one_head() {
+async fn one_mib_write_is_one_request() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let mib = Bytes::from(vec![7; 1 << 20]);
@@ -57,7 +56,7 @@ async fn a_megabyte_is_one_request_to_one_head() {
 }
 
 #[tokio::test]
-async fn a_flush_of_many_groups_is_one_request_to_each_server() {
+async fn flush_is_one_request_per_server() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     for group in 0..8 {
@@ -70,7 +69,7 @@ async fn a_flush_of_many_groups_is_one_request_to_each_server() {
 }
 
 #[tokio::test]
-async fn a_write_without_an_answer_is_repeated_and_happens_once() {
+async fn unanswered_write_is_retried_once() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     fake.fault(|faults| faults.lost_replies = 1);
@@ -84,7 +83,7 @@ async fn a_write_without_an_answer_is_repeated_and_happens_once() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_given_up_by_its_caller_goes_on_and_a_flush_waits_for_it() {
+async fn flush_waits_for_cancelled_write() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     fake.fault(|faults| faults.silent = (1..=3).map(ServerId).collect());
@@ -102,8 +101,7 @@ async fn a_write_that_was_given_up_by_its_caller_goes_on_and_a_flush_waits_for_i
 }
 
 #[tokio::test]
-async fn a_client_whose_question_for_a_newer_chart_was_lost_asks_again_when_a_server_knows_better()
-{
+async fn stale_reply_triggers_a_map_refresh() {
     let fake = Fake::new().await;
     for session in 1..=3 {
         let disk = fake.open_muted(session, 1).await;
@@ -119,14 +117,14 @@ async fn a_client_whose_question_for_a_newer_chart_was_lost_asks_again_when_a_se
                 _ => disk.flush().await.map(|()| 0),
             }
         };
-        // Its question would have been repeated after twenty seconds.
+        // The lost poll would be retried only after twenty seconds.
         let done = fake.world.until(fake.world.clock.now() + LONG / 2, soon).await;
         assert!(done.is_ok_and(|done| done.is_ok()), "session {session}");
     }
 }
 
 #[tokio::test]
-async fn silence_ends_in_an_error_that_names_the_server_and_the_write_still_lands() {
+async fn stalled_write_names_server_and_completes() {
     let fake = Fake::new().await;
     let disk = fake.open(1, SHORT).await;
     fake.confirm_fences().await;
@@ -148,7 +146,7 @@ async fn silence_ends_in_an_error_that_names_the_server_and_the_write_still_land
 }
 
 #[tokio::test]
-async fn what_a_power_loss_took_is_written_again_before_it_is_read_or_flushed() {
+async fn lost_writes_are_replayed() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let at = byte_of(Group(3));
@@ -171,7 +169,7 @@ async fn what_a_power_loss_took_is_written_again_before_it_is_read_or_flushed() 
 }
 
 #[tokio::test]
-async fn a_discard_that_a_power_loss_took_is_made_again() {
+async fn lost_discard_is_replayed() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let at = byte_of(Group(3));
@@ -191,7 +189,7 @@ async fn a_discard_that_a_power_loss_took_is_made_again() {
 }
 
 #[tokio::test]
-async fn a_flagged_write_needs_no_flush_and_takes_its_chunk_along() {
+async fn durable_write_covers_its_chunk() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let at = byte_of(Group(4));
@@ -206,12 +204,12 @@ async fn a_flagged_write_needs_no_flush_and_takes_its_chunk_along() {
 }
 
 #[tokio::test]
-async fn a_repeated_flagged_write_covers_nothing_that_came_after_its_first_attempt() {
+async fn durable_retry_covers_no_later_write() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let at = byte_of(Group(4));
     fake.fault(|faults| faults.lost_replies = 1);
-    // The second one is acknowledged while the first waits to be repeated.
+    // The second write is acknowledged while the first awaits its retry.
     let flagged = disk.write(Offset(at), page(1), Durability::Now);
     let later = disk.write(Offset(at + PAGE), page(2), Durability::Later);
     let (flagged, later) = futures_util::future::join(flagged, later).await;
@@ -224,7 +222,7 @@ async fn a_repeated_flagged_write_covers_nothing_that_came_after_its_first_attem
 }
 
 #[tokio::test]
-async fn reads_are_spread_and_go_to_another_replica_when_one_is_damaged_or_silent() {
+async fn reads_are_spread_and_fail_over() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     for stripe in 0..12 {
@@ -248,7 +246,7 @@ async fn reads_are_spread_and_go_to_another_replica_when_one_is_damaged_or_silen
     assert_eq!(damaged, Err(Error::Damaged { offset: BLOCK }));
 }
 
-/// A client that wrote a page, and one that will have it fenced.
+/// Opens a client that has written a page, and another one to fence it.
 async fn two(fake: &Arc<Fake>) -> (Arc<Client>, Arc<Client>) {
     let (dead, live) = (fake.open(5, LONG).await, fake.open(6, LONG).await);
     dead.write(Offset(0), page(1), Durability::Later).await.unwrap();
@@ -270,17 +268,17 @@ async fn fence(fake: &Arc<Fake>, live: &Client) {
 }
 
 #[tokio::test]
-async fn a_flush_fails_when_a_power_loss_took_what_a_fenced_session_wrote() {
+async fn fenced_session_cannot_replay() {
     let fake = Fake::new().await;
     let (dead, live) = two(&fake).await;
     fake.power_loss().await;
     fence(&fake, &live).await;
     assert_eq!(dead.flush().await, Err(Error::Fenced(5)));
-    assert_eq!(first_byte(&live, 0).await, 0, "nobody wrote it again");
+    assert_eq!(first_byte(&live, 0).await, 0, "the write was not replayed");
 }
 
 #[tokio::test]
-async fn a_client_on_the_host_of_a_replica_reads_there_as_long_as_it_answers() {
+async fn reads_prefer_the_local_replica() {
     let fake = Fake::new().await;
     let near = Some("10.0.0.2".to_owned());
     let config = ClientConfig { near, deadline: LONG, ..ClientConfig::new(Fence(1)) };
@@ -300,11 +298,11 @@ async fn a_client_on_the_host_of_a_replica_reads_there_as_long_as_it_answers() {
     let reads = read().await;
     assert_eq!(reads[&ServerId(2)], 12);
     assert_eq!(reads[&ServerId(1)] + reads[&ServerId(3)], 12);
-    assert!(fake.log().unheard < 4, "it is waited for now and then, not at every read");
+    assert!(fake.log().unheard < 4, "the silent server is tried only occasionally");
 }
 
 #[tokio::test]
-async fn a_fenced_session_hears_it_at_every_call() {
+async fn fenced_session_fails_every_mutation() {
     let fake = Fake::new().await;
     let (dead, live) = two(&fake).await;
     fence(&fake, &live).await;
@@ -316,7 +314,7 @@ async fn a_fenced_session_hears_it_at_every_call() {
 }
 
 #[tokio::test]
-async fn no_space_is_told_and_nothing_is_kept_of_it() {
+async fn refused_write_is_not_retained() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     fake.fault(|faults| faults.full = true);
@@ -328,7 +326,7 @@ async fn no_space_is_told_and_nothing_is_kept_of_it() {
 }
 
 #[tokio::test]
-async fn a_discard_goes_to_every_group_of_its_range_once() {
+async fn discard_reaches_each_group_once() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     disk.discard(Offset(1 << 62), 1 << 60).await.unwrap();
@@ -339,7 +337,7 @@ async fn a_discard_goes_to_every_group_of_its_range_once() {
 }
 
 #[tokio::test]
-async fn one_restart_while_writing_loses_nothing() {
+async fn restarts_during_writes_lose_nothing() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG).await;
     let writes = async {

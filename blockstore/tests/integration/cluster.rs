@@ -1,6 +1,5 @@
-//! The whole virtual disk in one process: three block servers on stores in memory, the volume map
-//! of one coordinator without a log, and the client. Restarts, power losses and fences while a
-//! client works.
+//! Tests of a whole block store in one process: three block servers with in-memory stores, an
+//! unreplicated volume map, and clients. Covers restarts, power loss and fences under load.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +35,7 @@ pub(crate) enum Reach {
 
 pub(crate) struct Cluster {
     reach: Reach,
-    /// Of servers that are reached over TCP.
+    /// The listeners of servers that use TCP.
     serving: BTreeMap<u64, Serving>,
     pub(crate) world: World,
     coordinator: Arc<MapServer>,
@@ -54,7 +53,7 @@ impl Cluster {
         Self::start_with(reach, 0).await
     }
 
-    /// Each head brings joiners so many bytes a second; zero: no limit.
+    /// Starts a cluster with a backfill rate limit in bytes per second; zero means unlimited.
     async fn start_with(reach: Reach, rate: u64) -> Self {
         let world = World::real();
         let config = MapConfig {
@@ -89,7 +88,7 @@ impl Cluster {
         self.run_with(server, store, 0).await;
     }
 
-    /// Starts a server that keeps so many bytes of its disk free.
+    /// Starts a server with a disk reserve of `reserve` bytes.
     async fn run_with(&mut self, server: u64, store: MemStore, reserve: u64) {
         let id = ServerId(server);
         let mut address = Address::Unix(format!("/server/{server}").into());
@@ -114,7 +113,7 @@ impl Cluster {
         self.servers.insert(server, (store, running));
     }
 
-    /// Kills a server: what it had not committed is gone.
+    /// Kills a server, which loses its uncommitted data.
     pub(crate) fn kill(&mut self, server: u64) -> MemStore {
         self.serving.remove(&server);
         let (store, running) = self.servers.remove(&server).unwrap();
@@ -123,7 +122,7 @@ impl Cluster {
         store.restart()
     }
 
-    /// Waits until every chain has so many members, all of them equal, and no other is on its way.
+    /// Waits until every chain is in sync, with `members` members and no spares.
     pub(crate) async fn whole(&self, members: usize) {
         let deadline = self.world.clock.now() + LONG;
         loop {
@@ -132,12 +131,12 @@ impl Cluster {
             if chart.chains.iter().all(|chain| rests(chain) && chain.members.len() == members) {
                 return;
             }
-            assert!(self.world.clock.now() < deadline, "the chains are not whole: {chart:?}");
+            assert!(self.world.clock.now() < deadline, "the chains did not settle: {chart:?}");
             self.world.clock.sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Waits until a server keeps no group any more.
+    /// Waits until a server is in no chain.
     async fn emptied(&self, server: ServerId) {
         let deadline = self.world.clock.now() + LONG;
         loop {
@@ -172,7 +171,7 @@ fn page(byte: u8) -> Vec<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_passes_the_suite() {
+async fn cluster_passes_the_suite() {
     let cluster = Cluster::start().await;
     let mut disks = BTreeMap::new();
     for session in 1..=8 {
@@ -182,7 +181,7 @@ async fn the_cluster_passes_the_suite() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crashes_of_one_server_at_a_time_are_pauses() {
+async fn single_crashes_only_delay_writes() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let writer = Arc::clone(&disk);
@@ -216,7 +215,7 @@ async fn crashes_of_one_server_at_a_time_are_pauses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_down_is_waited_out_by_a_fence_and_cut_off() {
+async fn fence_expires_a_dead_server() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
     dead.write(Offset(0), page(1), Durability::Now).await.unwrap();
@@ -229,16 +228,20 @@ async fn a_server_that_is_down_is_waited_out_by_a_fence_and_cut_off() {
     while let Err(error) = hasty.flush().await {
         assert!(matches!(error, Error::Stalled { .. }));
     }
-    assert_eq!(live.read(Offset(0), PAGE).await.unwrap()[0], 2, "what stalled went on by itself");
+    assert_eq!(
+        live.read(Offset(0), PAGE).await.unwrap()[0],
+        2,
+        "the stalled write completed in the background"
+    );
     let refused = dead.write(Offset(0), page(3), Durability::Later).await;
     assert_eq!(refused, Err(Error::Fenced(1)));
     cluster.run(2, store).await;
     cluster.whole(3).await;
 }
 
-/// As `memory.rs` says it of the memory disk.
+/// The counterpart of the memory disk's test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_fenced_session_wrote_outlives_a_power_loss() {
+async fn fenced_writes_survive_power_loss() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
     for number in 0..20 {
@@ -252,14 +255,14 @@ async fn what_a_fenced_session_wrote_outlives_a_power_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_wakes_up_when_its_fence_was_forgotten_changes_nothing() {
+async fn pruned_fence_still_refuses_writes() {
     let mut cluster = Cluster::start().await;
     let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
     dead.write(Offset(0), page(1), Durability::Now).await.unwrap();
     for session in [1].into_iter().chain(3..43) {
         live.fence(Fence(session)).await.unwrap();
     }
-    // All have been recovered; one that is newer than all lives, too.
+    // All fenced sessions are recovered. Session 2 and those from 43 on are alive.
     let but: BTreeSet<Fence> = [Fence(2)].into();
     cluster.coordinator.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
         FenceWatermark { below: 43, but: but.clone() }
@@ -273,10 +276,10 @@ async fn a_session_that_wakes_up_when_its_fence_was_forgotten_changes_nothing() 
             assert!(news.bygone.unwrap().covers(Fence(1)));
             break;
         }
-        assert!(cluster.world.clock.now() < deadline, "they are listed for ever: {news:?}");
+        assert!(cluster.world.clock.now() < deadline, "the fences were not pruned: {news:?}");
         cluster.world.clock.sleep(Duration::from_millis(20)).await;
     }
-    // Servers that never saw the list refuse it, too.
+    // Restarted servers never saw the list, but refuse the session too.
     cluster.power_loss().await;
     live.write(Offset(0), page(2), Durability::Now).await.unwrap();
     let again = cluster.open(1, LONG).await;
@@ -290,7 +293,7 @@ async fn a_session_that_wakes_up_when_its_fence_was_forgotten_changes_nothing() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_server_is_a_pause_and_when_it_comes_back_it_is_brought_what_it_missed() {
+async fn returning_server_is_backfilled() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     for number in 0..64 {
@@ -306,7 +309,7 @@ async fn a_dead_server_is_a_pause_and_when_it_comes_back_it_is_brought_what_it_m
     disk.discard(Offset(50 * 3 * CHUNK), PAGE).await.unwrap();
     disk.flush().await.unwrap();
     let paused = cluster.world.clock.now().since(began);
-    assert!(paused < Duration::from_secs(6), "a dead server held writes up for {paused:?}");
+    assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
     cluster.run(2, store).await;
     cluster.whole(3).await;
     // Only the server that came back is left.
@@ -325,7 +328,7 @@ async fn a_dead_server_is_a_pause_and_when_it_comes_back_it_is_brought_what_it_m
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_is_added_and_another_drained_and_removed_while_a_client_writes() {
+async fn add_drain_and_remove_under_load() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let soon = |cluster: &Cluster| cluster.world.clock.now() + LONG;
@@ -359,7 +362,7 @@ async fn a_server_is_added_and_another_drained_and_removed_while_a_client_writes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_whose_disk_is_full_is_brought_nothing_until_there_is_space() {
+async fn full_server_is_not_backfilled() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     for number in 0..100 {
@@ -379,13 +382,13 @@ async fn a_server_whose_disk_is_full_is_brought_nothing_until_there_is_space() {
     let store = cluster.kill(4);
     cluster.run(4, store).await;
     while left(&cluster).await != Some(0) {
-        assert!(cluster.world.clock.now() < soon, "there is space, and nothing comes");
+        assert!(cluster.world.clock.now() < soon, "the backfill did not resume");
         cluster.world.clock.sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_are_given_up_and_made_again_while_a_client_writes() {
+async fn replication_factor_changes_under_load() {
     let mut cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let mut number = 0_u64;
@@ -404,7 +407,7 @@ async fn copies_are_given_up_and_made_again_while_a_client_writes() {
             assert!(number < 20_000, "not {copies} copies: {chart:?}");
         }
     }
-    // Each of the three has everything.
+    // Each of the three servers has all data.
     cluster.kill(1);
     cluster.kill(2);
     let reader = cluster.open(2, LONG).await;
@@ -415,7 +418,7 @@ async fn copies_are_given_up_and_made_again_while_a_client_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_are_split_while_clients_write_discard_and_flush() {
+async fn groups_split_under_load() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let work = |slot: u64| {
@@ -428,7 +431,7 @@ async fn groups_are_split_while_clients_write_discard_and_flush() {
                     disk.write(Offset(at), page(round as u8), when).await.unwrap();
                     assert_eq!(disk.read(Offset(at), PAGE).await.unwrap()[0], round as u8);
                 }
-                // Over chunks of all groups, beside what is written.
+                // Discard chunks of all groups, outside the written range.
                 disk.discard(Offset((slot + 1) << 50), 500 * CHUNK).await.unwrap();
                 disk.flush().await.unwrap();
             }
@@ -438,7 +441,7 @@ async fn groups_are_split_while_clients_write_discard_and_flush() {
         for bits in 7..=9 {
             let deadline = cluster.world.clock.now() + LONG;
             while cluster.coordinator.split(GroupBits(bits), deadline).await.is_err() {
-                assert!(cluster.world.clock.now() < deadline, "the chains never come to rest");
+                assert!(cluster.world.clock.now() < deadline, "the chains were never all in sync");
                 cluster.world.clock.sleep(Duration::from_millis(5)).await;
             }
         }
@@ -454,7 +457,7 @@ async fn groups_are_split_while_clients_write_discard_and_flush() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_copy_has_the_good_pages_of_the_others_where_the_heads_are_damaged() {
+async fn backfill_avoids_damaged_head_pages() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let soon = cluster.world.clock.now() + LONG;
@@ -465,14 +468,14 @@ async fn a_new_copy_has_the_good_pages_of_the_others_where_the_heads_are_damaged
     let chain = chart.chain(chart.group_of(MAIN, 0)).unwrap();
     let (head, other) = (chain.members[0].server, chain.members[1].server);
     assert!(cluster.servers[&head.0].0.damage(MAIN, 0));
-    // The only good copy goes.
+    // Drain the only good copy.
     cluster.map.change(Change::Drain(other), soon).await.unwrap();
     cluster.emptied(other).await;
     assert_eq!(disk.read(Offset(0), PAGE).await.unwrap()[0], 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_read_succeeds_where_every_copy_has_another_damaged_page() {
+async fn read_combines_good_pages_of_all_copies() {
     let cluster = Cluster::start().await;
     let disk = cluster.open(1, LONG).await;
     let mib = Bytes::from(vec![7; 1 << 20]);
@@ -483,9 +486,9 @@ async fn a_long_read_succeeds_where_every_copy_has_another_damaged_page() {
     assert_eq!(disk.read(Offset(0), 1 << 20).await, Ok(mib));
 }
 
-/// Only the few groups that were being copied counted, so the time that was left was far too short.
+/// Counting only the groups being copied would underestimate the remaining time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_left_of_a_repair_is_told_of_all_groups() {
+async fn backlog_covers_all_groups() {
     let mut cluster = Cluster::start_with(Reach::Here, 1).await;
     let disk = cluster.open(1, LONG).await;
     let store = cluster.kill(2);
@@ -497,11 +500,11 @@ async fn what_is_left_of_a_repair_is_told_of_all_groups() {
     loop {
         let servers = cluster.map.servers(deadline).await.unwrap();
         let blocks = servers.iter().map(|info| info.owed).sum::<u64>() / BLOCK;
-        // Each of the two heads sends one block before the rate holds it back.
+        // Each of the two heads sends one block before the rate limit applies.
         if blocks == 98 {
             return;
         }
-        assert!(cluster.world.clock.now() < deadline, "{blocks} blocks are said to be left");
+        assert!(cluster.world.clock.now() < deadline, "the reported backlog is {blocks} blocks");
         cluster.world.clock.sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Clients that share no lock count in one block, by conditional writes, while block servers die and come back: each
-//! addition counts once. In one process, and over TCP.
+//! Clients increment a counter with conditional writes while block servers restart. Each increment
+//! must count exactly once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +23,8 @@ async fn number(disk: &dyn VirtualDisk) -> u64 {
     u64::from_le_bytes(disk.read(AT, SECTOR).await.unwrap()[..8].try_into().unwrap())
 }
 
-/// Adds one so many times; returns how often nobody could tell whether it did.
+/// Increments the counter `INCREMENTS` times. Returns the number of attempts with an unknown
+/// outcome.
 async fn count(disk: Arc<dyn VirtualDisk>) -> u64 {
     let (mut done, mut doubtful) = (0, 0);
     while done < TIMES {
@@ -56,12 +57,12 @@ async fn each_addition_counts_once(reach: Reach) {
         }
     };
     let (doubtful, ()) = join(counting, crashes).await;
-    assert_eq!(doubtful, [0; CLIENTS as usize], "somebody knew, always");
+    assert_eq!(doubtful, [0; CLIENTS as usize], "every outcome is known");
     assert_eq!(number(&*disks[0]).await, CLIENTS * TIMES);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_addition_that_was_told_is_lost_or_counts_twice_when_all_servers_lose_power() {
+async fn increments_survive_power_loss() {
     let mut cluster = Cluster::start_at(Reach::Here).await;
     let mut disks = Vec::new();
     for session in 1..=CLIENTS {
@@ -82,11 +83,11 @@ async fn no_addition_that_was_told_is_lost_or_counts_twice_when_all_servers_lose
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_addition_counts_once_in_one_process() {
+async fn increments_count_once_in_process() {
     each_addition_counts_once(Reach::Here).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_addition_counts_once_over_tcp() {
+async fn increments_count_once_over_tcp() {
     each_addition_counts_once(Reach::Tcp).await;
 }

@@ -1,5 +1,5 @@
-//! Three block servers that are one object in memory behind the real volume map (not replicated):
-//! they keep the contract of `message`, count what they are asked, and misbehave on demand.
+//! Three fake block servers that share one memory disk, behind a real but unreplicated volume map.
+//! They follow the protocol, record requests and inject faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,27 +28,27 @@ use world::{Address, Time, World};
 
 pub(crate) const BITS: GroupBits = GroupBits(3);
 
-/// What the servers do wrong; each is used up as often as it says.
+/// The faults to inject. Counters are decremented on each use.
 #[derive(Default, Clone, Debug)]
 pub(crate) struct Faults {
-    /// Mutations that are done and not answered.
+    /// Mutations that are applied but not answered.
     pub(crate) lost_replies: u32,
-    /// Requests that are neither done nor answered.
+    /// Requests that are dropped.
     pub(crate) lost_requests: u32,
     /// Requests that are refused as not ready.
     pub(crate) not_ready: u32,
-    /// Servers that answer nothing.
+    /// Servers that never answer.
     pub(crate) silent: BTreeSet<ServerId>,
     /// Servers whose reads are damaged.
     pub(crate) damaged: BTreeSet<ServerId>,
-    /// Mutations are refused for want of space.
+    /// Mutations are refused for lack of space.
     pub(crate) full: bool,
 }
 
-/// What happened.
+/// The requests that the servers have received.
 #[derive(Default, Clone, Debug)]
 pub(crate) struct Log {
-    /// Mutations that were done: group, sequence, offset, length.
+    /// Applied mutations: group, sequence, offset, length.
     pub(crate) done: Vec<(Group, Sequence, u64, u64)>,
     /// Retries that were recognized.
     pub(crate) repeated: u32,
@@ -56,7 +56,7 @@ pub(crate) struct Log {
     pub(crate) flushes: Vec<(ServerId, usize)>,
     /// Reads, by server.
     pub(crate) reads: BTreeMap<ServerId, u32>,
-    /// Requests to servers that answer nothing.
+    /// Requests to silent servers.
     pub(crate) unheard: u32,
 }
 
@@ -99,7 +99,7 @@ impl Fake {
             replication: 3,
             bits: BITS,
             spread: 0,
-            // Nobody renews it.
+            // Long, because the fake servers send no periodic heartbeats.
             lease: Duration::from_secs(600),
             replace: MapConfig::REPLACE,
             rate: 0,
@@ -125,7 +125,7 @@ impl Fake {
         fake
     }
 
-    /// These servers start again, with all that they acknowledged: their chains get new versions.
+    /// Restarts servers without data loss, which gives their chains new versions.
     pub(crate) async fn restart(&self, servers: &[u64]) {
         self.start(servers, RestartState::Clean).await;
     }
@@ -155,8 +155,7 @@ impl Fake {
         }
     }
 
-    /// All servers lose power and start again: what was not flushed is gone, and so is the memory
-    /// of sequences.
+    /// Restarts all servers, which lose their unflushed data and deduplication records.
     pub(crate) async fn power_loss(&self) {
         {
             let mut servers = self.servers.lock();
@@ -166,7 +165,7 @@ impl Fake {
         self.start(&[1, 2, 3], RestartState::Lost).await;
     }
 
-    /// The servers take in the fences of the map and confirm them.
+    /// Makes the servers apply and confirm the map's fences.
     pub(crate) async fn confirm_fences(&self) {
         for server in 1..=3 {
             let info = &self.map.servers(Time::NEVER).await.unwrap()[server as usize - 1];
@@ -203,7 +202,7 @@ impl Fake {
         self.open_at(self.map_client(), config).await
     }
 
-    /// A client whose first `lost` questions for a newer chart get lost.
+    /// Opens a client whose first `lost` long polls for a map view hang.
     pub(crate) async fn open_muted(self: &Arc<Self>, session: u64, lost: u32) -> Arc<Client> {
         let map = Muted { map: Arc::clone(&self.map), lost: Mutex::new(lost) };
         let map = MapClient::new(&self.world, vec![(1, Arc::new(map) as Arc<dyn MapService>)]);
@@ -216,10 +215,10 @@ impl Fake {
     }
 }
 
-/// The volume map over a line that loses questions for a newer chart: whoever asks waits for ever.
+/// A map service whose long polls for a view hang forever.
 pub(crate) struct Muted {
     pub(crate) map: Arc<MapServer>,
-    /// How many are lost.
+    /// The number of polls that will hang.
     pub(crate) lost: Mutex<u32>,
 }
 
@@ -282,7 +281,7 @@ impl MapService for Muted {
     }
 }
 
-/// What a request needs from the disk, decided under the lock and done outside it.
+/// The action for a request, chosen under the lock and executed outside it.
 enum Step {
     Reply(Reply),
     Silence,
@@ -340,7 +339,7 @@ impl Servers {
                 self.log.flushes.push((me, groups.len()));
                 Ok(Step::Flush { groups })
             }
-            other => panic!("a client does not ask {other:?}"),
+            other => panic!("unexpected client request: {other:?}"),
         }
     }
 
@@ -450,7 +449,7 @@ impl Service for One {
     }
 }
 
-/// Where a group's bytes are: the first chunk that falls in it.
+/// An offset in the first chunk of `group`.
 pub(crate) fn byte_of(group: Group) -> u64 {
     let chunk = (0..).find(|chunk| BITS.of(map::MAIN, chunk * CHUNK) == group);
     chunk.unwrap() * CHUNK + BLOCK

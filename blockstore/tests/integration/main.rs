@@ -1,6 +1,6 @@
-//! What `blockstore` promises, tested through its public interface, in one program: each that links the room takes
-//! longer to build than all of its tests to run. What a module shows is told in its own first lines.
-#![expect(clippy::unwrap_used, reason = "tests drive the real machine, and may panic")]
+//! Tests of the block store's public interface. They share one binary, because linking takes longer
+//! than running them.
+#![expect(clippy::unwrap_used, reason = "tests may panic")]
 
 mod client;
 mod cluster;

@@ -1,5 +1,4 @@
-//! The volume map on three coordinators with logs on disk: a leader dies, the map and its fences
-//! do not.
+//! Tests of the replicated volume map on three coordinators, and of the client's failover.
 
 use std::{os::unix::net::UnixListener, path::Path, sync::Arc, time::Duration};
 
@@ -14,7 +13,7 @@ use tempfile::TempDir;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
 
-/// Longer than the test: not all servers renew it all the time.
+/// Longer than the test, because not all servers send heartbeats.
 const LEASE: Duration = Duration::from_secs(30);
 
 struct Cluster {
@@ -80,7 +79,7 @@ fn beat(server: u64, known: KnownVersions) -> Heartbeat {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_map_outlives_its_leader_and_a_restart_of_all() {
+async fn map_survives_failover_and_restart() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(dir.path()).await;
     let client = cluster.client();
@@ -98,7 +97,7 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
     let after = client.view(0, soon()).await.unwrap().unwrap();
     assert_eq!(before, after);
 
-    // Servers that go on beating confirm the fence to the new leader.
+    // Heartbeats confirm the fence to the new leader.
     let fence = client.fence(Fence(9), soon());
     let beats = async {
         loop {
@@ -115,7 +114,7 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
         () = beats => {}
     }
     let took = cluster.world.clock.now().since(began);
-    assert!(took < Duration::from_secs(6), "a cut off leader held the fence up for {took:?}");
+    assert!(took < Duration::from_secs(6), "the failover delayed the fence for {took:?}");
     for (host, _) in &cluster.nodes {
         host.stop().await;
     }
@@ -127,7 +126,7 @@ async fn the_map_outlives_its_leader_and_a_restart_of_all() {
     assert_eq!(client.view(0, soon()).await.unwrap().unwrap(), before);
 }
 
-/// A frozen coordinator, and after it one that leads.
+/// Creates a client whose first coordinator is frozen and whose second one leads.
 async fn beside_a_frozen_one(
     world: &World,
     dir: &Path,
@@ -138,7 +137,7 @@ async fn beside_a_frozen_one(
         map.register(start(server, 1), until).await.unwrap();
     }
     let path = dir.join("frozen");
-    // The kernel takes connections for a process that is stopped, which never answers.
+    // The kernel accepts connections for a stopped process, which never answers.
     let frozen = UnixListener::bind(&path).unwrap();
     let me = Identity::new(ClusterId(7), NodeId(3), Role::Block);
     let silent = Arc::new(RemoteMap::new(world, me, &Address::Unix(path)));
@@ -147,18 +146,18 @@ async fn beside_a_frozen_one(
 }
 
 #[tokio::test]
-async fn whoever_asks_for_any_chart_is_held_up_by_a_frozen_coordinator_for_a_moment_only() {
+async fn view_request_skips_frozen_coordinator() {
     let (world, dir) = (World::real(), TempDir::new().unwrap());
     let (_frozen, _, client) = beside_a_frozen_one(&world, dir.path()).await;
     let began = world.clock.now();
     let chart = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
     assert_eq!(chart.chains.len(), 16);
     let took = world.clock.now().since(began);
-    assert!(took < Duration::from_secs(20), "a frozen coordinator held the chart up for {took:?}");
+    assert!(took < Duration::from_secs(20), "a frozen coordinator delayed the view for {took:?}");
 }
 
 #[tokio::test]
-async fn who_waits_for_news_leaves_a_frozen_coordinator_once_another_has_answered() {
+async fn long_poll_leaves_frozen_coordinator() {
     let (world, dir) = (World::real(), TempDir::new().unwrap());
     let (_frozen, map, client) = beside_a_frozen_one(&world, dir.path()).await;
     let began = world.clock.now();
@@ -172,5 +171,5 @@ async fn who_waits_for_news_leaves_a_frozen_coordinator_once_another_has_answere
     let (news, ()) = tokio::join!(news, change);
     assert!(news.unwrap().unwrap().version > known);
     let took = world.clock.now().since(began);
-    assert!(took < Duration::from_secs(40), "news came after {took:?}");
+    assert!(took < Duration::from_secs(40), "the update took {took:?}");
 }

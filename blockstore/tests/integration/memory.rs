@@ -1,5 +1,5 @@
-//! The memory disk keeps the contract of a virtual disk, and loses at a power loss exactly what
-//! that contract lets it lose.
+//! Tests that the memory disk keeps the contract of a virtual disk, and that a power loss drops
+//! exactly what the contract allows.
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ async fn first_byte(disk: &dyn VirtualDisk, at: u64) -> u8 {
 }
 
 #[tokio::test]
-async fn the_memory_disk_passes_the_suite() {
+async fn memory_disk_passes_the_suite() {
     let disk = MemoryDisk::new();
     suite::everything(&|session| disk.open(Fence(session)) as Arc<dyn VirtualDisk>).await;
 }
 
 #[tokio::test]
-async fn a_power_loss_keeps_what_was_flushed_and_nothing_that_was_never_written() {
+async fn crash_keeps_flushed_or_later_data() {
     for seed in 0..200 {
         let shared = MemoryDisk::new();
         let disk = shared.open(Fence(1));
@@ -40,9 +40,9 @@ async fn a_power_loss_keeps_what_was_flushed_and_nothing_that_was_never_written(
     }
 }
 
-/// A file that others had read after its writer died became an older one again when all power failed.
+/// Data that other sessions read after a fence must not revert in a power loss.
 #[tokio::test]
-async fn what_a_fenced_session_wrote_outlives_a_power_loss() {
+async fn fenced_writes_survive_power_loss() {
     for seed in 0..20 {
         let shared = MemoryDisk::new();
         let (dead, live) = (shared.open(Fence(1)), shared.open(Fence(2)));
@@ -54,7 +54,7 @@ async fn what_a_fenced_session_wrote_outlives_a_power_loss() {
 }
 
 #[tokio::test]
-async fn pages_are_lost_each_for_itself() {
+async fn pages_are_lost_independently() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..64 {
         let shared = MemoryDisk::new();
@@ -68,7 +68,7 @@ async fn pages_are_lost_each_for_itself() {
 }
 
 #[tokio::test]
-async fn a_flagged_write_covers_its_sessions_chunk_and_no_other_session() {
+async fn durable_write_covers_own_chunk_only() {
     let shared = MemoryDisk::new();
     let (one, two) = (shared.open(Fence(1)), shared.open(Fence(2)));
     one.write(Offset(0), page(1), Durability::Later).await.unwrap();
@@ -83,7 +83,7 @@ async fn a_flagged_write_covers_its_sessions_chunk_and_no_other_session() {
 }
 
 #[tokio::test]
-async fn a_discard_is_undone_by_a_power_loss_unless_flushed() {
+async fn crash_undoes_an_unflushed_discard() {
     let shared = MemoryDisk::new();
     let disk = shared.open(Fence(1));
     disk.write(Offset(0), page(1), Durability::Now).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_discard_is_undone_by_a_power_loss_unless_flushed() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_lets_so_many_requests_through() {
+async fn connection_breaks_after_request_limit() {
     let shared = MemoryDisk::new();
     let disk = shared.open(Fence(1));
     shared.break_after(2);
@@ -113,7 +113,7 @@ async fn a_broken_connection_lets_so_many_requests_through() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_new_pages_and_takes_old_ones() {
+async fn full_disk_allows_only_overwrites() {
     let shared = MemoryDisk::with_capacity(2 * PAGE);
     let disk = shared.open(Fence(1));
     disk.write(Offset(0), page(1), Durability::Later).await.unwrap();

@@ -1,5 +1,5 @@
-//! What every virtual disk must do, as test functions that run on any implementation. What
-//! happens to unflushed data at a power loss is not asked here: only the memory disk can be cut.
+//! The conformance suite for every [`VirtualDisk`]. Power loss is tested separately for each
+//! implementation.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ fn filled(byte: u8, length: u64) -> Bytes {
     Bytes::from(vec![byte; length as usize])
 }
 
-/// What was never written reads as zeros, also across block and chunk borders.
+/// Unwritten ranges read as zeros, also across block and chunk boundaries.
 pub(crate) async fn empty_reads_as_zeros(open: Open<'_>) {
     let disk = open(1);
     let bytes = disk.read(Offset(blockstore::CHUNK - 3 * PAGE), 6 * PAGE).await.unwrap();
@@ -21,7 +21,7 @@ pub(crate) async fn empty_reads_as_zeros(open: Open<'_>) {
     assert_eq!(disk.read(Offset((1 << 63) + SECTOR), SECTOR).await.unwrap(), filled(0, SECTOR));
 }
 
-/// Sectors written by two sessions into one page are both there.
+/// Two sessions can write different sectors of one page.
 pub(crate) async fn sessions_share_a_page_by_sectors(open: Open<'_>) {
     let (one, two) = (open(1), open(2));
     let at = Offset(7 * PAGE);
@@ -36,7 +36,8 @@ pub(crate) async fn sessions_share_a_page_by_sectors(open: Open<'_>) {
     assert_eq!(two.read(at, PAGE).await.unwrap(), expected);
 }
 
-/// A write in many odd pieces over pages, blocks and a chunk border reads back whole and in part.
+/// A write in unaligned pieces, across page, block and chunk boundaries, reads back whole and in
+/// part.
 pub(crate) async fn long_writes_cross_every_border(open: Open<'_>) {
     let disk = open(3);
     let at = blockstore::CHUNK - (1 << 20) - SECTOR;
@@ -64,7 +65,7 @@ pub(crate) async fn discarded_pages_read_as_zeros(open: Open<'_>) {
     assert_eq!(disk.read(Offset(at + 79 * PAGE), PAGE).await.unwrap(), filled(9, PAGE));
 }
 
-/// A fenced session changes nothing, others go on.
+/// A fenced session cannot write; other sessions can.
 pub(crate) async fn a_fenced_session_changes_nothing(open: Open<'_>) {
     let (dead, live) = (open(5), open(6));
     let at = Offset(11 * blockstore::BLOCK);
@@ -79,7 +80,8 @@ pub(crate) async fn a_fenced_session_changes_nothing(open: Open<'_>) {
     live.fence(Fence(5)).await.unwrap();
 }
 
-/// A conditional write is done if nobody changed the block meanwhile, and a refused one tells the version it has.
+/// A conditional write succeeds only on an unchanged block, and a rejection reports the current
+/// version.
 pub(crate) async fn conditional_writes_do_not_undo_each_other(open: Open<'_>) {
     let (one, two) = (open(1), open(2));
     let at = Offset(23 * blockstore::BLOCK + PAGE);
@@ -102,7 +104,7 @@ pub(crate) async fn conditional_writes_do_not_undo_each_other(open: Open<'_>) {
     assert_eq!(two.read(at, SECTOR).await.unwrap(), filled(3, SECTOR));
 }
 
-/// Requests that are no whole sectors, or lie beyond the end, are refused.
+/// Unaligned and out-of-range requests are refused.
 pub(crate) async fn malformed_requests_are_refused(open: Open<'_>) {
     let disk = open(7);
     let invalid = |result: Result<(), Error>| assert!(matches!(result, Err(Error::Invalid(_))));
@@ -128,7 +130,7 @@ pub(crate) async fn traffic_is_counted(open: Open<'_>) {
     assert_eq!(after.read_bytes - before.read_bytes, PAGE);
 }
 
-/// All of the above, one after the other on one disk.
+/// Runs all tests in turn on one disk.
 pub(crate) async fn everything(open: Open<'_>) {
     empty_reads_as_zeros(open).await;
     sessions_share_a_page_by_sectors(open).await;

@@ -1,4 +1,4 @@
-//! What a lane remembers and forgets, in single cases and beside a chain that may lose its memory.
+//! Tests of the write tracker: single cases, and a model of a chain that loses power.
 
 use proptest::prelude::{prop, proptest};
 
@@ -17,7 +17,7 @@ const OLD: ChainVersion = ChainVersion(1);
 const NEW: ChainVersion = ChainVersion(2);
 
 #[test]
-fn the_floor_is_the_lowest_sequence_without_an_answer() {
+fn floor_is_lowest_unanswered_sequence() {
     let mut memory = Memory::default();
     let (_, one) = memory.issue(bytes(0, 512, 1));
     let (_, two) = memory.issue(bytes(512, 512, 1));
@@ -29,7 +29,7 @@ fn the_floor_is_the_lowest_sequence_without_an_answer() {
 }
 
 #[test]
-fn a_flush_covers_what_was_acknowledged_under_its_version_and_issued_before_it() {
+fn flush_covers_earlier_acks_of_its_version() {
     let mut memory = Memory::default();
     let (one, _) = memory.issue(bytes(0, 512, 1));
     let (two, _) = memory.issue(bytes(512, 512, 1));
@@ -46,7 +46,7 @@ fn a_flush_covers_what_was_acknowledged_under_its_version_and_issued_before_it()
 }
 
 #[test]
-fn a_flagged_write_covers_only_what_was_acknowledged_before_it_was_sent() {
+fn durable_write_covers_only_earlier_acks() {
     let mut memory = Memory::default();
     let (one, _) = memory.issue(bytes(0, 512, 1));
     let (two, _) = memory.issue(bytes(512, 512, 1));
@@ -63,7 +63,7 @@ fn a_flagged_write_covers_only_what_was_acknowledged_before_it_was_sent() {
 }
 
 #[test]
-fn what_is_left_of_a_discarded_page_is_written_as_zeros() {
+fn partial_discarded_page_replays_as_zeros() {
     let mut memory = Memory::default();
     let (one, _) = memory.issue(discard(0, 3 * PAGE));
     let (two, _) = memory.issue(bytes(PAGE + 512, 512, 7));
@@ -82,7 +82,7 @@ fn what_is_left_of_a_discarded_page_is_written_as_zeros() {
 }
 
 #[test]
-fn what_was_written_again_is_kept_under_its_new_version() {
+fn replayed_data_has_the_new_version() {
     let mut memory = Memory::default();
     let (one, _) = memory.issue(bytes(0, 1024, 1));
     let (two, _) = memory.issue(bytes(512, 512, 2));
@@ -99,7 +99,7 @@ fn what_was_written_again_is_kept_under_its_new_version() {
 
 proptest! {
     #[test]
-    fn writing_again_what_was_lost_restores_the_newest_bytes(
+    fn replay_restores_the_newest_bytes(
         writes in prop::collection::vec((0..16_u64, 1..8_u64, 0..4_u8), 0..24)
     ) {
         let mut memory = Memory::default();
@@ -108,7 +108,7 @@ proptest! {
             let (offset, length) = (sector * 512, sectors * 512);
             let range = offset as usize..(offset + length) as usize;
             let byte = number as u8 + 1;
-            // Kind 0 stays unanswered, so it is not written again by this, nor what it covers.
+            // Kind 0 stays unanswered, so neither the write nor the range it shadows is replayed.
             let (issue, _) = memory.issue(bytes(offset, length, byte));
             expected[range].fill(if kind == 0 { 0xee } else { byte });
             if kind != 0 {
@@ -126,19 +126,20 @@ proptest! {
     }
 }
 
-/// A chain of one chunk, and the client's lane, step by step.
+/// A model of a chain with one chunk, and the tracker that writes to it. One byte stands for one
+/// sector.
 struct Story {
     memory: Memory,
     version: ChainVersion,
     intact: ChainVersion,
-    /// What is in memory on all members, and what is on their disks.
+    /// The members' data in memory; `durable` is their data on disk.
     volatile: Vec<u8>,
     durable: Vec<u8>,
-    /// What the client must read.
+    /// The data that the client must read.
     expected: Vec<u8>,
-    /// A mutation on its way: the chain has not got it.
+    /// A mutation in flight that has not reached the chain.
     open: Option<(Issue, u64, u64, u8)>,
-    /// A flush that has begun, and what the client read then.
+    /// A flush in progress, and the expected data when it began.
     flush: Option<(Cover, Vec<u8>)>,
 }
 
@@ -188,11 +189,11 @@ impl Story {
             cover.acks = self.memory.acks();
             self.durable.clone_from(&self.volatile);
             self.memory.flushed(cover, (self.intact, self.version));
-            assert!(!self.memory.left(&mut cover), "a flush that covers everything leaves nothing");
+            assert!(!self.memory.left(&mut cover), "a complete flush left mutations behind");
         }
-        // The bytes of later writes are higher.
+        // Later writes use higher byte values.
         let kept = self.durable.iter().zip(&began).all(|(durable, began)| durable >= began);
-        assert!(kept, "{:?} is less than what was to be flushed: {began:?}", self.durable);
+        assert!(kept, "{:?} is older than the flushed data {began:?}", self.durable);
     }
 
     fn lose_power(&mut self) {
@@ -202,7 +203,7 @@ impl Story {
         self.settle();
     }
 
-    /// As a client does before it sends anything under another version.
+    /// Replays lost data, as a client does before it uses a new chain version.
     fn settle(&mut self) {
         while self.memory.version < self.version {
             let lost = self.memory.lost(self.intact);
@@ -230,7 +231,7 @@ proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn neither_lost_bytes_stay_lost_nor_replaced_bytes_come_back(
+    fn replay_never_loses_or_reverts_data(
         steps in prop::collection::vec((0..11_u8, 0..16_u64, 1..8_u64), 0..40)
     ) {
         let mut story = Story::new();
@@ -252,7 +253,7 @@ proptest! {
                 10 => story.end_flush(),
                 8 => story.lose_power(),
                 _ => {
-                    // A member came back: nothing is lost.
+                    // A member rejoins, which loses no data.
                     story.version.0 += 1;
                     story.settle();
                 }
@@ -264,10 +265,10 @@ proptest! {
 }
 
 #[test]
-fn when_a_group_is_split_each_part_remembers_what_is_its_own() {
+fn split_divides_the_tracker() {
     let (few, more, volume) = (GroupBits(0), GroupBits(1), Volume(1));
     let lane = Lane::new(Group(0), few, Memory::default());
-    // Chunks of both halves.
+    // One chunk in each child group.
     let chunk = |half| (0..).map(|n| n * CHUNK).find(|at| more.of(volume, *at) == Group(half));
     let (first, second) = (chunk(0).unwrap(), chunk(1).unwrap());
     let (one, two, both) = {
@@ -290,8 +291,8 @@ fn when_a_group_is_split_each_part_remembers_what_is_its_own() {
             .collect::<Vec<_>>()
     };
     assert_eq!(waiting(0), [one, both]);
-    assert_eq!(waiting(1), [two, both], "the floor of one part does not wait for the other");
-    assert!(parts[0].memory.lock().lost(NEW).is_empty(), "what replaces it is on its way");
+    assert_eq!(waiting(1), [two, both], "each child has its own floor");
+    assert!(parts[0].memory.lock().lost(NEW).is_empty(), "a newer write is in flight");
     assert_eq!(parts[1].memory.lock().kept.len(), 2);
     let (_, next) = parts[1].memory.lock().issue(bytes(second, 512, 4));
     assert!(next > both.1, "no sequence is used twice");

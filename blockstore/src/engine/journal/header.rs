@@ -1,11 +1,19 @@
-//! The head of a record of the journal, as bytes: which record it is, and what it says of blocks. Where it lies is not known here.
+//! The encoding of a journal record's header, which identifies the record and describes its
+//! changes.
+//!
+//! All integers are little-endian.
 //!
 //! ```text
-//!  0 checksum of the rest u32 | 4 length u32 | 8 filling u64 | 16 number in the filling u64
-//! 24 checksum of the head before u32 | 28 length of the copy of that head, which follows this one, u32
-//! 32 for each block: volume, block, chain version, order u64; changed pages u16; for each of these: is there u8, checksum u32
+//!  0  u32  checksum of the rest of the header
+//!  4  u32  length of the header
+//!  8  u64  generation
+//! 16  u64  number of the record within the generation
+//! 24  u32  checksum of the previous header
+//! 28  u32  length of the copy of the previous header, which follows this one
+//! 32  for each block:
+//!       u64 volume, u64 block, u64 chain version, u64 order, u16 bitmap of changed pages
+//!       for each changed page: u8 present (0 if lost), u32 checksum
 //! ```
-//! All little-endian.
 
 use std::io;
 
@@ -17,10 +25,10 @@ use crate::{
     store::overlay::{Dirty, Key, PAGES, Page},
 };
 
-/// Bytes in front of what a head says of blocks.
+/// The size of a header's fixed part.
 pub(super) const FRONT: usize = 32;
 
-/// Which record of which filling, behind which head.
+/// Identifies a record by generation, number and the checksum of the previous header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Name {
     pub(super) filling: u64,
@@ -28,7 +36,7 @@ pub(super) struct Name {
     pub(super) after: u32,
 }
 
-/// What the first bytes of a head say, if it is one.
+/// The fixed part of a header, not yet validated.
 #[derive(Clone, Copy)]
 pub(super) struct Front {
     pub(super) sum: u32,
@@ -46,20 +54,20 @@ impl Front {
         Self { sum, length, name, copied: fields.get_u32_le() as usize }
     }
 
-    /// Bytes of the head and of the copy behind it.
+    /// The size of the header plus the copy that follows it.
     pub(super) fn extent(&self) -> usize {
         self.length + self.copied
     }
 }
 
-/// A head that has passed its checksum.
+/// A header with a valid checksum.
 pub(super) struct Head {
     pub(super) front: Front,
     pub(super) bytes: Bytes,
 }
 
 impl Head {
-    /// That of a record with these changes, which is to be followed by a copy of so many bytes.
+    /// Encodes the header for `blocks`. `copied` is the length of the previous header's copy.
     pub(super) fn new<'a>(
         name: Name,
         blocks: impl Iterator<Item = &'a (Key, Dirty)>,
@@ -89,7 +97,8 @@ impl Head {
         Ok(Self { front: Front { sum, length, name, copied }, bytes: head.into() })
     }
 
-    /// The changes that it tells of. `next` gives one page of the record after the other, if it has the checksum.
+    /// Decodes the changes. `next` reads the record's next page, and returns `None` unless the page
+    /// has the given checksum.
     pub(super) fn blocks(
         &self,
         mut next: impl FnMut(u32) -> Option<Bytes>,
@@ -112,7 +121,7 @@ impl Head {
         Some(blocks)
     }
 
-    /// Takes a head off the beginning of `bytes`, if there is a sound one.
+    /// Splits a valid header off the start of `bytes`.
     pub(super) fn take(bytes: &mut Bytes) -> Option<Self> {
         let front = Front::decode(bytes.first_chunk()?);
         let sound = front.length >= FRONT && checksum(bytes.get(4..front.length)?) == front.sum;

@@ -1,11 +1,12 @@
-//! The journal on a real disk, damaged behind its back.
+//! Tests of journal recovery on a real disk, with injected damage.
 
 use std::os::unix::fs::FileExt;
 
 use super::*;
 use crate::ids::{BlockId, BlockVersion, ChainVersion, Order, Volume};
 
-/// What is found when the journal in `dir` is opened from a filling on: blocks, and the first byte of their page.
+/// Opens the journal. Returns the block number and first byte of each page in the older and newer
+/// generation.
 fn open(dir: &Path, filling: Filling) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {
     let (journal, noted) = Journal::open(&World::real(), dir, filling).unwrap();
     let pages = |layer: Layer| {
@@ -27,14 +28,14 @@ fn fill(journal: &mut Journal, records: std::ops::Range<u64>) {
     }
 }
 
-/// Damages the file of a filling.
+/// Overwrites bytes in the file of a generation.
 fn spoil(dir: &Path, filling: u64, at: u64, bytes: &[u8]) {
     let path = dir.join(format!("journal.{}", filling % 2));
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.write_all_at(bytes, at).unwrap();
 }
 
-/// A journal with records of a page each, and what is found when it is opened again after damage.
+/// Writes one-page records, damages the file and reopens the journal.
 fn after(records: u64, at: u64, bytes: &[u8]) -> (Journal, Vec<(u64, Option<u8>)>) {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, found) = open(dir.path(), Filling::default());
@@ -55,7 +56,7 @@ fn change(number: u64) -> (Key, Dirty) {
 }
 
 #[tokio::test]
-async fn records_are_read_again_in_order_and_followed_by_new_ones() {
+async fn replays_in_order_then_appends() {
     let (mut journal, found) = after(3, 0, b"");
     assert_eq!(found, [(0, Some(1)), (1, Some(2)), (2, Some(3))]);
     let next = journal.next;
@@ -63,45 +64,45 @@ async fn records_are_read_again_in_order_and_followed_by_new_ones() {
     fill(&mut journal, 9..10);
     assert!(journal.read(next).is_some_and(|record| record.whole));
     journal.append([].iter()).unwrap();
-    assert_eq!(journal.next.number, 4, "nothing is no record");
+    assert_eq!(journal.next.number, 4, "an empty append writes no record");
 }
 
 #[tokio::test]
-async fn a_record_that_power_loss_tore_is_none() {
+async fn torn_last_record_is_dropped() {
     let (journal, found) = after(3, 5 * PAGE + 512, &[0; 512]);
     assert_eq!(found, [(0, Some(1)), (1, Some(2))]);
     assert_eq!((journal.next.number, journal.next.at), (2, 4 * PAGE));
 }
 
 #[tokio::test]
-async fn a_page_that_rotted_is_lost_alone() {
+async fn corrupt_page_is_lost_alone() {
     let (_, found) = after(3, 3 * PAGE + 9, b"rot");
     assert_eq!(found, [(0, Some(1)), (1, None), (2, Some(3))]);
 }
 
 #[tokio::test]
-async fn a_head_that_rotted_costs_nothing() {
+async fn corrupt_header_is_read_from_its_copy() {
     for at in [0, 5, 9, 17, 25, 29, 40] {
         for record in [0, 1] {
             let (_, found) = after(3, record * 2 * PAGE + at, b"rot");
             assert_eq!(
                 found,
                 [(0, Some(1)), (1, Some(2)), (2, Some(3))],
-                "{record} spoilt at {at}"
+                "record {record} damaged at {at}"
             );
         }
     }
 }
 
-/// All behind it was lost too, and the only copy showed older bytes than were flushed.
+/// Dropping the later records too would make a single replica return older data than was flushed.
 #[tokio::test]
-async fn of_a_record_that_the_disk_lost_it_is_known_which_pages_it_had() {
+async fn lost_record_marks_its_pages_lost() {
     let (_, found) = after(4, 2 * PAGE, &[0; 2 * PAGE_BYTES]);
     assert_eq!(found, [(0, Some(1)), (1, None), (2, Some(3)), (3, Some(4))]);
 }
 
 #[tokio::test]
-async fn the_first_record_after_a_start_has_the_head_before_it_too() {
+async fn header_copy_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     fill(&mut open(dir.path(), Filling::default()).0, 0..1);
     fill(&mut open(dir.path(), Filling::default()).0, 1..2);
@@ -110,19 +111,19 @@ async fn the_first_record_after_a_start_has_the_head_before_it_too() {
 }
 
 #[tokio::test]
-async fn behind_two_lost_heads_nothing_is_believed_and_it_is_known_that_there_was_more() {
+async fn two_lost_headers_end_the_replay() {
     let (mut journal, found) = after(5, 2 * PAGE, &[0; 3 * PAGE_BYTES]);
     assert_eq!(found, [(0, Some(1))]);
     assert_eq!(journal.later(), Some(6 * PAGE));
     for number in [8, 9] {
         fill(&mut journal, number..number + 1);
-        assert!(journal.read(journal.next).is_none(), "what lies behind followed another record");
+        assert!(journal.read(journal.next).is_none(), "leftover records have another predecessor");
     }
     assert_eq!(journal.next.at, 6 * PAGE);
 }
 
 #[tokio::test]
-async fn a_filling_that_slots_do_not_have_yet_is_found_beside_the_next() {
+async fn unfinished_generation_is_replayed_too() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path(), Filling::default());
     fill(&mut journal, 0..2);
@@ -135,9 +136,10 @@ async fn a_filling_that_slots_do_not_have_yet_is_found_beside_the_next() {
     assert_eq!(
         open(dir.path(), second).1,
         [vec![], vec![(1, Some(2)), (2, Some(3))]],
-        "slots have the first"
+        "the first generation is checkpointed"
     );
-    // A page of the last record before the turn is lost alone; nothing is believed that follows a head that is lost with its copy.
+    // Damage in the last record before a rotation loses only its page. Replay stops at a header
+    // whose copy is also lost.
     spoil(dir.path(), 0, 3 * PAGE, b"rot");
     assert_eq!(open(dir.path(), Filling::default()).1[0], [(0, Some(1)), (1, None)]);
     spoil(dir.path(), 0, 2 * PAGE, b"rot");
@@ -147,11 +149,11 @@ async fn a_filling_that_slots_do_not_have_yet_is_found_beside_the_next() {
     assert_eq!(found, [vec![], vec![(0, Some(1))]]);
     fill(&mut journal, 6..7);
     let second = journal.turn().unwrap();
-    assert_eq!(open(dir.path(), second).1, [[], []], "what was not believed once never is");
+    assert_eq!(open(dir.path(), second).1, [[], []], "dropped records are never replayed later");
 }
 
 #[tokio::test]
-async fn records_of_an_earlier_filling_do_not_count() {
+async fn earlier_generations_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path(), Filling::default());
     fill(&mut journal, 0..5);
@@ -162,5 +164,5 @@ async fn records_of_an_earlier_filling_do_not_count() {
     assert_eq!(found, [vec![], vec![(7, Some(8))]]);
     assert_eq!(journal.later(), None);
     let none = tempfile::tempdir().unwrap();
-    assert!(Journal::open(&World::real(), none.path(), third).is_err(), "it was there");
+    assert!(Journal::open(&World::real(), none.path(), third).is_err(), "the files are missing");
 }

@@ -1,4 +1,5 @@
-//! What happens while the engine is in the midst of something: the index does it, at a moment that the test chooses.
+//! Tests of races inside the engine. Hooks in the index inject the concurrent operation at a chosen
+//! moment.
 
 use std::{
     sync::{
@@ -10,21 +11,21 @@ use std::{
 
 use super::*;
 
-/// More than goes to the journal: the index is written at once.
+/// Too large for the journal, so a commit writes the index.
 const LARGE: u64 = 5 * PAGE;
 
 type Deed = Box<dyn FnOnce() + Send>;
 
-/// What is done once, when the index is at it.
+/// One-shot hooks and counters of an index.
 #[derive(Default)]
 struct Deeds {
-    /// Before the first row that is gone through, when it is settled which rows there are.
+    /// Runs before the first row of a scan, after the scan has taken its snapshot.
     row: Mutex<Option<Deed>>,
-    /// Before a batch of blocks is written.
+    /// Runs before a batch with blocks is written.
     write: Mutex<Option<Deed>>,
-    /// It is not written then.
+    /// Makes that write fail.
     fails: AtomicBool,
-    /// Rows that were gone through.
+    /// The number of rows scanned.
     seen: AtomicU64,
 }
 
@@ -62,11 +63,11 @@ impl Index for Watched {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        // Each has the row that names the journal's filling.
+        // Every batch has the row with the journal generation.
         if batch.0.len() > 1 {
             perform(&self.1.write);
             if self.1.fails.load(Ordering::Relaxed) {
-                return Err(StoreError::Stopped("the power is gone".to_owned()));
+                return Err(StoreError::Stopped("simulated power loss".to_owned()));
             }
         }
         self.0.write(batch)
@@ -88,9 +89,9 @@ fn listed(engine: &Engine) -> Vec<(u64, u64)> {
     blocks.into_iter().map(|(id, version)| (id.block, version.order.0)).collect()
 }
 
-/// A member that is behind was taken for equal, and lacked what had been acknowledged.
+/// A stale version in the list would make an out-of-date member appear to be in sync.
 #[test]
-fn a_list_tells_the_latest_version_of_a_block_whose_commit_ends_meanwhile() {
+fn list_during_commit_has_latest_version() {
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
         write(&engine, 0, &pattern(LARGE, 1), 1);
@@ -103,9 +104,9 @@ fn a_list_tells_the_latest_version_of_a_block_whose_commit_ends_meanwhile() {
     });
 }
 
-/// The head alone had the discard, and nobody saw that the members differ.
+/// Otherwise a resync would miss a discard that only the head has applied.
 #[test]
-fn a_wide_discard_counts_for_a_block_that_is_being_committed() {
+fn range_discard_versions_committing_block() {
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
         let id = BlockId { volume: VOLUME, block: 0 };
@@ -123,11 +124,11 @@ fn a_wide_discard_counts_for_a_block_that_is_being_committed() {
         let content = engine.fetch(id).unwrap();
         assert_eq!(discarded_meanwhile(6), (vec![(0, 6)], version(6)), "a new block");
         engine.install(id, &content).unwrap();
-        assert_eq!(discarded_meanwhile(8), (vec![(0, 8)], version(8)), "one that was installed");
+        assert_eq!(discarded_meanwhile(8), (vec![(0, 8)], version(8)), "an installed block");
     });
 }
 
-/// A heavy commit of the first block, which stands before its last step until it is told to go on.
+/// Starts a heavy commit of block 0, which pauses before its index write until the sender is used.
 fn held_up(engine: &Engine, deeds: &Deeds) -> (CommitFuture, mpsc::Sender<()>) {
     let ((begin, begun), (go, gone)) = (mpsc::channel(), mpsc::channel());
     *deeds.write.lock() = Some(Box::new(move || {
@@ -147,11 +148,11 @@ fn commit_chunk(engine: &Engine, chunk: u64) -> CommitFuture {
 
 fn in_time(commit: CommitFuture) {
     let answer = tokio::time::timeout(Duration::from_secs(30), commit);
-    tokio::runtime::Handle::current().block_on(answer).expect("it is answered").unwrap();
+    tokio::runtime::Handle::current().block_on(answer).expect("the commit timed out").unwrap();
 }
 
 #[test]
-fn light_commits_outlive_two_crashes_in_the_midst_of_heavy_ones() {
+fn light_commits_survive_two_crashes() {
     on_runtime(|world, dir| {
         for chunk in [1, 2] {
             let (engine, deeds) = watched(world, dir);
@@ -173,7 +174,7 @@ fn light_commits_outlive_two_crashes_in_the_midst_of_heavy_ones() {
 }
 
 #[test]
-fn a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk() {
+fn light_commit_overtakes_other_chunks_only() {
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
         let (heavy, go) = held_up(&engine, &deeds);
@@ -182,7 +183,7 @@ fn a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk() {
             commit_chunk(&engine, chunk)
         });
         in_time(other);
-        assert_eq!((&mut same).now_or_never(), None, "it vouches for the heavy one");
+        assert_eq!((&mut same).now_or_never(), None, "the same chunk waits for the heavy commit");
         assert_eq!(engine.usage().dirty, LARGE + PAGE);
         go.send(()).unwrap();
         [heavy, same].into_iter().for_each(in_time);
@@ -195,7 +196,8 @@ fn a_light_commit_passes_a_heavy_one_unless_both_are_of_one_chunk() {
     });
 }
 
-/// The answer to a flush that was asked for while another was under way, and before the engine ended.
+/// Queues a flush behind a running one, stops the engine with `end`, and returns the queued flush's
+/// result.
 fn a_waiting_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(), StoreError> {
     let mut answer = None;
     on_runtime(|world, dir| {
@@ -213,25 +215,25 @@ fn a_waiting_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(),
         let in_time = async { tokio::time::timeout(Duration::from_secs(30), second).await };
         let runtime = tokio::runtime::Handle::current();
         assert_eq!(runtime.block_on(first), Ok(()));
-        answer = Some(runtime.block_on(in_time).expect("it is answered"));
+        answer = Some(runtime.block_on(in_time).expect("the flush timed out"));
         ended.join().unwrap();
     });
     answer.unwrap()
 }
 
-/// They were never answered, and kept the directory locked.
+/// An unanswered flush would keep the directory locked.
 #[test]
-fn a_flush_that_waits_when_the_engine_is_closed_is_done() {
+fn close_completes_a_queued_flush() {
     assert_eq!(a_waiting_flush(|engine| engine.close(true).unwrap()), Ok(()));
 }
 
 #[test]
-fn a_flush_that_waits_when_the_engine_is_dropped_is_told_so() {
+fn drop_fails_a_queued_flush() {
     let told = a_waiting_flush(drop);
     assert!(matches!(told, Err(StoreError::Stopped(_))), "{told:?}");
 }
 
-/// Notes whether memory can change while somebody is told how much of it is dirty.
+/// A waker that records whether the state is locked when the dirty bytes are published.
 struct Witness(Arc<Inner>, Mutex<Vec<bool>>);
 
 impl Wake for Witness {
@@ -240,9 +242,9 @@ impl Wake for Witness {
     }
 }
 
-/// An old number that came last held writers back until the next commit.
+/// A stale value published last would block writers until the next commit.
 #[test]
-fn how_much_is_dirty_is_told_in_the_order_in_which_it_changes() {
+fn dirty_bytes_are_published_under_lock() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let witness = Arc::new(Witness(Arc::clone(&engine.inner), Mutex::default()));
@@ -259,9 +261,9 @@ fn how_much_is_dirty_is_told_in_the_order_in_which_it_changes() {
     });
 }
 
-/// Whoever frees what a dead mount left discards nearly everything that is free, and on a full disk everybody waited for that.
+/// Recovering a dead mount discards nearly all free space, and every commit waits for that scan.
 #[test]
-fn a_wide_discard_looks_at_one_row_of_each_chunk_that_it_does_not_meet() {
+fn range_discard_skips_other_chunks() {
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
         for block in 0..100 {
@@ -273,21 +275,21 @@ fn a_wide_discard_looks_at_one_row_of_each_chunk_that_it_does_not_meet() {
         discard(&engine, CHUNK, 2 * CHUNK, 102);
         commit(&engine);
         let seen = deeds.seen.load(Ordering::Relaxed) - before;
-        assert!(seen < 20, "{seen} rows were gone through");
+        assert!(seen < 20, "{seen} rows were scanned");
         assert_eq!(read(&engine, CHUNK, 4096), vec![0; 4096]);
         assert_eq!(read(&engine, 99 * BLOCK, 4096), pattern(PAGE, 1));
     });
 }
 
-/// The slot had the new bytes and the index the old checksum, on all members at the same moment: the client was told of damage.
+/// During an in-place write, the slot has the new data while the index has the old checksum.
 #[test]
-fn a_page_of_which_a_sector_is_being_written_in_place_is_not_taken_for_damaged() {
+fn in_place_write_is_not_seen_as_damage() {
     on_runtime(|world, dir| {
         let (engine, deeds) = watched(world, dir);
         write(&engine, 0, &pattern(LARGE, 1), 1);
         commit(&engine);
         write(&engine, 512, &[9; 512], 2);
-        // With this the sector goes to its slot at once.
+        // This write makes the commit heavy, so the sector is checkpointed too.
         write(&engine, BLOCK, &pattern(LARGE, 3), 3);
         let before = engine.read(VOLUME, 0, 4096).unwrap();
         let ((tell, told), other) = (mpsc::channel(), Arc::clone(&engine));

@@ -44,7 +44,7 @@ fn nearly_full(host: &Arc<Host>, world: &World, dir: &Path, files: u32) -> Engin
 }
 
 #[test]
-fn many_extent_files_need_few_descriptors_and_none_is_closed_before_its_sync() {
+fn open_files_are_bounded_and_synced() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         let engine = nearly_full(&host, world, dir, 100);
@@ -65,7 +65,7 @@ fn many_extent_files_need_few_descriptors_and_none_is_closed_before_its_sync() {
 }
 
 #[test]
-fn a_failed_sync_of_a_file_that_makes_room_for_others_fails_the_commit() {
+fn failed_sync_on_eviction_fails_commit() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         let engine = nearly_full(&host, world, dir, 30);
@@ -90,7 +90,7 @@ fn start_with_32_tib() {
 }
 
 #[test]
-fn deleted_space_returns_to_the_host_also_between_blocks_that_stay() {
+fn freed_space_returns_to_the_host() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         let engine = host.open(world, settings(dir)).unwrap();
@@ -128,7 +128,7 @@ fn steady_rewriting_punches_nothing() {
 }
 
 #[test]
-fn slots_that_are_being_punched_are_not_given_to_a_concurrent_commit() {
+fn punched_slots_are_not_allocated() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         let engine = Arc::new(host.open(world, settings(dir)).unwrap());
@@ -151,7 +151,7 @@ fn slots_that_are_being_punched_are_not_given_to_a_concurrent_commit() {
 }
 
 #[test]
-fn space_that_a_failed_punch_or_an_earlier_run_left_allocated_is_returned() {
+fn leftover_space_is_punched_later() {
     for restart in [false, true] {
         on_runtime(|world, dir| {
             let host = Arc::new(Host::default());
@@ -175,7 +175,7 @@ fn space_that_a_failed_punch_or_an_earlier_run_left_allocated_is_returned() {
 }
 
 #[test]
-fn without_hole_punching_free_slots_count_as_free_space_also_after_a_restart() {
+fn free_slots_count_without_hole_punching() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         host.failing.lock().push(("punch", ErrorKind::Unsupported));
@@ -193,7 +193,7 @@ fn without_hole_punching_free_slots_count_as_free_space_also_after_a_restart() {
 }
 
 #[test]
-fn a_disk_that_lacks_an_operation_is_refused_by_name_but_a_full_one_is_not() {
+fn probe_refuses_missing_operations_only() {
     for name in ["flock", "statvfs", "fallocate", "ftruncate", "fdatasync", "fsync of a directory"]
     {
         on_runtime(|world, dir| {
@@ -213,7 +213,7 @@ fn a_disk_that_lacks_an_operation_is_refused_by_name_but_a_full_one_is_not() {
 }
 
 #[test]
-fn servers_of_one_cluster_divide_a_shared_disk_and_keep_one_reserve() {
+fn servers_share_a_disk_and_its_reserve() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
         *host.space.lock() = Some(world::disk::Space { total: 1000 * MIB, free: 700 * MIB });

@@ -96,12 +96,12 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         })
     };
     let versions: Vec<u64> = match (x.fences, x.fenced_in) {
-        // From before old fences were forgotten.
+        // Checkpoints without fence pruning have no versions.
         (0, _) => (1..=x.fenced.len() as u64).collect(),
         (_, versions) => versions,
     };
     if versions.len() != x.fenced.len() {
-        return Err(Malformed("the fences and their versions are not as many".to_owned()));
+        return Err(Malformed("the fences and their versions differ in number".to_owned()));
     }
     let fences = Fences {
         version: x.fences.max(x.fenced.len() as u64),

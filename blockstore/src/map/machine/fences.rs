@@ -1,17 +1,16 @@
-//! Which sessions are fenced: a list of them with a version, and the rule that makes room in it ([`FenceWatermark`]). How
-//! servers come to refuse them is not known here.
+//! The fenced sessions: a versioned list, and the [`FenceWatermark`] that keeps the list short.
 
 use crate::{disk::Fence, protocol::link::FenceWatermark};
 
 /// The fenced sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Fences {
-    /// Rises with every fence, and with every change of the rule.
+    /// Increases with every fence and every change of the watermark.
     pub(crate) version: u64,
-    /// Sessions that the rule does not cover yet, each with the version in which it was fenced, in that order.
+    /// Sessions not yet pruned, each with the version that fenced it, in that order.
     pub(crate) named: Vec<(u64, Fence)>,
     pub(crate) bygone: FenceWatermark,
-    /// The version in which the rule changed last.
+    /// The version in which the watermark last changed.
     pub(crate) since: u64,
 }
 
@@ -20,8 +19,8 @@ impl Fences {
         self.bygone.covers(session) || self.named.iter().any(|(_, named)| *named == session)
     }
 
-    /// The version from which on the session is fenced. One that is bygone is fenced like any other: whoever asks for it
-    /// is to know that nothing of it is under way.
+    /// Fences a session, and returns the version from which it is fenced. A session below the
+    /// watermark is listed too, because the caller must learn that none of its writes is in flight.
     pub(super) fn fence(&mut self, session: Fence) -> u64 {
         if let Some((version, _)) = self.named.iter().find(|(_, named)| *named == session) {
             return *version;
@@ -31,7 +30,7 @@ impl Fences {
         self.version
     }
 
-    /// Sessions that are bygone need not be named any more.
+    /// Advances the watermark, and removes the sessions that it covers from the list.
     pub(super) fn forget(&mut self, bygone: FenceWatermark) -> u64 {
         if self.bygone.grow(bygone) {
             self.version += 1;
@@ -41,8 +40,7 @@ impl Fences {
         self.version
     }
 
-    /// What is new since a version: sessions, and the rule if it is. Together with what was known then it is all that is
-    /// known now.
+    /// The sessions fenced since version `known`, and the watermark if it has changed since.
     pub(super) fn news(&self, known: u64) -> (Vec<Fence>, Option<FenceWatermark>) {
         let named = self.named.iter().filter(|(version, _)| *version > known);
         let bygone = (self.since > known).then(|| self.bygone.clone());

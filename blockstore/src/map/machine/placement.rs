@@ -1,7 +1,8 @@
-//! Where replicas go: on different failure domains, in proportion to weights, so that the partners
-//! of a server are spread over all others, and with as few moves as that takes. Deterministic:
-//! greedy, smallest fill first, fewest common groups second (the aim of copysets, ATC'13, turned
-//! round: here a dead disk's partners shall be many, so that its repair is parallel).
+//! Replica placement: across failure domains, in proportion to weights, and with few moves.
+//!
+//! The algorithm is deterministic and greedy. It prefers the least loaded server, and then the one
+//! that shares the fewest groups with the other replicas. This inverts the goal of copysets
+//! (ATC'13): a failed disk should have many partners, so that its repair runs in parallel.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +12,22 @@ use crate::{
     protocol::link::ReplicaState,
 };
 
-/// Groups for each server whose replicas part at a time.
+/// Limit on the groups that move at a time to separate failure domains, per server.
 const PARTING: usize = 2;
 
-/// How many replicas of each server there are, and how many groups each pair shares.
+/// The number of replicas on each server, and of groups that each pair of servers shares.
 struct Tally {
     count: BTreeMap<ServerId, u64>,
     pairs: BTreeMap<(ServerId, ServerId), u64>,
 }
 
-/// The servers that keep, or are to keep, a replica of a row; not those that leave.
+/// The servers that have or will have a replica of the group, except those that are leaving.
 fn keepers(row: &Row) -> impl Iterator<Item = ServerId> {
     let seats = row.chain.iter().filter(|seat| !seat.leaving);
     seats.map(|seat| seat.server).chain(row.spare.iter().copied())
 }
 
-/// All servers that have to do with a row.
+/// Whether the server has a replica of the group, inside or outside the chain.
 fn involved(row: &Row, server: ServerId) -> bool {
     row.seat(server).is_some() || row.spare.contains(&server)
 }
@@ -65,7 +66,7 @@ impl Tally {
         self.count.get(&server).copied().unwrap_or_default()
     }
 
-    /// Groups that a server shares with the one of these that it shares most with, and with all.
+    /// The number of groups that `server` shares with `partners`: the maximum and the sum.
     fn shared(&self, server: ServerId, partners: &[ServerId]) -> (u64, u64) {
         let of = |partner: &ServerId| {
             self.pairs.get(&pair(server, *partner)).copied().unwrap_or_default()
@@ -75,13 +76,13 @@ impl Tally {
     }
 }
 
-/// A number that depends on both, to decide what nothing else decides.
+/// A deterministic, pseudo-random tie-breaker.
 fn lot(group: usize, server: ServerId) -> u64 {
     crate::ids::chunk_hash(crate::ids::Volume(server.0), group as u64)
 }
 
 impl Map {
-    /// The first chains, before any server has registered.
+    /// Places the initial chains, before any server has registered.
     pub(super) fn place_first(&mut self) {
         let mut tally = Tally::of(&[]);
         for group in 0..self.rows.len() {
@@ -104,8 +105,7 @@ impl Map {
         }
     }
 
-    /// Gives every group as many replicas as it should have, has those that share a failure domain part, and levels
-    /// the servers when none does any more.
+    /// Adds missing replicas, separates replicas that share a failure domain, and then rebalances.
     pub(super) fn place(&mut self) {
         let mut tally = Tally::of(&self.rows);
         for group in 0..self.rows.len() {
@@ -115,14 +115,14 @@ impl Map {
             return;
         }
         let mut moves = 0;
-        // Each move takes one replica from a server that is above its share: it ends.
+        // Each move takes a replica from a server above its share, so the loop terminates.
         while moves < self.rows.len() * usize::from(self.replication) && self.level(&mut tally) {
             moves += 1;
         }
     }
 
-    /// These groups may have become free to get the replicas that they lack; and once no group
-    /// is on the move, the servers are levelled: what could not move earlier now may.
+    /// Adds the missing replicas of `groups`. Once no group is moving, runs the full placement,
+    /// because moves that were blocked may now be possible.
     pub(super) fn refill(&mut self, groups: impl Iterator<Item = usize>) {
         let wanted = usize::from(self.replication);
         let lacks =
@@ -138,12 +138,12 @@ impl Map {
         }
     }
 
-    /// Whether more servers are to keep a group than there should be copies.
+    /// Whether the group has more replicas than the replication factor.
     pub(super) fn has_too_many(&self, group: usize) -> bool {
         self.rows.get(group).is_some_and(|row| keepers(row).count() > usize::from(self.replication))
     }
 
-    /// Dismisses the replicas that groups have too many.
+    /// Dismisses the surplus replicas of all groups.
     pub(super) fn thin(&mut self) {
         let mut tally = Tally::of(&self.rows);
         for group in 0..self.rows.len() {
@@ -159,8 +159,8 @@ impl Map {
         }
     }
 
-    /// Which of `all` its replicas a group can best do without: one that lacks something, one that shares its failure
-    /// domain with another, one of a full server. Never the last that has everything.
+    /// Chooses the replica to drop from `all`. Prefers an out-of-date replica, then one that shares
+    /// its failure domain, then one on a loaded server. Never chooses the last copy of the data.
     fn surplus(&self, tally: &Tally, group: usize, all: &[ServerId]) -> Option<ServerId> {
         let row = &self.rows[group];
         let worth = |id: &ServerId| {
@@ -194,7 +194,7 @@ impl Map {
                     && seat.standing != ReplicaState::Leaving
                     && servers.get(&seat.server).is_some_and(Server::takes)
             };
-            // Who was to leave only to level the servers stays instead.
+            // Cancel a departure that only served rebalancing.
             if let Some(seat) = row.chain.iter_mut().find(may_stay) {
                 seat.leaving = false;
                 tally.add(seat.server, &all);
@@ -209,7 +209,7 @@ impl Map {
         }
     }
 
-    /// The best server for one more replica beside `partners`.
+    /// The best server for another replica next to `partners`.
     fn candidate(
         &self,
         tally: &Tally,
@@ -226,9 +226,9 @@ impl Map {
             .collect();
         let apart = |(_, server): &&(&ServerId, &Server)| !used.contains(server.domain.as_str());
         let other: Vec<_> = able.iter().filter(apart).copied().collect();
-        // Copies that share a domain are better than none.
+        // A copy in a shared failure domain is better than no copy.
         let able = if other.is_empty() { able } else { other };
-        // Those that are emptiest for their weight; among them whoever spreads partners best.
+        // Among the least loaded servers, choose the one that spreads partners best.
         let fill = |id: ServerId, server: &Server, more: u64| {
             (tally.count(id) + more) * (1 << 20) / u64::from(server.weight)
         };
@@ -247,8 +247,8 @@ impl Map {
         servers.iter().filter_map(domain).filter(|domain| !domain.is_empty()).collect()
     }
 
-    /// Moves one replica from a server that has more than its share to one that has less; whether
-    /// there was one to move.
+    /// Moves one replica from a server above its share to one below. Returns whether a move was
+    /// possible.
     fn level(&mut self, tally: &mut Tally) -> bool {
         let fill = |id: ServerId, server: &Server, more: u64| {
             (tally.count(id) + more) * (1 << 20) / u64::from(server.weight.max(1))
@@ -274,7 +274,7 @@ impl Map {
         false
     }
 
-    /// The group whose replica goes best from one server to the other, if any can.
+    /// The best group to move from one server to the other, if any.
     fn movable(&self, tally: &Tally, from: ServerId, to: ServerId) -> Option<usize> {
         let mut best = None;
         for (group, row) in self.rows.iter().enumerate() {
@@ -286,7 +286,7 @@ impl Map {
             let rest: Vec<ServerId> = keepers(row).filter(|id| *id != from).collect();
             let domain = self.servers.get(&to).map_or("", |server| server.domain.as_str());
             let rest_domains = self.domains(&rest);
-            // No move brings copies together that are apart.
+            // Never move a replica into the failure domain of another one.
             if rest_domains.contains(domain) {
                 continue;
             }
@@ -298,10 +298,12 @@ impl Map {
         best.map(|(_, group)| group)
     }
 
-    /// Moves replicas away that share a failure domain with another of their group, where a place is free in one that
-    /// has none; whether any are left to move later. A few groups go at a time, the next when all are settled
-    /// ([`Map::refill`]): domains are named one server after the other, and what the first names seem to ask for may be
-    /// needless once the last one has its own.
+    /// Moves replicas that share a failure domain to an unused domain. Returns whether more moves
+    /// remain.
+    ///
+    /// Only a few groups move at a time; the next batch starts when all have settled
+    /// ([`Map::refill`]). Operators set domains one server at a time, so early moves may turn out
+    /// to be unnecessary.
     fn part(&mut self, tally: &mut Tally) -> bool {
         if !self.share_domains() {
             return false;
@@ -320,15 +322,15 @@ impl Map {
         false
     }
 
-    /// Whether any two servers are said to fail together.
+    /// Whether any two servers share a failure domain.
     fn share_domains(&self) -> bool {
         let mut seen = BTreeSet::new();
         let mut named = self.servers.values().filter(|server| !server.domain.is_empty());
         named.any(|server| !seen.insert(server.domain.as_str()))
     }
 
-    /// Which replica of a group shares its failure domain with another, the one on the fullest server, and where it
-    /// would be alone.
+    /// A move that separates the group's replicas: from the most loaded server in a shared failure
+    /// domain to a server in an unused one.
     fn parting(&self, tally: &Tally, group: usize) -> Option<(ServerId, ServerId)> {
         let row = &self.rows[group];
         if !row.is_settled(self.replication) {

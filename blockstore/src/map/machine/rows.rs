@@ -1,8 +1,9 @@
-//! The chains: who is in them, what each member has, when their versions rise.
+//! The membership of chains: the state of each replica, and when the chain version increases.
 //!
-//! A member that has everything acknowledged is *fresh* ([`ReplicaState::Serving`]). Chains go on without
-//! a dead member as long as a fresh one is up; its replica waits outside (*spare*) and is brought
-//! what it lacks before it comes back at the tail. Nothing is ever taken from a member that is new.
+//! A member with every acknowledged write is *up to date* ([`ReplicaState::Serving`]). A chain
+//! continues without a failed member as long as an up-to-date member is running. The failed replica
+//! waits outside the chain as a *spare*, is backfilled, and rejoins at the tail. A new member is
+//! never the authority for a resync.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,29 +19,28 @@ use crate::{
 pub(crate) struct Seat {
     pub(crate) server: ServerId,
     pub(crate) standing: ReplicaState,
-    /// Another replica is to take its place.
+    /// The member will leave once another replica has replaced it.
     pub(crate) leaving: bool,
 }
 
-/// A group.
+/// The map's record of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Row {
     pub(crate) version: ChainVersion,
     /// The members, head first.
     pub(crate) chain: Vec<Seat>,
-    /// Replicas outside the chain: waiting to be brought what they lack if their server is up, else
-    /// offline.
+    /// Replicas outside the chain. They await a backfill, or their server is down.
     pub(crate) spare: Vec<ServerId>,
-    /// Servers that may still have blocks of the group and are to keep none: they hear of the row until they say that
-    /// nothing is left.
+    /// Servers that may still have blocks of the group, but should not. They receive the row until
+    /// they report that the blocks are dropped.
     pub(crate) former: BTreeSet<ServerId>,
-    /// The version of the map in which this row changed last.
+    /// The version of the map in which this row last changed.
     pub(crate) changed: u64,
-    /// Its members are equal and may serve.
+    /// The members are in sync and may serve.
     pub(crate) equal: bool,
-    /// Members that registered for the first time ever, with nothing, and were never equal yet.
+    /// Members that registered for the first time, without data, since the chain was last in sync.
     pub(crate) clean: BTreeSet<ServerId>,
-    /// What was acknowledged from this version on is still there.
+    /// All writes acknowledged from this version on are still present.
     pub(crate) intact: ChainVersion,
 }
 
@@ -51,18 +51,18 @@ impl Row {
         self.chain.iter().find(|seat| seat.server == server)
     }
 
-    /// Who orders its writes, if it serves.
+    /// The head, if the chain is serving.
     pub(crate) fn head(&self) -> Option<ServerId> {
         let serving = self.chain.iter().find(|seat| seat.standing != ReplicaState::Leaving);
         serving.filter(|_| self.equal).map(|seat| seat.server)
     }
 
-    /// Whether the server hears of the row.
+    /// Whether the server receives updates of this row.
     pub(super) fn concerns(&self, server: ServerId) -> bool {
         self.seat(server).is_some() || self.spare.contains(&server) || self.former.contains(&server)
     }
 
-    /// Whether nobody else who is up has the group's data.
+    /// Whether the server has the group's data, and no other running member has.
     pub(super) fn needs(&self, server: ServerId, servers: &Servers) -> bool {
         let has = |seat: &Seat| seat.standing <= ReplicaState::Stale;
         self.seat(server).is_some_and(has)
@@ -72,12 +72,12 @@ impl Row {
                 .any(|seat| seat.server != server && has(seat) && is_up(servers, seat.server))
     }
 
-    /// Whether it is a member that the group's data does not depend on.
+    /// Whether the server is a member that the group's data does not depend on.
     pub(crate) fn spares(&self, server: ServerId, servers: &Servers) -> bool {
         self.seat(server).is_some() && !self.needs(server, servers)
     }
 
-    /// A new version: nothing is served under the old one any more, once all have heard of it.
+    /// Starts a new chain version, which must be resynced before it serves.
     fn raise(&mut self, group: usize, servers: &Servers, changed: u64) {
         self.version.0 += 1;
         self.changed = changed;
@@ -85,7 +85,7 @@ impl Row {
         if !self.chain.iter().any(|seat| seat.standing == ReplicaState::Serving) {
             self.intact = self.version;
         }
-        // Any order will do, because members are made equal before they serve. Heads rotate.
+        // The resync makes any order valid. Heads rotate over the servers by group.
         let count = servers.len().max(1) as u64;
         let turn =
             |server: ServerId| (server.0 % count + count * 2 - 1 - group as u64 % count) % count;
@@ -95,7 +95,7 @@ impl Row {
         });
     }
 
-    /// Takes a server out of the chain; its replica stays, unless it was to leave.
+    /// Removes a server from the chain. Its replica becomes a spare, unless it was leaving.
     fn cut(&mut self, server: ServerId) {
         let Some(place) = self.chain.iter().position(|seat| seat.server == server) else { return };
         let seat = self.chain.remove(place);
@@ -107,31 +107,33 @@ impl Row {
         }
     }
 
-    /// Whether a member that has everything is up.
+    /// Whether an up-to-date member is running.
     fn has_fresh(&self, servers: &Servers) -> bool {
         let fresh =
             |seat: &Seat| seat.standing == ReplicaState::Serving && is_up(servers, seat.server);
         self.chain.iter().any(fresh)
     }
 
-    /// Whether it waits for this server, which is down, though a member that has everything is up.
+    /// Whether the chain waits for `server`, which is down, although an up-to-date member is
+    /// running.
     pub(crate) fn outlives(&self, server: ServerId, servers: &Servers) -> bool {
         self.seat(server).is_some() && !is_up(servers, server) && self.has_fresh(servers)
     }
 
-    /// Cuts members that are down, if that leaves one that has everything; otherwise those that never had anything.
+    /// Removes all members that are down if an up-to-date member is running; otherwise only those
+    /// that are new or leaving.
     fn prune(&mut self, servers: &Servers) {
         let enough = self.has_fresh(servers);
         self.cut_down(servers, |seat| enough || seat.standing >= ReplicaState::Syncing);
     }
 
-    /// Cuts those of these members that are down.
+    /// Removes the members that are down and match `filter`.
     fn cut_down(&mut self, servers: &Servers, these: impl Fn(&Seat) -> bool) {
         let down: Vec<ServerId> = self
             .chain
             .iter()
             .filter(|seat| !is_up(servers, seat.server) && these(seat))
-            // Who is still expected for the first time is cut off like one that died, not here.
+            // A server that never registered is removed only by expiry.
             .filter(|seat| servers.get(&seat.server).is_none_or(|row| row.incarnation.0 > 0))
             .map(|seat| seat.server)
             .collect();
@@ -140,7 +142,7 @@ impl Row {
         }
     }
 
-    /// Whether it has all its replicas and none is on its way out.
+    /// Whether the group has all its replicas, and none is moving.
     pub(crate) fn is_settled(&self, replication: u8) -> bool {
         let members = self.chain.len() == usize::from(replication);
         members && self.spare.is_empty() && self.chain.iter().all(|seat| !seat.leaving)
@@ -161,8 +163,8 @@ impl Row {
         }
     }
 
-    /// The replica of this server is not wanted any more. A member leaves once enough others serve; one outside of the
-    /// chain goes at once.
+    /// Marks the server's replica as unwanted. A spare is dropped immediately; a member leaves once
+    /// enough others serve.
     pub(super) fn dismiss(&mut self, server: ServerId) {
         self.dismiss_spare(server);
         if let Some(seat) = self.chain.iter_mut().find(|seat| seat.server == server) {
@@ -177,7 +179,7 @@ impl Row {
         }
     }
 
-    /// Once enough others serve, one that is to leave does.
+    /// Starts the departure of one leaving member, if enough others serve.
     fn let_one_go(&mut self, replication: u8) -> bool {
         let stay = self.chain.iter().filter(|seat| !seat.leaving).count();
         if stay < usize::from(replication) {
@@ -198,13 +200,14 @@ fn is_up(servers: &Servers, server: ServerId) -> bool {
 }
 
 impl Map {
-    /// From now on each group has so many replicas. Those that it lacks are brought to other servers; those that are too
-    /// many leave one after the other.
+    /// Sets the replication factor. Missing replicas are backfilled, and surplus ones leave one at
+    /// a time.
     pub(super) fn replicate(&mut self, copies: u8) -> Result<u64, MapError> {
         let able = self.servers.values().filter(|server| server.takes()).count();
         if !(1..=5).contains(&copies) || usize::from(copies) > able {
             return Err(MapError::Refused(format!(
-                "a volume has one to five copies, each on a block server of its own, and {able} are up"
+                "a volume needs one to five copies, each on a different block server, and \
+                 {able} are up"
             )));
         }
         if copies == self.replication {
@@ -218,7 +221,7 @@ impl Map {
         Ok(self.version)
     }
 
-    /// Of each chain that can do without them, one of those that are to leave does.
+    /// Starts one departure in each in-sync chain that has enough other members.
     fn let_go(&mut self) {
         for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.equal) {
             if row.let_one_go(self.replication) {
@@ -227,7 +230,7 @@ impl Map {
         }
     }
 
-    /// A server has registered; `fresh`: it never held anything.
+    /// Updates the chains of a server that has registered. `is_new`: the server never held data.
     pub(super) fn start(&mut self, server: ServerId, past: RestartState, fresh: bool) {
         let (version, servers) = (self.version, &self.servers);
         for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.concerns(server))
@@ -237,7 +240,7 @@ impl Map {
                 continue;
             };
             if seat.standing == ReplicaState::Leaving {
-                // The others were equal when it was told to leave.
+                // The other members were in sync when this departure began.
                 row.cut(server);
             } else if matches!(past, RestartState::Lost | RestartState::Nothing)
                 && !fresh
@@ -245,8 +248,9 @@ impl Map {
             {
                 seat.standing = ReplicaState::Stale;
             }
-            // Members that were cut off with it had everything too, and are likely to be back in a moment: alone it would
-            // make their copies old ones, also of pages that are damaged on its own disk. See `skip`.
+            // Members that expired together with this server are up to date too, and will probably
+            // return soon. Continuing alone would invalidate their copies, even of pages that are
+            // damaged on this server. See `skip`.
             row.cut_down(servers, |seat| seat.standing >= ReplicaState::Syncing);
             row.raise(group, servers, version);
             if fresh {
@@ -266,8 +270,8 @@ impl Map {
         }
     }
 
-    /// The head of chains made their members equal; or a server that is to keep nothing of their groups has nothing
-    /// left on its disk.
+    /// Handles a head's report that chains are resynced, or a former member's report that it has
+    /// dropped their blocks.
     pub(super) fn equal(&mut self, server: ServerId, groups: &[(Group, ChainVersion)]) -> u64 {
         let (next, replication) = (self.version + 1, self.replication);
         for (group, version) in groups {
@@ -286,19 +290,19 @@ impl Map {
             }
         }
         if self.version == next {
-            // While all members of a group are down, each may be the last that has its data, and none is dismissed.
+            // No replica is dismissed while all members are down, because each may be the last
+            // copy. Catch up on that now.
             if groups.iter().any(|(group, _)| self.has_too_many(group.0 as usize)) {
                 self.thin();
                 self.let_go();
             }
-            // Whoever has left may be taken again, and a row that could not be filled or moved
-            // because of that now can.
+            // A server that has left can be chosen again, which may unblock placement.
             self.refill(groups.iter().map(|(group, _)| group.0 as usize));
         }
         self.version
     }
 
-    /// The joiners of chains have all but the last changes: they come in at the tail.
+    /// Appends backfilled joiners to their chains.
     pub(super) fn ready(
         &mut self,
         server: ServerId,
@@ -323,7 +327,7 @@ impl Map {
         self.version
     }
 
-    /// The leases of these starts were waited out.
+    /// Marks these incarnations as down, and removes them from their chains where possible.
     pub(super) fn expire(&mut self, starts: &[(ServerId, Incarnation)]) -> u64 {
         let over: Vec<ServerId> = starts
             .iter()
@@ -337,7 +341,7 @@ impl Map {
         if over.is_empty() {
             return self.version;
         }
-        // All of them first: none passes for one that goes on with a group's data.
+        // Mark all of them first, so that none counts as a surviving copy.
         for server in &over {
             self.servers.entry(*server).and_modify(|row| row.up = false);
         }
@@ -365,13 +369,13 @@ impl Map {
         self.version
     }
 
-    /// Whether this start of a server was cut off and none came after it.
+    /// Whether this incarnation has expired and is still the server's latest.
     fn is_down(&self, server: ServerId, incarnation: Incarnation) -> bool {
         self.servers.get(&server).is_some_and(|row| row.incarnation == incarnation && !row.up)
     }
 
-    /// Chains do not wait any longer for a server that is down and was cut off together with one that has everything and
-    /// is back.
+    /// Removes a server that is down from the chains in which an up-to-date member is running
+    /// again.
     pub(super) fn skip(&mut self, server: ServerId, incarnation: Incarnation) -> u64 {
         if !self.is_down(server, incarnation) {
             return self.version;
@@ -387,7 +391,7 @@ impl Map {
         self.version
     }
 
-    /// Chains do not wait for a server any more that is down, if any other has their data.
+    /// Removes a server that is down from the chains in which another running member has the data.
     pub(super) fn forsake(&mut self, server: ServerId, incarnation: Incarnation) -> u64 {
         if !self.is_down(server, incarnation) || incarnation.0 == 0 {
             return self.version;
@@ -397,7 +401,7 @@ impl Map {
         self.version
     }
 
-    /// Takes a server out of the chains that have their data without it.
+    /// Removes a server from the chains whose data does not depend on it.
     pub(super) fn unseat(&mut self, server: ServerId) {
         let (version, servers) = (self.version, &self.servers);
         for (group, row) in self.rows.iter_mut().enumerate() {
@@ -409,7 +413,7 @@ impl Map {
         }
     }
 
-    /// Others take the replicas of a server that is down.
+    /// Reassigns the replicas of a server that is down.
     pub(super) fn replace(&mut self, server: ServerId, incarnation: Incarnation) -> u64 {
         if self.is_down(server, incarnation) && self.drops(server) {
             self.version += 1;
@@ -419,7 +423,7 @@ impl Map {
         self.version
     }
 
-    /// Whether it has replicas that others could take.
+    /// Whether the server has spare replicas that other servers could take over.
     pub(crate) fn drops(&self, server: ServerId) -> bool {
         let takers = |row: &Row| {
             let free = |(id, taker): (&ServerId, &Server)| {
@@ -430,8 +434,8 @@ impl Map {
         self.rows.iter().any(|row| row.spare.contains(&server) && takers(row))
     }
 
-    /// Its replicas outside of chains are none any more. It hears of that, now or when it comes back, unless it was
-    /// removed.
+    /// Dismisses the server's spare replicas. Unless it was removed, the server learns of this now
+    /// or when it returns.
     pub(super) fn forget(&mut self, server: ServerId) {
         let stays = self.servers.contains_key(&server);
         for row in &mut self.rows {
@@ -443,7 +447,7 @@ impl Map {
         }
     }
 
-    /// Its members are to leave once others took their places.
+    /// Marks all of the server's replicas as leaving.
     pub(super) fn leave(&mut self, server: ServerId) {
         for row in &mut self.rows {
             if let Some(seat) = row.chain.iter_mut().find(|seat| seat.server == server) {
@@ -454,17 +458,19 @@ impl Map {
         self.forget(server);
     }
 
-    /// Every group becomes two with its members, which serve when they are equal. Versions go on beyond those of all
-    /// groups: whatever was meant for a group that had the same number before is refused.
+    /// Splits every group into two with the same members. All new chain versions exceed all old
+    /// ones, so a request for an old group with the same number is refused.
     pub(super) fn split(&mut self, bits: GroupBits) -> Result<u64, MapError> {
         if bits.0 <= self.bits {
             return Ok(self.version);
         }
         if bits.0 != self.bits + 1 || bits > GroupBits::MAX {
-            return Err(MapError::Refused("groups are split in two, up to 2^24".to_owned()));
+            return Err(MapError::Refused(
+                "groups can only be split in two, up to 2^24 groups".to_owned(),
+            ));
         }
         if self.rows.iter().any(|row| !row.equal) {
-            let reason = "groups are split when the members of all chains are equal";
+            let reason = "groups can only be split while all chains are in sync";
             return Err(MapError::NotYet(reason.to_owned()));
         }
         let newest = self.rows.iter().map(|row| row.version).max().unwrap_or_default();
@@ -479,8 +485,8 @@ impl Map {
         Ok(self.version)
     }
 
-    /// How many groups there should be so that each server has at least `spread` replicas, if that is more than
-    /// there are and they can be split now.
+    /// The next number of groups, if servers average fewer than `spread` replicas and a split is
+    /// possible now.
     pub(crate) fn outgrown(&self, spread: u64) -> Option<GroupBits> {
         let has = |server: &&Server| server.incarnation.0 > 0 && !server.draining;
         let servers = self.servers.values().filter(has).count() as u64;
@@ -490,7 +496,7 @@ impl Map {
         (replicas < servers * spread && splits).then_some(more)
     }
 
-    /// A row as servers and clients see it; `None` while a member never registered.
+    /// Converts a row for servers and clients; `None` while a member has never registered.
     pub(super) fn chain(&self, group: u32, row: &Row) -> Option<Chain> {
         let member = |id: ServerId, standing: ReplicaState| {
             let server = self.servers.get(&id)?;

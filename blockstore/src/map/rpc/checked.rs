@@ -80,7 +80,7 @@ pub(super) async fn register_version_4(
     }
 }
 
-/// Calls a version 4 coordinator, after checking the claim against that coordinator's chart.
+/// Calls a version 4 coordinator, after checking the claim against that coordinator's map view.
 pub(super) async fn call_version_4(
     map: &impl MapService,
     claim: &Claim,

@@ -1,28 +1,96 @@
-//! What servers and sessions told this leader of space and of themselves, put together for placement and for people.
+//! The leader's volatile state: leases, and the latest reports of servers and sessions.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::Leases;
+use super::{
+    admission,
+    monitor::{Down, Owed},
+    space,
+};
 use crate::{
-    disk::Space,
-    ids::ServerId,
+    disk::{Fence, Space},
+    ids::{Incarnation, ServerId},
     map::{
         api::{ServerInfo, ServerState},
         machine::{Map, Server},
     },
+    protocol::link::KnownVersions,
 };
 
+/// The volatile state of the leader of `term`.
+#[derive(Default)]
+pub(super) struct Leases {
+    pub(super) term: u64,
+    /// The random number of this leadership.
+    pub(super) leadership: u128,
+    pub(super) refusals: admission::Refusals,
+    /// When this leadership began.
+    pub(super) since: Time,
+    pub(super) servers: BTreeMap<ServerId, Lease>,
+    /// When this leader first saw each pending fence, by list version. A retried request therefore
+    /// does not restart the wait for a silent server.
+    pub(super) fences: BTreeMap<u64, Time>,
+    pub(super) down: Down,
+    pub(super) owed: Owed,
+    /// Bytes that sessions recently wrote, each with the time until which the servers' reports may
+    /// omit them.
+    pub(super) settling: Vec<(Time, u64)>,
+    /// When each session last requested space.
+    pub(super) asked: BTreeMap<Fence, Time>,
+}
+
+/// A server's lease and its latest report to this leader.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Lease {
+    pub(super) incarnation: Incarnation,
+    pub(super) until: Time,
+    pub(super) known: KnownVersions,
+    /// The highest version of the fence list that the server has confirmed.
+    pub(super) confirmed: u64,
+    /// `None` until a registration or heartbeat reports the space.
+    pub(super) space: Option<Space>,
+    pub(super) report: space::Report,
+    pub(super) dirty: u64,
+    /// The server has contacted this leader.
+    pub(super) heard: bool,
+    /// The incarnation is being expired, and must not get another lease.
+    pub(super) cut: bool,
+}
+
 impl Leases {
-    /// The space of a server as it last told it.
+    /// The server's lease record, reset if `incarnation` is new. A new record lasts until `until`,
+    /// because the server may hold a lease from the previous leader or may have just registered.
+    pub(super) fn of(
+        &mut self,
+        server: ServerId,
+        incarnation: Incarnation,
+        until: Time,
+    ) -> &mut Lease {
+        let row = self.servers.entry(server).or_default();
+        if row.incarnation < incarnation {
+            *row = Lease { incarnation, until, ..Lease::default() };
+        }
+        row
+    }
+
+    /// Denies these incarnations any further lease.
+    pub(super) fn cut(&mut self, starts: &[(ServerId, Incarnation)]) {
+        for (server, incarnation) in starts {
+            self.of(*server, *incarnation, Time::ZERO).cut = true;
+            self.owed.forget(*server);
+        }
+    }
+
+    /// The space that the server last reported.
     pub(super) fn space(&self, id: ServerId, server: &Server) -> Space {
         let lease = self.servers.get(&id).filter(|lease| lease.incarnation == server.incarnation);
         lease.and_then(|lease| lease.space).unwrap_or(server.space)
     }
 
-    /// Notes what a session wrote just now; bytes that were written and that servers, each of which speaks once
-    /// in a lease, may still count as free.
+    /// Records that a session wrote `spent` bytes. Returns the total written within the last lease,
+    /// which the servers' reports may still count as free.
     pub(super) fn settling(&mut self, spent: u64, now: Time, lease: Duration) -> u64 {
         self.settling.retain(|(until, _)| *until > now);
         if spent > 0 {
@@ -31,7 +99,7 @@ impl Leases {
         self.settling.iter().fold(0, |sum, (_, spent)| sum.saturating_add(*spent))
     }
 
-    /// A server, for people.
+    /// Describes a server for operators.
     pub(super) fn info(&self, map: &Map, server: ServerId, now: Time) -> Option<ServerInfo> {
         let row = map.servers.get(&server)?;
         let lease = self.servers.get(&server).filter(|lease| lease.incarnation == row.incarnation);

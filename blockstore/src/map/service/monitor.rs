@@ -1,6 +1,6 @@
-//! What the leader of the volume map does unasked: it cuts off servers whose lease ran out, lets
-//! chains go on without those that do not come back, and gives their replicas to others. Also what
-//! it remembers of repairs, for people. How chains change is the machine's business.
+//! The leader's background task. It expires servers whose leases have ended, lets chains continue
+//! without servers that stay down, and replaces those servers. Also tracks the backfill backlog for
+//! operators.
 
 use std::{
     collections::BTreeMap,
@@ -17,19 +17,19 @@ use crate::{
     map::machine::{Command, Map},
 };
 
-/// Leases that chains wait for a silent member when all others started anew: it may be the only one
-/// that still has what was acknowledged and not flushed.
+/// How many leases a chain waits for a member that is down while all others have restarted. That
+/// member may have the only copy of unflushed writes.
 const FORSAKE: u32 = 4;
-/// Leases that a server is given that this leader has never heard of.
+/// How many leases a server has to contact a new leader.
 const UNHEARD: u32 = 2;
-/// The shortest time over which a pace is measured.
+/// The shortest interval over which a backfill rate is measured.
 const PACE: Duration = Duration::from_secs(1);
 
-/// Looks after the servers for as long as there is a service.
+/// Checks the servers four times per lease, until the service is dropped.
 pub(super) async fn care(map: Weak<MapServer>, world: World) {
     while let Some(map) = map.upgrade() {
         if let Err(error) = map.look_after().await {
-            tracing::debug!(%error, "the servers are looked after by another leader, or later");
+            tracing::debug!(%error, "server check skipped; not the leader, or the map is unavailable");
         }
         let pause = map.lease() / 4;
         drop(map);
@@ -37,22 +37,24 @@ pub(super) async fn care(map: Weak<MapServer>, world: World) {
     }
 }
 
-/// Spawns [`care`].
+/// Spawns the monitor task.
 pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
     world.spawn("map-care", care(Arc::downgrade(map), world.clone()));
 }
 
-/// A server that may act, as far as the leader knows.
+/// The lease of an incarnation that the map has not expired.
 pub(super) struct Acting {
     pub(super) start: (ServerId, Incarnation),
     pub(super) until: Time,
-    /// It has spoken to this leader.
+    /// The server has contacted this leader.
     pub(super) heard: bool,
 }
 
-/// Those whose leases are over. Who fell silent together is cut off together: one after the other, the last would pass for
-/// the only one that has everything, and were its disk lost, the copies of the others would count for nothing. So while
-/// others are quiet too, it is waited for half a lease more.
+/// The incarnations to expire now.
+///
+/// Servers that fail together must expire together. Otherwise the last one would count as the only
+/// up-to-date member, and losing its disk would lose the data despite the other copies. While
+/// another lease is about to end, expiry is therefore delayed by half a lease.
 pub(super) fn over(
     leases: &[((ServerId, Incarnation), Time)],
     now: Time,
@@ -63,18 +65,19 @@ pub(super) fn over(
     leases.iter().filter(|row| now >= row.1 + more).map(|row| row.0).collect()
 }
 
-/// The servers that are down, as this leader saw it.
+/// The servers that this leader has seen down.
 #[derive(Default)]
 pub(super) struct Down(BTreeMap<(ServerId, Incarnation), Absence>);
 
 #[derive(Clone, Copy)]
 struct Absence {
+    /// When this leader first saw the server down.
     since: Time,
-    /// Since when a chain waits for it that could go on without it: others that were cut off with it are back.
+    /// Since when a chain with a running, up-to-date member has been waiting for the server.
     held: Option<Time>,
 }
 
-/// What is to be done about servers that do not speak.
+/// The commands that are due for unresponsive servers. `since` is the start of this leadership.
 pub(super) fn due(
     map: &Map,
     acting: &[Acting],
@@ -118,15 +121,16 @@ pub(super) fn due(
     due
 }
 
-/// How much joiners lack, by the heads that bring it to them, and how fast that becomes less.
+/// The backfill backlog of each joiner, as the heads report it.
 #[derive(Default)]
 pub(super) struct Owed {
     by_head: BTreeMap<ServerId, Vec<(ServerId, u64)>>,
+    /// For each joiner: the time and backlog of the last sample, and the smoothed rate.
     paces: BTreeMap<ServerId, (Time, u64, u64)>,
 }
 
 impl Owed {
-    /// A head told.
+    /// Records a head's report.
     pub(super) fn note(&mut self, head: ServerId, owed: Vec<(ServerId, u64)>, now: Time) {
         let known: Vec<ServerId> = owed.iter().map(|(joiner, _)| *joiner).collect();
         self.by_head.insert(head, owed);
@@ -143,12 +147,12 @@ impl Owed {
         }
     }
 
-    /// A head brings nothing to anybody any more.
+    /// Drops the report of an expired head.
     pub(super) fn forget(&mut self, head: ServerId) {
         self.by_head.remove(&head);
     }
 
-    /// Bytes that a joiner lacks.
+    /// The joiner's backlog in bytes.
     pub(super) fn bytes(&self, joiner: ServerId) -> u64 {
         let of = |rows: &Vec<(ServerId, u64)>| -> u64 {
             rows.iter().filter(|(id, _)| *id == joiner).map(|(_, bytes)| bytes).sum()
@@ -156,28 +160,28 @@ impl Owed {
         self.by_head.values().map(of).sum()
     }
 
-    /// Bytes a second.
+    /// The joiner's backfill rate in bytes per second.
     pub(super) fn pace(&self, joiner: ServerId) -> u64 {
         self.paces.get(&joiner).map_or(0, |(_, _, pace)| *pace)
     }
 }
 
-/// A sentence for the log.
+/// Logs a command of the monitor.
 pub(super) fn tell(command: &Command) {
     match command {
         Command::Expire(starts) => {
             for (server, _) in starts {
-                tracing::warn!(%server, "a block server was silent for its whole lease: cut off");
+                tracing::warn!(%server, "block server lease expired; removing the server from its chains");
             }
         }
         Command::Skip { server, .. } => {
-            tracing::warn!(%server, "a block server is not back with those that were cut off with it: chains go on");
+            tracing::warn!(%server, "block server did not return with the others that expired; chains continue without it");
         }
         Command::Forsake { server, .. } => {
-            tracing::warn!(%server, "chains go on without a block server that does not come back");
+            tracing::warn!(%server, "block server is still down; chains continue without it and may lose unflushed writes");
         }
         Command::Replace { server, .. } => {
-            tracing::warn!(%server, "a block server was down for long: others take its replicas");
+            tracing::warn!(%server, "block server has been down too long; moving its replicas to other servers");
         }
         _ => {}
     }

@@ -5,18 +5,20 @@ use world::Time;
 use super::{MapServer, monitor};
 use crate::ids::{Incarnation, ServerId};
 
-/// A fence on its way.
+/// A fence that awaits confirmation.
 pub(super) struct PendingFence {
-    /// Its place in the list of fences.
+    /// The version of the fence list that includes the fence.
     pub(super) number: u64,
-    /// The map that the servers must have heard of; zero until all have confirmed.
+    /// The map version that all servers must have applied; zero until all have confirmed.
     pub(super) map: u64,
+    /// When this leader first saw the fence.
     pub(super) since: Time,
 }
 
 impl MapServer {
-    /// What a fence waits for: `None` once every server that may act has confirmed it; else who
-    /// can be given up now, and when to look again. With `cut`, those get no lease any more.
+    /// Returns `None` once every active server has confirmed the fence. Otherwise returns the
+    /// servers to expire now, and when to check again. With `revoke`, those servers get no further
+    /// lease.
     pub(super) fn pending(
         &self,
         fence: &PendingFence,
@@ -30,7 +32,7 @@ impl MapServer {
             let row = leases.of(server, incarnation, now + lease);
             let done = row.confirmed >= fence.number && row.known.map >= fence.map;
             all &= done;
-            // A server that was silent for long still gets one lease to answer this fence.
+            // Even a long-silent server gets one lease to confirm this fence.
             let until = if done { row.until } else { row.until.max(fence.since + lease) };
             rows.push(((server, incarnation), until));
         }

@@ -1,21 +1,23 @@
-//! Old fences are forgotten once a rule covers them: see [`FenceWatermark`]. The leader looks now and then whether that is so.
+//! Prunes the fences that a [`FenceWatermark`] covers. The monitor checks for them periodically.
 
 use super::{MapError, MapServer};
 use crate::{map::machine::Command, protocol::link::FenceWatermark};
 use world::Time;
 
-/// Who tells which sessions are over for good.
+/// The source of the watermark, and the minimum number of fences to prune at a time.
 pub(super) struct Sessions {
     many: usize,
     bygone: Box<dyn Fn() -> FenceWatermark + Send + Sync>,
 }
 
 impl MapServer {
-    /// Fences that are forgotten at a time, at least: all servers are told each time.
+    /// The default minimum number of fences to prune at a time. Each pruning sends an update to all
+    /// servers.
     pub const FENCE_PRUNE_BATCH: usize = 32;
 
-    /// From now on fences of sessions that are bygone are forgotten, `many` at a time. `bygone` may be told by any
-    /// coordinator, and by one that lags behind the others: what it says is true for ever. Without it all fences are kept.
+    /// Enables pruning of the fences that `watermark` covers, at least `batch` at a time. A
+    /// watermark stays true, so a lagging coordinator may supply it. Without this call, all fences
+    /// are kept.
     pub fn enable_fence_pruning(
         &self,
         many: usize,
@@ -24,13 +26,10 @@ impl MapServer {
         *self.sessions.lock() = Some(Sessions { many, bygone: Box::new(bygone) });
     }
 
-    /// Forgets old fences if there are many.
+    /// Prunes fences if a whole batch is covered.
     pub(super) async fn forget_fences(&self, deadline: Time) -> Result<(), MapError> {
         let Some(bygone) = self.forgettable() else { return Ok(()) };
-        tracing::info!(
-            below = bygone.below,
-            "old fences are forgotten: no session below lives but those that are known"
-        );
+        tracing::info!(below = bygone.below, "pruning the fences of ended sessions");
         self.propose(&Command::Forget(bygone), deadline).await.map(drop)
     }
 

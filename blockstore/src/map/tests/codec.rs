@@ -1,4 +1,4 @@
-//! What is encoded is decoded to the same, and bytes that nobody encoded do no harm.
+//! Tests of encoding round trips and malformed input.
 
 use proptest::prelude::{Just, Strategy, any, prop, prop_oneof, proptest};
 use prost::Message;
@@ -59,7 +59,7 @@ fn commands() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn commands_and_the_maps_they_lead_to_survive_their_encoding(
+    fn commands_and_checkpoints_round_trip(
         script in prop::collection::vec(commands(), 0..40)
     ) {
         let (mut direct, mut replayed) = (Map::new(), Map::new());
@@ -78,7 +78,7 @@ proptest! {
     }
 
     #[test]
-    fn strange_bytes_are_refused_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_change_nothing(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut map = Map::new();
         let _ = map.handle(format());
         let before = map.clone();
@@ -92,7 +92,7 @@ proptest! {
 }
 
 #[test]
-fn another_format_version_is_refused_by_its_number() {
+fn unknown_format_version_is_refused() {
     let mut bytes = encode_map(&Map::new()).to_vec();
     bytes[0] = 9;
     let error = decode_map(&bytes).unwrap_err();
@@ -100,7 +100,7 @@ fn another_format_version_is_refused_by_its_number() {
 }
 
 #[test]
-fn outcomes_carry_their_failure() {
+fn outcomes_round_trip() {
     for outcome in [
         Ok(3),
         Err(MapError::NotLeader { leader: Some(2) }),
@@ -117,7 +117,7 @@ fn outcomes_carry_their_failure() {
 }
 
 #[test]
-fn a_list_of_fences_from_before_they_were_forgotten_is_numbered_from_one() {
+fn unversioned_fences_are_numbered_from_one() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
     for session in [50, 40] {

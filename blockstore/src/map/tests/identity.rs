@@ -39,7 +39,7 @@ fn advance(map: &mut Map, leadership: u128, count: u32) -> Stamp {
 }
 
 #[test]
-fn a_map_accepts_all_of_its_own_stamps_also_after_a_checkpoint() {
+fn own_stamps_are_accepted_after_restore() {
     let mut map = running();
     let stamps: Vec<Stamp> = (0..9).map(|step| advance(&mut map, 100 + step / 2, 1)).collect();
     let restored = decode_map(&encode_map(&map)).unwrap();
@@ -54,7 +54,7 @@ fn a_map_accepts_all_of_its_own_stamps_also_after_a_checkpoint() {
 }
 
 #[test]
-fn an_old_copy_is_refused_however_far_its_version_grows() {
+fn old_copy_is_refused_at_any_version() {
     // The original continues under the leadership of the copy, or under a later one.
     for later in [100, 101] {
         let mut map = running();
@@ -71,7 +71,7 @@ fn an_old_copy_is_refused_however_far_its_version_grows() {
 }
 
 #[test]
-fn the_history_is_bounded_and_a_server_that_is_older_than_it_is_accepted() {
+fn history_is_bounded() {
     let mut map = running();
     let first = advance(&mut map, 1, 1);
     for leadership in 2..5000 {
@@ -82,7 +82,7 @@ fn the_history_is_bounded_and_a_server_that_is_older_than_it_is_accepted() {
 }
 
 #[test]
-fn blocks_without_a_stamp_are_checked_against_the_chains() {
+fn unstamped_blocks_are_checked() {
     let mut map = Map::new();
     let (servers, bits) = (three(), GroupBits(3));
     map.handle(Command::Format { cluster: 7, servers, replication: 2, bits }).unwrap();
@@ -107,7 +107,7 @@ fn blocks_without_a_stamp_are_checked_against_the_chains() {
 }
 
 #[test]
-fn a_version_4_map_in_use_is_recorded_as_formatted_and_an_unused_one_as_new() {
+fn version_4_map_with_grants_is_formatted() {
     let mut unused = running();
     let mut used = running();
     let ask = SpaceRequest { spent: 0, holds: 0, least: 1, most: 10 };
@@ -169,7 +169,7 @@ async fn register(map: &MapServer, server: u64, recorded: Option<Stamp>) -> Chec
 const FOREIGN: Stamp = Stamp { map: 1, epoch: 1, version: 9 };
 
 #[tokio::test]
-async fn the_map_gets_its_id_only_when_all_coordinators_know_version_5() {
+async fn map_id_requires_version_5() {
     let log = Arc::new(Versioned(SoloLog::new(), Mutex::new(Version(4))));
     let map = service(log.clone());
     assert_eq!(register(&map, 1, None).await.stamp, None);
@@ -180,7 +180,7 @@ async fn the_map_gets_its_id_only_when_all_coordinators_know_version_5() {
 }
 
 #[tokio::test]
-async fn one_refusal_suspends_a_new_map_for_empty_servers_and_clients() {
+async fn one_refusal_suspends_a_new_map() {
     let map = service(Arc::new(SoloLog::new()));
     assert!(register(&map, 1, None).await.provisional);
     let Answer::WrongMap(reason) = register(&map, 2, Some(FOREIGN)).await.answer else { panic!() };
@@ -195,7 +195,7 @@ async fn one_refusal_suspends_a_new_map_for_empty_servers_and_clients() {
 }
 
 #[tokio::test]
-async fn a_foreign_directory_does_not_suspend_a_map_with_a_file_system() {
+async fn foreign_directory_does_not_suspend_map() {
     let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
     map.mark_formatted(Time::NEVER).await.unwrap();
@@ -206,7 +206,7 @@ async fn a_foreign_directory_does_not_suspend_a_map_with_a_file_system() {
 }
 
 #[tokio::test]
-async fn a_process_that_has_the_chains_of_another_map_gets_no_lease() {
+async fn process_of_another_map_gets_no_lease() {
     let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
     let beat = super::service::beat(1, 1, crate::protocol::link::KnownVersions::default(), 0);

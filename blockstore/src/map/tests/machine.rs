@@ -1,4 +1,4 @@
-//! The rules of the state machine.
+//! Tests of the map's state machine.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn members(map: &Map, group: usize) -> Vec<u64> {
     map.rows[group].chain.iter().map(|seat| seat.server.0).collect()
 }
 
-/// The head of a group reports that its members are equal, and that its joiner is ready.
+/// Reports, as the group's head, that the resync is done and the joiner is ready.
 pub(super) fn advance(map: &mut Map, group: u32) {
     let chain = map.view().chains.swap_remove(group as usize);
     let head = &chain.members[0];
@@ -30,7 +30,7 @@ pub(super) fn advance(map: &mut Map, group: u32) {
     }
 }
 
-/// Lets all joiners come in and all heads report until nothing changes any more.
+/// Completes resyncs and backfills until the map stops changing.
 pub(super) fn finish(map: &mut Map) {
     loop {
         let before = map.version;
@@ -55,7 +55,7 @@ fn report(map: &mut Map, server: u64, incarnation: u64) -> Result<u64, MapError>
 }
 
 #[test]
-fn chains_rotate_over_the_servers_so_that_each_heads_a_share() {
+fn heads_rotate_over_servers() {
     let map = running();
     let heads: Vec<u64> = map.rows.iter().map(|row| row.chain[0].server.0).collect();
     assert_eq!(heads, [1, 2, 3, 1, 2, 3, 1, 2]);
@@ -63,7 +63,7 @@ fn chains_rotate_over_the_servers_so_that_each_heads_a_share() {
 }
 
 #[test]
-fn more_copies_than_servers_are_as_many_as_servers() {
+fn copies_are_limited_to_server_count() {
     let mut map = Map::new();
     let servers = [ServerId(4)].into();
     let format = Command::Format { cluster: 7, servers, replication: 3, bits: GroupBits(0) };
@@ -73,7 +73,7 @@ fn more_copies_than_servers_are_as_many_as_servers() {
 }
 
 #[test]
-fn formatting_again_changes_nothing_and_another_cluster_is_refused() {
+fn format_is_idempotent_per_cluster() {
     let mut map = running();
     let before = map.clone();
     map.handle(format()).unwrap();
@@ -85,20 +85,20 @@ fn formatting_again_changes_nothing_and_another_cluster_is_refused() {
 }
 
 #[test]
-fn nothing_happens_before_the_map_is_formatted() {
+fn unformatted_map_refuses_commands() {
     let mut map = Map::new();
     assert_eq!(map.handle(Command::Fence(Fence(1))), Err(MapError::NotFormatted));
 }
 
 #[test]
-fn clean_first_starts_of_all_members_serve_at_once() {
+fn first_registrations_need_no_resync() {
     let map = running();
     assert_eq!(equal(&map), 8);
     assert!(map.rows.iter().all(|row| row.version == ChainVersion(4)));
 }
 
 #[test]
-fn an_unclean_start_raises_the_version_and_waits_for_the_heads_report() {
+fn unclean_restart_needs_a_resync() {
     let mut map = running();
     assert_eq!(map.handle(Command::Register(start(2, 2, false))), Ok(2));
     assert!(map.rows.iter().all(|row| row.version == ChainVersion(5)));
@@ -113,7 +113,7 @@ fn an_unclean_start_raises_the_version_and_waits_for_the_heads_report() {
 }
 
 #[test]
-fn a_report_about_an_older_version_does_not_count() {
+fn report_of_old_version_is_ignored() {
     let mut map = running();
     map.handle(Command::Register(start(2, 2, false))).unwrap();
     let groups = vec![(Group(0), ChainVersion(4)), (Group(99), ChainVersion(5))];
@@ -123,11 +123,11 @@ fn a_report_about_an_older_version_does_not_count() {
 }
 
 #[test]
-fn clean_restarts_of_all_wait_for_a_report_because_the_chain_may_have_served_between_them() {
+fn clean_restarts_need_a_resync() {
     let mut map = running();
     for server in 1..=3 {
         map.handle(Command::Register(start(server, 2, true))).unwrap();
-        assert_eq!(equal(&map), 0, "its head may have had something in flight");
+        assert_eq!(equal(&map), 0, "the head may have had a write in flight");
     }
     assert!(map.rows.iter().all(|row| row.intact == ChainVersion(0)), "but nothing was lost");
     for server in 1..=3 {
@@ -137,7 +137,7 @@ fn clean_restarts_of_all_wait_for_a_report_because_the_chain_may_have_served_bet
 }
 
 #[test]
-fn one_unclean_restart_among_clean_ones_waits_for_a_report() {
+fn mixed_restarts_need_a_resync() {
     let mut map = running();
     map.handle(Command::Register(start(1, 2, true))).unwrap();
     map.handle(Command::Register(start(2, 2, false))).unwrap();
@@ -147,7 +147,7 @@ fn one_unclean_restart_among_clean_ones_waits_for_a_report() {
 }
 
 #[test]
-fn a_repeated_registration_of_one_start_has_one_incarnation() {
+fn registration_is_idempotent() {
     let mut map = running();
     assert_eq!(map.handle(Command::Register(start(2, 2, false))), Ok(2));
     let before = map.clone();
@@ -156,7 +156,7 @@ fn a_repeated_registration_of_one_start_has_one_incarnation() {
 }
 
 #[test]
-fn strangers_and_other_directories_are_refused() {
+fn unknown_server_or_directory_is_refused() {
     let mut map = running();
     let before = map.clone();
     let stranger = map.handle(Command::Register(start(9, 1, true)));
@@ -167,7 +167,7 @@ fn strangers_and_other_directories_are_refused() {
     assert_eq!(map, before);
 }
 
-/// Server 2 on a new disk with nothing on it.
+/// Registers server 2 with a new data directory.
 fn emptied(past: RestartState) -> Command {
     let mut registration = start(2, 9, false);
     registration.directory += 1;
@@ -175,21 +175,27 @@ fn emptied(past: RestartState) -> Command {
 }
 
 #[test]
-fn a_server_whose_disk_was_replaced_by_an_empty_one_is_brought_everything() {
+fn replaced_disk_is_backfilled() {
     let mut map = running();
     let early = map.handle(emptied(RestartState::Nothing));
-    assert!(matches!(early, Err(MapError::NotYet(_))), "its last start may live: {early:?}");
+    assert!(
+        matches!(early, Err(MapError::NotYet(_))),
+        "the previous incarnation may be running: {early:?}"
+    );
     let (server, incarnation) = (ServerId(2), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
     let before = map.clone();
     for past in [RestartState::Lost, RestartState::Clean] {
         let other = map.handle(emptied(past));
-        assert!(matches!(other, Err(MapError::Refused(_))), "it is some other disk: {other:?}");
+        assert!(
+            matches!(other, Err(MapError::Refused(_))),
+            "an unknown directory with data: {other:?}"
+        );
     }
     assert_eq!(map, before);
     assert_eq!(map.handle(emptied(RestartState::Nothing)), Ok(2));
     for group in 0..map.rows.len() {
-        assert!(!members(&map, group).contains(&2), "it has nothing of group {group} yet");
+        assert!(!members(&map, group).contains(&2), "group {group} is not backfilled yet");
         assert_eq!(map.rows[group].spare, [ServerId(2)]);
     }
     finish(&mut map);
@@ -197,11 +203,14 @@ fn a_server_whose_disk_was_replaced_by_an_empty_one_is_brought_everything() {
         assert_eq!(members(&map, group).len(), 3);
     }
     let back = map.handle(Command::Register(start(2, 10, false)));
-    assert!(matches!(back, Err(MapError::Refused(_))), "the old disk is another one now: {back:?}");
+    assert!(
+        matches!(back, Err(MapError::Refused(_))),
+        "the old directory is no longer registered: {back:?}"
+    );
 }
 
 #[test]
-fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
+fn empty_disk_cannot_replace_only_copy() {
     let mut map = running();
     for server in [1, 3, 2] {
         map.handle(Command::Expire(vec![(ServerId(server), Incarnation(1))])).unwrap();
@@ -214,7 +223,7 @@ fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
 }
 
 #[test]
-fn a_server_that_held_nothing_on_its_disk_may_have_lost_what_was_acknowledged() {
+fn empty_restarted_server_is_stale() {
     let mut map = running();
     let nothing = Registration { past: RestartState::Nothing, ..start(2, 2, false) };
     map.handle(Command::Register(nothing)).unwrap();
@@ -224,7 +233,7 @@ fn a_server_that_held_nothing_on_its_disk_may_have_lost_what_was_acknowledged() 
 }
 
 #[test]
-fn a_server_whose_lease_ran_out_is_cut_from_its_chains_and_comes_back_at_their_tails() {
+fn expired_server_rejoins_at_the_tail() {
     let mut map = running();
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
@@ -238,9 +247,9 @@ fn a_server_whose_lease_ran_out_is_cut_from_its_chains_and_comes_back_at_their_t
     assert_eq!(map, before);
     report(&mut map, 1, 1).unwrap();
     report(&mut map, 2, 1).unwrap();
-    assert_eq!(equal(&map), 8, "the survivors go on");
+    assert_eq!(equal(&map), 8, "the survivors continue");
     assert_eq!(map.handle(Command::Register(start(3, 2, true))), Ok(2));
-    assert_eq!(equal(&map), 8, "who is outside does not stop them");
+    assert_eq!(equal(&map), 8, "a spare does not interrupt the chains");
     let chain = map.view().chains[0].clone();
     assert_eq!(chain.joiner.map(|member| member.server), Some(server));
     let groups = vec![(Group(0), ChainVersion(5), server)];
@@ -251,11 +260,11 @@ fn a_server_whose_lease_ran_out_is_cut_from_its_chains_and_comes_back_at_their_t
     assert_eq!(map.rows[0].chain[2].standing, ReplicaState::Syncing);
     report(&mut map, 1, 1).unwrap();
     assert!(map.rows[0].equal && map.rows[0].chain[2].standing == ReplicaState::Serving);
-    assert_eq!(map.rows[0].intact, ChainVersion(0), "nothing was lost on the way");
+    assert_eq!(map.rows[0].intact, ChainVersion(0), "nothing was lost");
 }
 
 #[test]
-fn the_last_member_that_has_the_data_is_never_cut() {
+fn last_copy_is_never_removed() {
     let mut map = running();
     for server in 1..=3 {
         let incarnation = Incarnation(1);
@@ -264,7 +273,7 @@ fn the_last_member_that_has_the_data_is_never_cut() {
     for group in 0..8 {
         assert_eq!(members(&map, group).len(), 1, "the last one stays");
     }
-    // Those that were cut first come back: nothing is taken from them.
+    // The servers that expired first return, but their copies are out of date.
     map.handle(Command::Register(start(1, 2, false))).unwrap();
     map.handle(Command::Register(start(2, 2, false))).unwrap();
     assert!(map.rows.iter().all(|row| row.chain.len() == 1 && row.chain[0].server.0 == 3));
@@ -276,21 +285,24 @@ fn the_last_member_that_has_the_data_is_never_cut() {
 }
 
 #[test]
-fn a_member_that_is_down_is_waited_for_while_all_others_started_anew_and_then_forsaken() {
+fn stale_members_wait_until_abandon() {
     let mut map = running();
     map.handle(Command::Register(start(1, 2, false))).unwrap();
     map.handle(Command::Register(start(2, 2, false))).unwrap();
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
-    assert!(map.rows.iter().all(|row| row.seat(server).is_some()), "it may have the newest bytes");
+    assert!(
+        map.rows.iter().all(|row| row.seat(server).is_some()),
+        "the server may have the newest data"
+    );
     assert!(map.rows.iter().all(|row| row.intact == ChainVersion(0)));
     map.handle(Command::Forsake { server, incarnation }).unwrap();
     assert!(map.rows.iter().all(|row| row.seat(server).is_none()));
-    assert!(map.rows.iter().all(|row| row.intact == row.version), "clients must write again");
+    assert!(map.rows.iter().all(|row| row.intact == row.version), "clients must replay");
 }
 
 #[test]
-fn a_drained_server_leaves_only_when_another_has_taken_its_place() {
+fn drained_server_leaves_after_replacement() {
     let mut map = running();
     let drain = || Command::Change(Change::Drain(ServerId(2)));
     assert!(matches!(map.handle(drain()), Err(MapError::Refused(text)) if text.contains("add")));
@@ -303,7 +315,7 @@ fn a_drained_server_leaves_only_when_another_has_taken_its_place() {
     assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).is_none() && row.chain.len() == 3));
     assert!(
         map.news(ServerId(2), KnownVersions::default()).chains.len() == 8,
-        "it hears that it is out"
+        "the server learns that it has left"
     );
     map.handle(Command::Change(Change::Remove(ServerId(2)))).unwrap();
     assert!(matches!(
@@ -313,14 +325,14 @@ fn a_drained_server_leaves_only_when_another_has_taken_its_place() {
 }
 
 #[test]
-fn a_server_that_keeps_chains_is_not_removed() {
+fn active_member_cannot_be_removed() {
     let mut map = running();
     let remove = Command::Change(Change::Remove(ServerId(2)));
     assert!(matches!(map.handle(remove), Err(MapError::Refused(text)) if text.contains("drain")));
 }
 
 #[test]
-fn a_server_that_never_came_is_cut_off_from_what_the_others_keep() {
+fn unregistered_server_can_expire() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
     map.handle(Command::Register(start(1, 1, true))).unwrap();
@@ -333,7 +345,7 @@ fn a_server_that_never_came_is_cut_off_from_what_the_others_keep() {
 }
 
 #[test]
-fn a_fence_has_one_number_however_often_it_is_asked_for() {
+fn fence_is_idempotent() {
     let mut map = running();
     assert_eq!(map.handle(Command::Fence(Fence(50))), Ok(1));
     assert_eq!(map.handle(Command::Fence(Fence(40))), Ok(2));
@@ -346,7 +358,7 @@ fn a_fence_has_one_number_however_often_it_is_asked_for() {
 }
 
 #[test]
-fn news_are_the_rows_that_changed_and_only_whole_chains() {
+fn update_has_changed_complete_chains() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
     map.handle(Command::Register(start(1, 1, true))).unwrap();
@@ -369,7 +381,7 @@ fn news_are_the_rows_that_changed_and_only_whole_chains() {
 }
 
 #[test]
-fn the_chart_finds_the_chain_of_every_byte() {
+fn view_has_a_chain_for_every_offset() {
     let chart = running().view();
     for chunk in 0..100 {
         let group = chart.group_of(MAIN, chunk * CHUNK + 5);
@@ -379,7 +391,7 @@ fn the_chart_finds_the_chain_of_every_byte() {
 }
 
 #[test]
-fn a_split_keeps_every_chunk_where_it_is_and_refuses_what_was_meant_for_the_old_groups() {
+fn split_keeps_placement_and_bumps_versions() {
     let mut map = running();
     let before = map.view();
     let newest = before.chains.iter().map(|chain| chain.version).max().unwrap();
@@ -397,25 +409,25 @@ fn a_split_keeps_every_chunk_where_it_is_and_refuses_what_was_meant_for_the_old_
         assert_eq!(keep(&before), keep(&after));
     }
     let version = map.version;
-    assert_eq!(map.handle(Command::Split(more)), Ok(version), "it was done before");
+    assert_eq!(map.handle(Command::Split(more)), Ok(version), "the split is idempotent");
     let again = map.handle(Command::Split(GroupBits(more.0 + 1)));
-    assert!(matches!(again, Err(MapError::NotYet(_))), "its members are made equal: {again:?}");
+    assert!(matches!(again, Err(MapError::NotYet(_))), "the chains are resyncing: {again:?}");
 }
 
 #[test]
-fn groups_are_split_until_each_server_has_replicas_enough() {
+fn groups_split_until_spread_is_met() {
     let mut map = running();
     assert_eq!(map.outgrown(8), None, "three servers with eight groups each");
     while let Some(more) = map.outgrown(40) {
         map.handle(Command::Split(more)).unwrap();
-        assert_eq!(map.outgrown(40), None, "not before the members are equal");
+        assert_eq!(map.outgrown(40), None, "no split during a resync");
         finish(&mut map);
     }
     assert_eq!(map.rows.len(), 64);
 }
 
 #[test]
-fn a_server_may_have_the_highest_number() {
+fn highest_server_number_works() {
     let mut map = running();
     let last = ServerId(u64::MAX);
     let add = Change::Add { server: last, weight: 100, domain: String::new() };
@@ -426,7 +438,7 @@ fn a_server_may_have_the_highest_number() {
 }
 
 #[test]
-fn a_server_hears_of_the_groups_that_others_took_until_it_has_given_them_up() {
+fn former_member_gets_updates_until_empty() {
     let mut map = running();
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.handle(Command::Change(add)).unwrap();
@@ -437,17 +449,17 @@ fn a_server_hears_of_the_groups_that_others_took_until_it_has_given_them_up() {
     finish(&mut map);
     map.handle(Command::Register(start(3, 2, false))).unwrap();
     let heard = |map: &Map| map.news(server, KnownVersions::default()).chains;
-    assert_eq!(heard(&map).len(), 8, "it may have blocks of all of them");
+    assert_eq!(heard(&map).len(), 8, "the server may have blocks of every group");
     let before = map.version;
     report(&mut map, 3, 2).unwrap();
-    assert_eq!(map.version, before, "that concerns nobody else");
+    assert_eq!(map.version, before, "the report affects no other server");
     let left = heard(&map);
     assert!(!left.is_empty() && left.iter().all(|chain| chain.spare.contains(&server)), "{left:?}");
 }
 
-/// They kept their copies for ever, and since they were never settled, servers were not levelled any more (`sim blockstore`, seed 14747).
+/// Surplus copies that stayed would keep their groups unsettled, which blocks rebalancing.
 #[test]
-fn groups_whose_members_were_all_down_when_fewer_copies_were_wanted_shed_them_later() {
+fn surplus_copies_are_dropped_after_outage() {
     let mut map = running();
     map.handle(Command::Expire(three().into_iter().map(|id| (id, Incarnation(1))).collect()))
         .unwrap();

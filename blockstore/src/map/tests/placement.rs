@@ -1,4 +1,4 @@
-//! Where replicas go, as properties of maps of many sizes.
+//! Property tests of replica placement, over maps of many sizes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn replicas_are_level_and_on_different_servers(servers in 1_u64..20, copies in 1_u8..=5) {
+    fn replicas_are_balanced_and_distinct(servers in 1_u64..20, copies in 1_u8..=5) {
         let map = made(servers, copies, 8);
         let copies = u64::from(copies).min(servers);
         prop_assert!(sets(&map).iter().all(|set| set.len() as u64 == copies));
@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn a_new_server_takes_its_share_and_nothing_else_moves(
+    fn new_server_takes_only_its_share(
         servers in 3_u64..12, weight in prop::sample::select(vec![50_u32, 100, 200])
     ) {
         let mut map = made(servers, 3, 8);
@@ -77,7 +77,7 @@ proptest! {
         for (before, after) in before.iter().zip(&after) {
             prop_assert_eq!(after.len(), 3);
             let come: Vec<_> = after.difference(before).collect();
-            prop_assert!(come.iter().all(|server| **server == new), "{come:?} moved besides");
+            prop_assert!(come.iter().all(|server| **server == new), "{come:?} moved unnecessarily");
             moved += come.len();
         }
         let total = 256.0 * 3.0;
@@ -88,7 +88,7 @@ proptest! {
 
     #[test]
     fn weights_are_met_within_five_percent(weights in prop::collection::vec(1_u32..4, 5..8)) {
-        // All but one server of the first three are added with their weights.
+        // Start with three servers of default weight, and add the weighted ones.
         let mut map = made(3, 3, 8);
         for (server, weight) in (10..).zip(&weights) {
             add(&mut map, server, weight * 50, "");
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn a_dead_servers_groups_go_to_all_others_and_only_they_move(dead in 1_u64..=12) {
+    fn failed_server_is_spread_over_all_others(dead in 1_u64..=12) {
         let mut map = made(12, 3, 9);
         let before = sets(&map);
         let (server, incarnation) = (ServerId(dead), Incarnation(1));
@@ -128,12 +128,12 @@ proptest! {
     }
 
     #[test]
-    fn a_server_is_emptied_whatever_was_on_the_move_when_its_drain_began(
+    fn drain_completes_during_other_moves(
         before in prop::collection::vec(0_u32..32, 0..160), drained in 1_u64..=6, then in 1_u64..=6,
         between in prop::collection::vec(0_u32..32, 0..160),
     ) {
         let mut map = made(4, 3, 5);
-        // While 5 and 6 take their shares.
+        // Drain while servers 5 and 6 are being backfilled.
         add(&mut map, 5, 100, "");
         add(&mut map, 6, 100, "");
         for group in before {
@@ -155,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn groups_have_as_many_copies_as_were_asked_for_last_whatever_was_on_the_move(
+    fn last_replication_factor_wins(
         asked in prop::collection::vec((1_u8..=5, prop::collection::vec(0_u32..32, 0..80)), 1..5),
         drained in prop::option::of(1_u64..=7),
     ) {
@@ -168,7 +168,7 @@ proptest! {
             map.handle(Command::Change(Change::Replicate(copies))).unwrap();
             for group in moves {
                 advance(&mut map, group);
-                // Somebody has everything, always.
+                // Every chain always has an up-to-date member.
                 let has = |seat: &super::super::machine::Seat| seat.standing == ReplicaState::Serving;
                 prop_assert!(map.rows.iter().all(|row| row.chain.iter().any(has)));
             }
@@ -201,7 +201,7 @@ proptest! {
     }
 }
 
-/// Names the failure domain of a server that is there.
+/// Sets the failure domain of an existing server.
 fn name(map: &mut Map, server: u64, domain: &str) {
     let (server, domain) = (ServerId(server), Some(domain.to_owned()));
     map.handle(Command::Change(Change::Set { server, weight: None, domain })).unwrap();
@@ -215,22 +215,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn copies_that_share_a_domain_part_when_it_is_named_and_nothing_else_moves(
+    fn new_domains_cause_minimal_moves(
         racks in 3_u64..6, each in 2_u64..4, copies in 2_u8..=3,
     ) {
         let servers = racks * each;
         let mut map = made(servers, copies, 7);
         let before = sets(&map);
-        // At once, as far as the groups are concerned: none has moved yet when the last is named.
+        // Set all domains before any group moves.
         for server in 1..=servers {
             map.servers.get_mut(&ServerId(server)).unwrap().domain = format!("rack{}", server % racks);
         }
         let shared: Vec<usize> =
             before.iter().map(|set| usize::from(copies) - domains(&map, set)).collect();
-        prop_assert!(shared.iter().any(|shared| *shared > 0), "there is something to do");
+        prop_assert!(shared.iter().any(|shared| *shared > 0), "no replicas share a domain");
         name(&mut map, 1, "rack01");
         name(&mut map, 1, "rack1");
-        // Two for each server, and those that level them at the end.
+        // Two separating moves per server, plus the final rebalancing.
         let most = 3 * servers as usize;
         loop {
             let version = map.version;
@@ -251,12 +251,12 @@ proptest! {
         let counts = counts(&map);
         let (least, most) = counts.values().fold((f64::MAX, 0.0_f64), |(a, b), n| (a.min(*n), b.max(*n)));
         prop_assert!(most - least <= 1.0, "{counts:?}");
-        // Those that part are not always on the servers that have too much.
-        prop_assert!(more <= servers as usize, "{more} copies moved to level {servers} servers");
+        // Separating moves do not always start at the most loaded servers.
+        prop_assert!(more <= servers as usize, "{more} copies moved to rebalance {servers} servers");
     }
 
     #[test]
-    fn domains_are_kept_apart_whatever_was_on_the_move_when_they_were_named(
+    fn domains_separate_during_other_moves(
         named in prop::collection::vec((1_u64..=8, 0_u64..4, prop::collection::vec(0_u32..32, 0..60)), 0..8),
     ) {
         let mut map = made(8, 3, 5);
@@ -278,7 +278,7 @@ proptest! {
 }
 
 #[test]
-fn copies_stay_where_they_are_if_there_are_fewer_domains_than_copies() {
+fn fewer_domains_than_copies_is_stable() {
     let mut map = made(4, 3, 5);
     for server in 1..=4 {
         name(&mut map, server, if server < 4 { "left" } else { "right" });
@@ -289,11 +289,11 @@ fn copies_stay_where_they_are_if_there_are_fewer_domains_than_copies() {
     }
     let before = map.clone();
     name(&mut map, 4, "right");
-    assert_eq!(map, before, "nothing was said that was not known");
+    assert_eq!(map, before, "an unchanged domain moves nothing");
 }
 
 #[test]
-fn only_a_server_that_is_there_is_told_its_domain_and_weight() {
+fn set_validates_server_and_weight() {
     let mut map = made(3, 3, 3);
     let before = map.clone();
     let mut set = |server: u64, weight| {
@@ -306,7 +306,7 @@ fn only_a_server_that_is_there_is_told_its_domain_and_weight() {
 }
 
 #[test]
-fn the_partners_of_every_server_are_all_others_about_equally() {
+fn partners_are_spread_evenly() {
     let map = made(10, 3, 10);
     let mut pairs = BTreeMap::<(ServerId, ServerId), u32>::new();
     for set in sets(&map) {

@@ -1,5 +1,4 @@
-//! Leases, news and fences of the leader's service, on a clock that the test moves, and the same
-//! through gRPC.
+//! Tests of the leader's leases, updates and fences, on a manual clock and over gRPC.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +21,7 @@ use crate::{
 
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
-/// A clock that stands until it is moved.
+/// The state of a [`ManualClock`].
 #[derive(Default)]
 struct Hands {
     now: Time,
@@ -79,7 +78,7 @@ fn config() -> MapConfig {
 pub(super) fn solo() -> (Handmade, Arc<MapServer>) {
     let clock = Handmade::default();
     let world = World { clock: Arc::new(clock.clone()), ..World::real() };
-    // Nobody looks after the servers but the test.
+    // No monitor task runs; tests call `run_monitor` themselves.
     (clock, MapServer::new(&world, Arc::new(SoloLog::new()), config()))
 }
 
@@ -107,7 +106,7 @@ pub(super) async fn three_up(map: &MapServer) {
 }
 
 #[tokio::test]
-async fn status_tells_leases_and_space() {
+async fn server_list_shows_leases_and_space() {
     let (clock, map) = solo();
     let before = map.servers(Time::NEVER).await.unwrap();
     assert!(before.iter().all(|server| server.state == ServerState::Expected));
@@ -127,7 +126,7 @@ async fn status_tells_leases_and_space() {
 }
 
 #[tokio::test]
-async fn a_fence_is_answered_when_every_server_confirmed_it() {
+async fn fence_waits_for_all_confirmations() {
     let (_, map) = solo();
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
@@ -142,11 +141,15 @@ async fn a_fence_is_answered_when_every_server_confirmed_it() {
     assert!(fence.as_mut().now_or_never().is_none());
     map.heartbeat(beat(3, 1, news.known, 1), Time::NEVER).await.unwrap();
     assert_eq!(fence.await, Ok(()));
-    assert_eq!(map.fence(Fence(9), Time::NEVER).await, Ok(()), "asked again: done already");
+    assert_eq!(
+        map.fence(Fence(9), Time::NEVER).await,
+        Ok(()),
+        "a repeated fence returns immediately"
+    );
 }
 
 #[tokio::test]
-async fn a_silent_server_is_waited_out_and_cut_off_and_the_others_hear_of_it_first() {
+async fn fence_expires_a_silent_server() {
     let (clock, map) = solo();
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
@@ -178,8 +181,7 @@ async fn a_silent_server_is_waited_out_and_cut_off_and_the_others_hear_of_it_fir
 }
 
 #[tokio::test]
-async fn a_fence_waits_until_the_others_know_the_chains_without_a_server_that_was_cut_off_meanwhile()
- {
+async fn fence_waits_for_new_chain_versions() {
     let (clock, map) = solo();
     three_up(&map).await;
     let known = KnownVersions { map: 4, fences: 1 };
@@ -189,13 +191,14 @@ async fn a_fence_waits_until_the_others_know_the_chains_without_a_server_that_wa
     }
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
-    // Server 3 may have given a write of the session to server 2 only. It is cut off, and not by the fence.
+    // Server 3 may have forwarded the session's write to server 2 only. The monitor expires server
+    // 3, not the fence.
     clock.advance(LEASE / 2);
     map.look_after().await.unwrap();
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
-    assert!(fence.as_mut().now_or_never().is_none(), "server 1 would still show what it has");
+    assert!(fence.as_mut().now_or_never().is_none(), "server 1 could still serve the old version");
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, KnownVersions { map: 5, fences: 1 }, 1), Time::NEVER)
             .await
@@ -205,7 +208,7 @@ async fn a_fence_waits_until_the_others_know_the_chains_without_a_server_that_wa
 }
 
 #[tokio::test]
-async fn who_fell_silent_together_is_cut_off_together_and_no_copy_counts_for_nothing() {
+async fn servers_failing_together_expire_together() {
     let (clock, map) = solo();
     three_up(&map).await;
     let moment = Duration::from_millis(100);
@@ -219,10 +222,10 @@ async fn who_fell_silent_together_is_cut_off_together_and_no_copy_counts_for_not
         servers.iter().filter(|server| server.state == ServerState::Down).count()
     };
     clock.advance(LEASE - moment * 2);
-    assert_eq!(states().await, 0, "the lease of the first is over, those of the others nearly");
+    assert_eq!(states().await, 0, "the first lease has ended, and the others are about to");
     clock.advance(moment * 2);
     assert_eq!(states().await, 3);
-    // Two come back, and have what their disks have; the disk of the third is gone.
+    // Two servers return after a crash; the third has lost its disk.
     for server in [1, 2] {
         map.register(start(server, 2, false), Time::NEVER).await.unwrap();
     }
@@ -235,11 +238,11 @@ async fn who_fell_silent_together_is_cut_off_together_and_no_copy_counts_for_not
     }
     map.look_after().await.unwrap();
     let chart = map.chart(0, Time::NEVER).await.unwrap().unwrap();
-    assert_eq!(members(chart), Some(2), "they go on without it");
+    assert_eq!(members(chart), Some(2), "the chains continue without the third server");
 }
 
 #[tokio::test]
-async fn who_is_back_first_waits_a_moment_for_those_that_were_cut_off_with_it() {
+async fn first_to_return_waits_for_the_others() {
     let (clock, map) = solo();
     three_up(&map).await;
     clock.advance(LEASE * 2);
@@ -250,16 +253,16 @@ async fn who_is_back_first_waits_a_moment_for_those_that_were_cut_off_with_it() 
         chart.chains.iter().map(|chain| chain.members.len()).collect::<Vec<_>>()
     };
     map.register(start(1, 2, true), Time::NEVER).await.unwrap();
-    assert_eq!(members().await, [3; 8], "alone it would make the copies of the others old ones");
+    assert_eq!(members().await, [3; 8], "continuing alone would invalidate the other copies");
     clock.advance(LEASE / 4);
     map.register(start(2, 2, true), Time::NEVER).await.unwrap();
     assert_eq!(members().await, [3; 8]);
     clock.advance(LEASE / 4);
-    assert_eq!(members().await, [2; 8], "the third was waited for in vain");
+    assert_eq!(members().await, [2; 8], "the third server is skipped");
 }
 
 #[tokio::test]
-async fn a_server_that_starts_again_during_a_fence_is_not_cut_off_before_it_could_speak() {
+async fn restart_during_fence_gets_a_new_lease() {
     let (clock, map) = solo();
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
@@ -268,7 +271,7 @@ async fn a_server_that_starts_again_during_a_fence_is_not_cut_off_before_it_coul
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
-    // Server 3 is started again when the fence has nearly waited out its last life.
+    // Server 3 restarts just before the fence would expire its previous incarnation.
     clock.advance(LEASE - Duration::from_millis(1));
     assert_eq!(map.register(start(3, 2, false), Time::NEVER).await, Ok(Incarnation(2)));
     for server in [1, 2] {
@@ -286,7 +289,7 @@ async fn a_server_that_starts_again_during_a_fence_is_not_cut_off_before_it_coul
 }
 
 #[tokio::test]
-async fn a_fence_that_nobody_confirms_ends_at_its_deadline() {
+async fn unconfirmed_fence_times_out() {
     let (clock, map) = solo();
     three_up(&map).await;
     let mut fence = map.fence(Fence(9), Time::ZERO + LEASE / 2);
@@ -296,7 +299,7 @@ async fn a_fence_that_nobody_confirms_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn waiting_for_news_ends_empty_at_the_deadline_and_full_at_a_change() {
+async fn long_poll_ends_on_change_or_deadline() {
     let (clock, map) = solo();
     three_up(&map).await;
     let known = KnownVersions { map: 4, fences: 0 };
@@ -312,7 +315,7 @@ async fn waiting_for_news_ends_empty_at_the_deadline_and_full_at_a_change() {
 }
 
 #[tokio::test]
-async fn the_map_answers_the_same_over_the_wire_through_its_leader() {
+async fn grpc_client_reaches_the_leader() {
     let world = World::real();
     let map = MapServer::solo(&world, config());
     let directory = tempfile::tempdir().unwrap();
@@ -349,7 +352,7 @@ async fn the_map_answers_the_same_over_the_wire_through_its_leader() {
     client.fence(Fence(9), soon()).await.unwrap();
     let ask = SpaceRequest { spent: 1, holds: 0, least: 2, most: 3 };
     assert_eq!(client.reserve(Fence(10), ask, soon()).await, Ok(3));
-    assert_eq!(client.reserve(Fence(9), ask, soon()).await, Ok(0), "it is fenced");
+    assert_eq!(client.reserve(Fence(9), ask, soon()).await, Ok(0), "the session is fenced");
     let servers = client.servers(soon()).await.unwrap();
     assert_eq!(servers.len(), 3);
     assert_eq!(servers[2].state, ServerState::Up);
@@ -361,7 +364,7 @@ async fn the_map_answers_the_same_over_the_wire_through_its_leader() {
 }
 
 #[tokio::test]
-async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
+async fn silent_servers_expire_then_are_abandoned() {
     let (clock, map) = solo();
     three_up(&map).await;
     let members = |chart: MapView| -> Vec<u64> {
@@ -370,7 +373,7 @@ async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
     let chart = || map.chart(0, Time::NEVER);
     clock.advance(LEASE - Duration::from_millis(1));
     map.look_after().await.unwrap();
-    assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2, 3], "a lease is waited out");
+    assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2, 3], "the lease has not ended");
     for server in [1, 2] {
         map.heartbeat(beat(server, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     }
@@ -379,15 +382,20 @@ async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
     assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2]);
     let late = map.heartbeat(beat(3, 1, KnownVersions::default(), 0), Time::NEVER).await;
     assert_eq!(late.unwrap_err(), MapError::Expired(ServerId(3)));
-    // The two others start anew; one of them dies at once and is not forsaken before its time.
+    // The other two restart. One of them fails immediately, and is abandoned only after the grace
+    // period.
     for server in [1, 2] {
         map.register(start(server, 2, false), Time::NEVER).await.unwrap();
     }
     clock.advance(LEASE * 2);
     map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     map.look_after().await.unwrap();
-    assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2], "it may have the newest bytes");
-    // From when it is seen to be down it is given four leases.
+    assert_eq!(
+        members(chart().await.unwrap().unwrap()),
+        [1, 2],
+        "server 2 may have the newest data"
+    );
+    // The grace period of four leases starts when the monitor sees the server down.
     map.look_after().await.unwrap();
     clock.advance(LEASE * 4);
     map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
@@ -398,7 +406,7 @@ async fn silent_servers_are_cut_off_then_forsaken_then_replaced() {
 }
 
 #[tokio::test]
-async fn a_server_that_was_removed_may_begin_anew_under_its_number() {
+async fn removed_server_number_can_be_reused() {
     let (_, map) = solo();
     three_up(&map).await;
     let add = || Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
@@ -412,7 +420,7 @@ async fn a_server_that_was_removed_may_begin_anew_under_its_number() {
 }
 
 #[tokio::test]
-async fn a_server_is_told_of_groups_that_it_left_until_it_says_that_nothing_of_them_is_there() {
+async fn left_groups_are_sent_until_dropped() {
     let (_, map) = solo();
     three_up(&map).await;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
@@ -421,7 +429,7 @@ async fn a_server_is_told_of_groups_that_it_left_until_it_says_that_nothing_of_t
     map.change(Change::Drain(ServerId(4)), Time::NEVER).await.unwrap();
     let beat = || beat(4, 1, KnownVersions::default(), 0);
     let told = map.heartbeat(beat(), Time::NEVER).await.unwrap().news.chains;
-    assert!(!told.is_empty(), "it may have been brought blocks");
+    assert!(!told.is_empty(), "the server may have received blocks");
     let equal = told.iter().map(|chain| (chain.group, chain.version)).collect();
     let granted = map.heartbeat(Heartbeat { equal, ..beat() }, Time::NEVER).await.unwrap();
     assert_eq!(granted.news.chains, []);

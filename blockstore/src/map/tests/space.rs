@@ -1,4 +1,4 @@
-//! Space that sessions are granted: never more to all of them than the servers have, and nothing stays with who is gone.
+//! Tests of space grants: their total is bounded, and ended sessions lose them.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn ask(least: u64, most: u64) -> SpaceRequest {
 
 proptest! {
     #[test]
-    fn all_grants_together_are_never_more_than_the_room(
+    fn grants_never_exceed_available_space(
         room in 0..10_000_u64,
         asks in prop::collection::vec((1..6_u64, 0..4000_u64, 0..4000_u64, any::<bool>()), 1..60),
     ) {
@@ -30,41 +30,41 @@ proptest! {
             let before = map.grants.get(&session).copied();
             if ends && !map.fences.holds(session) {
                 map.handle(Command::Grant { session, ask: ask(0, 0), room }).unwrap();
-                assert_eq!(map.grants.get(&session), None, "who wants nothing has nothing");
+                assert_eq!(map.grants.get(&session), None, "an empty request releases the grant");
                 continue;
             }
             let ask = ask(least, least + more);
             let share = map.handle(Command::Grant { session, ask, room }).unwrap();
             assert!(share <= ask.most);
             if share < least {
-                assert_eq!(map.grants.get(&session).copied(), before, "it keeps what it holds");
+                assert_eq!(map.grants.get(&session).copied(), before, "the session keeps what it holds");
             } else {
                 assert_eq!(map.grants.get(&session).copied().unwrap_or(0), share);
             }
             let all: u64 = map.grants.values().sum();
             assert!(all <= room, "{all} granted of {room}");
             let others = all - map.grants.get(&session).copied().unwrap_or(0);
-            assert_eq!(share < least, least > room - others, "what there is, is granted");
+            assert_eq!(share < least, least > room - others, "available space is granted");
         }
     }
 }
 
 #[test]
-fn what_a_session_used_of_its_grant_does_not_count_as_held_any_more() {
+fn spent_space_leaves_the_grant() {
     let mut map = running();
     let mut grant = |holds, least, room| {
         let ask = SpaceRequest { spent: 0, holds, least, most: least };
         map.handle(Command::Grant { session: Fence(1), ask, room })
     };
     assert_eq!(grant(0, 90, 100), Ok(90));
-    // It has written 80 of them: the servers have room for 20.
-    assert_eq!(grant(10, 30, 20), Ok(10), "no more, and it keeps what it holds");
-    assert_eq!(grant(10, 30, 20), Ok(10), "however often it asks");
+    // The session has written 80, which leaves 20 free.
+    assert_eq!(grant(10, 30, 20), Ok(10), "the session keeps only what it holds");
+    assert_eq!(grant(10, 30, 20), Ok(10), "a retry gives the same result");
     assert_eq!(grant(10, 20, 20), Ok(20));
 }
 
 #[test]
-fn a_fenced_session_gives_its_space_back_and_gets_none() {
+fn fenced_session_loses_its_grant() {
     let mut map = running();
     let grant = |session, least| Command::Grant {
         session: Fence(session),
@@ -79,7 +79,7 @@ fn a_fenced_session_gives_its_space_back_and_gets_none() {
 }
 
 #[test]
-fn room_ends_with_the_first_server_that_is_full_by_its_weight() {
+fn first_full_server_limits_space() {
     let mut map = running();
     let free = |bytes: [u64; 3]| {
         move |id: ServerId, _: &_| Space { total: 0, free: bytes[id.0 as usize - 1] }
@@ -92,14 +92,14 @@ fn room_ends_with_the_first_server_that_is_full_by_its_weight() {
     map.servers.values_mut().next().unwrap().up = false;
     assert_eq!(map.room(free([500, 400, 900])), 1000, "a server that is down comes back");
     map.servers.values_mut().next().unwrap().draining = true;
-    assert_eq!(map.room(free([500, 400, 900])), 800, "one that leaves takes nothing");
+    assert_eq!(map.room(free([500, 400, 900])), 800, "a draining server takes nothing");
 }
 
 #[tokio::test]
-async fn what_was_just_written_is_not_granted_again_while_servers_still_count_it_as_free() {
+async fn unreported_writes_are_not_granted_again() {
     let (clock, map) = service::solo();
     service::three_up(&map).await;
-    // Each server says that 50 are free, of which one is kept.
+    // Each server reports 50 free, of which 1 is reserved.
     let reserve = |session, spent, least| {
         map.reserve(
             Fence(session),
@@ -109,15 +109,15 @@ async fn what_was_just_written_is_not_granted_again_while_servers_still_count_it
     };
     assert_eq!(reserve(1, 0, 40).await, Ok(40));
     assert_eq!(reserve(2, 0, 10).await, Ok(0), "nine are left");
-    // The first has written 30 of them, and the servers have not said so yet.
+    // Session 1 has written 30, which the servers have not reported yet.
     assert_eq!(reserve(1, 30, 10).await, Ok(10));
     assert_eq!(reserve(2, 0, 10).await, Ok(0), "the thirty are on the disk");
     clock.advance(service::LEASE);
-    assert_eq!(reserve(2, 0, 10).await, Ok(10), "by now they would have said so");
+    assert_eq!(reserve(2, 0, 10).await, Ok(10), "the reports would include the writes by now");
 }
 
 #[tokio::test]
-async fn a_new_leader_hears_how_much_space_there_is_before_it_grants_any() {
+async fn new_leader_waits_for_space_reports() {
     let (_, map) = service::solo();
     service::three_up(&map).await;
     map.forget_leases();
@@ -129,7 +129,7 @@ async fn a_new_leader_hears_how_much_space_there_is_before_it_grants_any() {
         map.confirm(server, start, 0, Time::NEVER).await.unwrap();
         assert!(map.news(server, start, known, Time::NEVER).now_or_never().is_none());
     }
-    assert!(grant.as_mut().now_or_never().is_none(), "nobody has told its space");
+    assert!(grant.as_mut().now_or_never().is_none(), "no server has reported its space");
     for server in 1..=3 {
         let beat = service::beat(server, 1, KnownVersions::default(), 0);
         map.heartbeat(beat, Time::NEVER).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_new_leader_hears_how_much_space_there_is_before_it_grants_any() {
 }
 
 #[tokio::test]
-async fn a_server_that_says_nothing_of_its_space_counts_with_that_of_its_start() {
+async fn missing_report_uses_registered_space() {
     let (clock, map) = service::solo();
     service::three_up(&map).await;
     map.forget_leases();
@@ -153,7 +153,7 @@ async fn a_server_that_says_nothing_of_its_space_counts_with_that_of_its_start()
 }
 
 #[tokio::test]
-async fn a_session_that_ended_without_a_word_loses_its_grant_and_one_that_asks_keeps_it() {
+async fn unrenewed_grant_expires() {
     let (clock, map) = service::solo();
     service::three_up(&map).await;
     let reserve = |session, least| map.reserve(Fence(session), ask(least, least), Time::NEVER);
@@ -164,12 +164,12 @@ async fn a_session_that_ended_without_a_word_loses_its_grant_and_one_that_asks_k
         assert_eq!(reserve(2, 20).await, Ok(20));
         map.look_after().await.unwrap();
     }
-    assert_eq!(reserve(3, 29).await, Ok(29), "what the first had is free again");
-    assert_eq!(reserve(4, 1).await, Ok(0), "what the second has is not");
+    assert_eq!(reserve(3, 29).await, Ok(29), "the first grant has expired");
+    assert_eq!(reserve(4, 1).await, Ok(0), "the second grant was renewed");
 }
 
 #[tokio::test]
-async fn what_sessions_say_that_they_wrote_may_be_any_number() {
+async fn huge_spent_values_do_not_overflow() {
     let (_, map) = service::solo();
     service::three_up(&map).await;
     for session in [1, 2] {
@@ -179,7 +179,7 @@ async fn what_sessions_say_that_they_wrote_may_be_any_number() {
 }
 
 #[tokio::test]
-async fn before_a_refusal_the_servers_are_asked_for_their_current_space() {
+async fn refusal_first_refreshes_space_reports() {
     let (clock, map) = service::solo();
     service::three_up(&map).await;
     let known = KnownVersions { map: u64::MAX, fences: 0 };
@@ -190,7 +190,7 @@ async fn before_a_refusal_the_servers_are_asked_for_their_current_space() {
     assert!(grant.as_mut().now_or_never().is_none());
     clock.advance(Duration::from_millis(1));
     for (server, poll) in (1..).zip(polls) {
-        assert!(matches!(poll.now_or_never(), Some(Ok(None))), "the poll ends without news");
+        assert!(matches!(poll.now_or_never(), Some(Ok(None))), "the poll ends without an update");
         // The 45 were deleted again, so 50 are still free.
         map.heartbeat(service::beat(server, 1, KnownVersions::default(), 0), Time::NEVER)
             .await

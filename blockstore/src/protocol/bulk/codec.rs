@@ -1,6 +1,6 @@
-//! Requests and replies as bytes: a kind, a small head, and a body that is not copied. Version 1 of
-//! the format is the transport's protocol version 1. Decoders bound every length by the bytes that
-//! are there, reject what they do not know, and never panic.
+//! The encoding of requests and replies: a kind, a small header, and a body that is not copied.
+//! `wire::Version` covers this format. Decoders check every length against the input, reject
+//! unknown values and never panic.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::{
     },
 };
 
-/// The bytes are no message.
+/// The bytes are not a valid message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed block message")]
 pub struct Malformed;
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// Writes numbers, little-endian.
+/// Builds a header from little-endian values.
 #[derive(Default)]
 struct Pen(Vec<u8>);
 
@@ -44,7 +44,7 @@ impl Pen {
         self
     }
 
-    /// A list: its length, then each item.
+    /// Writes a length, followed by the items.
     fn list<T>(&mut self, items: &[T], mut each: impl FnMut(&mut Self, &T)) -> &mut Self {
         self.u32(u32::try_from(items.len()).expect("lists are far shorter than 2^32"));
         for item in items {
@@ -101,7 +101,7 @@ impl Pen {
         })
     }
 
-    /// A change; returns its body.
+    /// Writes the header fields of a change, and returns its body.
     fn change(&mut self, change: &Change) -> Bytes {
         match change {
             Change::Write(write) => {
@@ -127,7 +127,7 @@ impl Pen {
     }
 }
 
-/// Reads what a [`Pen`] wrote.
+/// Reads what an [`Encoder`] wrote.
 struct Eye<'a>(&'a [u8]);
 
 impl Eye<'_> {
@@ -157,7 +157,7 @@ impl Eye<'_> {
         self.take().map(u64::from_le_bytes)
     }
 
-    /// A list of items that have at least `least` bytes each.
+    /// Reads a list whose items take at least `least` bytes each, which bounds the allocation.
     fn list<T>(
         &mut self,
         least: usize,
@@ -247,13 +247,13 @@ impl Eye<'_> {
         Ok(BlockContent { version, pages, lost, sums: self.sums()?, body })
     }
 
-    /// All was read.
+    /// Returns `value` if the input was consumed completely.
     fn end<T>(self, value: T) -> Result<T> {
         if self.0.is_empty() { Ok(value) } else { Err(Malformed) }
     }
 }
 
-/// A request as kind, head and body.
+/// Encodes a request as kind, header and body.
 #[must_use]
 pub fn encode_request(request: &Request) -> (u16, Bytes, Bytes) {
     let mut pen = Pen::default();
@@ -304,7 +304,7 @@ pub fn encode_request(request: &Request) -> (u16, Bytes, Bytes) {
     (kind, pen.0.into(), body)
 }
 
-/// Reads [`encode_request`].
+/// Decodes the output of [`encode_request`].
 ///
 /// # Errors
 /// [`Malformed`].
@@ -350,10 +350,10 @@ pub fn decode_request(kind: u16, head: &[u8], body: Bytes) -> Result<Request> {
     eye.end(request)
 }
 
-/// The most bytes that the reply to an encoded request has as its body; zero where it has none.
+/// An upper bound on the size of the reply body for an encoded request.
 pub(super) fn answer_size(kind: u16, head: &[u8]) -> usize {
     match kind {
-        // Behind group, chain, volume and offset.
+        // The length of a read follows group, chain, volume and offset.
         1 => head.get(28..32).and_then(|length| length.first_chunk()).map_or(0, |length| {
             usize::try_from(u32::from_le_bytes(*length)).unwrap_or(MAX_BODY).min(MAX_BODY)
         }),
@@ -362,7 +362,7 @@ pub(super) fn answer_size(kind: u16, head: &[u8]) -> usize {
     }
 }
 
-/// A reply as kind, head and body.
+/// Encodes a reply as kind, header and body.
 #[must_use]
 pub fn encode_reply(reply: &Reply) -> (u16, Bytes, Bytes) {
     let mut pen = Pen::default();
@@ -427,7 +427,7 @@ fn encode_refusal(pen: &mut Pen, refusal: &Refusal) {
     };
 }
 
-/// Reads [`encode_reply`].
+/// Decodes the output of [`encode_reply`].
 ///
 /// # Errors
 /// [`Malformed`].

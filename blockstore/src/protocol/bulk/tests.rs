@@ -1,4 +1,4 @@
-//! The bytes of block messages, and a server called over a real socket.
+//! Tests of the message encoding, and of a call over a real socket.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn replies() -> Vec<Reply> {
 }
 
 #[test]
-fn every_message_is_read_back_and_every_cut_of_it_is_rejected() {
+fn round_trip_and_reject_truncation() {
     for request in requests() {
         let (kind, head, body) = encode_request(&request);
         assert_eq!(decode_request(kind, &head, body.clone()), Ok(request));
@@ -109,7 +109,7 @@ fn every_message_is_read_back_and_every_cut_of_it_is_rejected() {
 }
 
 #[test]
-fn a_write_that_ends_behind_the_volume_is_refused() {
+fn write_past_volume_end_is_refused() {
     let offset = u64::MAX - 511;
     for (length, condition, fits) in
         [(512, None, true), (1024, None, false), (1024, Some(BlockVersion::default()), false)]
@@ -123,7 +123,7 @@ fn a_write_that_ends_behind_the_volume_is_refused() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_a_decoder_panic(
+    fn decoders_never_panic(
         kind in prop_oneof![0u16..12, 100u16..110, any::<u16>()],
         head in proptest::collection::vec(any::<u8>(), 0..200),
         body in proptest::collection::vec(any::<u8>(), 0..50),
@@ -151,7 +151,7 @@ impl Service for Echo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_in_another_process_and_one_in_this_answer_alike() {
+async fn remote_and_local_calls_agree() {
     let world = World::real();
     let me = Identity::new(ClusterId(3), NodeId(1), Role::Block);
     let dir = tempfile::tempdir().unwrap();
@@ -174,7 +174,7 @@ async fn a_server_in_another_process_and_one_in_this_answer_alike() {
     for request in requests() {
         let refused = mount.call(request.clone(), deadline).await.unwrap();
         let refused = matches!(refused, Reply::Refused(Refusal::Invalid(_)));
-        assert_eq!(refused, request.is_internal(), "a client asked: {request:?}");
+        assert_eq!(refused, request.is_internal(), "sent by a client: {request:?}");
     }
     serving.stop(deadline).await;
 }

@@ -16,7 +16,7 @@ const PAGES: u64 = BLOCKS * (BLOCK / PAGE);
 const ROUNDS: u64 = 10;
 const FLIPS: u64 = 100;
 
-/// A page that no other is like.
+/// A page with unique content.
 fn page(number: u64) -> Vec<u8> {
     let mut bytes = pattern(PAGE, number as u8);
     bytes[..8].copy_from_slice(&(number + 1).to_le_bytes());
@@ -43,7 +43,7 @@ fn flip(dir: &Path, server: u64, pages: &BTreeMap<Vec<u8>, u64>, bit: u64) -> us
     flipped
 }
 
-/// What a member answers for a page: its bytes, or `None` where it refuses for damage.
+/// Reads a page from one member; `None` if the member reports damage.
 async fn read(cluster: &Cluster, place: usize, number: u64) -> Option<Vec<u8>> {
     let offset = number * PAGE;
     let request = Request::Read {
@@ -62,7 +62,7 @@ async fn read(cluster: &Cluster, place: usize, number: u64) -> Option<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_flipped_bits_are_all_detected_and_repaired() {
+async fn bit_flips_are_detected_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_on(Some(dir.path().to_owned())).await;
     for block in 0..BLOCKS {
@@ -100,6 +100,6 @@ async fn a_thousand_flipped_bits_are_all_detected_and_repaired() {
             assert_eq!(read(&cluster, place, number).await, Some(page(number)));
         }
     }
-    // Neighbours in a block are repaired together, often before they are asked for.
-    assert!(damaged >= ROUNDS * BLOCKS / 2, "only {damaged} damages were seen");
+    // Pages of one block are repaired together, often before they are read.
+    assert!(damaged >= ROUNDS * BLOCKS / 2, "only {damaged} damaged pages were seen");
 }

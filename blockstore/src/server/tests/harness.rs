@@ -86,7 +86,7 @@ impl Cluster {
                 }
             }
         }
-        panic!("the directory is never let go");
+        panic!("the directory was never unlocked");
     }
 
     #[cfg(not(feature = "engine"))]
@@ -113,7 +113,7 @@ impl Cluster {
             None => Arc::new(self.memory[&server].clone()),
         };
         let address = Address::Unix(format!("/nowhere/{server}").into());
-        // Small pages: what is compared has many parts.
+        // Small pages make each comparison span many batches.
         let usual = ServerConfig::new(ServerId(server), address);
         let config = ServerConfig { reserve: 0, page: 3, ..usual };
         let (link, dial) = (Arc::new(self.map.clone()), Arc::new(self.lines.clone()));
@@ -122,7 +122,7 @@ impl Cluster {
         self.servers.insert(server, started);
     }
 
-    /// The server is gone, and what it had not committed.
+    /// Kills a server, which loses its uncommitted data.
     pub(super) fn crash(&mut self, server: u64) {
         self.lines.detach(ServerId(server));
         self.servers.remove(&server);
@@ -144,10 +144,10 @@ impl Cluster {
         let deadline = self.world.clock.now() + PATIENCE;
         while self.servers.values().any(|server| {
             let status = server.status();
-            // It hears of its chains a moment before it has a lease.
+            // A server learns of its chains just before it has a lease.
             status.serving < 8 || status.lease_left_ms == 0
         }) {
-            assert!(self.world.clock.now() < deadline, "the chains do not come to serve");
+            assert!(self.world.clock.now() < deadline, "the chains never started serving");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         *self.chart.lock() = self.map.view(0, deadline).await.unwrap();
@@ -270,7 +270,7 @@ impl Cluster {
                 assert_eq!(sums, page_sums(offset, &body));
                 body.to_vec()
             }
-            other => panic!("not read: {other:?}"),
+            other => panic!("the read failed: {other:?}"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The stage of the transcripts: a map, servers with their machines, and what they hold. One group.
+//! The cluster model that runs the transcripts: a map, and servers that store one group.
 
 use std::collections::BTreeMap;
 
@@ -26,16 +26,18 @@ use crate::{
 
 const GROUP: Group = Group(0);
 
-/// A server: its machine, what it holds, what of that is on its disk, and what it was forwarded.
+/// A modelled block server.
 struct Server {
     incarnation: u64,
-    /// As many groups it knows of, as a power of two; the stage follows the first.
+    /// Log2 of the number of groups that the server knows. The model follows group 0.
     bits: u8,
     machine: Machine,
     known: KnownVersions,
+    /// The blocks in memory, including uncommitted changes.
     holds: Blocks,
+    /// The committed blocks.
     disk: Blocks,
-    /// Mutations that it applied and may still have to pass on.
+    /// Applied mutations that the server may still have to forward.
     log: BTreeMap<Order, (Ticket, Change)>,
 }
 
@@ -78,7 +80,7 @@ fn at(version: BlockVersion) -> String {
 }
 
 impl Stage {
-    /// Does what a line says; returns what there is to see.
+    /// Executes one step and returns its output.
     pub(super) fn step(&mut self, line: &str) -> Vec<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let id = || number(words.get(1));
@@ -205,7 +207,7 @@ impl Stage {
         vec![self.show()]
     }
 
-    /// All of them are cut off together.
+    /// Expires the leases of all these servers at once.
     fn expire(&mut self, ids: &[&str]) -> Vec<String> {
         let latest = |id: &&str| {
             let server = ServerId(number(Some(id)));
@@ -252,8 +254,9 @@ impl Stage {
         vec![format!("{id} at {} {phase}", server.machine.version().0)]
     }
 
-    /// The head makes the members equal, as `server::equalize` does, and reports it; or it only brings what is missing
-    /// (`halfway`); or one member does not hear that it serves, and nothing is reported (`but SERVER`).
+    /// Runs a resync as `server::resync` does, and reports it to the map. With `halfway`, only
+    /// copies the blocks. With `but SERVER`, that member misses the final request, and nothing is
+    /// reported.
     fn equalize(&mut self, id: u64, words: &[&str]) -> Vec<String> {
         let head = &self.servers[&id].machine;
         if !head.is_head() || head.phase() != Phase::Equalizing {
@@ -321,7 +324,7 @@ impl Stage {
         said
     }
 
-    /// A block as the member has it that it is brought from.
+    /// The content of a block on the source of a transfer.
     fn content(&self, from: ServerId, bring: &Bring) -> BlockContent {
         let there = self.servers[&from.0].holds.contains_key(&bring.block);
         let version = bring.version;
@@ -335,7 +338,7 @@ impl Stage {
         }
     }
 
-    /// The head brings the joiner what it lacks, and reports that it is ready.
+    /// Backfills the joiner and reports it as ready.
     fn sync(&mut self, id: u64) -> Vec<String> {
         let head = &self.servers[&id].machine;
         let Some(joiner) = head.chain().and_then(|chain| chain.joiner.clone()) else {
@@ -432,7 +435,7 @@ impl Stage {
         Vec::new()
     }
 
-    /// What a client learns that believes the chain to be at `version`.
+    /// Reads a block as a client that has chain version `version`.
     fn read(&self, id: u64, version: u64, number: u64) -> String {
         let server = &self.servers[&id];
         if let Err(refusal) = server.machine.serves(ChainVersion(version)) {

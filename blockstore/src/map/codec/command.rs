@@ -1,0 +1,131 @@
+//! The encoding of the commands in the map's replicated log, and of their outcomes.
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::{
+    Malformed, Result, bygone, change, failure, from_bits, from_bygone, from_change, from_copies,
+    from_failure, from_joined, from_registration, from_uuid, from_versions, joined, registration,
+    unversioned, uuid, versioned, versions,
+};
+use crate::{
+    disk::{Fence, SpaceRequest},
+    ids::{Incarnation, ServerId},
+    map::{api::MapError, machine::Command},
+    pb,
+};
+
+fn start_of(server: ServerId, incarnation: Incarnation) -> pb::Start {
+    pb::Start { server: server.0, incarnation: incarnation.0 }
+}
+
+fn from_start(x: pb::Start) -> (ServerId, Incarnation) {
+    (ServerId(x.server), Incarnation(x.incarnation))
+}
+
+pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Bytes {
+    use pb::command::What;
+    let what = match command {
+        Command::Format { cluster, servers, replication, bits } => What::Format(pb::Format {
+            cluster: uuid(*cluster),
+            servers: servers.iter().map(|id| id.0).collect(),
+            replication: u32::from(*replication),
+            bits: u32::from(bits.0),
+        }),
+        Command::Register(x) => What::Register(registration(x)),
+        Command::Equal { server, incarnation, groups } => What::Equal(pb::Equal {
+            server: server.0,
+            incarnation: incarnation.0,
+            groups: versions(groups),
+        }),
+        Command::Ready { server, incarnation, groups } => What::Ready(pb::Ready {
+            server: server.0,
+            incarnation: incarnation.0,
+            groups: joined(groups),
+        }),
+        Command::Expire(starts) => What::Expire(pb::Starts {
+            starts: starts.iter().map(|(server, start)| start_of(*server, *start)).collect(),
+        }),
+        Command::Skip { server, incarnation } => What::Skip(start_of(*server, *incarnation)),
+        Command::Forsake { server, incarnation } => What::Forsake(start_of(*server, *incarnation)),
+        Command::Replace { server, incarnation } => What::Replace(start_of(*server, *incarnation)),
+        Command::Change(x) => What::Change(change(x)),
+        Command::Fence(session) => What::Fence(session.0),
+        Command::Forget(x) => What::Forget(bygone(x)),
+        Command::Grant { session, ask, room } => What::Grant(pb::Grant {
+            session: session.0,
+            holds: ask.holds,
+            least: ask.least,
+            most: ask.most,
+            room: *room,
+        }),
+        Command::Split(bits) => What::Split(u32::from(bits.0)),
+        Command::MarkFormatted => What::MarkFormatted(pb::MarkFormatted {}),
+    };
+    versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
+}
+
+pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
+    use pb::command::What;
+    let command: pb::Command = unversioned(bytes)?;
+    Ok(match command.what.ok_or_else(|| Malformed::missing("the command"))? {
+        What::Format(x) => Command::Format {
+            cluster: from_uuid(x.cluster),
+            servers: x.servers.into_iter().map(ServerId).collect(),
+            replication: from_copies(x.replication)?,
+            bits: from_bits(x.bits)?,
+        },
+        What::Register(x) => Command::Register(from_registration(&x)?),
+        What::Equal(x) => Command::Equal {
+            server: ServerId(x.server),
+            incarnation: Incarnation(x.incarnation),
+            groups: from_versions(&x.groups),
+        },
+        What::Ready(x) => Command::Ready {
+            server: ServerId(x.server),
+            incarnation: Incarnation(x.incarnation),
+            groups: from_joined(&x.groups),
+        },
+        What::Expire(x) => Command::Expire(x.starts.into_iter().map(from_start).collect()),
+        What::Skip(x) => {
+            let (server, incarnation) = from_start(x);
+            Command::Skip { server, incarnation }
+        }
+        What::Forsake(x) => {
+            let (server, incarnation) = from_start(x);
+            Command::Forsake { server, incarnation }
+        }
+        What::Replace(x) => {
+            let (server, incarnation) = from_start(x);
+            Command::Replace { server, incarnation }
+        }
+        What::Change(x) => Command::Change(from_change(x)?),
+        What::Fence(session) => Command::Fence(Fence(session)),
+        What::Forget(x) => Command::Forget(from_bygone(x)),
+        What::Grant(x) => Command::Grant {
+            session: Fence(x.session),
+            ask: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },
+            room: x.room,
+        },
+        What::Split(bits) => Command::Split(from_bits(bits)?),
+        What::MarkFormatted(_) => Command::MarkFormatted,
+    })
+}
+
+pub(crate) fn encode_outcome(outcome: &std::result::Result<u64, MapError>) -> Bytes {
+    use pb::outcome::What;
+    let what = match outcome {
+        Ok(number) => What::Number(*number),
+        Err(error) => What::Failure(failure(error)),
+    };
+    pb::Outcome { what: Some(what) }.encode_to_vec().into()
+}
+
+pub(crate) fn decode_outcome(bytes: &[u8]) -> Result<std::result::Result<u64, MapError>> {
+    use pb::outcome::What;
+    match pb::Outcome::decode(bytes)?.what {
+        Some(What::Number(number)) => Ok(Ok(number)),
+        Some(What::Failure(x)) => Ok(Err(from_failure(x))),
+        None => Err(Malformed::missing("the outcome")),
+    }
+}

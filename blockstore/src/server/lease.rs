@@ -1,0 +1,88 @@
+//! A block server's right to serve: its incarnation, its lease, and whether it has stopped.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use parking_lot::Mutex;
+use world::Time;
+
+use super::Inner;
+use crate::{
+    bug::{self, Bug},
+    ids::Incarnation,
+    protocol::message::{Freshness, Refusal},
+};
+
+/// The incarnation of a server that has refused the map since its start.
+pub(super) const UNREGISTERED: Incarnation = Incarnation(0);
+
+/// The server's lease from the volume map. The default is [`UNREGISTERED`] and not valid.
+#[derive(Default)]
+pub(super) struct Lease {
+    incarnation: AtomicU64,
+    state: Mutex<LeaseState>,
+}
+
+#[derive(Default)]
+struct LeaseState {
+    /// The end of the lease, on this server's clock.
+    until: Time,
+    /// Why the server stopped, if it did. A stopped server never serves again.
+    stopped: Option<String>,
+}
+
+impl Lease {
+    pub(super) fn incarnation(&self) -> Incarnation {
+        Incarnation(self.incarnation.load(SeqCst))
+    }
+
+    pub(super) fn set_incarnation(&self, incarnation: Incarnation) {
+        self.incarnation.store(incarnation.0, SeqCst);
+    }
+
+    pub(super) fn until(&self) -> Time {
+        self.state.lock().until
+    }
+
+    /// Sets the end of the lease, even to an earlier time.
+    pub(super) fn set_until(&self, until: Time) {
+        self.state.lock().until = until;
+    }
+
+    /// Renews the lease; never shortens it.
+    pub(super) fn extend(&self, until: Time) {
+        let mut state = self.state.lock();
+        state.until = state.until.max(until);
+    }
+
+    /// Marks the server as stopped. The first reason is kept.
+    pub(super) fn stop(&self, reason: &str) {
+        self.state.lock().stopped.get_or_insert_with(|| reason.to_owned());
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.state.lock().stopped.is_some()
+    }
+}
+
+impl Inner {
+    /// Checks that the server has a valid lease and has not stopped.
+    pub(super) fn live(&self) -> Result<(), Refusal> {
+        self.may_show(Freshness::Strong)
+    }
+
+    /// Checks that the server's data is fresh enough for a read. A server with a lease has every
+    /// complete write, so its data is at most as old as the end of its lease.
+    pub(super) fn may_show(&self, freshness: Freshness) -> Result<(), Refusal> {
+        let state = self.lease.state.lock();
+        if state.stopped.is_some() {
+            return Err(Refusal::Stopped(self.config.server));
+        }
+        let now = self.world.clock.now();
+        let fresh = match freshness {
+            Freshness::Strong => now < state.until,
+            Freshness::Bounded(age) => now < state.until + age,
+            Freshness::Any => true,
+        };
+        if fresh || bug::is_enabled(Bug::IgnoreLease) { Ok(()) } else { Err(Refusal::NotReady) }
+    }
+}

@@ -1,0 +1,71 @@
+//! A block server's state for one group.
+
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::{
+    chain::Machine,
+    ids::{ChainVersion, Group, GroupBits, Order, ServerId},
+    protocol::{link::Member, message::Refusal},
+    store::HashRange,
+};
+
+/// The number of wait queues per group.
+const TURNS: usize = 32;
+
+/// This server's replica of one group.
+pub(super) struct Seat {
+    pub(super) group: Group,
+    /// The chunks of the group.
+    pub(super) hashes: HashRange,
+    pub(super) machine: Mutex<Machine>,
+    /// Tasks that wait for a mutation, sharded by its order to avoid spurious wake-ups. Notified
+    /// when the machine reaches that mutation or changes its configuration.
+    turns: [Notify; TURNS],
+    /// The server that last blocked the chain.
+    pub(super) stuck: Mutex<Option<ServerId>>,
+    /// The chain version and joiner of the running backfill.
+    pub(super) bringing: Mutex<Option<(ChainVersion, Member)>>,
+    /// The joiner's estimated backlog in bytes.
+    pub(super) owed: AtomicU64,
+}
+
+impl Seat {
+    pub(super) fn new(group: Group, bits: GroupBits, machine: Machine) -> Self {
+        let (first, last) = bits.hashes(group);
+        let (turns, stuck) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
+        let (bringing, owed) = (Mutex::new(None), AtomicU64::new(0));
+        let (hashes, machine) = (HashRange { first, last }, Mutex::new(machine));
+        Self { group, hashes, machine, turns, stuck, bringing, owed }
+    }
+
+    /// Refuses a chunk of another group. A sender with a different number of groups has another
+    /// chain version, and gets [`Refusal::Stale`].
+    pub(super) fn check(&self, chain: ChainVersion, hash: u64) -> Result<(), Refusal> {
+        if self.hashes.contains(hash) {
+            return Ok(());
+        }
+        self.machine.lock().at(chain)?;
+        Err(Refusal::Invalid("the chunk belongs to another group".to_owned()))
+    }
+
+    pub(super) fn turn(&self, order: Order) -> &Notify {
+        &self.turns
+            [usize::try_from(order.0 % TURNS as u64).expect("less than the number of queues")]
+    }
+
+    /// Wakes all tasks that wait for mutations.
+    pub(super) fn moved(&self) {
+        self.turns.iter().for_each(Notify::notify_waiters);
+    }
+
+    /// Replaces [`Refusal::NotReady`] with the server that blocks the chain, if known.
+    pub(super) fn explain(&self, refusal: Refusal) -> Refusal {
+        match (&refusal, *self.stuck.lock()) {
+            (Refusal::NotReady, Some(server)) => Refusal::Waiting(server),
+            _ => refusal,
+        }
+    }
+}
