@@ -17,7 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub(crate) use dedup::DedupStatus;
-use dedup::SeenTable;
+use dedup::DedupTable;
 
 use crate::{
     bug::{self, Bug},
@@ -39,7 +39,7 @@ pub(crate) enum Phase {
     /// The server leaves with this version. It serves no clients, but is a source for the resync.
     Leaving,
     /// The head is resyncing the members.
-    Equalizing,
+    Resyncing,
     /// The server serves clients.
     Serving,
 }
@@ -59,7 +59,7 @@ pub(crate) enum Admission {
 
 /// A member's decision on a mutation from its predecessor.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Receipt {
+pub(crate) enum Delivery {
     /// Apply the mutation now, then forward it.
     Apply,
     /// An earlier mutation is missing: wait.
@@ -95,11 +95,11 @@ pub(crate) struct Machine {
     /// The mutations after `complete`.
     pending: BTreeMap<Order, Pending>,
     /// At the head: ordered mutations that cannot be acknowledged yet.
-    open: BTreeMap<Order, Ticket>,
-    seen: SeenTable,
+    unacknowledged: BTreeMap<Order, Ticket>,
+    dedup: DedupTable,
     /// Discards from older chain versions that other members may lack. A discard leaves no block
     /// whose version a resync could compare.
-    swept: Vec<Tombstone>,
+    tombstones: Vec<Tombstone>,
     /// Blocks received during a resync and held back until it ends; see [`Machine::stage`].
     staged: BTreeMap<BlockId, BlockContent>,
 }
@@ -114,9 +114,9 @@ impl Machine {
             applied: Order(0),
             complete: Order(0),
             pending: BTreeMap::new(),
-            open: BTreeMap::new(),
-            seen: SeenTable::default(),
-            swept: Vec::new(),
+            unacknowledged: BTreeMap::new(),
+            dedup: DedupTable::default(),
+            tombstones: Vec::new(),
             staged: BTreeMap::new(),
         }
     }
@@ -134,7 +134,7 @@ impl Machine {
     }
 
     /// Switches to a new incarnation and keeps all state. The next configuration sets the phase.
-    pub(crate) fn reborn(&mut self, incarnation: Incarnation) {
+    pub(crate) fn set_incarnation(&mut self, incarnation: Incarnation) {
         if self.incarnation != incarnation {
             self.incarnation = incarnation;
             self.phase = Phase::Out;
@@ -153,18 +153,18 @@ impl Machine {
     }
 
     /// The position among the serving members; the head is 0.
-    pub(crate) fn place(&self) -> Option<usize> {
+    pub(crate) fn position(&self) -> Option<usize> {
         self.chain.as_ref()?.serving().position(|member| self.is_me(member))
     }
 
     /// The state of this replica according to the map.
-    fn standing(&self) -> Option<ReplicaState> {
+    fn replica_state(&self) -> Option<ReplicaState> {
         let mut members = self.chain.as_ref()?.members.iter();
         members.find(|member| self.is_me(member)).map(|member| member.standing)
     }
 
     pub(crate) fn is_head(&self) -> bool {
-        self.place() == Some(0)
+        self.position() == Some(0)
     }
 
     pub(crate) fn is_tail(&self) -> bool {
@@ -182,54 +182,54 @@ impl Machine {
         self.chain = Some(chain);
         if !new {
             // Membership changes only with the version, but the joiner may change at any time.
-            if self.standing().is_none() {
-                self.phase = self.outside();
+            if self.replica_state().is_none() {
+                self.phase = self.non_member_phase();
             }
             if equal {
-                self.swept.clear();
+                self.tombstones.clear();
             }
             return false;
         }
         // The resync copies every mutation applied here to all members.
         for (order, pending) in std::mem::take(&mut self.pending) {
-            self.seen.done(&pending.ticket);
+            self.dedup.mark_done(&pending.ticket);
             if pending.discard {
                 let (volume, (first, last)) = (pending.volume, pending.span);
                 let version = BlockVersion { chain: before, order };
-                self.swept.push(Tombstone { volume, first, last, version });
+                self.tombstones.push(Tombstone { volume, first, last, version });
             }
         }
-        for ticket in std::mem::take(&mut self.open).into_values() {
-            self.seen.done(&ticket);
+        for ticket in std::mem::take(&mut self.unacknowledged).into_values() {
+            self.dedup.mark_done(&ticket);
         }
         self.staged.clear();
         self.applied = Order(0);
         self.complete = Order(0);
-        self.phase = match self.standing() {
-            None => self.outside(),
+        self.phase = match self.replica_state() {
+            None => self.non_member_phase(),
             Some(ReplicaState::Leaving) => Phase::Leaving,
             Some(_) if equal => Phase::Serving,
-            Some(_) => Phase::Equalizing,
+            Some(_) => Phase::Resyncing,
         };
-        if matches!(self.standing(), None | Some(ReplicaState::Syncing)) {
+        if matches!(self.replica_state(), None | Some(ReplicaState::Syncing)) {
             // Mutations applied only here are lost, so they must not count as done.
-            self.seen = SeenTable::default();
-            self.swept.clear();
+            self.dedup = DedupTable::default();
+            self.tombstones.clear();
         }
         if self.phase == Phase::Serving {
-            self.swept.clear();
+            self.tombstones.clear();
         }
         true
     }
 
-    fn outside(&self) -> Phase {
+    fn non_member_phase(&self) -> Phase {
         let joiner = self.chain.as_ref().and_then(|chain| chain.joiner.as_ref());
         if joiner.is_some_and(|joiner| self.is_me(joiner)) { Phase::Joining } else { Phase::Out }
     }
 
     /// Whether the group's blocks can be dropped, because an in-sync chain serves without this
     /// server.
-    pub(crate) fn is_done_with(&self) -> bool {
+    pub(crate) fn can_drop_blocks(&self) -> bool {
         self.chain.as_ref().is_some_and(|chain| {
             let member = chain.members.iter().any(|member| member.server == self.me);
             chain.equal && !member && !chain.spare.contains(&self.me)
@@ -237,7 +237,7 @@ impl Machine {
     }
 
     /// Checks that this member has chain version `chain`, in any phase but `Out`.
-    pub(crate) fn at(&self, chain: ChainVersion) -> Result<(), Refusal> {
+    pub(crate) fn check_version(&self, chain: ChainVersion) -> Result<(), Refusal> {
         let other = chain != self.version() && !bug::is_enabled(Bug::IgnoreVersion);
         if self.chain.is_none() || other || self.phase == Phase::Out {
             return Err(Refusal::Stale(self.version()));
@@ -246,8 +246,8 @@ impl Machine {
     }
 
     /// Checks that this member serves chain version `chain`.
-    pub(crate) fn serves(&self, chain: ChainVersion) -> Result<(), Refusal> {
-        self.at(chain)?;
+    pub(crate) fn check_serving(&self, chain: ChainVersion) -> Result<(), Refusal> {
+        self.check_version(chain)?;
         if self.phase == Phase::Serving { Ok(()) } else { Err(Refusal::NotReady) }
     }
 
@@ -262,7 +262,7 @@ impl Machine {
         fenced: bool,
         version: impl FnOnce(BlockId) -> Result<BlockVersion, Refusal>,
     ) -> Admission {
-        if let Err(refusal) = self.serves(chain) {
+        if let Err(refusal) = self.check_serving(chain) {
             return Admission::Refused(refusal);
         }
         if !self.is_head() {
@@ -271,30 +271,31 @@ impl Machine {
         if fenced {
             return Admission::Refused(Refusal::Fenced(ticket.writer.session));
         }
-        match self.seen.look(ticket) {
-            DedupStatus::Below => Admission::Refused(Refusal::Answered),
+        match self.dedup.lookup(ticket) {
+            DedupStatus::BelowFloor => Admission::Refused(Refusal::Answered),
             DedupStatus::Done => Admission::Done,
             DedupStatus::Ordered(order) => Admission::Wait(order),
             DedupStatus::New => {
-                if let Change::Write(Write { condition: Some(wanted), volume, offset, .. }) = change
+                if let Change::Write(Write { condition: Some(expected), volume, offset, .. }) =
+                    change
                 {
                     match version(BlockId::containing(*volume, *offset)) {
-                        Ok(version) if version == *wanted => {}
+                        Ok(version) if version == *expected => {}
                         Ok(version) => return Admission::Refused(Refusal::Changed(version)),
                         Err(refusal) => return Admission::Refused(refusal),
                     }
                 }
                 let order = Order(self.applied.0 + 1);
-                self.take(order, ticket, change);
-                self.open.insert(order, *ticket);
+                self.record_applied(order, ticket, change);
+                self.unacknowledged.insert(order, *ticket);
                 Admission::New(order)
             }
         }
     }
 
     /// Whether the ticket belongs to a mutation that was already ordered or answered.
-    pub(crate) fn knows(&mut self, ticket: &Ticket) -> bool {
-        self.seen.look(ticket) != DedupStatus::New
+    pub(crate) fn is_duplicate(&mut self, ticket: &Ticket) -> bool {
+        self.dedup.lookup(ticket) != DedupStatus::New
     }
 
     /// At other members: receives a mutation from the predecessor.
@@ -304,31 +305,31 @@ impl Machine {
         order: Order,
         ticket: &Ticket,
         change: &Change,
-    ) -> Receipt {
-        if let Err(refusal) = self.serves(chain) {
-            return Receipt::Refused(refusal);
+    ) -> Delivery {
+        if let Err(refusal) = self.check_serving(chain) {
+            return Delivery::Refused(refusal);
         }
         if self.is_head() {
-            return Receipt::Refused(Refusal::Misplaced);
+            return Delivery::Refused(Refusal::Misplaced);
         }
         if order <= self.applied {
-            return Receipt::Duplicate;
+            return Delivery::Duplicate;
         }
         if order.0 != self.applied.0 + 1 {
-            return Receipt::Early;
+            return Delivery::Early;
         }
-        self.take(order, ticket, change);
+        self.record_applied(order, ticket, change);
         if self.is_tail() {
             self.reached_tail(order);
         }
-        Receipt::Apply
+        Delivery::Apply
     }
 
-    fn take(&mut self, order: Order, ticket: &Ticket, change: &Change) {
+    fn record_applied(&mut self, order: Order, ticket: &Ticket, change: &Change) {
         // The head is the last to start serving, so a mutation proves that the resync has ended
         // everywhere.
-        self.swept.clear();
-        self.seen.ordered(ticket, order);
+        self.tombstones.clear();
+        self.dedup.mark_ordered(ticket, order);
         self.applied = order;
         let (volume, span, discard) = match change {
             Change::Write(write) => {
@@ -350,26 +351,26 @@ impl Machine {
         for (order, pending) in std::mem::replace(&mut self.pending, later) {
             // At the head, a mutation is done only when acknowledged, since it may still await its
             // commit.
-            if !self.open.contains_key(&order) {
-                self.seen.done(&pending.ticket);
+            if !self.unacknowledged.contains_key(&order) {
+                self.dedup.mark_done(&pending.ticket);
             }
         }
     }
 
     /// At the head: records that all members have `order`, as durably as the client requested.
-    pub(crate) fn settled(&mut self, chain: ChainVersion, order: Order) {
+    pub(crate) fn acknowledge(&mut self, chain: ChainVersion, order: Order) {
         if chain != self.version() {
             return;
         }
-        if let Some(ticket) = self.open.remove(&order) {
-            self.seen.done(&ticket);
+        if let Some(ticket) = self.unacknowledged.remove(&order) {
+            self.dedup.mark_done(&ticket);
         }
         self.reached_tail(order);
     }
 
     /// At the head: whether `order` still awaits its acknowledgement.
-    pub(crate) fn is_open(&self, chain: ChainVersion, order: Order) -> bool {
-        chain == self.version() && self.open.contains_key(&order)
+    pub(crate) fn is_unacknowledged(&self, chain: ChainVersion, order: Order) -> bool {
+        chain == self.version() && self.unacknowledged.contains_key(&order)
     }
 
     /// Whether the tail is known to have `order`.
@@ -394,13 +395,13 @@ impl Machine {
     }
 
     /// The deduplication records, for the other members.
-    pub(crate) fn seen(&self) -> Vec<DedupRecord> {
-        self.seen.list()
+    pub(crate) fn dedup_records(&self) -> Vec<DedupRecord> {
+        self.dedup.list()
     }
 
     /// Discards that only this member may have applied.
-    pub(crate) fn swept(&self) -> Vec<Tombstone> {
-        self.swept.clone()
+    pub(crate) fn tombstones(&self) -> Vec<Tombstone> {
+        self.tombstones.clone()
     }
 
     /// Receives a block from the head. Returns the block if the caller should install it now.
@@ -409,7 +410,7 @@ impl Machine {
     /// together with the deduplication records. The member could otherwise become the only survivor
     /// with the data but without the records, and apply a retry twice.
     pub(crate) fn stage(&mut self, block: BlockId, content: BlockContent) -> Option<BlockContent> {
-        if self.phase != Phase::Equalizing || self.standing() != Some(ReplicaState::Serving) {
+        if self.phase != Phase::Resyncing || self.replica_state() != Some(ReplicaState::Serving) {
             return Some(content);
         }
         self.staged.insert(block, content);
@@ -418,22 +419,22 @@ impl Machine {
 
     /// Ends the resync's transfer: merges the deduplication records and returns the staged blocks
     /// for the caller to install.
-    pub(crate) fn settle(
+    pub(crate) fn finish_resync(
         &mut self,
         chain: ChainVersion,
-        seen: &[DedupRecord],
+        records: &[DedupRecord],
     ) -> Result<BTreeMap<BlockId, BlockContent>, Refusal> {
-        self.at(chain)?;
-        if self.phase == Phase::Equalizing {
-            self.seen.merge(seen);
+        self.check_version(chain)?;
+        if self.phase == Phase::Resyncing {
+            self.dedup.merge(records);
         }
         let staged = std::mem::take(&mut self.staged);
         for (block, content) in &staged {
-            let nothing = content.pages | content.lost == 0;
-            if nothing && content.version != BlockVersion::default() {
+            let is_deleted = content.pages | content.lost == 0;
+            if is_deleted && content.version != BlockVersion::default() {
                 let (volume, first) = (block.volume, block.start());
                 let (last, version) = (first + (BLOCK - 1), content.version);
-                self.swept.push(Tombstone { volume, first, last, version });
+                self.tombstones.push(Tombstone { volume, first, last, version });
             }
         }
         Ok(staged)
@@ -441,8 +442,8 @@ impl Machine {
 
     /// Starts serving. The result of the resync must be durable.
     pub(crate) fn serve(&mut self, chain: ChainVersion) -> Result<(), Refusal> {
-        self.at(chain)?;
-        if self.phase == Phase::Equalizing {
+        self.check_version(chain)?;
+        if self.phase == Phase::Resyncing {
             // Tombstones stay until all members serve: if the head dies first, others may still
             // have the discarded blocks.
             self.phase = Phase::Serving;
@@ -452,30 +453,30 @@ impl Machine {
 
     /// Whether this member can confirm the fence of `session`: it has no mutation of the session in
     /// flight as a serving head. The caller must already refuse new ones.
-    pub(crate) fn is_quiet(&mut self, session: Fence) -> bool {
+    pub(crate) fn can_confirm_fence(&mut self, session: Fence) -> bool {
         // Nothing is read during a resync, and its result is final.
         if self.phase != Phase::Serving || !self.is_head() || bug::is_enabled(Bug::ConfirmAtOnce) {
             return true;
         }
         let of_session = |ticket: &Ticket| ticket.writer.session == session;
-        let quiet = !self.open.values().any(of_session)
+        let idle = !self.unacknowledged.values().any(of_session)
             && !self.pending.values().any(|pending| of_session(&pending.ticket));
-        if quiet {
-            self.seen.drop_session(session);
+        if idle {
+            self.dedup.drop_session(session);
         }
-        quiet
+        idle
     }
 
     /// Whether no mutation or resync is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        let quiet = self.open.is_empty() && self.pending.is_empty();
-        self.phase == Phase::Out || (quiet && self.phase != Phase::Equalizing)
+        let idle = self.unacknowledged.is_empty() && self.pending.is_empty();
+        self.phase == Phase::Out || (idle && self.phase != Phase::Resyncing)
     }
 
     /// The next member of the chain.
     pub(crate) fn successor(&self) -> Option<&Member> {
-        let place = self.place()?;
-        self.chain.as_ref()?.serving().nth(place + 1)
+        let position = self.position()?;
+        self.chain.as_ref()?.serving().nth(position + 1)
     }
 
     /// The last member.

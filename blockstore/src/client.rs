@@ -30,9 +30,9 @@ use tokio::sync::Notify;
 use world::{Address, Task, Time, World};
 
 use self::{
-    detach::Driven,
-    group_state::{Content, Lane, Lanes, Part},
-    map_cache::Charts,
+    detach::DetachOnDrop,
+    group_state::{Content, GroupState, GroupTable, Part},
+    map_cache::MapCache,
     send::Outcome,
 };
 use crate::{
@@ -50,13 +50,13 @@ use crate::{
 };
 
 /// Duration of one long poll for changes of the volume map.
-const POLL: Duration = Duration::from_secs(20);
+const MAP_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The initial delay before a retry.
-const PAUSE: Duration = Duration::from_millis(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// The longest delay before a retry.
-const LONG_PAUSE: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout for fetching the current map view.
-const SOON: Duration = Duration::from_secs(2);
+const MAP_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -93,50 +93,50 @@ impl ClientConfig {
 
 /// The virtual disk of a cluster, opened for one session.
 pub struct Client {
-    inner: Arc<Inner>,
+    core: Arc<ClientCore>,
     watch: Task,
 }
 
 /// A server's address, and the handle dialled for that address.
-type Line = (Address, Arc<dyn Service>);
+type DialledServer = (Address, Arc<dyn Service>);
 
 /// The state shared by a client's requests, which may outlive the [`Client`].
-struct Inner {
+struct ClientCore {
     world: World,
     map: MapClient,
     dial: Arc<dyn Dial>,
     config: ClientConfig,
     /// The identity under which mutations are deduplicated.
     writer: Writer,
-    charts: Charts,
+    map_cache: MapCache,
     /// Notified when a server reports a newer chain version than the cached view has. The map is
     /// then queried again, because the long poll may be lost.
     outdated: Arc<Notify>,
     /// The state of each group; replaced when the groups are split.
-    lanes: RwLock<Arc<Lanes>>,
-    services: Mutex<BTreeMap<ServerId, Line>>,
+    table: RwLock<Arc<GroupTable>>,
+    services: Mutex<BTreeMap<ServerId, DialledServer>>,
     /// Slow or unresponsive servers. Reads try each of them last until the given time.
-    shunned: Mutex<BTreeMap<ServerId, Time>>,
+    slow_servers: Mutex<BTreeMap<ServerId, Time>>,
     /// Bytes retained for replay, over all groups.
-    kept: AtomicU64,
+    retained: AtomicU64,
     /// A server reported that this session is fenced.
     fenced: AtomicBool,
     /// The [`Client`] was dropped, so retries stop.
     closed: AtomicBool,
-    counts: Counts,
+    counters: Counters,
 }
 
 /// The options of a mutation.
 #[derive(Clone, Copy, Default)]
-struct Terms {
+struct MutationOptions {
     /// The mutation must be durable before it is acknowledged.
     durable: bool,
     /// Apply the mutation only if the block has this version.
-    seen: Option<BlockVersion>,
+    condition: Option<BlockVersion>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct Counters {
     reads: AtomicU64,
     read_bytes: AtomicU64,
     writes: AtomicU64,
@@ -145,7 +145,7 @@ struct Counts {
     discards: AtomicU64,
 }
 
-fn count(counter: &AtomicU64, add: u64) {
+fn increment(counter: &AtomicU64, add: u64) {
     counter.fetch_add(add, Ordering::Relaxed);
 }
 
@@ -161,25 +161,25 @@ impl Client {
         config: ClientConfig,
     ) -> Result<Arc<Self>, Error> {
         let deadline = world.clock.now() + config.deadline;
-        let Ok(Some(chart)) = map.view(0, deadline).await else { return Err(Error::Unreachable) };
-        let inner = Arc::new(Inner {
+        let Ok(Some(view)) = map.view(0, deadline).await else { return Err(Error::Unreachable) };
+        let core = Arc::new(ClientCore {
             world: world.clone(),
             map,
             dial,
             writer: Writer { session: config.session, client: world.dice.roll() },
-            lanes: RwLock::new(Arc::new(Lanes::new(chart.bits))),
+            table: RwLock::new(Arc::new(GroupTable::new(view.bits))),
             config,
-            charts: Charts::new(chart),
+            map_cache: MapCache::new(view),
             outdated: Arc::default(),
             services: Mutex::default(),
-            shunned: Mutex::default(),
-            kept: AtomicU64::new(0),
+            slow_servers: Mutex::default(),
+            retained: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            counts: Counts::default(),
+            counters: Counters::default(),
         });
-        let watch = world.spawn("volume map watch", watch_chart(Arc::downgrade(&inner)));
-        Ok(Arc::new(Self { inner, watch }))
+        let watch = world.spawn("volume map watch", watch_map(Arc::downgrade(&core)));
+        Ok(Arc::new(Self { core, watch }))
     }
 
     /// Like [`VirtualDisk::read`], with a choice of consistency. A weak read contacts one replica,
@@ -194,13 +194,13 @@ impl Client {
         freshness: Freshness,
     ) -> Result<Bytes, Error> {
         check_range(at, length, SECTOR)?;
-        let inner = &self.inner;
-        let deadline = inner.deadline();
+        let core = &self.core;
+        let deadline = core.deadline();
         let read = |(offset, length): (u64, u64)| {
-            inner.patiently(offset, deadline, inner.fetch(offset, length, freshness))
+            core.with_deadline(offset, deadline, core.fetch(offset, length, freshness))
         };
         let zeros = |length: u64| BytesMut::zeroed(length as usize).freeze();
-        let pieces: Vec<(u64, u64)> = cut(at.0, length, inner.config.piece).collect();
+        let pieces: Vec<(u64, u64)> = split_range(at.0, length, core.config.piece).collect();
         if let [piece] = pieces[..] {
             let bytes = read(piece).await?;
             return Ok(if bytes.is_empty() { zeros(length) } else { bytes });
@@ -221,47 +221,47 @@ impl Client {
     /// Bytes that were written and not flushed yet.
     #[must_use]
     pub fn unflushed(&self) -> u64 {
-        self.inner.kept.load(Ordering::Relaxed)
+        self.core.retained.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.inner.closed.store(true, Ordering::Relaxed);
+        self.core.closed.store(true, Ordering::Relaxed);
         self.watch.abort();
     }
 }
 
 /// Keeps the cached map view current until the client is dropped.
-async fn watch_chart(client: Weak<Inner>) {
-    while let Some(inner) = client.upgrade() {
-        let (world, map) = (inner.world.clone(), inner.map.clone());
-        let known = inner.charts.newest().version;
-        let outdated = Arc::clone(&inner.outdated);
-        drop(inner);
-        let began = world.clock.now();
-        let told = async {
+async fn watch_map(client: Weak<ClientCore>) {
+    while let Some(core) = client.upgrade() {
+        let (world, map) = (core.world.clone(), core.map.clone());
+        let known = core.map_cache.newest().version;
+        let outdated = Arc::clone(&core.outdated);
+        drop(core);
+        let started = world.clock.now();
+        let notified = async {
             outdated.notified().await;
             // Rate-limits map queries, however many servers report a newer version.
-            world.clock.sleep_until(began + LONG_PAUSE).await;
+            world.clock.sleep_until(started + MAX_BACKOFF).await;
         };
-        let ask = map.view(known, began + POLL);
-        futures_util::pin_mut!(told, ask);
-        let news = match select(ask, told).await {
-            Either::Left((news, _)) => news,
+        let request = map.view(known, started + MAP_POLL_TIMEOUT);
+        futures_util::pin_mut!(notified, request);
+        let result = match select(request, notified).await {
+            Either::Left((result, _)) => result,
             // The polled coordinator may be frozen, whereas a request for any version is answered
             // immediately.
-            Either::Right(_) => map.view(0, world.clock.now() + SOON).await,
+            Either::Right(_) => map.view(0, world.clock.now() + MAP_FETCH_TIMEOUT).await,
         };
-        match news {
-            Ok(Some(chart)) => {
-                let Some(inner) = client.upgrade() else { return };
-                inner.take_chart(chart).await;
+        match result {
+            Ok(Some(view)) => {
+                let Some(core) = client.upgrade() else { return };
+                core.install_view(view).await;
             }
             Ok(None) => {}
             Err(error) => {
                 tracing::debug!(%error, "cannot poll the volume map; retrying");
-                world.clock.sleep(LONG_PAUSE).await;
+                world.clock.sleep(MAX_BACKOFF).await;
             }
         }
     }
@@ -269,7 +269,7 @@ async fn watch_chart(client: Weak<Inner>) {
 
 /// Converts a failed map request into an error of the disk.
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
-fn unanswered(error: MapError) -> Error {
+fn map_error(error: MapError) -> Error {
     match error {
         MapError::Refused(_) => Error::Invalid("refused by the volume map"),
         _ => Error::Unreachable,
@@ -277,7 +277,7 @@ fn unanswered(error: MapError) -> Error {
 }
 
 /// Splits a range at the multiples of `unit`, which must divide the chunk size.
-fn cut(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u64)> {
+fn split_range(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u64)> {
     let end = at + length;
     let mut start = at;
     std::iter::from_fn(move || {
@@ -292,7 +292,7 @@ fn cut(at: u64, length: u64, unit: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// Concatenates buffers; a single buffer is not copied.
-fn whole(mut data: Vec<Bytes>, length: u64) -> Bytes {
+fn concatenate(mut data: Vec<Bytes>, length: u64) -> Bytes {
     if data.len() == 1 {
         return data.pop().unwrap_or_default();
     }
@@ -303,10 +303,10 @@ fn whole(mut data: Vec<Bytes>, length: u64) -> Bytes {
     bytes.freeze()
 }
 
-impl Inner {
+impl ClientCore {
     /// Refreshes the map view if a server reported a newer version of the group's chain.
-    fn heard(&self, lane: &Lane, version: ChainVersion) {
-        if self.chain(lane).is_some_and(|chain| chain.version < version) {
+    fn note_chain_version(&self, state: &GroupState, version: ChainVersion) {
+        if self.chain(state).is_some_and(|chain| chain.version < version) {
             self.outdated.notify_one();
         }
     }
@@ -329,39 +329,39 @@ impl Inner {
     }
 
     /// Waits before a retry, with exponential backoff. A new map view ends the wait.
-    async fn pause(&self, tries: u32) {
-        let for_long = (PAUSE * (1 << tries.min(8))).min(LONG_PAUSE);
-        let moved = self.charts.moved();
+    async fn backoff(&self, retries: u32) {
+        let delay = (MIN_BACKOFF * (1 << retries.min(8))).min(MAX_BACKOFF);
+        let moved = self.map_cache.changed();
         futures_util::pin_mut!(moved);
-        select(moved, self.world.clock.sleep(for_long)).await;
+        select(moved, self.world.clock.sleep(delay)).await;
     }
 
     /// Builds the error for a request that timed out, naming the servers that most likely blocked
     /// it.
-    async fn stalled(&self, lane: &Lane) -> Error {
-        let trouble = lane.memory.lock().trouble;
-        let chain = self.chain(lane);
-        let soon = self.world.clock.now() + Duration::from_secs(1);
-        let servers = match self.map.servers(soon).await {
+    async fn stalled(&self, state: &GroupState) -> Error {
+        let blocked_by = state.tracker.lock().blocked_by;
+        let chain = self.chain(state);
+        let deadline = self.world.clock.now() + Duration::from_secs(1);
+        let servers = match self.map.servers(deadline).await {
             Ok(servers) => servers,
-            Err(_) if trouble.is_none() => return Error::Unreachable,
+            Err(_) if blocked_by.is_none() => return Error::Unreachable,
             Err(_) => Vec::new(),
         };
-        let concerns = |server: ServerId| {
+        let in_chain = |server: ServerId| {
             chain.as_ref().is_none_or(|chain| chain.members.iter().any(|m| m.server == server))
         };
         let down: Vec<String> = servers
             .iter()
             .filter(|info| {
-                let silent = ServerState::Suspect;
+                let suspect = ServerState::Suspect;
                 matches!(info.state, ServerState::Down | ServerState::Expected)
-                    || info.state == silent
+                    || info.state == suspect
             })
-            .filter(|info| concerns(info.server))
+            .filter(|info| in_chain(info.server))
             .map(|info| info.server.to_string())
             .collect();
         let head = chain.and_then(|chain| chain.members.first().map(|member| member.server));
-        let server = match (down.is_empty(), trouble.or(head)) {
+        let server = match (down.is_empty(), blocked_by.or(head)) {
             (false, _) => down.join(", "),
             (true, Some(server)) => server.to_string(),
             (true, None) => "of the chain".to_owned(),
@@ -370,7 +370,7 @@ impl Inner {
     }
 
     /// Awaits `work` until `deadline`. `at` selects the chain that a timeout is attributed to.
-    async fn patiently<R>(
+    async fn with_deadline<R>(
         &self,
         at: u64,
         deadline: Time,
@@ -378,25 +378,25 @@ impl Inner {
     ) -> Result<R, Error> {
         match self.world.until(deadline, work).await {
             Ok(result) => result,
-            Err(_) => Err(self.stalled(&self.lane_at(at)).await),
+            Err(_) => Err(self.stalled(&self.group_at(at)).await),
         }
     }
 
     /// Sends mutations, each to the head of its group, and waits for all of them.
     async fn mutate(
         self: &Arc<Self>,
-        parts: Vec<(Arc<Lane>, Part)>,
-        terms: Terms,
+        parts: Vec<(Arc<GroupState>, Part)>,
+        options: MutationOptions,
     ) -> Result<(), Error> {
         if self.fenced.load(Ordering::Relaxed) {
             return Err(Error::Fenced(self.config.session.0));
         }
         let deadline = self.deadline();
         // A mutation continues after its caller is cancelled or times out.
-        let send = |(lane, part): (Arc<Lane>, Part)| {
+        let send = |(state, part): (Arc<GroupState>, Part)| {
             let at = part.offset;
-            let work = Driven::new(&self.world, Arc::clone(self).send(lane, part, terms));
-            self.patiently(at, deadline, work)
+            let work = DetachOnDrop::new(&self.world, Arc::clone(self).send(state, part, options));
+            self.with_deadline(at, deadline, work)
         };
         let mut parts = parts.into_iter();
         match (parts.next(), parts.len()) {
@@ -419,31 +419,32 @@ impl VirtualDisk for Client {
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
         check_range(at, length, SECTOR)?;
-        let inner = &self.inner;
-        if inner.kept.load(Ordering::Relaxed) > inner.config.unflushed {
-            inner.flush().await?;
+        let core = &self.core;
+        if core.retained.load(Ordering::Relaxed) > core.config.unflushed {
+            core.flush().await?;
         }
-        let bytes = whole(data, length);
+        let bytes = concatenate(data, length);
         let part = |(offset, length): (u64, u64)| {
             let from = (offset - at.0) as usize;
             let content = Content::Bytes(bytes.slice(from..from + length as usize));
-            (inner.lane_at(offset), Part { offset, length, content })
+            (core.group_at(offset), Part { offset, length, content })
         };
-        let parts = cut(at.0, length, inner.config.piece).map(part).collect();
-        inner.mutate(parts, Terms { durable: when == Durability::Now, seen: None }).await
+        let parts = split_range(at.0, length, core.config.piece).map(part).collect();
+        core.mutate(parts, MutationOptions { durable: when == Durability::Now, condition: None })
+            .await
     }
 
     async fn version(&self, at: Offset) -> Result<BlockVersion, Error> {
-        self.inner.version(at.0).await
+        self.core.version(at.0).await
     }
 
     async fn write_if(
         &self,
         at: Offset,
         data: Vec<Bytes>,
-        seen: BlockVersion,
+        expected: BlockVersion,
     ) -> Result<(), Error> {
-        self.inner.write_if(at, data, seen).await
+        self.core.write_if(at, data, expected).await
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
@@ -451,22 +452,22 @@ impl VirtualDisk for Client {
         if length == 0 {
             return Ok(());
         }
-        let part = Part { offset: at.0, length, content: Content::Nothing };
-        let lanes = self.inner.lanes_in(at.0, length);
-        let parts = lanes.into_iter().map(|lane| (lane, part.clone())).collect();
-        self.inner.mutate(parts, Terms::default()).await
+        let part = Part { offset: at.0, length, content: Content::Discard };
+        let table = self.core.groups_in(at.0, length);
+        let parts = table.into_iter().map(|state| (state, part.clone())).collect();
+        self.core.mutate(parts, MutationOptions::default()).await
     }
 
     async fn flush(&self) -> Result<(), Error> {
-        self.inner.flush().await
+        self.core.flush().await
     }
 
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
-        let inner = &self.inner;
-        match inner.map.fence(dead, inner.deadline()).await {
+        let core = &self.core;
+        match core.map.fence(dead, core.deadline()).await {
             // Other sessions will now see the dead session's unflushed writes, and no client can
             // replay them.
-            Ok(()) => inner.flush_all().await,
+            Ok(()) => core.flush_all().await,
             Err(error) => {
                 tracing::warn!(session = dead.0, %error, "cannot fence the session yet");
                 Err(Error::Unreachable)
@@ -475,34 +476,34 @@ impl VirtualDisk for Client {
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        let inner = &self.inner;
-        let servers = inner.map.servers(inner.deadline()).await.map_err(unanswered)?;
-        let copies = u64::from(inner.charts.newest().replication.max(1));
+        let core = &self.core;
+        let servers = core.map.servers(core.deadline()).await.map_err(map_error)?;
+        let copies = u64::from(core.map_cache.newest().replication.max(1));
         let sum = |of: fn(&Space) -> u64| servers.iter().map(|info| of(&info.space)).sum::<u64>();
         Ok(Space { total: sum(|x| x.total) / copies, free: sum(Space::grantable) / copies })
     }
 
-    async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error> {
-        let inner = &self.inner;
-        let session = inner.config.session;
-        inner.map.reserve(session, ask, inner.deadline()).await.map_err(unanswered)
+    async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
+        let core = &self.core;
+        let session = core.config.session;
+        core.map.reserve(session, request, core.deadline()).await.map_err(map_error)
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
-        let chain = self.inner.chain(&self.inner.lane_at(at.0));
+        let chain = self.core.chain(&self.core.group_at(at.0));
         chain.iter().flat_map(Chain::serving).map(|member| member.address.host()).collect()
     }
 
     fn traffic(&self) -> Traffic {
-        let counts = &self.inner.counts;
+        let counters = &self.core.counters;
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Traffic {
-            reads: of(&counts.reads),
-            read_bytes: of(&counts.read_bytes),
-            writes: of(&counts.writes),
-            written_bytes: of(&counts.written_bytes),
-            flushes: of(&counts.flushes),
-            discards: of(&counts.discards),
+            reads: of(&counters.reads),
+            read_bytes: of(&counters.read_bytes),
+            writes: of(&counters.writes),
+            written_bytes: of(&counters.written_bytes),
+            flushes: of(&counters.flushes),
+            discards: of(&counters.discards),
         }
     }
 }

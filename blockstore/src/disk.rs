@@ -47,13 +47,13 @@ pub struct Space {
 impl Space {
     /// The space withheld from grants for journals, metadata, discards and repair is the capacity
     /// divided by this value, but at most `MAX_RESERVE`.
-    const RESERVE_PART: u64 = 64;
-    const RESERVE: u64 = 64 << 20;
+    const RESERVE_DIVISOR: u64 = 64;
+    const MAX_RESERVE: u64 = 64 << 20;
 
     /// The space that may be granted to all sessions together.
     #[must_use]
     pub fn grantable(&self) -> u64 {
-        self.free.saturating_sub((self.total / Self::RESERVE_PART).min(Self::RESERVE))
+        self.free.saturating_sub((self.total / Self::RESERVE_DIVISOR).min(Self::MAX_RESERVE))
     }
 }
 

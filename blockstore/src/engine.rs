@@ -51,11 +51,11 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-use checkpoint::Settler;
+use checkpoint::Checkpointer;
 use files::Files;
 pub use index::{Batch, Index, Rows};
 use journal::Journal;
-use queue::{Ask, Queue, Waiter};
+use queue::{CommitRequest, Queue, Waiter};
 use slots::Slots;
 
 #[doc(hidden)]
@@ -100,11 +100,11 @@ impl EngineConfig {
 }
 
 /// How long dropping an engine waits for other threads to release it, in milliseconds.
-const LINGER: u32 = 2000;
+const DROP_WAIT_MS: u32 = 2000;
 
 /// The storage engine. Dropping the engine stops it without a commit, like a crash.
 pub struct Engine {
-    inner: Arc<Inner>,
+    core: Arc<EngineCore>,
     /// The committer, in [`CommitterMode::Stepped`].
     stepped: Option<Arc<Mutex<commit::Committer>>>,
 }
@@ -125,14 +125,14 @@ struct State {
     /// Changes that the committer is writing to the journal.
     committing: Arc<Layer>,
     /// Changes that are durable only in the journal.
-    noted: Arc<Layer>,
+    journaled: Arc<Layer>,
     /// Changes in the running checkpoint: journaled ones, and heavy changes over them.
-    settling: Arc<Layer>,
+    checkpointing: Arc<Layer>,
     /// Set while a checkpoint runs; describes its heavy changes, which may be empty.
-    round: Option<Heavy>,
+    checkpoint: Option<HeavyChanges>,
     /// Incremented before slots are overwritten or reused, so that readers detect the change and
     /// retry.
-    turns: u64,
+    slot_epoch: u64,
     /// The number of completed commits.
     commits: u64,
     /// Why the engine stopped, if it did.
@@ -146,24 +146,24 @@ struct State {
 impl State {
     /// The layers over the index, oldest first.
     fn layers(&self) -> [&Layer; 4] {
-        [&self.settling, &self.noted, &self.committing, &self.current]
+        [&self.checkpointing, &self.journaled, &self.committing, &self.current]
     }
 
     /// Bytes that are not durable yet.
     fn dirty(&self) -> u64 {
         self.current.bytes
             + self.committing.bytes
-            + self.round.as_ref().map_or(0, |heavy| heavy.bytes)
+            + self.checkpoint.as_ref().map_or(0, |heavy| heavy.bytes)
     }
 }
 
 /// The changes that become durable only when the running checkpoint ends.
-struct Heavy {
+struct HeavyChanges {
     scope: Vec<HashRange>,
     bytes: u64,
 }
 
-impl Heavy {
+impl HeavyChanges {
     fn overlaps(&self, scope: &[HashRange]) -> bool {
         !bug::is_enabled(Bug::JournalOvertakes)
             && scope.iter().any(|asked| self.scope.iter().any(|own| own.overlaps(*asked)))
@@ -171,7 +171,7 @@ impl Heavy {
 }
 
 /// The state shared by readers, the committer, the checkpointer and the reclaimer.
-struct Inner {
+struct EngineCore {
     world: World,
     config: EngineConfig,
     index: Arc<dyn Index>,
@@ -212,7 +212,7 @@ impl Engine {
         world: &World,
         config: EngineConfig,
         open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
-        drive: CommitterMode,
+        mode: CommitterMode,
     ) -> Result<Self, StoreError> {
         let world = &world.with_private_files();
         let dir = dir::Dir::open(world, &config)?;
@@ -229,24 +229,25 @@ impl Engine {
         } else {
             slots.assume_no_holes();
         }
-        let filling = index::filling(&*index)?;
-        let (journal, noted) = Journal::open(world, &config.dir, filling).map_err(unusable)?;
-        let (older, newer) = (Arc::new(noted.older), Arc::new(noted.newer));
+        let generation = index::generation(&*index)?;
+        let (journal, journaled) =
+            Journal::open(world, &config.dir, generation).map_err(unusable)?;
+        let (older, newer) = (Arc::new(journaled.older), Arc::new(journaled.newer));
         world.disk.sync_dir(&config.dir).map_err(unusable)?;
-        dir.begin(world)?;
+        dir.clear_clean_marker(world)?;
         let state = State {
             current: Layer::default(),
             committing: Arc::default(),
-            noted: newer,
-            settling: Arc::clone(&older),
-            round: None,
-            turns: 0,
+            journaled: newer,
+            checkpointing: Arc::clone(&older),
+            checkpoint: None,
+            slot_epoch: 0,
             commits: 0,
             stopped: None,
             failed: false,
             slots: slots.counts(),
         };
-        let inner = Arc::new(Inner {
+        let core = Arc::new(EngineCore {
             world: world.clone(),
             sharers: space::join_sharers(world, &config),
             config,
@@ -259,35 +260,35 @@ impl Engine {
             queue: Queue::default(),
             dirty: watch::channel(0).0,
         });
-        let mut settler = Settler::new(Arc::clone(&inner));
+        let mut checkpointer = Checkpointer::new(Arc::clone(&core));
         // Checkpoint even an empty generation: recovery reads only the generation in the index and
         // the next one.
-        if journal.filling() != filling
+        if journal.generation() != generation
             && !(older.is_empty() && bug::is_enabled(Bug::EmptyFillingStays))
         {
-            settler.leave(older, journal.filling(), Vec::new());
+            checkpointer.schedule(older, journal.generation(), Vec::new());
         }
-        let committer = commit::Committer::new(Arc::clone(&inner), settler, journal);
-        let stepped = match drive {
+        let committer = commit::Committer::new(Arc::clone(&core), checkpointer, journal);
+        let stepped = match mode {
             CommitterMode::Thread => {
                 world.tasks.thread("block-commit", Box::new(move || committer.run()));
                 None
             }
             CommitterMode::Stepped => Some(Arc::new(Mutex::new(committer))),
         };
-        Ok(Self { inner, stepped })
+        Ok(Self { core, stepped })
     }
 
     /// Schedules a step of a committer that has no thread.
     fn step(&self) {
         if let Some(committer) = self.stepped.clone() {
-            self.inner.world.tasks.blocking(Box::new(move || commit::Committer::step(committer)));
+            self.core.world.tasks.blocking(Box::new(move || commit::Committer::step(committer)));
         }
     }
 
     fn change(&self, change: impl FnOnce(&mut Layer)) -> Result<(), StoreError> {
-        if self.inner.change(change)? {
-            self.inner.queue.kick();
+        if self.core.change(change)? {
+            self.core.queue.kick();
             self.step();
         }
         Ok(())
@@ -296,36 +297,36 @@ impl Engine {
     /// The number of completed non-empty commits.
     #[must_use]
     pub fn commits(&self) -> u64 {
-        self.inner.state.lock().commits
+        self.core.state.lock().commits
     }
 }
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        let inner = &self.inner;
-        inner.state.lock().stopped.get_or_insert_with(|| "the engine was dropped".to_owned());
+        let core = &self.core;
+        core.state.lock().stopped.get_or_insert_with(|| "the engine was dropped".to_owned());
         // Waiters hold references, which would keep the engine open and its directory locked.
-        inner.queue.abort();
+        core.queue.abort();
         if self.stepped.is_some() {
             return;
         }
         // Wait for the committer and readers, so that this thread closes the index. RocksDB aborts
         // if the process exits while another thread closes it.
-        for _ in 0..LINGER {
-            if Arc::strong_count(inner) == 1 {
+        for _ in 0..DROP_WAIT_MS {
+            if Arc::strong_count(core) == 1 {
                 break;
             }
-            inner.queue.pause(Duration::from_millis(1));
+            core.queue.pause(Duration::from_millis(1));
         }
     }
 }
 
 /// Converts a disk error into the error that stops the engine.
-fn failed(error: &std::io::Error) -> StoreError {
+fn disk_error(error: &std::io::Error) -> StoreError {
     StoreError::Stopped(format!("the disk failed: {error}"))
 }
 
-impl Inner {
+impl EngineCore {
     fn stopped(&self) -> StoreError {
         let state = self.state.lock();
         StoreError::Stopped(
@@ -340,19 +341,19 @@ impl Inner {
             return Err(StoreError::Stopped(reason.clone()));
         }
         change(&mut state.current);
-        self.tell_dirty(&state);
+        self.publish_dirty(&state);
         // The end of a checkpoint wakes the committer anyway.
-        Ok(state.current.bytes > self.config.dirty_limit && state.round.is_none())
+        Ok(state.current.bytes > self.config.dirty_limit && state.checkpoint.is_none())
     }
 
     /// Requires the state lock: a stale value published last would block writers.
-    fn tell_dirty(&self, state: &State) {
+    fn publish_dirty(&self, state: &State) {
         self.dirty.send_replace(if state.failed { 0 } else { state.dirty() });
     }
 
     /// Completes the waiters of a commit. A failure stops the engine, because the disk's content is
     /// then unknown.
-    fn answer(&self, waiters: impl IntoIterator<Item = Waiter>, done: &Result<(), StoreError>) {
+    fn complete(&self, waiters: impl IntoIterator<Item = Waiter>, done: &Result<(), StoreError>) {
         if let Err(error) = done {
             self.fail(error);
         }
@@ -367,7 +368,7 @@ impl Inner {
         if !std::mem::replace(&mut state.failed, true) {
             tracing::error!(%error, "storage engine failed and is stopping");
             state.stopped = Some(error.to_string());
-            self.tell_dirty(&state);
+            self.publish_dirty(&state);
             drop(state);
             self.queue.abort();
         }
@@ -385,27 +386,27 @@ impl Store for Engine {
     }
 
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
-        self.inner.try_read(volume, offset, length)
+        self.core.try_read(volume, offset, length)
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
-        self.inner.read(volume, offset, length)
+        self.core.read(volume, offset, length)
     }
 
     fn commit(&self, scope: Vec<HashRange>) -> CommitFuture {
         let (sender, receiver) = oneshot::channel();
-        let inner = Arc::clone(&self.inner);
-        inner.queue.ask(Ask { scope, waiter: sender });
+        let core = Arc::clone(&self.core);
+        core.queue.request(CommitRequest { scope, waiter: sender });
         self.step();
-        async move { receiver.await.unwrap_or_else(|_| Err(inner.stopped())) }.boxed()
+        async move { receiver.await.unwrap_or_else(|_| Err(core.stopped())) }.boxed()
     }
 
     fn room(&self) -> BoxFuture<'static, ()> {
-        let limit = self.inner.config.dirty_limit * 3;
-        if *self.inner.dirty.borrow() <= limit {
+        let limit = self.core.config.dirty_limit * 3;
+        if *self.core.dirty.borrow() <= limit {
             return futures_util::future::ready(()).boxed();
         }
-        let mut dirty = self.inner.dirty.subscribe();
+        let mut dirty = self.core.dirty.subscribe();
         async move {
             // An error means that the engine is gone, which the next call reports.
             let _ = dirty.wait_for(|dirty| *dirty <= limit).await;
@@ -419,15 +420,15 @@ impl Store for Engine {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError> {
-        self.inner.list(group, after, limit)
+        self.core.list(group, after, limit)
     }
 
     fn version(&self, block: BlockId) -> Result<BlockVersion, StoreError> {
-        self.inner.version(Key::of(block))
+        self.core.version(Key::of(block))
     }
 
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError> {
-        self.inner.fetch(block)
+        self.core.fetch(block)
     }
 
     fn install(&self, block: BlockId, content: &BlockContent) -> Result<(), StoreError> {
@@ -435,41 +436,41 @@ impl Store for Engine {
     }
 
     fn usage(&self) -> Usage {
-        self.inner.usage()
+        self.core.usage()
     }
 
     fn offer(&self, reserve: u64) -> Space {
-        self.inner.offer(reserve)
+        self.core.offer(reserve)
     }
 
     fn was_clean(&self) -> bool {
-        self.inner.dir.was_clean
+        self.core.dir.was_clean
     }
 
     fn map_stamp(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.inner.dir.map_stamp(&self.inner.world)
+        self.core.dir.map_stamp(&self.core.world)
     }
 
     fn set_map_stamp(&self, stamp: &[u8]) -> Result<(), StoreError> {
-        self.inner.dir.set_map_stamp(&self.inner.world, stamp)
+        self.core.dir.set_map_stamp(&self.core.world, stamp)
     }
 
     fn directory(&self) -> u128 {
-        self.inner.dir.directory
+        self.core.dir.directory
     }
 
     fn close(&self, clean: bool) -> Result<(), StoreError> {
         let (sender, receiver) = oneshot::channel();
-        self.inner.queue.close(clean, sender);
+        self.core.queue.close(clean, sender);
         if let Some(committer) = self.stepped.clone() {
             // Step inline, because no other thread runs while this call waits.
             commit::Committer::step(committer);
         }
-        receiver.blocking_recv().unwrap_or_else(|_| Err(self.inner.stopped()))
+        receiver.blocking_recv().unwrap_or_else(|_| Err(self.core.stopped()))
     }
 
     fn failure(&self) -> Option<String> {
-        let state = self.inner.state.lock();
+        let state = self.core.state.lock();
         if state.failed { state.stopped.clone() } else { None }
     }
 }

@@ -93,8 +93,8 @@ impl GroupBits {
 
     /// The groups that `group` is split into when the number of bits grows to `more`.
     pub fn parts(self, group: Group, more: Self) -> impl Iterator<Item = Group> {
-        let deeper = more.0.saturating_sub(self.0);
-        (group.0 << deeper..(group.0 + 1) << deeper).map(Group)
+        let extra_bits = more.0.saturating_sub(self.0);
+        (group.0 << extra_bits..(group.0 + 1) << extra_bits).map(Group)
     }
 
     /// The number of groups.

@@ -32,7 +32,7 @@ use backfill::Backfill;
 use fences::FenceState;
 use heartbeat::Reports;
 use lease::{Lease, UNREGISTERED};
-use replica::Seat;
+use replica::ChainReplica;
 use space::SpaceState;
 use stamps::Stamps;
 
@@ -80,7 +80,7 @@ impl ServerConfig {
 /// A block server. Attach it to a [`crate::protocol::bulk::BulkService`] or a [`Dial`] to make it
 /// reachable.
 pub struct Server {
-    inner: Arc<Inner>,
+    core: Arc<ServerCore>,
     tasks: Vec<Task>,
 }
 
@@ -88,7 +88,7 @@ pub struct Server {
 type Peer = (Address, Arc<dyn Service>);
 
 /// The state shared by a server's request handlers and background tasks.
-struct Inner {
+struct ServerCore {
     world: World,
     config: ServerConfig,
     store: Arc<dyn Store>,
@@ -99,9 +99,9 @@ struct Inner {
 
     /// The versions applied from the map. Held while an update is applied, and locked first.
     known: Mutex<KnownVersions>,
-    /// The number of groups that `seats` is keyed by.
+    /// The number of groups that `replicas` is keyed by.
     bits: RwLock<GroupBits>,
-    seats: RwLock<BTreeMap<Group, Arc<Seat>>>,
+    replicas: RwLock<BTreeMap<Group, Arc<ChainReplica>>>,
     stamps: Arc<Stamps>,
 
     lease: Lease,
@@ -112,7 +112,7 @@ struct Inner {
     /// Limits the number of concurrent resyncs.
     resync_permits: Semaphore,
     /// Damaged blocks that are being repaired.
-    mending: Mutex<BTreeSet<BlockId>>,
+    repairing: Mutex<BTreeSet<BlockId>>,
 
     /// The server is shutting down, and refuses new writes.
     draining: AtomicBool,
@@ -135,20 +135,20 @@ impl Server {
         link: Arc<dyn MapLink>,
         dial: Arc<dyn Dial>,
     ) -> Result<Arc<Self>, LinkError> {
-        let whole = store.was_clean() || bug::is_enabled(Bug::RestartAsInSync);
-        let past = if whole && !store.was_clean() {
+        let has_all_writes = store.was_clean() || bug::is_enabled(Bug::RestartAsInSync);
+        let restart_state = if has_all_writes && !store.was_clean() {
             RestartState::Unbroken
         } else if store.list(HashRange::ALL, None, 1).is_ok_and(|(blocks, _)| blocks.is_empty()) {
             RestartState::Nothing
-        } else if whole {
+        } else if has_all_writes {
             RestartState::Clean
         } else {
             RestartState::Lost
         };
-        let (own, stored) = (world.clone(), Arc::clone(&store));
-        let stamps = world.blocking(move || Stamps::load(own, stored)).await;
+        let (world_handle, stored) = (world.clone(), Arc::clone(&store));
+        let stamps = world.blocking(move || Stamps::load(world_handle, stored)).await;
         let stamps = stamps.map_err(|error| LinkError::Refused(error.to_string()))?;
-        let inner = Arc::new(Inner {
+        let core = Arc::new(ServerCore {
             world: world.clone(),
             config,
             store,
@@ -157,7 +157,7 @@ impl Server {
             peers: Mutex::default(),
             known: Mutex::default(),
             bits: RwLock::new(GroupBits(0)),
-            seats: RwLock::default(),
+            replicas: RwLock::default(),
             stamps,
             lease: Lease::default(),
             fences: FenceState::default(),
@@ -165,56 +165,56 @@ impl Server {
             backfill: Backfill::new(),
             space: SpaceState::default(),
             resync_permits: Semaphore::new(resync::MAX_CONCURRENT_RESYNCS),
-            mending: Mutex::default(),
+            repairing: Mutex::default(),
             draining: AtomicBool::new(false),
             failed: watch::channel(None).0,
         });
-        inner.register_start(past).await?;
+        core.register_start(restart_state).await?;
         let tasks = vec![
-            world.spawn("block-lease", Arc::clone(&inner).heartbeats(past)),
-            world.spawn("block-news", Arc::clone(&inner).hear()),
-            world.spawn("block-fence", Arc::clone(&inner).confirm_fences()),
+            world.spawn("block-lease", Arc::clone(&core).run_heartbeats(restart_state)),
+            world.spawn("block-updates", Arc::clone(&core).poll_updates()),
+            world.spawn("block-fence", Arc::clone(&core).confirm_fences()),
         ];
-        Ok(Arc::new(Self { inner, tasks }))
+        Ok(Arc::new(Self { core, tasks }))
     }
 
     /// The server's number.
     #[must_use]
     pub fn id(&self) -> ServerId {
-        self.inner.config.server
+        self.core.config.server
     }
 
     /// The server's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        self.inner.incarnation()
+        self.core.incarnation()
     }
 
     /// The server's status.
     #[must_use]
     pub fn status(&self) -> ServerStatus {
-        self.inner.status()
+        self.core.status()
     }
 
     /// The groups that the server would serve reads for now, each with its chain version and
     /// whether the server is the head. Empty without a valid lease.
     #[must_use]
     pub fn serving_groups(&self) -> Vec<(HashRange, ChainVersion, bool)> {
-        if self.inner.live().is_err() {
+        if self.core.check_lease().is_err() {
             return Vec::new();
         }
-        let seats = self.inner.seats.read();
-        let serves = seats.values().filter_map(|seat| {
-            let machine = seat.machine.lock();
+        let replicas = self.core.replicas.read();
+        let serves = replicas.values().filter_map(|replica| {
+            let machine = replica.machine.lock();
             let serves = machine.phase() == Phase::Serving;
-            serves.then(|| (seat.hashes, machine.version(), machine.is_head()))
+            serves.then(|| (replica.hashes, machine.version(), machine.is_head()))
         });
         serves.collect()
     }
 
     /// Completes with the reason when the server fails: its disk failed, or the map refused it.
     pub async fn failure(&self) -> String {
-        let mut failed = self.inner.failed.subscribe();
+        let mut failed = self.core.failed.subscribe();
         match failed.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
             Err(_) => "the server was dropped".to_owned(),
@@ -226,41 +226,41 @@ impl Server {
     ///
     /// # Errors
     /// The store had already stopped, or the commit failed.
-    pub async fn stop(&self, patience: Duration) -> Result<bool, StoreError> {
-        let inner = &self.inner;
-        inner.draining.store(true, SeqCst);
-        let deadline = inner.world.clock.now() + patience;
-        while !inner.is_idle() && inner.world.clock.now() < deadline {
-            inner.world.clock.sleep(Duration::from_millis(5)).await;
+    pub async fn stop(&self, timeout: Duration) -> Result<bool, StoreError> {
+        let core = &self.core;
+        core.draining.store(true, SeqCst);
+        let deadline = core.world.clock.now() + timeout;
+        while !core.is_idle() && core.world.clock.now() < deadline {
+            core.world.clock.sleep(Duration::from_millis(5)).await;
         }
-        inner.end("the server was stopped");
+        core.stop_serving("the server was stopped");
         for task in &self.tasks {
             task.abort();
         }
         // Until the server has registered, the map does not know what the last crash lost.
         let clean =
-            inner.is_idle() && (inner.incarnation() != UNREGISTERED || inner.store.was_clean());
-        let store = Arc::clone(&inner.store);
-        inner.world.blocking(move || store.close(clean)).await?;
+            core.is_idle() && (core.incarnation() != UNREGISTERED || core.store.was_clean());
+        let store = Arc::clone(&core.store);
+        core.world.blocking(move || store.close(clean)).await?;
         Ok(clean)
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.inner.end("the server was dropped");
+        self.core.stop_serving("the server was dropped");
         for task in &self.tasks {
             task.abort();
         }
     }
 }
 
-impl Inner {
+impl ServerCore {
     /// Stops serving, and wakes all waiters.
-    fn end(&self, reason: &str) {
+    fn stop_serving(&self, reason: &str) {
         self.lease.stop(reason);
-        for seat in self.seats.read().values() {
-            seat.moved();
+        for replica in self.replicas.read().values() {
+            replica.wake_all();
         }
     }
 
@@ -270,7 +270,7 @@ impl Inner {
             reason,
             "block server failed and is stopping"
         );
-        self.end(reason);
+        self.stop_serving(reason);
         self.failed.send_replace(Some(reason.to_owned()));
     }
 
@@ -279,19 +279,19 @@ impl Inner {
     }
 
     fn is_idle(&self) -> bool {
-        self.seats.read().values().all(|seat| seat.machine.lock().is_idle())
+        self.replicas.read().values().all(|replica| replica.machine.lock().is_idle())
     }
 
-    fn seat(&self, group: Group) -> Result<Arc<Seat>, Refusal> {
-        self.seats.read().get(&group).cloned().ok_or(Refusal::Stale(ChainVersion(0)))
+    fn replica(&self, group: Group) -> Result<Arc<ChainReplica>, Refusal> {
+        self.replicas.read().get(&group).cloned().ok_or(Refusal::Stale(ChainVersion(0)))
     }
 
     fn peer(&self, member: &Member) -> Arc<dyn Service> {
-        self.peer_after(member, 0)
+        self.peer_at_hop(member, 0)
     }
 
     /// Like [`Self::peer`], for a mutation that has travelled `hops` hops.
-    fn peer_after(&self, member: &Member, hops: usize) -> Arc<dyn Service> {
+    fn peer_at_hop(&self, member: &Member, hops: usize) -> Arc<dyn Service> {
         let mut peers = self.peers.lock();
         match peers.get(&(member.server, hops)) {
             Some((address, peer)) if *address == member.address => Arc::clone(peer),
@@ -319,8 +319,8 @@ impl Inner {
     fn status(&self) -> ServerStatus {
         let usage = self.store.usage();
         let (mut chains, mut serving) = (0, 0);
-        for seat in self.seats.read().values() {
-            let phase = seat.machine.lock().phase();
+        for replica in self.replicas.read().values() {
+            let phase = replica.machine.lock().phase();
             chains += u32::from(phase != Phase::Out);
             serving += u32::from(phase == Phase::Serving);
         }
@@ -341,17 +341,17 @@ impl Inner {
 #[async_trait]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let answer = self.inner.answer(request, deadline).await;
+        let answer = self.core.handle(request, deadline).await;
         Ok(answer.unwrap_or_else(Reply::Refused))
     }
 }
 
-impl Inner {
-    async fn answer(self: &Arc<Self>, request: Request, deadline: Time) -> Result<Reply, Refusal> {
+impl ServerCore {
+    async fn handle(self: &Arc<Self>, request: Request, deadline: Time) -> Result<Reply, Refusal> {
         match &request {
             Request::Status => return Ok(Reply::Status(self.status())),
-            Request::Read { freshness, .. } => self.may_show(*freshness)?,
-            _ => self.live()?,
+            Request::Read { freshness, .. } => self.check_fresh(*freshness)?,
+            _ => self.check_lease()?,
         }
         match request {
             Request::Read { group, chain, volume, offset, length, freshness } => {
@@ -362,7 +362,7 @@ impl Inner {
                 self.mutate((group, chain), ticket, change, deadline).await
             }
             Request::Forward { group, chain, order, ticket, change } => {
-                let link = mutate::Link { chain, order, ticket, change };
+                let link = mutate::OrderedMutation { chain, order, ticket, change };
                 self.forward(group, link, deadline).await
             }
             Request::Flush { groups } => self.flush(&groups).await,

@@ -11,17 +11,17 @@ use crate::{
 
 /// Limit on tracked writers, far above the number of mounts. Beyond it, the least recently active
 /// writers without a mutation in flight are evicted.
-const WRITERS: usize = 4096;
+const MAX_WRITERS: usize = 4096;
 
 #[derive(Clone, Default)]
-struct Record {
+struct WriterState {
     /// All lower sequence numbers have been answered.
     floor: Sequence,
     done: BTreeSet<Sequence>,
     /// Mutations in flight.
     ordered: BTreeMap<Sequence, Order>,
     /// The table's `clock` at the last use.
-    touched: u64,
+    last_used: u64,
 }
 
 /// The result of looking up a ticket.
@@ -34,29 +34,29 @@ pub(crate) enum DedupStatus {
     /// The mutation has finished.
     Done,
     /// The sequence number is below the writer's floor, so the client already has the reply.
-    Below,
+    BelowFloor,
 }
 
 /// The deduplication table of one chain.
 #[derive(Clone, Default)]
-pub(crate) struct SeenTable {
-    writers: BTreeMap<Writer, Record>,
+pub(crate) struct DedupTable {
+    writers: BTreeMap<Writer, WriterState>,
     /// A logical clock for LRU eviction.
     clock: u64,
 }
 
-impl SeenTable {
+impl DedupTable {
     /// Looks up a ticket, and raises the writer's floor.
-    pub(crate) fn look(&mut self, ticket: &Ticket) -> DedupStatus {
+    pub(crate) fn lookup(&mut self, ticket: &Ticket) -> DedupStatus {
         self.clock += 1;
         let clock = self.clock;
         let record = self.writers.entry(ticket.writer).or_default();
-        record.touched = clock;
-        record.raise(ticket.floor);
-        let known = if bug::is_enabled(Bug::ForgetSequences) {
+        record.last_used = clock;
+        record.raise_floor(ticket.floor);
+        let status = if bug::is_enabled(Bug::ForgetSequences) {
             DedupStatus::New
         } else if ticket.sequence < record.floor {
-            DedupStatus::Below
+            DedupStatus::BelowFloor
         } else if let Some(order) = record.ordered.get(&ticket.sequence) {
             DedupStatus::Ordered(*order)
         } else if record.done.contains(&ticket.sequence) {
@@ -65,18 +65,18 @@ impl SeenTable {
             DedupStatus::New
         };
         self.prune();
-        known
+        status
     }
 
     /// Records the position of a mutation.
-    pub(crate) fn ordered(&mut self, ticket: &Ticket, order: Order) {
-        self.look(ticket);
+    pub(crate) fn mark_ordered(&mut self, ticket: &Ticket, order: Order) {
+        self.lookup(ticket);
         let record = self.writers.entry(ticket.writer).or_default();
         record.ordered.insert(ticket.sequence, order);
     }
 
     /// Records that a mutation has finished.
-    pub(crate) fn done(&mut self, ticket: &Ticket) {
+    pub(crate) fn mark_done(&mut self, ticket: &Ticket) {
         if let Some(record) = self.writers.get_mut(&ticket.writer)
             && record.ordered.remove(&ticket.sequence).is_some()
             && ticket.sequence >= record.floor
@@ -102,13 +102,13 @@ impl SeenTable {
     }
 
     /// Imports the records of another member.
-    pub(crate) fn merge(&mut self, seen: &[DedupRecord]) {
-        for other in seen {
+    pub(crate) fn merge(&mut self, records: &[DedupRecord]) {
+        for other in records {
             self.clock += 1;
             let record = self.writers.entry(other.writer).or_default();
-            record.touched = self.clock;
+            record.last_used = self.clock;
             record.done.extend(other.done.iter().copied());
-            record.raise(other.floor);
+            record.raise_floor(other.floor);
             for sequence in &record.done {
                 record.ordered.remove(sequence);
             }
@@ -117,10 +117,10 @@ impl SeenTable {
     }
 
     fn prune(&mut self) {
-        while self.writers.len() > WRITERS {
+        while self.writers.len() > MAX_WRITERS {
             let idle = self.writers.iter().filter(|(_, record)| record.ordered.is_empty());
             let Some(writer) =
-                idle.min_by_key(|(_, record)| record.touched).map(|(writer, _)| *writer)
+                idle.min_by_key(|(_, record)| record.last_used).map(|(writer, _)| *writer)
             else {
                 return;
             };
@@ -129,8 +129,8 @@ impl SeenTable {
     }
 }
 
-impl Record {
-    fn raise(&mut self, floor: Sequence) {
+impl WriterState {
+    fn raise_floor(&mut self, floor: Sequence) {
         if floor > self.floor {
             self.floor = floor;
             self.done = self.done.split_off(&floor);

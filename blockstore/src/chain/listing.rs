@@ -1,7 +1,7 @@
 //! Merges the paginated block lists of a chain's members, so that a resync needs bounded memory for
 //! a group of any size. The caller fetches the pages.
 
-use super::reconcile::Holding;
+use super::reconcile::Inventory;
 use crate::{
     ids::{BlockId, BlockVersion},
     protocol::message::{DedupRecord, Tombstone},
@@ -13,8 +13,8 @@ use crate::{
 pub(crate) struct Page {
     pub(crate) blocks: Vec<(BlockId, BlockVersion)>,
     pub(crate) more: bool,
-    pub(crate) seen: Vec<DedupRecord>,
-    pub(crate) swept: Vec<Tombstone>,
+    pub(crate) dedup: Vec<DedupRecord>,
+    pub(crate) tombstones: Vec<Tombstone>,
 }
 
 /// The part of one member's list that was received but not yet compared.
@@ -25,64 +25,64 @@ struct List {
     /// The last block received, where the next page starts.
     last: Option<BlockId>,
     ended: bool,
-    seen: Vec<DedupRecord>,
-    swept: Vec<Tombstone>,
+    dedup: Vec<DedupRecord>,
+    tombstones: Vec<Tombstone>,
 }
 
 /// The lists of all members, by position in the chain.
-pub(crate) struct Pages {
+pub(crate) struct ListMerger {
     lists: Vec<List>,
     ended: bool,
 }
 
-impl Pages {
+impl ListMerger {
     /// Starts a comparison of `members` lists.
     pub(crate) fn new(members: usize) -> Self {
         Self { lists: (0..members).map(|_| List::default()).collect(), ended: false }
     }
 
     /// The members whose next page is needed, each with the block after which that page starts.
-    pub(crate) fn wanted(&self) -> Vec<(usize, Option<BlockId>)> {
-        let wants = |list: &List| !self.ended && !list.ended && list.blocks.is_empty();
-        let lists = self.lists.iter().enumerate().filter(|(_, list)| wants(list));
-        lists.map(|(place, list)| (place, list.last)).collect()
+    pub(crate) fn needed_pages(&self) -> Vec<(usize, Option<BlockId>)> {
+        let needs_page = |list: &List| !self.ended && !list.ended && list.blocks.is_empty();
+        let lists = self.lists.iter().enumerate().filter(|(_, list)| needs_page(list));
+        lists.map(|(position, list)| (position, list.last)).collect()
     }
 
     /// Adds a member's next page.
-    pub(crate) fn take(&mut self, place: usize, page: Page) {
-        let list = &mut self.lists[place];
+    pub(crate) fn add_page(&mut self, position: usize, page: Page) {
+        let list = &mut self.lists[position];
         list.ended = !page.more || page.blocks.is_empty();
         list.last = page.blocks.last().map(|(block, _)| *block).or(list.last);
         list.blocks = page.blocks;
-        list.seen.extend(page.seen);
-        if list.swept.is_empty() {
-            list.swept = page.swept;
+        list.dedup.extend(page.dedup);
+        if list.tombstones.is_empty() {
+            list.tombstones = page.tombstones;
         }
     }
 
     /// Removes and returns each member's blocks up to the key that all lists have reached. No block
     /// appears in two batches. Returns `None` after the last batch.
-    pub(crate) fn part(&mut self) -> Option<Vec<Holding>> {
+    pub(crate) fn next_batch(&mut self) -> Option<Vec<Inventory>> {
         if self.ended {
             return None;
         }
         let open = self.lists.iter().filter(|list| !list.ended);
-        let upto = open.filter_map(|list| list.last).map(Key::of).min();
-        self.ended = upto.is_none();
-        let part = self.lists.iter_mut().map(|list| {
-            let known = |(block, _): &(BlockId, BlockVersion)| {
-                upto.is_none_or(|upto| Key::of(*block) <= upto)
+        let limit = open.filter_map(|list| list.last).map(Key::of).min();
+        self.ended = limit.is_none();
+        let batch = self.lists.iter_mut().map(|list| {
+            let in_batch = |(block, _): &(BlockId, BlockVersion)| {
+                limit.is_none_or(|limit| Key::of(*block) <= limit)
             };
-            let count = list.blocks.partition_point(known);
+            let count = list.blocks.partition_point(in_batch);
             let blocks = list.blocks.drain(..count).collect();
-            Holding { blocks, swept: list.swept.clone() }
+            Inventory { blocks, tombstones: list.tombstones.clone() }
         });
-        Some(part.collect())
+        Some(batch.collect())
     }
 
     /// Each member's deduplication records. Complete only after the last batch.
-    pub(crate) fn seen(self) -> Vec<Vec<DedupRecord>> {
-        self.lists.into_iter().map(|list| list.seen).collect()
+    pub(crate) fn into_dedup_records(self) -> Vec<Vec<DedupRecord>> {
+        self.lists.into_iter().map(|list| list.dedup).collect()
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        chain::reconcile::{Bring, plan},
+        chain::reconcile::{Transfer, plan},
         ids::{ChainVersion, Order, Volume},
         protocol::link::ReplicaState,
     };
@@ -106,34 +106,34 @@ mod tests {
         #[test]
         fn batched_plan_equals_whole_plan(
             lists in prop::collection::vec(prop::collection::btree_map(0..60_u64, 1..4_u64, 0..50), 1..4),
-            page in 1..9_usize, gone in 0..60_u64,
+            page in 1..9_usize, discarded in 0..60_u64,
         ) {
             let version = |order| BlockVersion { chain: ChainVersion(3), order: Order(order) };
-            let last = block(gone).start();
-            let swept = vec![Tombstone { volume: Volume(1), first: 0, last, version: version(2) }];
-            let whole: Vec<Holding> = lists.iter().map(|list| Holding {
+            let last = block(discarded).start();
+            let tombstones = vec![Tombstone { volume: Volume(1), first: 0, last, version: version(2) }];
+            let whole: Vec<Inventory> = lists.iter().map(|list| Inventory {
                 blocks: list.iter().map(|(id, order)| (block(*id), version(*order))).collect(),
-                swept: swept.clone(),
+                tombstones: tombstones.clone(),
             }).collect();
-            let standings = vec![ReplicaState::Serving; lists.len()];
-            let mut pages = Pages::new(lists.len());
-            let mut plans: Vec<Bring> = Vec::new();
+            let states = vec![ReplicaState::Serving; lists.len()];
+            let mut merger = ListMerger::new(lists.len());
+            let mut plans: Vec<Transfer> = Vec::new();
             loop {
-                for (place, after) in pages.wanted() {
-                    let mut blocks: Vec<_> = whole[place].blocks.clone().into_iter().collect();
+                for (position, after) in merger.needed_pages() {
+                    let mut blocks: Vec<_> = whole[position].blocks.clone().into_iter().collect();
                     blocks.sort_by_key(|(id, _)| Key::of(*id));
                     blocks.retain(|(id, _)| after.is_none_or(|after| Key::of(*id) > Key::of(after)));
                     let more = blocks.len() > page;
                     blocks.truncate(page);
-                    let swept = if after.is_none() { swept.clone() } else { Vec::new() };
-                    pages.take(place, Page { blocks, more, swept, seen: Vec::new() });
+                    let tombstones = if after.is_none() { tombstones.clone() } else { Vec::new() };
+                    merger.add_page(position, Page { blocks, more, tombstones, dedup: Vec::new() });
                 }
-                let Some(part) = pages.part() else { break };
-                prop_assert!(part.iter().all(|holding| holding.blocks.len() <= page));
-                plans.extend(plan(&standings, &part));
+                let Some(batch) = merger.next_batch() else { break };
+                prop_assert!(batch.iter().all(|inventory| inventory.blocks.len() <= page));
+                plans.extend(plan(&states, &batch));
             }
-            plans.sort_by_key(|bring| bring.block);
-            prop_assert_eq!(plans, plan(&standings, &whole));
+            plans.sort_by_key(|transfer| transfer.block);
+            prop_assert_eq!(plans, plan(&states, &whole));
         }
     }
 }

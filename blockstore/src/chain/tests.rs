@@ -33,11 +33,11 @@ fn member(server: u64) -> Machine {
 }
 
 fn serve(machine: &mut Machine, chain: ChainVersion, seen: &[DedupRecord]) {
-    machine.settle(chain, seen).unwrap();
+    machine.finish_resync(chain, seen).unwrap();
     machine.serve(chain).unwrap();
 }
 
-fn none(_: BlockId) -> Result<BlockVersion, Refusal> {
+fn no_condition(_: BlockId) -> Result<BlockVersion, Refusal> {
     panic!("the write has no condition")
 }
 
@@ -61,35 +61,50 @@ fn write(offset: u64) -> Change {
 #[test]
 fn head_orders_and_detects_retries() {
     let mut head = member(1);
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
-    assert_eq!(head.admit(V1, &ticket(2, 1), &write(4096), false, none), Admission::New(Order(2)));
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::Wait(Order(1)));
-    head.settled(V1, Order(1));
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::Done);
-    assert_eq!(head.admit(V1, &ticket(3, 2), &write(0), false, none), Admission::New(Order(3)));
+    assert_eq!(
+        head.admit(V1, &ticket(1, 1), &write(0), false, no_condition),
+        Admission::New(Order(1))
+    );
+    assert_eq!(
+        head.admit(V1, &ticket(2, 1), &write(4096), false, no_condition),
+        Admission::New(Order(2))
+    );
+    assert_eq!(
+        head.admit(V1, &ticket(1, 1), &write(0), false, no_condition),
+        Admission::Wait(Order(1))
+    );
+    head.acknowledge(V1, Order(1));
+    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, no_condition), Admission::Done);
+    assert_eq!(
+        head.admit(V1, &ticket(3, 2), &write(0), false, no_condition),
+        Admission::New(Order(3))
+    );
     let answered = Admission::Refused(Refusal::Answered);
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), answered);
+    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, no_condition), answered);
 }
 
 #[test]
 fn only_current_head_admits() {
     let stale = Admission::Refused(Refusal::Stale(V1));
-    assert_eq!(member(1).admit(ChainVersion(2), &ticket(1, 1), &write(0), false, none), stale);
+    assert_eq!(
+        member(1).admit(ChainVersion(2), &ticket(1, 1), &write(0), false, no_condition),
+        stale
+    );
     let misplaced = Admission::Refused(Refusal::Misplaced);
-    assert_eq!(member(2).admit(V1, &ticket(1, 1), &write(0), false, none), misplaced);
-    let mut other_start = Machine::new(ServerId(1), Incarnation(99));
-    other_start.install(chain(1, true));
-    assert_eq!(other_start.admit(V1, &ticket(1, 1), &write(0), false, none), stale);
+    assert_eq!(member(2).admit(V1, &ticket(1, 1), &write(0), false, no_condition), misplaced);
+    let mut other_incarnation = Machine::new(ServerId(1), Incarnation(99));
+    other_incarnation.install(chain(1, true));
+    assert_eq!(other_incarnation.admit(V1, &ticket(1, 1), &write(0), false, no_condition), stale);
 }
 
 #[test]
 fn member_applies_in_order_once() {
     let mut middle = member(2);
-    assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Receipt::Early);
-    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Apply);
-    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Receipt::Duplicate);
-    assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Receipt::Apply);
-    let misplaced = Receipt::Refused(Refusal::Misplaced);
+    assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Delivery::Early);
+    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Delivery::Apply);
+    assert_eq!(middle.receive(V1, Order(1), &ticket(1, 1), &write(0)), Delivery::Duplicate);
+    assert_eq!(middle.receive(V1, Order(2), &ticket(2, 1), &write(0)), Delivery::Apply);
+    let misplaced = Delivery::Refused(Refusal::Misplaced);
     assert_eq!(member(1).receive(V1, Order(1), &ticket(1, 1), &write(0)), misplaced);
 }
 
@@ -111,54 +126,57 @@ fn incomplete_writes_are_dirty() {
 #[test]
 fn later_ack_leaves_earlier_write_open() {
     let mut head = member(1);
-    head.admit(V1, &ticket(1, 1), &write(0), false, none);
-    head.admit(V1, &ticket(2, 1), &write(0), false, none);
-    head.settled(V1, Order(2));
-    assert!(head.is_open(V1, Order(1)));
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::Wait(Order(1)));
+    head.admit(V1, &ticket(1, 1), &write(0), false, no_condition);
+    head.admit(V1, &ticket(2, 1), &write(0), false, no_condition);
+    head.acknowledge(V1, Order(2));
+    assert!(head.is_unacknowledged(V1, Order(1)));
+    assert_eq!(
+        head.admit(V1, &ticket(1, 1), &write(0), false, no_condition),
+        Admission::Wait(Order(1))
+    );
     assert_eq!(head.dirty(Volume(1), 0, 512), None, "the tail has both");
 }
 
 #[test]
 fn fence_waits_for_mutations_in_flight() {
     let mut head = member(1);
-    head.admit(V1, &ticket(1, 1), &write(0), false, none);
-    assert!(!head.is_quiet(Fence(9)));
+    head.admit(V1, &ticket(1, 1), &write(0), false, no_condition);
+    assert!(!head.can_confirm_fence(Fence(9)));
     let fenced = Admission::Refused(Refusal::Fenced(Fence(9)));
-    assert_eq!(head.admit(V1, &ticket(2, 1), &write(0), true, none), fenced);
-    head.settled(V1, Order(1));
-    assert!(head.is_quiet(Fence(9)));
+    assert_eq!(head.admit(V1, &ticket(2, 1), &write(0), true, no_condition), fenced);
+    head.acknowledge(V1, Order(1));
+    assert!(head.can_confirm_fence(Fence(9)));
     head.install(chain(2, false));
-    assert!(head.is_quiet(Fence(9)), "nothing is read before the resync ends");
+    assert!(head.can_confirm_fence(Fence(9)), "nothing is read before the resync ends");
     serve(&mut head, ChainVersion(2), &[]);
-    assert!(head.is_quiet(Fence(9)));
+    assert!(head.can_confirm_fence(Fence(9)));
 }
 
 #[test]
 fn new_version_resyncs_and_keeps_dedup() {
     let mut head = member(1);
-    head.admit(V1, &ticket(1, 1), &write(0), false, none);
+    head.admit(V1, &ticket(1, 1), &write(0), false, no_condition);
     let discard = Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 });
-    head.admit(V1, &ticket(2, 1), &discard, false, none);
+    head.admit(V1, &ticket(2, 1), &discard, false, no_condition);
     assert!(head.install(chain(2, false)));
     assert!(!head.install(chain(1, true)), "an old configuration is ignored");
-    assert!(!head.is_open(V1, Order(1)));
+    assert!(!head.is_unacknowledged(V1, Order(1)));
     let version = BlockVersion { chain: V1, order: Order(2) };
     let swept = Tombstone { volume: Volume(1), first: 0, last: 4095, version };
-    assert_eq!(head.swept(), [swept], "others may lack the discard, which leaves no block");
+    assert_eq!(head.tombstones(), [swept], "others may lack the discard, which leaves no block");
     let v2 = ChainVersion(2);
     let refused = Admission::Refused(Refusal::NotReady);
-    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, none), refused);
+    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, no_condition), refused);
     let mut fresh = Machine::new(ServerId(2), Incarnation(20));
     fresh.install(chain(2, false));
-    serve(&mut fresh, v2, &head.seen());
+    serve(&mut fresh, v2, &head.dedup_records());
     serve(&mut head, v2, &[]);
-    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, none), Admission::Done);
-    assert_eq!(fresh.seen(), head.seen());
-    assert_eq!(head.swept(), [swept], "others may not be serving yet");
+    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, no_condition), Admission::Done);
+    assert_eq!(fresh.dedup_records(), head.dedup_records());
+    assert_eq!(head.tombstones(), [swept], "others may not be serving yet");
     assert!(!head.install(chain(2, true)));
-    assert!(head.swept().is_empty(), "all members are in sync");
-    assert_eq!(head.admit(v2, &ticket(2, 1), &discard, false, none), Admission::Done);
+    assert!(head.tombstones().is_empty(), "all members are in sync");
+    assert_eq!(head.admit(v2, &ticket(2, 1), &discard, false, no_condition), Admission::Done);
 }
 
 #[test]
@@ -170,56 +188,62 @@ fn conditional_write_checks_version_once() {
     let other = head.admit(V1, &ticket(1, 1), &change, false, |_| Ok(version(5)));
     assert_eq!(other, Admission::Refused(Refusal::Changed(version(5))));
     let block = BlockId { volume: Volume(1), block: 0 };
-    let asked = |of| {
+    let version_of = |of| {
         assert_eq!(of, block);
         Ok(version(4))
     };
-    assert_eq!(head.admit(V1, &ticket(1, 1), &change, false, asked), Admission::New(Order(1)));
-    head.settled(V1, Order(1));
-    assert_eq!(head.admit(V1, &ticket(1, 1), &change, false, none), Admission::Done);
+    assert_eq!(head.admit(V1, &ticket(1, 1), &change, false, version_of), Admission::New(Order(1)));
+    head.acknowledge(V1, Order(1));
+    assert_eq!(head.admit(V1, &ticket(1, 1), &change, false, no_condition), Admission::Done);
 }
 
 #[test]
 fn removed_member_drops_dedup_records() {
     let mut head = member(1);
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
+    assert_eq!(
+        head.admit(V1, &ticket(1, 1), &write(0), false, no_condition),
+        Admission::New(Order(1))
+    );
     let mut without = chain(2, true);
     without.members.remove(0);
     head.install(without);
     assert_eq!(head.phase(), Phase::Out);
-    assert!(head.seen().is_empty());
+    assert!(head.dedup_records().is_empty());
     let mut back = chain(3, false);
     back.members[0].standing = ReplicaState::Syncing;
     back.members.rotate_left(1);
     head.install(back);
-    assert!(head.seen().is_empty() && head.phase() == Phase::Equalizing);
+    assert!(head.dedup_records().is_empty() && head.phase() == Phase::Resyncing);
 }
 
 #[test]
 fn leaving_member_is_not_the_tail() {
-    let mut row = chain(2, false);
-    row.members[2].standing = ReplicaState::Leaving;
+    let mut config = chain(2, false);
+    config.members[2].standing = ReplicaState::Leaving;
     let (mut middle, mut last) = (member(2), member(3));
-    middle.install(row.clone());
-    last.install(row);
+    middle.install(config.clone());
+    last.install(config);
     assert_eq!(last.phase(), Phase::Leaving);
-    assert_eq!(last.at(ChainVersion(2)), Ok(()), "the member knows the version");
-    assert_eq!(last.serves(ChainVersion(2)), Err(Refusal::NotReady));
+    assert_eq!(last.check_version(ChainVersion(2)), Ok(()), "the member knows the version");
+    assert_eq!(last.check_serving(ChainVersion(2)), Err(Refusal::NotReady));
     assert!(middle.is_tail() && middle.successor().is_none());
 }
 
 #[test]
 fn new_incarnation_keeps_dedup_records() {
     let mut head = member(1);
-    assert_eq!(head.admit(V1, &ticket(1, 1), &write(0), false, none), Admission::New(Order(1)));
-    head.reborn(Incarnation(11));
-    assert!(!head.is_head() && head.serves(V1).is_err());
-    let mut row = chain(2, false);
-    row.members[0].incarnation = Incarnation(11);
-    head.install(row);
+    assert_eq!(
+        head.admit(V1, &ticket(1, 1), &write(0), false, no_condition),
+        Admission::New(Order(1))
+    );
+    head.set_incarnation(Incarnation(11));
+    assert!(!head.is_head() && head.check_serving(V1).is_err());
+    let mut config = chain(2, false);
+    config.members[0].incarnation = Incarnation(11);
+    head.install(config);
     let v2 = ChainVersion(2);
     serve(&mut head, v2, &[]);
-    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, none), Admission::Done);
+    assert_eq!(head.admit(v2, &ticket(1, 1), &write(0), false, no_condition), Admission::Done);
 }
 
 #[test]
@@ -232,11 +256,11 @@ fn staged_blocks_wait_for_resync_end() {
     assert_eq!(middle.stage(block, content.clone()), None, "an up-to-date member stages the block");
     // The head dies during the resync, so this member keeps its own blocks.
     middle.install(chain(3, false));
-    assert!(middle.settle(v3, &[]).unwrap().is_empty());
+    assert!(middle.finish_resync(v3, &[]).unwrap().is_empty());
     let mut joiner = member(2);
-    let mut row = chain(2, false);
-    row.members[1].standing = ReplicaState::Syncing;
-    joiner.install(row);
+    let mut config = chain(2, false);
+    config.members[1].standing = ReplicaState::Syncing;
+    joiner.install(config);
     assert_eq!(
         joiner.stage(block, content.clone()),
         Some(content.clone()),
@@ -245,5 +269,5 @@ fn staged_blocks_wait_for_resync_end() {
     let mut equal = member(2);
     equal.install(chain(2, false));
     equal.stage(block, content.clone());
-    assert_eq!(equal.settle(v2, &[]).unwrap(), [(block, content)].into());
+    assert_eq!(equal.finish_resync(v2, &[]).unwrap(), [(block, content)].into());
 }

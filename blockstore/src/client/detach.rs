@@ -10,18 +10,18 @@ use world::World;
 
 /// Polls a future in place, and moves it to a task only if it is dropped unfinished. A typical
 /// request therefore spawns no task.
-pub(super) struct Driven<R: Send + 'static> {
+pub(super) struct DetachOnDrop<R: Send + 'static> {
     world: World,
     future: Option<BoxFuture<'static, R>>,
 }
 
-impl<R: Send + 'static> Driven<R> {
+impl<R: Send + 'static> DetachOnDrop<R> {
     pub(super) fn new(world: &World, future: impl Future<Output = R> + Send + 'static) -> Self {
         Self { world: world.clone(), future: Some(Box::pin(future)) }
     }
 }
 
-impl<R: Send + 'static> Future for Driven<R> {
+impl<R: Send + 'static> Future for DetachOnDrop<R> {
     type Output = R;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<R> {
@@ -34,7 +34,7 @@ impl<R: Send + 'static> Future for Driven<R> {
     }
 }
 
-impl<R: Send + 'static> Drop for Driven<R> {
+impl<R: Send + 'static> Drop for DetachOnDrop<R> {
     fn drop(&mut self) {
         if let Some(future) = self.future.take() {
             self.world.spawn("detached block request", async move {

@@ -11,9 +11,10 @@ use futures_util::future::join_all;
 use world::{Address, Time};
 
 use super::{
-    Inner, count,
-    detach::Driven,
-    group_state::{Cover, Lane, Lanes},
+    ClientCore,
+    detach::DetachOnDrop,
+    group_state::{FlushTarget, GroupState, GroupTable},
+    increment,
 };
 use crate::{
     error::Error,
@@ -25,21 +26,21 @@ use crate::{
 };
 
 /// Timeout of one attempt. A server may have much to write.
-const ATTEMPT: Duration = Duration::from_secs(30);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The groups to flush on one server.
-struct Share {
+struct ServerFlush {
     address: Address,
     groups: Vec<(Group, ChainVersion)>,
 }
 
-impl Inner {
+impl ClientCore {
     /// Makes all mutations issued before the call durable.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), Error> {
         let deadline = self.deadline();
-        while !self.flush_lanes(&self.lanes(), deadline).await? {
+        while !self.flush_table(&self.table(), deadline).await? {
             // The groups were split; start over with the new table.
-            self.pause(0).await;
+            self.backoff(0).await;
         }
         Ok(())
     }
@@ -47,106 +48,115 @@ impl Inner {
     /// Makes all groups durable, including the writes of other clients.
     pub(super) async fn flush_all(self: &Arc<Self>) -> Result<(), Error> {
         let deadline = self.deadline();
-        let mut lanes = self.lanes();
-        let mut open: BTreeSet<Group> = lanes.all.iter().map(|lane| lane.group).collect();
-        let mut tries = 0;
-        while let Some(first) = open.first() {
+        let mut table = self.table();
+        let mut pending: BTreeSet<Group> = table.all.iter().map(|state| state.group).collect();
+        let mut retries = 0;
+        while let Some(first) = pending.first() {
             if self.world.clock.now() >= deadline {
-                return Err(self.stalled(lanes.of(*first)).await);
+                return Err(self.stalled(table.of(*first)).await);
             }
-            match self.ready_chains(&lanes, open.iter(), deadline).await? {
+            match self.ready_chains(&table, pending.iter(), deadline).await? {
                 Some(chains) => {
-                    for (group, _) in self.flush_once(&lanes, &chains, deadline).await {
-                        open.remove(&group);
+                    for (group, _) in self.flush_once(&table, &chains, deadline).await {
+                        pending.remove(&group);
                     }
                 }
                 // The groups were split; start over.
                 None => {
-                    lanes = self.lanes();
-                    open = lanes.all.iter().map(|lane| lane.group).collect();
+                    table = self.table();
+                    pending = table.all.iter().map(|state| state.group).collect();
                 }
             }
-            if !open.is_empty() {
-                self.pause(tries).await;
-                tries += 1;
+            if !pending.is_empty() {
+                self.backoff(retries).await;
+                retries += 1;
             }
         }
         Ok(())
     }
 
     /// Flushes the mutations issued in `table`. Returns `false` if the groups were split meanwhile.
-    async fn flush_lanes(self: &Arc<Self>, lanes: &Lanes, deadline: Time) -> Result<bool, Error> {
-        let mut open: BTreeMap<Group, Cover> = BTreeMap::new();
-        for lane in &lanes.all {
-            if let Some(cover) = lane.memory.lock().unflushed() {
-                open.insert(lane.group, cover);
+    async fn flush_table(
+        self: &Arc<Self>,
+        table: &GroupTable,
+        deadline: Time,
+    ) -> Result<bool, Error> {
+        let mut pending: BTreeMap<Group, FlushTarget> = BTreeMap::new();
+        for state in &table.all {
+            if let Some(target) = state.tracker.lock().unflushed() {
+                pending.insert(state.group, target);
             }
         }
-        count(&self.counts.flushes, open.len() as u64);
-        let concerned: Vec<&Lane> = open.keys().map(|group| &**lanes.of(*group)).collect();
-        let mut tries = 0;
+        increment(&self.counters.flushes, pending.len() as u64);
+        let affected: Vec<&GroupState> = pending.keys().map(|group| &**table.of(*group)).collect();
+        let mut retries = 0;
         loop {
-            for (group, cover) in &open {
-                self.wait_for_answers(lanes.of(*group), cover.upto, deadline).await?;
+            for (group, target) in &pending {
+                self.wait_for_replies(table.of(*group), target.upto, deadline).await?;
             }
-            self.not_lost(&concerned)?;
+            self.check_no_loss(&affected)?;
             // Skip groups that a concurrent flush or durable write has covered.
-            open.retain(|group, cover| lanes.of(*group).memory.lock().left(cover));
+            pending.retain(|group, target| table.of(*group).tracker.lock().has_unflushed(target));
             // A split empties the old trackers, which then look flushed. The view is replaced
             // first, so this check detects that case.
-            if self.charts.newest().bits != lanes.bits {
+            if self.map_cache.newest().bits != table.bits {
                 return Ok(false);
             }
-            let Some((&first, _)) = open.first_key_value() else {
-                return self.not_lost(&concerned).map(|()| true);
+            let Some((&first, _)) = pending.first_key_value() else {
+                return self.check_no_loss(&affected).map(|()| true);
             };
-            let Some(chains) = self.ready_chains(lanes, open.keys(), deadline).await? else {
+            let Some(chains) = self.ready_chains(table, pending.keys(), deadline).await? else {
                 return Ok(false);
             };
-            for (group, cover) in &mut open {
-                cover.acks = lanes.of(*group).memory.lock().acks();
+            for (group, target) in &mut pending {
+                target.acks = table.of(*group).tracker.lock().acks();
             }
-            let flushed = self.flush_once(lanes, &chains, deadline).await;
+            let flushed = self.flush_once(table, &chains, deadline).await;
             for (group, versions) in flushed {
-                let Some(mut cover) = open.remove(&group) else { continue };
-                let mut memory = lanes.of(group).memory.lock();
-                self.kept.fetch_sub(memory.flushed(cover, versions), Ordering::Relaxed);
-                if memory.left(&mut cover) {
-                    open.insert(group, cover);
+                let Some(mut target) = pending.remove(&group) else { continue };
+                let mut tracker = table.of(group).tracker.lock();
+                self.retained.fetch_sub(tracker.flushed(target, versions), Ordering::Relaxed);
+                if tracker.has_unflushed(&mut target) {
+                    pending.insert(group, target);
                 }
             }
-            if open.is_empty() {
+            if pending.is_empty() {
                 continue;
             }
             if self.world.clock.now() >= deadline {
-                return Err(self.stalled(lanes.of(first)).await);
+                return Err(self.stalled(table.of(first)).await);
             }
-            self.pause(tries).await;
-            tries += 1;
+            self.backoff(retries).await;
+            retries += 1;
         }
     }
 
     /// Fails if the session is fenced, or if a chain lost acknowledged writes that could not be
     /// replayed.
-    fn not_lost(&self, lanes: &[&Lane]) -> Result<(), Error> {
+    fn check_no_loss(&self, table: &[&GroupState]) -> Result<(), Error> {
         if self.fenced.load(Ordering::Relaxed) {
             return Err(Error::Fenced(self.config.session.0));
         }
-        let failed = |lane: &&Lane| lane.memory.lock().failed.clone();
-        lanes.iter().find_map(failed).map_or(Ok(()), Err)
+        let failed = |state: &&GroupState| state.tracker.lock().failed.clone();
+        table.iter().find_map(failed).map_or(Ok(()), Err)
     }
 
     /// Waits until all of the group's mutations up to `upto` are answered.
-    async fn wait_for_answers(&self, lane: &Lane, upto: u64, deadline: Time) -> Result<(), Error> {
+    async fn wait_for_replies(
+        &self,
+        state: &GroupState,
+        upto: u64,
+        deadline: Time,
+    ) -> Result<(), Error> {
         loop {
-            let answered = lane.answered.notified();
+            let answered = state.answered.notified();
             futures_util::pin_mut!(answered);
             answered.as_mut().enable();
-            if !lane.memory.lock().unanswered(upto) {
+            if !state.tracker.lock().unanswered(upto) {
                 return Ok(());
             }
             if self.world.until(deadline, answered).await.is_err() {
-                return Err(self.stalled(lane).await);
+                return Err(self.stalled(state).await);
             }
         }
     }
@@ -155,15 +165,15 @@ impl Inner {
     /// split.
     async fn ready_chains(
         self: &Arc<Self>,
-        lanes: &Lanes,
+        table: &GroupTable,
         groups: impl Iterator<Item = &Group>,
         deadline: Time,
     ) -> Result<Option<Vec<Chain>>, Error> {
         let ready = groups.map(|group| async move {
-            let lane = lanes.of(*group);
-            match self.world.until(deadline, self.ready(lane)).await {
+            let state = table.of(*group);
+            match self.world.until(deadline, self.ready(state)).await {
                 Ok(ready) => ready,
-                Err(_) => Err(self.stalled(lane).await),
+                Err(_) => Err(self.stalled(state).await),
             }
         });
         join_all(ready).await.into_iter().collect()
@@ -173,41 +183,45 @@ impl Inner {
     /// first and last chain version that the flush covers.
     async fn flush_once(
         &self,
-        lanes: &Lanes,
+        table: &GroupTable,
         chains: &[Chain],
         deadline: Time,
     ) -> Vec<(Group, (ChainVersion, ChainVersion))> {
-        let mut shares: BTreeMap<ServerId, Share> = BTreeMap::new();
+        let mut batches: BTreeMap<ServerId, ServerFlush> = BTreeMap::new();
         for chain in chains {
             for member in chain.serving() {
-                let share = shares.entry(member.server).or_insert_with(|| Share {
+                let batch = batches.entry(member.server).or_insert_with(|| ServerFlush {
                     address: member.address.clone(),
                     groups: Vec::new(),
                 });
-                share.groups.push((chain.group, chain.version));
+                batch.groups.push((chain.group, chain.version));
             }
         }
-        let asked = shares.into_iter().map(|(server, share)| async move {
-            let service = self.service(server, &share.address);
-            let request = Request::Flush { groups: share.groups.clone() };
-            let limit = deadline.min(self.world.clock.now() + ATTEMPT);
-            let call = Driven::new(&self.world, async move { service.call(request, limit).await });
-            let trouble = match self.world.until(limit, call).await {
+        let requests = batches.into_iter().map(|(server, batch)| async move {
+            let service = self.service(server, &batch.address);
+            let request = Request::Flush { groups: batch.groups.clone() };
+            let limit = deadline.min(self.world.clock.now() + ATTEMPT_TIMEOUT);
+            let call =
+                DetachOnDrop::new(&self.world, async move { service.call(request, limit).await });
+            let blocked_by = match self.world.until(limit, call).await {
                 Ok(Ok(Reply::Done { .. })) => return Vec::new(),
                 Ok(Ok(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other)))) => other,
                 Ok(Ok(Reply::Refused(Refusal::Stale(newer)))) => {
                     // The reply does not name the stale group. A needless map query is harmless.
-                    share.groups.iter().for_each(|(group, _)| self.heard(lanes.of(*group), newer));
+                    batch
+                        .groups
+                        .iter()
+                        .for_each(|(group, _)| self.note_chain_version(table.of(*group), newer));
                     server
                 }
                 _ => server,
             };
-            for (group, _) in &share.groups {
-                lanes.of(*group).memory.lock().trouble = Some(trouble);
+            for (group, _) in &batch.groups {
+                table.of(*group).tracker.lock().blocked_by = Some(blocked_by);
             }
-            share.groups
+            batch.groups
         });
-        let failed: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let failed: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         let done = chains.iter().filter(|chain| !failed.contains(&(chain.group, chain.version)));
         done.map(|chain| (chain.group, (chain.intact, chain.version))).collect()
     }

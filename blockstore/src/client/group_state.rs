@@ -19,7 +19,7 @@ pub(super) enum Content {
     /// Written data.
     Bytes(Bytes),
     /// A discard, which affects only the group's chunks.
-    Nothing,
+    Discard,
 }
 
 /// The part of a mutation that goes to one group.
@@ -32,10 +32,10 @@ pub(super) struct Part {
 
 impl Part {
     /// The bytes of memory that retaining the part costs.
-    pub(super) fn weight(&self) -> u64 {
+    pub(super) fn retained_bytes(&self) -> u64 {
         match &self.content {
             Content::Bytes(bytes) => bytes.len() as u64,
-            Content::Nothing => 0,
+            Content::Discard => 0,
         }
     }
 
@@ -44,20 +44,20 @@ impl Part {
     }
 
     /// The subrange from `start` to `end`.
-    fn cut(&self, start: u64, end: u64) -> Self {
+    fn slice(&self, start: u64, end: u64) -> Self {
         let content = match &self.content {
             Content::Bytes(bytes) => {
                 let (from, to) = (start - self.offset, end - self.offset);
                 Content::Bytes(bytes.slice(from as usize..to as usize))
             }
-            Content::Nothing => Content::Nothing,
+            Content::Discard => Content::Discard,
         };
         Self { offset: start, length: end - start, content }
     }
 }
 
 /// A mutation's number in order of issue, and the number of a fragment of that mutation.
-pub(super) type Issue = (u64, u32);
+pub(super) type MutationId = (u64, u32);
 
 /// The acknowledgement of a mutation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,14 +69,14 @@ struct Ack {
 
 /// A mutation retained for replay; `ack` is `None` while it is in flight.
 #[derive(Clone, Debug)]
-struct Kept {
+struct Retained {
     part: Part,
     ack: Option<Ack>,
 }
 
 /// The mutations of one group that a flush must cover.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cover {
+pub(super) struct FlushTarget {
     /// The last mutation to cover.
     pub(super) upto: u64,
     /// The chain's `intact` version when the flush began.
@@ -87,7 +87,7 @@ pub(super) struct Cover {
 
 /// Tracks one group's mutations from issue until they are durable.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct WriteTracker {
     /// The chain version that needs no further replay; initially zero.
     pub(super) version: ChainVersion,
     /// The chain's `intact` version. An older mutation that is still retained after a replay was
@@ -95,15 +95,15 @@ pub(super) struct Memory {
     /// refused.
     intact: ChainVersion,
     /// Such shadowed mutations may exist.
-    hidden: bool,
+    has_shadowed: bool,
     /// The error of a failed replay. Every later flush fails with it.
     pub(super) failed: Option<Error>,
     /// The server that blocked the last attempt.
-    pub(super) trouble: Option<ServerId>,
+    pub(super) blocked_by: Option<ServerId>,
     /// Unflushed mutations.
-    kept: BTreeMap<Issue, Kept>,
-    /// Unanswered sequence numbers. Replays and version queries have no `Issue`.
-    waiting: BTreeMap<Sequence, Option<Issue>>,
+    retained: BTreeMap<MutationId, Retained>,
+    /// Unanswered sequence numbers. Replays and version queries have no `MutationId`.
+    waiting: BTreeMap<Sequence, Option<MutationId>>,
     /// The last mutation number issued.
     issued: u64,
     /// The last sequence number used.
@@ -111,86 +111,87 @@ pub(super) struct Memory {
     /// The number of acknowledgements so far.
     acks: u64,
     /// The group was split, and its children have taken over.
-    pub(super) over: bool,
+    pub(super) retired: bool,
 }
 
 /// The client's state for one group.
-pub(super) struct Lane {
+pub(super) struct GroupState {
     pub(super) group: Group,
     /// The number of groups in the table that `group` refers to.
     pub(super) bits: GroupBits,
-    pub(super) memory: Mutex<Memory>,
+    pub(super) tracker: Mutex<WriteTracker>,
     /// Held shared by each attempt, and exclusively by a replay or a split.
     pub(super) gate: RwLock<()>,
     /// Notified when a mutation is answered.
     pub(super) answered: Notify,
 }
 
-impl Lane {
-    fn new(group: Group, bits: GroupBits, memory: Memory) -> Self {
-        let (memory, gate, answered) = (Mutex::new(memory), RwLock::new(()), Notify::new());
-        Self { group, bits, memory, gate, answered }
+impl GroupState {
+    fn new(group: Group, bits: GroupBits, tracker: WriteTracker) -> Self {
+        let (tracker, gate, answered) = (Mutex::new(tracker), RwLock::new(()), Notify::new());
+        Self { group, bits, tracker, gate, answered }
     }
 
     /// Retires this group and returns its children. The caller must hold `gate` exclusively.
     pub(super) fn split(&self, volume: Volume, bits: GroupBits) -> Vec<Arc<Self>> {
         let parts: Vec<Group> = self.bits.parts(self.group, bits).collect();
-        let has = |group: Group, offset: u64| bits.of(volume, offset) == group;
-        let mut memory = self.memory.lock();
+        let contains = |group: Group, offset: u64| bits.of(volume, offset) == group;
+        let mut tracker = self.tracker.lock();
         let part = |group: &Group| {
-            Arc::new(Self::new(*group, bits, memory.part(|offset| has(*group, offset))))
+            Arc::new(Self::new(*group, bits, tracker.for_child(|offset| contains(*group, offset))))
         };
-        let lanes = parts.iter().map(part).collect();
-        *memory = Memory { over: true, ..Memory::default() };
-        lanes
+        let table = parts.iter().map(part).collect();
+        *tracker = WriteTracker { retired: true, ..WriteTracker::default() };
+        table
     }
 }
 
 /// The states of all groups, indexed by group number.
-pub(super) struct Lanes {
+pub(super) struct GroupTable {
     pub(super) bits: GroupBits,
-    pub(super) all: Vec<Arc<Lane>>,
+    pub(super) all: Vec<Arc<GroupState>>,
 }
 
-impl Lanes {
+impl GroupTable {
     pub(super) fn new(bits: GroupBits) -> Self {
-        let lane = |group| Arc::new(Lane::new(Group(group), bits, Memory::default()));
-        Self { bits, all: (0..bits.groups()).map(lane).collect() }
+        let state = |group| Arc::new(GroupState::new(Group(group), bits, WriteTracker::default()));
+        Self { bits, all: (0..bits.groups()).map(state).collect() }
     }
 
-    pub(super) fn of(&self, group: Group) -> &Arc<Lane> {
+    pub(super) fn of(&self, group: Group) -> &Arc<GroupState> {
         &self.all[group.0 as usize]
     }
 }
 
-impl Memory {
+impl WriteTracker {
     /// Registers a new mutation.
-    pub(super) fn issue(&mut self, part: Part) -> (Issue, Sequence) {
+    pub(super) fn issue(&mut self, part: Part) -> (MutationId, Sequence) {
         self.issued += 1;
-        let issue = (self.issued, 0);
-        self.kept.insert(issue, Kept { part, ack: None });
-        let sequence = self.begin();
-        self.waiting.insert(sequence, Some(issue));
-        (issue, sequence)
+        let id = (self.issued, 0);
+        self.retained.insert(id, Retained { part, ack: None });
+        let sequence = self.begin_request();
+        self.waiting.insert(sequence, Some(id));
+        (id, sequence)
     }
 
     /// Copies the state for the child group that contains the offsets accepted by `contains`. A
     /// write belongs to one child, a discard to all.
-    fn part(&self, has: impl Fn(u64) -> bool) -> Self {
-        let concerns = |kept: &Kept| match kept.part.content {
-            Content::Bytes(_) => has(kept.part.offset),
-            Content::Nothing => true,
+    fn for_child(&self, contains: impl Fn(u64) -> bool) -> Self {
+        let belongs = |retained: &Retained| match retained.part.content {
+            Content::Bytes(_) => contains(retained.part.offset),
+            Content::Discard => true,
         };
-        let kept = self.kept.iter().filter(|(_, kept)| concerns(kept));
-        let kept: BTreeMap<_, _> = kept.map(|(issue, kept)| (*issue, kept.clone())).collect();
-        let waits = |issue: &Option<Issue>| issue.is_none_or(|issue| kept.contains_key(&issue));
-        let waiting = self.waiting.iter().filter(|(_, issue)| waits(issue));
-        let waiting = waiting.map(|(sequence, issue)| (*sequence, *issue)).collect();
-        Self { kept, waiting, failed: self.failed.clone(), ..*self }
+        let retained = self.retained.iter().filter(|(_, retained)| belongs(retained));
+        let retained: BTreeMap<_, _> =
+            retained.map(|(id, retained)| (*id, retained.clone())).collect();
+        let waits = |id: &Option<MutationId>| id.is_none_or(|id| retained.contains_key(&id));
+        let waiting = self.waiting.iter().filter(|(_, id)| waits(id));
+        let waiting = waiting.map(|(sequence, id)| (*sequence, *id)).collect();
+        Self { retained, waiting, failed: self.failed.clone(), ..*self }
     }
 
     /// Allocates a sequence number for a request.
-    pub(super) fn begin(&mut self) -> Sequence {
+    pub(super) fn begin_request(&mut self) -> Sequence {
         self.sequence += 1;
         self.waiting.insert(Sequence(self.sequence), None);
         Sequence(self.sequence)
@@ -203,7 +204,7 @@ impl Memory {
     }
 
     /// Marks a sequence number as answered.
-    pub(super) fn end(&mut self, sequence: Sequence) {
+    pub(super) fn end_request(&mut self, sequence: Sequence) {
         self.waiting.remove(&sequence);
     }
 
@@ -213,46 +214,46 @@ impl Memory {
 
     /// Records an acknowledgement under `version`. Returns the bytes released from the mutations
     /// that this one shadowed.
-    pub(super) fn ack(&mut self, issue: Issue, version: ChainVersion) -> u64 {
+    pub(super) fn ack(&mut self, id: MutationId, version: ChainVersion) -> u64 {
         self.acks += 1;
         let number = self.acks;
-        let Some(kept) = self.kept.get_mut(&issue) else { return 0 };
-        kept.ack = Some(Ack { version, number });
-        if !self.hidden {
+        let Some(retained) = self.retained.get_mut(&id) else { return 0 };
+        retained.ack = Some(Ack { version, number });
+        if !self.has_shadowed {
             return 0;
         }
         let mut newer = Ranges::default();
-        newer.add(kept.part.offset, kept.part.end());
-        let stale = self.stale(self.intact);
-        let older = stale.into_iter().filter(|older| *older < issue);
-        older.map(|older| self.cut_out(older, &newer)).sum()
+        newer.add(retained.part.offset, retained.part.end());
+        let stale = self.acked_before(self.intact);
+        let older = stale.into_iter().filter(|older| *older < id);
+        older.map(|older| self.trim(older, &newer)).sum()
     }
 
     /// Drops a permanently refused mutation and returns its size. Lost data that the mutation
     /// shadowed must now be replayed.
-    pub(super) fn refused(&mut self, issue: Issue) -> u64 {
-        if self.hidden {
+    pub(super) fn on_refused(&mut self, id: MutationId) -> u64 {
+        if self.has_shadowed {
             self.version = ChainVersion(0);
         }
-        self.kept.remove(&issue).map_or(0, |kept| kept.part.weight())
+        self.retained.remove(&id).map_or(0, |retained| retained.part.retained_bytes())
     }
 
     /// The mutations acknowledged before `version`.
-    fn stale(&self, version: ChainVersion) -> Vec<Issue> {
-        let stale = |kept: &Kept| kept.ack.is_some_and(|ack| ack.version < version);
-        self.kept.iter().filter(|(_, kept)| stale(kept)).map(|(issue, _)| *issue).collect()
+    fn acked_before(&self, version: ChainVersion) -> Vec<MutationId> {
+        let stale = |retained: &Retained| retained.ack.is_some_and(|ack| ack.version < version);
+        self.retained.iter().filter(|(_, retained)| stale(retained)).map(|(id, _)| *id).collect()
     }
 
     /// Releases the mutations that a flush covered: those acknowledged before the flush was sent,
     /// under a chain version from `intact` to `version`. Returns the released bytes.
     pub(super) fn flushed(
         &mut self,
-        cover: Cover,
+        target: FlushTarget,
         (intact, version): (ChainVersion, ChainVersion),
     ) -> u64 {
-        self.forget_if(|issue, _, ack| {
-            let asked = issue.0 <= cover.upto && ack.number <= cover.acks;
-            asked && intact <= ack.version && ack.version <= version
+        self.release_if(|id, _, ack| {
+            let requests = id.0 <= target.upto && ack.number <= target.acks;
+            requests && intact <= ack.version && ack.version <= version
         })
     }
 
@@ -261,160 +262,163 @@ impl Memory {
     /// the same version. Returns the released bytes.
     pub(super) fn covered(
         &mut self,
-        flagged: Issue,
+        durable_write: MutationId,
         offset: u64,
         acks: u64,
         version: ChainVersion,
     ) -> u64 {
         let chunk = offset / CHUNK;
-        self.forget_if(|issue, part, ack| {
+        self.release_if(|id, part, ack| {
             let inside = part.offset / CHUNK == chunk && (part.end().max(1) - 1) / CHUNK == chunk;
-            issue == flagged || (inside && ack.number <= acks && ack.version == version)
+            id == durable_write || (inside && ack.number <= acks && ack.version == version)
         })
     }
 
     /// Releases the durable mutations, and trims older ones that they overwrote, so that a replay
     /// cannot restore older bytes. Returns the released bytes.
-    fn forget_if(&mut self, covered: impl Fn(Issue, &Part, Ack) -> bool) -> u64 {
-        let (mut gone, mut left) = (Vec::new(), None);
-        for (issue, kept) in &self.kept {
-            match kept.ack {
-                Some(ack) if covered(*issue, &kept.part, ack) => gone.push(*issue),
-                Some(_) => left = left.or(Some(*issue)),
+    fn release_if(&mut self, covered: impl Fn(MutationId, &Part, Ack) -> bool) -> u64 {
+        let (mut released, mut left) = (Vec::new(), None);
+        for (id, retained) in &self.retained {
+            match retained.ack {
+                Some(ack) if covered(*id, &retained.part, ack) => released.push(*id),
+                Some(_) => left = left.or(Some(*id)),
                 None => {}
             }
         }
-        let mut weight = 0;
-        let mut gone: Vec<(Issue, u64, u64)> = gone
+        let mut retained_bytes = 0;
+        let mut released: Vec<(MutationId, u64, u64)> = released
             .into_iter()
-            .filter_map(|issue| self.kept.remove(&issue).map(|kept| (issue, kept.part)))
-            .map(|(issue, part)| {
-                weight += part.weight();
-                (issue, part.offset, part.end())
+            .filter_map(|id| self.retained.remove(&id).map(|retained| (id, retained.part)))
+            .map(|(id, part)| {
+                retained_bytes += part.retained_bytes();
+                (id, part.offset, part.end())
             })
             .collect();
         // Usually no older mutation remains.
-        let Some(oldest) = left.filter(|left| gone.last().is_some_and(|last| *left < last.0))
+        let Some(oldest) = left.filter(|left| released.last().is_some_and(|last| *left < last.0))
         else {
-            return weight;
+            return retained_bytes;
         };
-        let acked = self.kept.range(oldest..).filter(|(_, kept)| kept.ack.is_some());
-        let older: Vec<Issue> = acked.map(|(issue, _)| *issue).rev().collect();
+        let acked = self.retained.range(oldest..).filter(|(_, retained)| retained.ack.is_some());
+        let older: Vec<MutationId> = acked.map(|(id, _)| *id).rev().collect();
         let mut newer = Ranges::default();
-        for issue in older {
-            while let Some((_, start, end)) = gone.pop_if(|(later, ..)| *later > issue) {
+        for id in older {
+            while let Some((_, start, end)) = released.pop_if(|(later, ..)| *later > id) {
                 newer.add(start, end);
             }
-            weight += self.cut_out(issue, &newer);
+            retained_bytes += self.trim(id, &newer);
         }
-        weight
+        retained_bytes
     }
 
     /// Removes the ranges in `newer` from a mutation. Returns the released bytes.
-    fn cut_out(&mut self, issue: Issue, newer: &Ranges) -> u64 {
-        let Some(Kept { part, ack }) = self.kept.remove(&issue) else { return 0 };
+    fn trim(&mut self, id: MutationId, newer: &Ranges) -> u64 {
+        let Some(Retained { part, ack }) = self.retained.remove(&id) else { return 0 };
         let mut left = 0;
         for (start, end) in newer.gaps(part.offset, part.end()) {
-            let piece = part.cut(start, end);
-            left += piece.weight();
-            self.keep(issue, piece, ack);
+            let piece = part.slice(start, end);
+            left += piece.retained_bytes();
+            self.keep(id, piece, ack);
         }
-        part.weight() - left
+        part.retained_bytes() - left
     }
 
     /// Retains a fragment of a mutation.
-    fn keep(&mut self, mut issue: Issue, part: Part, ack: Option<Ack>) {
+    fn keep(&mut self, mut id: MutationId, part: Part, ack: Option<Ack>) {
         // Fragments of an earlier split may already use this number.
-        while self.kept.contains_key(&issue) {
-            issue.1 += 1;
+        while self.retained.contains_key(&id) {
+            id.1 += 1;
         }
-        self.kept.insert(issue, Kept { part, ack });
+        self.retained.insert(id, Retained { part, ack });
     }
 
     /// The target of a flush that starts now; `None` if everything is flushed.
-    pub(super) fn unflushed(&self) -> Option<Cover> {
-        let upto = self.kept.last_key_value().map(|((issue, _), _)| *issue)?;
-        Some(Cover { upto, intact: self.intact, acks: self.acks })
+    pub(super) fn unflushed(&self) -> Option<FlushTarget> {
+        let upto = self.retained.last_key_value().map(|((id, _), _)| *id)?;
+        Some(FlushTarget { upto, intact: self.intact, acks: self.acks })
     }
 
     /// Whether part of `target` is unflushed. If the chain lost data since the flush began, the
     /// replay may have sent only later mutations of the same bytes, so the target grows to include
     /// those.
-    pub(super) fn left(&self, cover: &mut Cover) -> bool {
-        if self.intact > cover.intact {
+    pub(super) fn has_unflushed(&self, target: &mut FlushTarget) -> bool {
+        if self.intact > target.intact {
             match self.unflushed() {
-                Some(all) => *cover = all,
+                Some(all) => *target = all,
                 None => return false,
             }
         }
-        self.unflushed_upto(cover.upto)
+        self.unflushed_upto(target.upto)
     }
 
     /// Whether any mutation up to `upto` is unflushed.
     fn unflushed_upto(&self, upto: u64) -> bool {
-        self.kept.first_key_value().is_some_and(|((issue, _), _)| *issue <= upto)
+        self.retained.first_key_value().is_some_and(|((id, _), _)| *id <= upto)
     }
 
     /// Whether any mutation up to `upto` is unanswered.
     pub(super) fn unanswered(&self, upto: u64) -> bool {
-        self.kept.range(..=(upto, u32::MAX)).any(|(_, kept)| kept.ack.is_none())
+        self.retained.range(..=(upto, u32::MAX)).any(|(_, retained)| retained.ack.is_none())
     }
 
     /// The data to replay to a chain that is intact since `version`: disjoint fragments with the
     /// newest bytes acknowledged under older versions. Omits ranges that a later mutation
     /// overwrites, even one in flight.
-    pub(super) fn lost(&self, version: ChainVersion) -> Vec<(Issue, Part)> {
+    pub(super) fn lost(&self, version: ChainVersion) -> Vec<(MutationId, Part)> {
         let (mut lost, mut newer) = (Vec::new(), Ranges::default());
-        for ((issue, _), kept) in self.kept.iter().rev() {
-            let (start, end) = (kept.part.offset, kept.part.end());
-            if kept.ack.is_some_and(|ack| ack.version < version) {
+        for ((id, _), retained) in self.retained.iter().rev() {
+            let (start, end) = (retained.part.offset, retained.part.end());
+            if retained.ack.is_some_and(|ack| ack.version < version) {
                 for (start, end) in newer.gaps(start, end) {
-                    pieces(&kept.part.cut(start, end), |part| lost.push((*issue, part)));
+                    split_into_requests(&retained.part.slice(start, end), |part| {
+                        lost.push((*id, part))
+                    });
                 }
             }
             newer.add(start, end);
         }
         let mut number = BTreeMap::new();
         lost.into_iter()
-            .map(|(issue, part)| {
-                let next = number.entry(issue).or_insert(0_u32);
+            .map(|(id, part)| {
+                let next = number.entry(id).or_insert(0_u32);
                 *next += 1;
-                ((issue, *next), part)
+                ((id, *next), part)
             })
             .collect()
     }
 
     /// Replaces the mutations acknowledged before `version` with the replayed fragments. Shadowed
     /// data stays, in case the mutation in flight is refused. Returns the bytes removed and added.
-    pub(super) fn rewritten(
+    pub(super) fn replayed(
         &mut self,
         version: ChainVersion,
-        parts: Vec<(Issue, Part, ChainVersion)>,
+        parts: Vec<(MutationId, Part, ChainVersion)>,
     ) -> (u64, u64) {
         self.intact = self.intact.max(version);
-        let hidden = self.under_unanswered(version);
-        self.hidden = !hidden.is_empty();
+        let has_shadowed = self.shadowed(version);
+        self.has_shadowed = !has_shadowed.is_empty();
         let (mut before, mut after) = (0, 0);
-        for issue in self.stale(version) {
-            before += self.kept.remove(&issue).map_or(0, |kept| kept.part.weight());
+        for id in self.acked_before(version) {
+            before +=
+                self.retained.remove(&id).map_or(0, |retained| retained.part.retained_bytes());
         }
-        for (issue, part, ack) in hidden {
-            after += part.weight();
-            self.keep(issue, part, Some(ack));
+        for (id, part, ack) in has_shadowed {
+            after += part.retained_bytes();
+            self.keep(id, part, Some(ack));
         }
-        for (issue, part, version) in parts {
-            after += part.weight();
+        for (id, part, version) in parts {
+            after += part.retained_bytes();
             self.acks += 1;
-            self.keep(issue, part, Some(Ack { version, number: self.acks }));
+            self.keep(id, part, Some(Ack { version, number: self.acks }));
         }
         (before, after)
     }
 
     /// The data acknowledged before `version` that only unanswered mutations overwrite.
-    fn under_unanswered(&self, version: ChainVersion) -> Vec<(Issue, Part, Ack)> {
+    fn shadowed(&self, version: ChainVersion) -> Vec<(MutationId, Part, Ack)> {
         let (mut answered, mut open) = (Ranges::default(), Ranges::default());
         let mut under = Vec::new();
-        for (issue, Kept { part, ack }) in self.kept.iter().rev() {
+        for (id, Retained { part, ack }) in self.retained.iter().rev() {
             let (start, end) = (part.offset, part.end());
             let Some(ack) = ack else {
                 open.add(start, end);
@@ -423,9 +427,9 @@ impl Memory {
             if ack.version < version {
                 let left = answered.gaps(start, end);
                 for (start, end) in
-                    left.into_iter().flat_map(|(start, end)| open.common(start, end))
+                    left.into_iter().flat_map(|(start, end)| open.intersection(start, end))
                 {
-                    under.push((*issue, part.cut(start, end), *ack));
+                    under.push((*id, part.slice(start, end), *ack));
                 }
             }
             answered.add(start, end);
@@ -436,8 +440,8 @@ impl Memory {
 
 /// Splits a part into valid requests. A discard covers whole pages, so partial pages at its ends
 /// become writes of zeros.
-fn pieces(part: &Part, mut each: impl FnMut(Part)) {
-    if part.content != Content::Nothing {
+fn split_into_requests(part: &Part, mut each: impl FnMut(Part)) {
+    if part.content != Content::Discard {
         return each(part.clone());
     }
     let (start, end) = (part.offset, part.end());
@@ -452,7 +456,7 @@ fn pieces(part: &Part, mut each: impl FnMut(Part)) {
         each(zeros(start, first));
     }
     if first < last {
-        each(part.cut(first, last));
+        each(part.slice(first, last));
     }
     if last < end {
         each(zeros(last, end));
@@ -493,7 +497,7 @@ impl Ranges {
     }
 
     /// The parts of `start..end` inside the set.
-    fn common(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
+    fn intersection(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let (mut common, mut at) = (Vec::new(), start);
         for (from, to) in self.gaps(start, end).into_iter().chain([(end, end)]) {
             if from > at {

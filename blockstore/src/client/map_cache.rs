@@ -11,43 +11,43 @@ use tokio::sync::{Notify, futures::Notified};
 use crate::map::MapView;
 
 /// The newest known [`MapView`].
-pub(super) struct Charts {
+pub(super) struct MapCache {
     newest: RwLock<Arc<MapView>>,
-    moved: Notify,
+    changed: Notify,
 }
 
-impl Charts {
-    pub(super) fn new(chart: MapView) -> Self {
-        Self { newest: RwLock::new(Arc::new(chart)), moved: Notify::new() }
+impl MapCache {
+    pub(super) fn new(view: MapView) -> Self {
+        Self { newest: RwLock::new(Arc::new(view)), changed: Notify::new() }
     }
 
     pub(super) fn newest(&self) -> Arc<MapView> {
         Arc::clone(&self.newest.read())
     }
 
-    pub(super) fn replace(&self, chart: MapView) {
-        *self.newest.write() = Arc::new(chart);
+    pub(super) fn replace(&self, view: MapView) {
+        *self.newest.write() = Arc::new(view);
         self.wake();
     }
 
     /// Wakes all waiters.
     pub(super) fn wake(&self) {
-        self.moved.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Completes at the next change after this call.
-    pub(super) fn moved(&self) -> Notified<'_> {
-        self.moved.notified()
+    pub(super) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
     }
 
     /// Waits until the newest view satisfies `condition`.
-    pub(super) async fn until(&self, holds: impl Fn(&MapView) -> bool) {
+    pub(super) async fn until(&self, condition: impl Fn(&MapView) -> bool) {
         loop {
-            let moved = self.moved();
-            if holds(&self.newest()) {
+            let changed = self.changed();
+            if condition(&self.newest()) {
                 return;
             }
-            moved.await;
+            changed.await;
         }
     }
 }

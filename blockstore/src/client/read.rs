@@ -11,7 +11,7 @@ use futures_util::{
 };
 use world::Time;
 
-use super::{Inner, count, detach::Driven, group_state::Lane};
+use super::{ClientCore, detach::DetachOnDrop, group_state::GroupState, increment};
 use crate::{
     disk::PAGE,
     error::Error,
@@ -23,29 +23,29 @@ use crate::{
 };
 
 /// Timeout of an attempt in the first round. Later rounds double it.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after which a hedged read is also sent to the next member.
-const HEDGE: Duration = Duration::from_millis(40);
+const HEDGE_DELAY: Duration = Duration::from_millis(40);
 /// How long a server is tried last after it failed to answer or lost to a hedged read.
-const SHUN: Duration = Duration::from_secs(2);
+const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
 /// Each stripe of this size is read from one member, so that the member's read-ahead is effective.
-const STRIPE: u64 = 4 << 20;
+const READ_STRIPE: u64 = 4 << 20;
 
 /// The result of reading from one member.
 enum Outcome {
     /// The data; empty if all zeros.
     Bytes(Bytes),
     /// The cached chain version is out of date.
-    Moved,
+    Outdated,
     /// The member's copy is damaged at this offset.
     Damaged(u64),
     /// Try another member.
-    Other,
+    TryAnother,
     /// No member can serve the request.
-    Never(Error),
+    Failed(Error),
 }
 
-impl Inner {
+impl ClientCore {
     /// Reads a range within one chunk. The result is empty if the range is all zeros.
     pub(super) async fn fetch(
         self: &Arc<Self>,
@@ -55,76 +55,79 @@ impl Inner {
     ) -> Result<Bytes, Error> {
         let mut round = 0;
         loop {
-            let lane = self.lane_at(offset);
-            let known = self.chain(&lane).filter(|_| freshness != Freshness::Strong);
-            let chain = match known {
+            let state = self.group_at(offset);
+            let cached = self.chain(&state).filter(|_| freshness != Freshness::Strong);
+            let chain = match cached {
                 Some(chain) => chain,
                 // Replay lost writes first, so that the client reads its own writes.
-                None => match self.ready(&lane).await? {
+                None => match self.ready(&state).await? {
                     Some(chain) => chain,
                     None => {
-                        self.pause(0).await;
+                        self.backoff(0).await;
                         continue;
                     }
                 },
             };
             let mut damaged = Vec::new();
-            let members = self.in_order(&chain, offset);
+            let members = self.read_order(&chain, offset);
             let mut next = members.iter();
-            let (mut asked, mut slow) = (FuturesUnordered::new(), None);
+            let (mut requests, mut slow) = (FuturesUnordered::new(), None);
             let read = Request::Read {
-                group: lane.group,
+                group: state.group,
                 chain: chain.version,
                 volume: self.config.volume,
                 offset,
                 length: length as u32,
                 freshness,
             };
-            let ask = |member: &Member| {
-                self.ask_one((&*lane, &chain), member.clone(), read.clone(), round)
+            let start_read = |member: &Member| {
+                self.read_tagged((&*state, &chain), member.clone(), read.clone(), round)
             };
             loop {
-                if asked.is_empty() {
+                if requests.is_empty() {
                     match next.next() {
-                        Some(member) => asked.push(ask(member)),
+                        Some(member) => requests.push(start_read(member)),
                         None => break,
                     }
                 }
                 // Hedge if another member is available.
-                let hedge =
-                    if next.len() == 0 { Time::NEVER } else { self.world.clock.now() + HEDGE };
-                let Ok(answer) = self.world.until(hedge, asked.next()).await else {
+                let hedge = if next.len() == 0 {
+                    Time::NEVER
+                } else {
+                    self.world.clock.now() + HEDGE_DELAY
+                };
+                let Ok(answer) = self.world.until(hedge, requests.next()).await else {
                     slow = members.get(members.len() - next.len() - 1);
-                    asked.extend(next.next().map(ask));
+                    requests.extend(next.next().map(start_read));
                     continue;
                 };
                 let Some((server, outcome)) = answer else { continue };
                 match outcome {
                     Outcome::Bytes(bytes) => {
-                        lane.memory.lock().trouble = None;
+                        state.tracker.lock().blocked_by = None;
                         if let Some(slow) = slow.filter(|slow| slow.server != server) {
-                            self.shun(slow.server);
+                            self.mark_slow(slow.server);
                         }
                         return Ok(bytes);
                     }
-                    Outcome::Never(error) => return Err(error),
-                    Outcome::Moved => break,
+                    Outcome::Failed(error) => return Err(error),
+                    Outcome::Outdated => break,
                     Outcome::Damaged(at) => damaged.push(at),
-                    Outcome::Other => lane.memory.lock().trouble = Some(server),
+                    Outcome::TryAnother => state.tracker.lock().blocked_by = Some(server),
                 }
             }
-            drop(asked);
+            drop(requests);
             if damaged.len() == members.len() && !damaged.is_empty() {
-                return self.fetch_apart((offset, length), &damaged, freshness).await;
+                return self.read_halves((offset, length), &damaged, freshness).await;
             }
-            self.pause(round).await;
+            self.backoff(round).await;
             round += 1;
         }
     }
 
     /// Handles a range that every member reported as damaged, at the offsets in `damaged`. If the
     /// pages differ, each page may still have a good copy, so the two halves are read separately.
-    fn fetch_apart<'a>(
+    fn read_halves<'a>(
         self: &'a Arc<Self>,
         (offset, length): (u64, u64),
         damaged: &[u64],
@@ -148,65 +151,66 @@ impl Inner {
     }
 
     /// The members of a chain in the order in which a read tries them.
-    fn in_order(&self, chain: &Chain, offset: u64) -> Vec<Member> {
+    fn read_order(&self, chain: &Chain, offset: u64) -> Vec<Member> {
         let mut members: Vec<Member> = chain.serving().cloned().collect();
         if !members.is_empty() {
-            let spread = (offset / STRIPE).wrapping_add(self.writer.client) as usize;
+            let spread = (offset / READ_STRIPE).wrapping_add(self.writer.client) as usize;
             let count = members.len();
             members.rotate_left(spread % count);
             if let Some(near) = &self.config.near {
                 members.sort_by_key(|member| member.address.host() != *near);
             }
-            let shunned = self.shunned.lock();
-            if !shunned.is_empty() {
+            let slow_servers = self.slow_servers.lock();
+            if !slow_servers.is_empty() {
                 let now = self.world.clock.now();
                 members.sort_by_key(|member| {
-                    shunned.get(&member.server).is_some_and(|until| *until > now)
+                    slow_servers.get(&member.server).is_some_and(|until| *until > now)
                 });
             }
         }
         members
     }
 
-    async fn ask_one(
+    async fn read_tagged(
         &self,
-        chain: (&Lane, &Chain),
+        chain: (&GroupState, &Chain),
         member: Member,
         read: Request,
         round: u32,
     ) -> (ServerId, Outcome) {
-        (member.server, self.ask(chain, &member, read, round).await)
+        (member.server, self.read_member(chain, &member, read, round).await)
     }
 
-    async fn ask(
+    async fn read_member(
         &self,
-        (lane, chain): (&Lane, &Chain),
+        (state, chain): (&GroupState, &Chain),
         member: &Member,
         request: Request,
         round: u32,
     ) -> Outcome {
-        let Request::Read { offset, length, .. } = request else { return Outcome::Other };
+        let Request::Read { offset, length, .. } = request else { return Outcome::TryAnother };
         let length = u64::from(length);
-        count(&self.counts.reads, 1);
+        increment(&self.counters.reads, 1);
         let service = self.service(member.server, &member.address);
         let now = self.world.clock.now();
-        let deadline = now + ATTEMPT * (1 << round.min(4));
-        let call = Driven::new(&self.world, async move { service.call(request, deadline).await });
-        match self.unless_moved(lane, chain.version, call).await {
-            None => Outcome::Moved,
+        let deadline = now + ATTEMPT_TIMEOUT * (1 << round.min(4));
+        let call =
+            DetachOnDrop::new(&self.world, async move { service.call(request, deadline).await });
+        match self.unless_outdated(state, chain.version, call).await {
+            None => Outcome::Outdated,
             Some(Ok(Reply::Data { chain: version, .. })) if version > chain.version => {
-                Outcome::Moved
+                Outcome::Outdated
             }
             Some(Ok(Reply::Data { sums, body, .. })) => {
                 if body.is_empty() {
-                    count(&self.counts.read_bytes, length);
+                    increment(&self.counters.read_bytes, length);
                     return Outcome::Bytes(body);
                 }
                 if body.len() as u64 != length || page_sums(offset, &body) != sums {
                     tracing::warn!(server = %member.server, offset, "checksum mismatch in transit; retrying the read");
-                    return Outcome::Other;
+                    return Outcome::TryAnother;
                 }
-                count(&self.counts.read_bytes, length);
+                increment(&self.counters.read_bytes, length);
                 Outcome::Bytes(body)
             }
             Some(Ok(Reply::Refused(Refusal::Damaged { offset }))) => {
@@ -215,23 +219,23 @@ impl Inner {
             }
             Some(Ok(Reply::Refused(Refusal::Invalid(reason)))) => {
                 tracing::error!(server = %member.server, reason, "block server refused a read");
-                Outcome::Never(Error::Invalid("refused by the block server; see the log"))
+                Outcome::Failed(Error::Invalid("refused by the block server; see the log"))
             }
             Some(Ok(Reply::Refused(Refusal::Stale(version)))) if version > chain.version => {
-                Outcome::Moved
+                Outcome::Outdated
             }
-            Some(Ok(_)) => Outcome::Other,
+            Some(Ok(_)) => Outcome::TryAnother,
             Some(Err(error)) => {
                 tracing::debug!(server = %member.server, %error, "read got no reply");
-                self.shun(member.server);
-                Outcome::Other
+                self.mark_slow(member.server);
+                Outcome::TryAnother
             }
         }
     }
 
     /// Makes reads try `server` last for a while.
-    fn shun(&self, server: ServerId) {
-        let until = self.world.clock.now() + SHUN;
-        self.shunned.lock().insert(server, until);
+    fn mark_slow(&self, server: ServerId) {
+        let until = self.world.clock.now() + SLOW_SERVER_PENALTY;
+        self.slow_servers.lock().insert(server, until);
     }
 }

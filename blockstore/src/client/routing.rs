@@ -4,92 +4,92 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{
-    Inner,
-    group_state::{Content, Lane, Lanes, Part},
+    ClientCore,
+    group_state::{Content, GroupState, GroupTable, Part},
 };
 use crate::{disk::CHUNK, error::Error, ids::ChainVersion, map::MapView, protocol::link::Chain};
 
-impl Inner {
-    pub(super) fn lanes(&self) -> Arc<Lanes> {
-        Arc::clone(&self.lanes.read())
+impl ClientCore {
+    pub(super) fn table(&self) -> Arc<GroupTable> {
+        Arc::clone(&self.table.read())
     }
 
     /// The group of the chunk that contains byte `at`.
-    pub(super) fn lane_at(&self, at: u64) -> Arc<Lane> {
-        let lanes = self.lanes();
-        Arc::clone(lanes.of(lanes.bits.of(self.config.volume, at)))
+    pub(super) fn group_at(&self, at: u64) -> Arc<GroupState> {
+        let table = self.table();
+        Arc::clone(table.of(table.bits.of(self.config.volume, at)))
     }
 
     /// The groups of the chunks in a range.
-    pub(super) fn lanes_in(&self, at: u64, length: u64) -> Vec<Arc<Lane>> {
-        let lanes = self.lanes();
+    pub(super) fn groups_in(&self, at: u64, length: u64) -> Vec<Arc<GroupState>> {
+        let table = self.table();
         let (first, last) = (at / CHUNK, (at + length - 1) / CHUNK);
         // This many chunks almost certainly touch every group, and an extra group is harmless.
-        if last - first >= u64::from(lanes.bits.groups()).saturating_mul(16) {
-            return lanes.all.clone();
+        if last - first >= u64::from(table.bits.groups()).saturating_mul(16) {
+            return table.all.clone();
         }
-        let group = |chunk| lanes.bits.of(self.config.volume, chunk * CHUNK);
+        let group = |chunk| table.bits.of(self.config.volume, chunk * CHUNK);
         let groups: std::collections::BTreeSet<_> = (first..=last).map(group).collect();
-        groups.into_iter().map(|group| Arc::clone(lanes.of(group))).collect()
+        groups.into_iter().map(|group| Arc::clone(table.of(group))).collect()
     }
 
     /// The group's chain; `None` while the view has more groups than the group's table.
-    pub(super) fn chain(&self, lane: &Lane) -> Option<Chain> {
-        let chart = self.charts.newest();
-        chart.chain(lane.group).filter(|_| chart.bits == lane.bits).cloned()
+    pub(super) fn chain(&self, state: &GroupState) -> Option<Chain> {
+        let view = self.map_cache.newest();
+        view.chain(state.group).filter(|_| view.bits == state.bits).cloned()
     }
 
     /// Whether the group was split, or its chain is newer than `version`.
-    pub(super) fn has_moved(chart: &MapView, lane: &Lane, version: ChainVersion) -> bool {
-        let newer = || chart.chain(lane.group).is_some_and(|chain| chain.version > version);
-        chart.bits != lane.bits || newer()
+    pub(super) fn is_outdated(view: &MapView, state: &GroupState, version: ChainVersion) -> bool {
+        let newer = || view.chain(state.group).is_some_and(|chain| chain.version > version);
+        view.bits != state.bits || newer()
     }
 
     /// Installs a newer view, and splits the group states if the view has more groups.
-    pub(super) async fn take_chart(&self, chart: MapView) {
-        let (bits, lanes) = (chart.bits, self.lanes());
+    pub(super) async fn install_view(&self, view: MapView) {
+        let (bits, table) = (view.bits, self.table());
         // The number of groups never decreases, so such a view is not from this cluster. An older
         // view comes from a deposed leader.
-        if bits < lanes.bits || chart.version < self.charts.newest().version {
+        if bits < table.bits || view.version < self.map_cache.newest().version {
             return;
         }
-        self.charts.replace(chart);
-        if bits == lanes.bits {
+        self.map_cache.replace(view);
+        if bits == table.bits {
             return;
         }
         tracing::info!(groups = bits.groups(), "the volume's groups were split");
         let mut all = Vec::with_capacity(bits.groups() as usize);
-        for lane in &lanes.all {
+        for state in &table.all {
             // The new view aborts the attempts that hold the gate.
-            let _alone = lane.gate.write().await;
-            all.extend(lane.split(self.config.volume, bits));
+            let _exclusive = state.gate.write().await;
+            all.extend(state.split(self.config.volume, bits));
         }
-        *self.lanes.write() = Arc::new(Lanes { bits, all });
-        for lane in &lanes.all {
-            lane.answered.notify_waiters();
+        *self.table.write() = Arc::new(GroupTable { bits, all });
+        for state in &table.all {
+            state.answered.notify_waiters();
         }
-        self.charts.wake();
+        self.map_cache.wake();
     }
 
     /// Waits for the split of a retired group, and returns the children that `part` affects.
-    pub(super) async fn successors(
+    pub(super) async fn children(
         &self,
-        lane: &Lane,
+        state: &GroupState,
         part: &Part,
-    ) -> Result<Vec<Arc<Lane>>, Error> {
+    ) -> Result<Vec<Arc<GroupState>>, Error> {
         loop {
-            let lanes = self.lanes();
-            if lanes.bits > lane.bits {
-                let all = lane.bits.parts(lane.group, lanes.bits);
-                let one = lanes.bits.of(self.config.volume, part.offset);
-                let concerns = |group| part.content == Content::Nothing || group == one;
-                let concerned = all.filter(|group| concerns(*group));
-                return Ok(concerned.map(|group| Arc::clone(lanes.of(group))).collect());
+            let table = self.table();
+            if table.bits > state.bits {
+                let all = state.bits.parts(state.group, table.bits);
+                let target = table.bits.of(self.config.volume, part.offset);
+                let is_affected = |group| part.content == Content::Discard || group == target;
+                let affected = all.filter(|group| is_affected(*group));
+                return Ok(affected.map(|group| Arc::clone(table.of(group))).collect());
             }
             if self.closed.load(Ordering::Relaxed) {
                 return Err(Error::Unreachable);
             }
-            self.pause(0).await;
+            self.backoff(0).await;
         }
     }
 }
@@ -110,9 +110,9 @@ mod tests {
 
     use super::*;
 
-    struct Nobody;
+    struct NoServers;
 
-    impl Dial for Nobody {
+    impl Dial for NoServers {
         fn dial(&self, server: ServerId, _: &Address) -> Arc<dyn Service> {
             panic!("unexpected dial of server {server}")
         }
@@ -133,14 +133,14 @@ mod tests {
         };
         let map: Arc<dyn MapService> = MapServer::solo(&world, config);
         let (map, config) = (MapClient::new(&world, vec![(1, map)]), ClientConfig::new(Fence(1)));
-        let client = Client::open(&world, map, Arc::new(Nobody), config).await.unwrap();
-        let inner = &client.inner;
-        let old = MapView::clone(&inner.charts.newest());
+        let client = Client::open(&world, map, Arc::new(NoServers), config).await.unwrap();
+        let core = &client.core;
+        let old = MapView::clone(&core.map_cache.newest());
         let new = MapView { version: old.version + 1, ..old.clone() };
         // A deposed leader may answer last.
-        for chart in [new.clone(), old] {
-            inner.take_chart(chart).await;
+        for view in [new.clone(), old] {
+            core.install_view(view).await;
         }
-        assert_eq!(*inner.charts.newest(), new);
+        assert_eq!(*core.map_cache.newest(), new);
     }
 }

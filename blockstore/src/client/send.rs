@@ -13,9 +13,10 @@ use futures_util::{
 };
 
 use super::{
-    Inner, Terms, conditional, count,
-    detach::Driven,
-    group_state::{Content, Issue, Lane, Part},
+    ClientCore, MutationOptions, conditional,
+    detach::DetachOnDrop,
+    group_state::{Content, GroupState, MutationId, Part},
+    increment,
 };
 use crate::{
     error::Error,
@@ -27,166 +28,173 @@ use crate::{
 };
 
 /// Timeout of one attempt.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on concurrent requests during the replay of one group.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_REPLAYS: usize = 8;
 
 /// The result of one attempt.
 pub(super) enum Outcome {
     /// Acknowledged under this chain version.
     Done(ChainVersion),
     /// Failed or unknown; retry. The value is the server that blocked the attempt.
-    Again(ServerId),
+    Retry(ServerId),
     /// Failed permanently.
-    Never(Error),
+    Failed(Error),
 }
 
 /// A mutation in flight.
 #[derive(Clone)]
-struct Sending {
+struct Mutation {
     part: Part,
     change: Change,
-    terms: Terms,
+    options: MutationOptions,
     /// The chain version of the first attempt.
-    first: Option<ChainVersion>,
+    first_version: Option<ChainVersion>,
     /// The mutation's entry in the group's tracker, which stays valid in the children after a
     /// split.
-    issued: Option<(Issue, Sequence)>,
+    entry: Option<(MutationId, Sequence)>,
 }
 
-impl Inner {
+impl ClientCore {
     /// Sends a mutation until it is answered.
     pub(super) async fn send(
         self: Arc<Self>,
-        lane: Arc<Lane>,
+        state: Arc<GroupState>,
         part: Part,
-        terms: Terms,
+        options: MutationOptions,
     ) -> Result<(), Error> {
-        self.kept.fetch_add(part.weight(), Ordering::Relaxed);
-        let change = self.change(&part, terms);
-        let one = Sending { part, change, terms, first: None, issued: None };
-        self.see_through(lane, one).await
+        self.retained.fetch_add(part.retained_bytes(), Ordering::Relaxed);
+        let change = self.change(&part, options);
+        let mutation = Mutation { part, change, options, first_version: None, entry: None };
+        self.send_until_answered(state, mutation).await
     }
 
-    async fn see_through(self: Arc<Self>, lane: Arc<Lane>, mut one: Sending) -> Result<(), Error> {
-        match self.send_in(&lane, &mut one).await? {
+    async fn send_until_answered(
+        self: Arc<Self>,
+        state: Arc<GroupState>,
+        mut mutation: Mutation,
+    ) -> Result<(), Error> {
+        match self.send_in_group(&state, &mut mutation).await? {
             Some(()) => Ok(()),
-            None => self.send_on(lane, one).await,
+            None => self.send_to_children(state, mutation).await,
         }
     }
 
     /// Continues a mutation in the affected children of a group that was split.
-    fn send_on(
+    fn send_to_children(
         self: Arc<Self>,
-        lane: Arc<Lane>,
-        one: Sending,
+        state: Arc<GroupState>,
+        mutation: Mutation,
     ) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            let lanes = self.successors(&lane, &one.part).await?;
-            let parts =
-                lanes.into_iter().map(|lane| Arc::clone(&self).see_through(lane, one.clone()));
+            let table = self.children(&state, &mutation.part).await?;
+            let parts = table
+                .into_iter()
+                .map(|state| Arc::clone(&self).send_until_answered(state, mutation.clone()));
             join_all(parts).await.into_iter().collect()
         })
     }
 
     /// Retries a mutation within one group. Returns `None` if the group is split before the reply.
-    async fn send_in(
+    async fn send_in_group(
         self: &Arc<Self>,
-        lane: &Arc<Lane>,
-        one: &mut Sending,
+        state: &Arc<GroupState>,
+        mutation: &mut Mutation,
     ) -> Result<Option<()>, Error> {
-        let (issue, sequence) = {
-            let mut memory = lane.memory.lock();
-            match one.issued {
-                _ if memory.over => return Ok(None),
+        let (id, sequence) = {
+            let mut tracker = state.tracker.lock();
+            match mutation.entry {
+                _ if tracker.retired => return Ok(None),
                 Some(issued) => issued,
-                None => *one.issued.insert(memory.issue(one.part.clone())),
+                None => *mutation.entry.insert(tracker.issue(mutation.part.clone())),
             }
         };
-        let (mut tries, mut first) = (0, None);
+        let (mut retries, mut first) = (0, None);
         loop {
             let done = {
-                let Some(chain) = self.ready(lane).await? else { return Ok(None) };
-                let _attempt = lane.gate.read().await;
+                let Some(chain) = self.ready(state).await? else { return Ok(None) };
+                let _shared = state.gate.read().await;
                 let acks = {
-                    let memory = lane.memory.lock();
-                    if memory.over || memory.version != chain.version {
+                    let tracker = state.tracker.lock();
+                    if tracker.retired || tracker.version != chain.version {
                         continue;
                     }
                     // A retry is answered by the commit that the first attempt started, which omits
                     // later acknowledgements. A new chain version commits again.
                     match first {
                         Some((version, acks)) if version == chain.version => acks,
-                        _ => memory.acks(),
+                        _ => tracker.acks(),
                     }
                 };
                 first = Some((chain.version, acks));
-                let began = *one.first.get_or_insert(chain.version);
-                let outcome = match self.attempt(lane, &chain, sequence, one.change.clone()).await {
-                    Outcome::Never(Error::Changed(now)) => {
-                        Outcome::Never(conditional::refused(now, began, chain.intact))
-                    }
-                    other => other,
-                };
-                let covers = one.terms.durable.then_some((one.part.offset, acks, chain.version));
-                self.judge(lane, issue, sequence, outcome, covers)
+                let first_version = *mutation.first_version.get_or_insert(chain.version);
+                let outcome =
+                    match self.attempt(state, &chain, sequence, mutation.change.clone()).await {
+                        Outcome::Failed(Error::Changed(now)) => Outcome::Failed(
+                            conditional::classify_rejection(now, first_version, chain.intact),
+                        ),
+                        other => other,
+                    };
+                let covers =
+                    mutation.options.durable.then_some((mutation.part.offset, acks, chain.version));
+                self.record_outcome(state, id, sequence, outcome, covers)
             };
             if let Some(result) = done {
-                lane.answered.notify_waiters();
+                state.answered.notify_waiters();
                 return result.map(Some);
             }
-            self.pause(tries).await;
-            tries += 1;
+            self.backoff(retries).await;
+            retries += 1;
         }
     }
 
     /// Records the result of an attempt. Returns `None` if the mutation must be retried.
-    fn judge(
+    fn record_outcome(
         &self,
-        lane: &Lane,
-        issue: Issue,
+        state: &GroupState,
+        id: MutationId,
         sequence: Sequence,
         outcome: Outcome,
         covers: Option<(u64, u64, ChainVersion)>,
     ) -> Option<Result<(), Error>> {
-        let mut memory = lane.memory.lock();
-        let (result, forgotten) = match outcome {
-            Outcome::Again(server) => {
-                memory.trouble = Some(server);
+        let mut tracker = state.tracker.lock();
+        let (result, released) = match outcome {
+            Outcome::Retry(server) => {
+                tracker.blocked_by = Some(server);
                 return None;
             }
             Outcome::Done(version) => {
-                memory.trouble = None;
-                let mut forgotten = memory.ack(issue, version);
+                tracker.blocked_by = None;
+                let mut released = tracker.ack(id, version);
                 // A durable write also covers the mutations acknowledged before it was sent, unless
                 // the chain changed meanwhile.
                 if let Some((offset, acks, sent)) = covers
                     && sent == version
                 {
-                    forgotten += memory.covered(issue, offset, acks, version);
+                    released += tracker.covered(id, offset, acks, version);
                 }
-                (Ok(()), forgotten)
+                (Ok(()), released)
             }
-            Outcome::Never(error) => (Err(error), memory.refused(issue)),
+            Outcome::Failed(error) => (Err(error), tracker.on_refused(id)),
         };
-        memory.end(sequence);
-        drop(memory);
-        self.kept.fetch_sub(forgotten, Ordering::Relaxed);
+        tracker.end_request(sequence);
+        drop(tracker);
+        self.retained.fetch_sub(released, Ordering::Relaxed);
         Some(result)
     }
 
-    pub(super) fn change(&self, part: &Part, terms: Terms) -> Change {
+    pub(super) fn change(&self, part: &Part, options: MutationOptions) -> Change {
         let volume = self.config.volume;
         match &part.content {
             Content::Bytes(bytes) => Change::Write(Write {
                 volume,
                 offset: part.offset,
-                durable: terms.durable,
-                condition: terms.seen,
+                durable: options.durable,
+                condition: options.condition,
                 sums: page_sums(part.offset, bytes),
                 body: bytes.clone(),
             }),
-            Content::Nothing => {
+            Content::Discard => {
                 Change::Discard(Discard { volume, offset: part.offset, length: part.length })
             }
         }
@@ -195,190 +203,199 @@ impl Inner {
     /// Sends one attempt to the head of `chain`. A new chain version aborts the wait.
     pub(super) async fn attempt(
         &self,
-        lane: &Lane,
+        state: &GroupState,
         chain: &Chain,
         sequence: Sequence,
         change: Change,
     ) -> Outcome {
-        let Some(head) = chain.members.first() else { return Outcome::Again(ServerId(0)) };
+        let Some(head) = chain.members.first() else { return Outcome::Retry(ServerId(0)) };
         match &change {
             Change::Write(write) => {
-                count(&self.counts.writes, 1);
-                count(&self.counts.written_bytes, write.body.len() as u64);
+                increment(&self.counters.writes, 1);
+                increment(&self.counters.written_bytes, write.body.len() as u64);
             }
-            Change::Discard(_) => count(&self.counts.discards, 1),
+            Change::Discard(_) => increment(&self.counters.discards, 1),
         }
-        let floor = lane.memory.lock().floor();
+        let floor = state.tracker.lock().floor();
         let ticket = Ticket { writer: self.writer, sequence, floor };
-        let request = Request::Mutate { group: lane.group, chain: chain.version, ticket, change };
+        let request = Request::Mutate { group: state.group, chain: chain.version, ticket, change };
         let service = self.service(head.server, &head.address);
-        let deadline = self.world.clock.now() + ATTEMPT;
+        let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
         // An abandoned call must run to completion, because the server may be in this process.
-        let call = Driven::new(&self.world, async move { service.call(request, deadline).await });
-        let reply = self.unless_moved(lane, chain.version, call).await;
-        self.read_answer(head.server, reply)
+        let call =
+            DetachOnDrop::new(&self.world, async move { service.call(request, deadline).await });
+        let reply = self.unless_outdated(state, chain.version, call).await;
+        self.classify_reply(head.server, reply)
     }
 
     /// Awaits `call`, or returns `None` as soon as the view has a newer chain.
-    pub(super) async fn unless_moved(
+    pub(super) async fn unless_outdated(
         &self,
-        lane: &Lane,
+        state: &GroupState,
         version: ChainVersion,
-        call: Driven<Result<Reply, Unanswered>>,
+        call: DetachOnDrop<Result<Reply, Unanswered>>,
     ) -> Option<Result<Reply, Unanswered>> {
-        let moved = self.charts.until(|chart| Self::has_moved(chart, lane, version));
+        let moved = self.map_cache.until(|view| Self::is_outdated(view, state, version));
         futures_util::pin_mut!(moved);
         let Either::Left((reply, _)) = select(call, moved).await else { return None };
         if let Ok(Reply::Refused(Refusal::Stale(newer)) | Reply::Data { chain: newer, .. }) = &reply
         {
-            self.heard(lane, *newer);
+            self.note_chain_version(state, *newer);
         }
         Some(reply)
     }
 
-    fn read_answer(&self, head: ServerId, reply: Option<Result<Reply, Unanswered>>) -> Outcome {
+    fn classify_reply(&self, head: ServerId, reply: Option<Result<Reply, Unanswered>>) -> Outcome {
         match reply {
             Some(Ok(Reply::Done { chain })) => Outcome::Done(chain),
             Some(Ok(Reply::Refused(refusal))) => match refusal {
                 Refusal::Fenced(_) => {
                     self.fenced.store(true, Ordering::Relaxed);
-                    Outcome::Never(Error::Fenced(self.config.session.0))
+                    Outcome::Failed(Error::Fenced(self.config.session.0))
                 }
-                Refusal::Changed(now) => Outcome::Never(Error::Changed(now)),
-                Refusal::NoSpace(_) => Outcome::Never(Error::NoSpace),
-                Refusal::Damaged { offset } => Outcome::Never(Error::Damaged { offset }),
+                Refusal::Changed(now) => Outcome::Failed(Error::Changed(now)),
+                Refusal::NoSpace(_) => Outcome::Failed(Error::NoSpace),
+                Refusal::Damaged { offset } => Outcome::Failed(Error::Damaged { offset }),
                 Refusal::Invalid(reason) => {
                     tracing::error!(server = %head, reason, "block server refused a mutation");
-                    Outcome::Never(Error::Invalid("refused by the block server; see the log"))
+                    Outcome::Failed(Error::Invalid("refused by the block server; see the log"))
                 }
-                Refusal::Waiting(server) | Refusal::Stopped(server) => Outcome::Again(server),
+                Refusal::Waiting(server) | Refusal::Stopped(server) => Outcome::Retry(server),
                 other => {
                     tracing::debug!(server = %head, %other, "mutation deferred; retrying");
-                    Outcome::Again(head)
+                    Outcome::Retry(head)
                 }
             },
             Some(Ok(other)) => {
                 tracing::error!(server = %head, ?other, "unexpected reply type; retrying the mutation");
-                Outcome::Again(head)
+                Outcome::Retry(head)
             }
             Some(Err(error)) => {
                 tracing::debug!(server = %head, %error, "mutation got no reply; retrying");
-                Outcome::Again(head)
+                Outcome::Retry(head)
             }
-            None => Outcome::Again(head),
+            None => Outcome::Retry(head),
         }
     }
 
     /// Returns the group's chain after any necessary replay, or `None` if the group was split.
     /// Fails only if the client was dropped.
-    pub(super) async fn ready(self: &Arc<Self>, lane: &Arc<Lane>) -> Result<Option<Chain>, Error> {
-        let mut tries = 0;
+    pub(super) async fn ready(
+        self: &Arc<Self>,
+        state: &Arc<GroupState>,
+    ) -> Result<Option<Chain>, Error> {
+        let mut retries = 0;
         loop {
             if self.closed.load(Ordering::Relaxed) {
                 return Err(Error::Unreachable);
             }
-            let (over, version) = {
-                let memory = lane.memory.lock();
-                (memory.over, memory.version)
+            let (retired, version) = {
+                let tracker = state.tracker.lock();
+                (tracker.retired, tracker.version)
             };
-            if over {
+            if retired {
                 return Ok(None);
             }
-            match self.chain(lane) {
+            match self.chain(state) {
                 Some(chain) if version == chain.version => return Ok(Some(chain)),
                 Some(_) => {
                     // The replay continues even if this request is cancelled.
-                    let (inner, lane) = (Arc::clone(self), Arc::clone(lane));
-                    let settle = async move { inner.settle(&lane).await };
-                    Driven::new(&self.world, settle).await;
+                    let (core, state) = (Arc::clone(self), Arc::clone(state));
+                    let replay = async move { core.replay(&state).await };
+                    DetachOnDrop::new(&self.world, replay).await;
                 }
-                None => self.pause(tries).await,
+                None => self.backoff(retries).await,
             }
-            tries += 1;
+            retries += 1;
         }
     }
 
     /// Replays the writes that a new chain version may have lost.
-    async fn settle(&self, lane: &Lane) {
-        let _alone = lane.gate.write().await;
-        while let Some(chain) = self.chain(lane)
+    async fn replay(&self, state: &GroupState) {
+        let _exclusive = state.gate.write().await;
+        while let Some(chain) = self.chain(state)
             && !self.closed.load(Ordering::Relaxed)
         {
             let lost = {
-                let mut memory = lane.memory.lock();
-                if memory.over || memory.version >= chain.version {
+                let mut tracker = state.tracker.lock();
+                if tracker.retired || tracker.version >= chain.version {
                     return;
                 }
-                let lost = memory.lost(chain.intact);
+                let lost = tracker.lost(chain.intact);
                 if lost.is_empty() {
-                    let change = memory.rewritten(chain.intact, Vec::new());
-                    memory.version = chain.version;
-                    drop(memory);
-                    return self.weigh(change);
+                    let change = tracker.replayed(chain.intact, Vec::new());
+                    tracker.version = chain.version;
+                    drop(tracker);
+                    return self.adjust_retained(change);
                 }
                 lost
             };
             let version = chain.intact;
             tracing::info!(
-                group = lane.group.0,
+                group = state.group.0,
                 version = version.0,
                 pieces = lost.len(),
                 "all members of a chain restarted; replaying unflushed writes"
             );
-            let again = lost.into_iter().map(|(issue, part)| async move {
-                let acked = self.write_again(lane, &part).await;
-                acked.map(|acked| acked.map(|acked| (issue, part, acked)))
+            let replays = lost.into_iter().map(|(id, part)| async move {
+                let acked = self.replay_part(state, &part).await;
+                acked.map(|acked| acked.map(|acked| (id, part, acked)))
             });
-            let done: Vec<_> = stream::iter(again).buffer_unordered(AT_ONCE).collect().await;
+            let done: Vec<_> =
+                stream::iter(replays).buffer_unordered(MAX_CONCURRENT_REPLAYS).collect().await;
             let (mut parts, mut failed) = (Vec::new(), None);
-            for one in done {
-                match one {
+            for mutation in done {
+                match mutation {
                     Some(Ok(part)) => parts.push(part),
                     Some(Err(error)) => failed = Some(error),
                     // The tracker is unchanged, so the next replay starts over.
                     None => return,
                 }
             }
-            let mut memory = lane.memory.lock();
+            let mut tracker = state.tracker.lock();
             // All current and future flushes report the error.
-            memory.failed = failed.or(memory.failed.take());
-            let change = memory.rewritten(version, parts);
-            drop(memory);
-            self.weigh(change);
+            tracker.failed = failed.or(tracker.failed.take());
+            let change = tracker.replayed(version, parts);
+            drop(tracker);
+            self.adjust_retained(change);
         }
     }
 
-    fn weigh(&self, (before, after): (u64, u64)) {
-        self.kept.fetch_add(after, Ordering::Relaxed);
-        self.kept.fetch_sub(before, Ordering::Relaxed);
+    fn adjust_retained(&self, (before, after): (u64, u64)) {
+        self.retained.fetch_add(after, Ordering::Relaxed);
+        self.retained.fetch_sub(before, Ordering::Relaxed);
     }
 
     /// Replays one fragment until it is answered. Returns `None` if the group was split or the
     /// client dropped.
-    async fn write_again(&self, lane: &Lane, part: &Part) -> Option<Result<ChainVersion, Error>> {
-        let sequence = lane.memory.lock().begin();
-        let change = self.change(part, Terms::default());
-        let (mut acked, mut tries) = (None, 0);
-        while let Some(chain) = self.chain(lane)
+    async fn replay_part(
+        &self,
+        state: &GroupState,
+        part: &Part,
+    ) -> Option<Result<ChainVersion, Error>> {
+        let sequence = state.tracker.lock().begin_request();
+        let change = self.change(part, MutationOptions::default());
+        let (mut acked, mut retries) = (None, 0);
+        while let Some(chain) = self.chain(state)
             && !self.closed.load(Ordering::Relaxed)
         {
-            match self.attempt(lane, &chain, sequence, change.clone()).await {
+            match self.attempt(state, &chain, sequence, change.clone()).await {
                 Outcome::Done(version) => {
                     acked = Some(Ok(version));
                     break;
                 }
-                Outcome::Never(Error::NoSpace) => {}
-                Outcome::Never(error) => {
+                Outcome::Failed(Error::NoSpace) => {}
+                Outcome::Failed(error) => {
                     tracing::error!(%error, "cannot replay writes that a chain lost; flushes will fail");
                     acked = Some(Err(error));
                     break;
                 }
-                Outcome::Again(server) => lane.memory.lock().trouble = Some(server),
+                Outcome::Retry(server) => state.tracker.lock().blocked_by = Some(server),
             }
-            self.pause(tries).await;
-            tries += 1;
+            self.backoff(retries).await;
+            retries += 1;
         }
-        lane.memory.lock().end(sequence);
+        state.tracker.lock().end_request(sequence);
         acked
     }
 }

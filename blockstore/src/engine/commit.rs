@@ -10,11 +10,11 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
-    Heavy, Inner, State,
-    checkpoint::Settler,
-    failed, index,
+    EngineCore, HeavyChanges, State,
+    checkpoint::Checkpointer,
+    disk_error, index,
     journal::Journal,
-    queue::{Ask, Work},
+    queue::{CommitRequest, Work},
     reclaim::Reclaimer,
 };
 use crate::{
@@ -22,45 +22,53 @@ use crate::{
     protocol::message::checksum,
     store::{
         HashRange, StoreError,
-        overlay::{Dirty, Key, Layer, Look, PAGE_BYTES, Page, lay_over, look_through},
+        overlay::{DirtyBlock, Key, Layer, Lookup, PAGE_BYTES, Page, apply_sectors, lookup_layers},
     },
 };
 
 /// At this multiple of [`super::EngineConfig::noted`], even a busy engine runs a checkpoint.
-const ALWAYS: u64 = 4;
+const FORCED_CHECKPOINT_FACTOR: u64 = 4;
 /// Size of one background commit. Small batches keep the latency of concurrent flushes low.
-const PIECE: u64 = 16 << 20;
+const BACKGROUND_COMMIT_BYTES: u64 = 16 << 20;
 /// Unflushed changes are committed after this many consecutive idle ticks.
-const IDLE_WAITS: u32 = 100;
+const IDLE_TICKS_PER_COMMIT: u32 = 100;
 
 pub(super) struct Committer {
-    inner: Arc<Inner>,
+    core: Arc<EngineCore>,
     journal: Journal,
-    settler: Arc<Mutex<Settler>>,
+    checkpointer: Arc<Mutex<Checkpointer>>,
     reclaimer: Reclaimer,
     /// Requests that need a checkpoint, or wait for the running one to end.
-    asks: Vec<Ask>,
+    requests: Vec<CommitRequest>,
     /// A checkpoint is scheduled, but has not been handed to a thread.
-    left: bool,
+    checkpoint_scheduled: bool,
     /// Consecutive idle ticks.
     idle: u32,
 }
 
 impl Committer {
-    pub(super) fn new(inner: Arc<Inner>, settler: Settler, journal: Journal) -> Self {
-        let settler = Arc::new(Mutex::new(settler));
-        let reclaimer = Reclaimer::new(Arc::clone(&inner));
-        Self { inner, journal, settler, reclaimer, asks: Vec::new(), left: false, idle: 0 }
+    pub(super) fn new(core: Arc<EngineCore>, checkpointer: Checkpointer, journal: Journal) -> Self {
+        let checkpointer = Arc::new(Mutex::new(checkpointer));
+        let reclaimer = Reclaimer::new(Arc::clone(&core));
+        Self {
+            core,
+            journal,
+            checkpointer,
+            reclaimer,
+            requests: Vec::new(),
+            checkpoint_scheduled: false,
+            idle: 0,
+        }
     }
 
     /// Runs until the engine stops.
     pub(super) fn run(mut self) {
-        while self.perform(self.inner.queue.wait()) {
-            if let Some(round) = self.take_round() {
-                self.inner.world.tasks.blocking(Box::new(round));
+        while self.perform(self.core.queue.wait()) {
+            if let Some(checkpoint) = self.take_checkpoint() {
+                self.core.world.tasks.blocking(Box::new(checkpoint));
             }
             if let Some(pass) = self.reclaimer.due() {
-                self.inner.world.tasks.blocking(Box::new(pass));
+                self.core.world.tasks.blocking(Box::new(pass));
             }
         }
     }
@@ -71,44 +79,45 @@ impl Committer {
         if let Some(pass) = this.reclaimer.due() {
             pass();
         }
-        let goes_on = this.inner.queue.next().is_some_and(|work| this.perform(work));
-        let Some(round) = this.take_round().filter(|_| goes_on) else { return };
-        let tasks = Arc::clone(&this.inner.world.tasks);
+        let continues = this.core.queue.next().is_some_and(|work| this.perform(work));
+        let Some(checkpoint) = this.take_checkpoint().filter(|_| continues) else { return };
+        let tasks = Arc::clone(&this.core.world.tasks);
         // `blocking` may run the closure inline.
         drop(this);
         tasks.blocking(Box::new(move || {
-            round();
+            checkpoint();
             Self::step(shared);
         }));
     }
 
     /// The job that runs the scheduled checkpoint, if there is one.
-    fn take_round(&mut self) -> Option<impl FnOnce() + Send + use<>> {
-        let settler = std::mem::take(&mut self.left).then(|| Arc::clone(&self.settler))?;
+    fn take_checkpoint(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+        let checkpointer = std::mem::take(&mut self.checkpoint_scheduled)
+            .then(|| Arc::clone(&self.checkpointer))?;
         // A failure stops the engine and reaches the waiters, so the result can be dropped.
-        Some(move || drop(settler.lock().work()))
+        Some(move || drop(checkpointer.lock().run()))
     }
 
     /// Does one piece of work. Returns `false` once the engine has stopped.
     fn perform(&mut self, work: Work) -> bool {
         self.idle = if matches!(work, Work::Idle) { self.idle + 1 } else { 0 };
         let ended = match work {
-            Work::Asked(asks) => {
-                self.asks.extend(asks);
+            Work::Commit(requests) => {
+                self.requests.extend(requests);
                 self.serve().err().map(Err)
             }
             Work::Idle => self.idle().err().map(Err),
-            Work::Close(clean, asks) => {
-                self.asks.extend(asks);
+            Work::Close(clean, requests) => {
+                self.requests.extend(requests);
                 Some(self.close(clean))
             }
             Work::Abort => {
-                self.asks.clear();
+                self.requests.clear();
                 return false;
             }
         };
         let Some(ended) = ended else { return true };
-        self.inner.answer(self.asks.drain(..).map(|ask| ask.waiter), &ended);
+        self.core.complete(self.requests.drain(..).map(|request| request.waiter), &ended);
         false
     }
 
@@ -116,116 +125,133 @@ impl Committer {
     fn serve(&mut self) -> Result<(), StoreError> {
         if self.journal.is_long() {
             // Finish the running checkpoint first, to bound the journal's size.
-            self.settler.lock().work()?;
+            self.checkpointer.lock().run()?;
         }
         // Sampled before the light commits. A checkpoint that ends later wakes the committer again,
         // and the remaining requests may then be light.
-        let is_free = self.inner.state.lock().round.is_none();
+        let no_checkpoint = self.core.state.lock().checkpoint.is_none();
         self.serve_light()?;
-        let config = &self.inner.config;
-        if !is_free {
+        let config = &self.core.config;
+        if !no_checkpoint {
             Ok(())
-        } else if !self.asks.is_empty() {
-            let scope = scope_of(&self.asks);
-            self.begin_round(|layer| layer.freeze(&scope))
-        } else if self.inner.state.lock().current.bytes > config.dirty_limit {
-            self.begin_round(|layer| layer.freeze_some(PIECE))
-        } else if self.journal.is_long() || self.noted() > config.noted * ALWAYS {
-            self.begin_round(|_| Layer::default())
+        } else if !self.requests.is_empty() {
+            let scope = scope_of(&self.requests);
+            self.begin_checkpoint(|layer| layer.freeze(&scope))
+        } else if self.core.state.lock().current.bytes > config.dirty_limit {
+            self.begin_checkpoint(|layer| layer.freeze_some(BACKGROUND_COMMIT_BYTES))
+        } else if self.journal.is_long()
+            || self.journaled_pages() > config.noted * FORCED_CHECKPOINT_FACTOR
+        {
+            self.begin_checkpoint(|_| Layer::default())
         } else {
             Ok(())
         }
     }
 
     fn serve_light(&mut self) -> Result<(), StoreError> {
-        let (asks, frozen) = {
-            let mut state = self.inner.state.lock();
+        let (requests, frozen) = {
+            let mut state = self.core.state.lock();
             // A light commit must not overtake the running checkpoint on the same chunk: it builds
             // on those changes and promises that they are durable.
-            let judge = |scope: &Vec<HashRange>| {
-                !state.round.as_ref().is_some_and(|heavy| heavy.overlaps(scope))
-                    && state.current.is_light(scope, self.inner.config.light)
+            let classify = |scope: &Vec<HashRange>| {
+                !state.checkpoint.as_ref().is_some_and(|heavy| heavy.overlaps(scope))
+                    && state.current.is_light(scope, self.core.config.light)
             };
             // Many requests name the same chunk, and classifying one scans its blocks under the
             // state lock.
-            let mut judged = BTreeMap::new();
-            let is_light =
-                |ask: &mut Ask| *judged.entry(ask.scope.clone()).or_insert_with_key(judge);
-            let asks: Vec<Ask> = self.asks.extract_if(.., is_light).collect();
-            let frozen = state.freeze(|layer| layer.freeze(&scope_of(&asks)));
-            (asks, frozen)
+            let mut classified = BTreeMap::new();
+            let is_light = |request: &mut CommitRequest| {
+                *classified.entry(request.scope.clone()).or_insert_with_key(classify)
+            };
+            let requests: Vec<CommitRequest> = self.requests.extract_if(.., is_light).collect();
+            let frozen = state.freeze(|layer| layer.freeze(&scope_of(&requests)));
+            (requests, frozen)
         };
         let done = if frozen.is_empty() { Ok(()) } else { self.commit_light(&frozen) };
-        self.inner.answer(asks.into_iter().map(|ask| ask.waiter), &done);
+        self.core.complete(requests.into_iter().map(|request| request.waiter), &done);
         done
     }
 
     fn commit_light(&mut self, frozen: &Layer) -> Result<(), StoreError> {
-        let changes = self.note(frozen, true)?;
-        let mut state = self.inner.state.lock();
-        let noted = Arc::make_mut(&mut state.noted);
-        changes.into_iter().for_each(|(key, dirty)| noted.absorb(key, dirty));
+        let changes = self.journal_changes(frozen, true)?;
+        let mut state = self.core.state.lock();
+        let journaled = Arc::make_mut(&mut state.journaled);
+        changes.into_iter().for_each(|(key, dirty)| journaled.merge(key, dirty));
         state.committing = Arc::default();
         state.commits += 1;
-        self.inner.tell_dirty(&state);
+        self.core.publish_dirty(&state);
         Ok(())
     }
 
     /// Schedules a checkpoint of the journaled changes, plus those that `freeze` takes. Its end
     /// completes all waiting requests.
-    fn begin_round(&mut self, freeze: impl FnOnce(&mut Layer) -> Layer) -> Result<(), StoreError> {
-        let settler = Arc::clone(&self.settler);
-        let mut settler = settler.lock();
+    fn begin_checkpoint(
+        &mut self,
+        freeze: impl FnOnce(&mut Layer) -> Layer,
+    ) -> Result<(), StoreError> {
+        let checkpointer = Arc::clone(&self.checkpointer);
+        let mut checkpointer = checkpointer.lock();
         // The next generation overwrites the previous one's file, so that one must be checkpointed.
-        settler.work()?;
-        let frozen = self.inner.state.lock().freeze(freeze);
-        if frozen.is_empty() && self.asks.is_empty() && self.noted() == 0 {
+        checkpointer.run()?;
+        let frozen = self.core.state.lock().freeze(freeze);
+        if frozen.is_empty() && self.requests.is_empty() && self.journaled_pages() == 0 {
             return Ok(());
         }
-        let changes = self.note(&frozen, false)?;
-        let filling = self.journal.turn().map_err(|error| failed(&error))?;
-        let heavy = Heavy { scope: frozen.scope(), bytes: frozen.bytes };
-        let all = self.inner.turn(|state| {
-            let mut all = Arc::unwrap_or_clone(std::mem::take(&mut state.noted));
-            frozen.sweeps.iter().for_each(|sweep| all.sweep(*sweep));
-            changes.into_iter().for_each(|(key, dirty)| all.absorb(key, dirty));
-            (state.settling, state.committing) = (Arc::new(all), Arc::default());
-            state.round = Some(heavy);
-            Arc::clone(&state.settling)
+        let changes = self.journal_changes(&frozen, false)?;
+        let generation = self.journal.rotate().map_err(|error| disk_error(&error))?;
+        let heavy = HeavyChanges { scope: frozen.scope(), bytes: frozen.bytes };
+        let all = self.core.with_slots_locked(|state| {
+            let mut all = Arc::unwrap_or_clone(std::mem::take(&mut state.journaled));
+            frozen
+                .range_discards
+                .iter()
+                .for_each(|range_discard| all.range_discard(*range_discard));
+            changes.into_iter().for_each(|(key, dirty)| all.merge(key, dirty));
+            (state.checkpointing, state.committing) = (Arc::new(all), Arc::default());
+            state.checkpoint = Some(heavy);
+            Arc::clone(&state.checkpointing)
         });
-        settler.leave(all, filling, self.asks.drain(..).map(|ask| ask.waiter).collect());
-        self.left = true;
+        checkpointer.schedule(
+            all,
+            generation,
+            self.requests.drain(..).map(|request| request.waiter).collect(),
+        );
+        self.checkpoint_scheduled = true;
         Ok(())
     }
 
     /// Completes partial pages and returns the changes. Journals `all` of them, or else only the
     /// small overwrites, which a checkpoint writes in place.
-    fn note(&mut self, frozen: &Layer, all: bool) -> Result<Vec<(Key, Dirty)>, StoreError> {
+    fn journal_changes(
+        &mut self,
+        frozen: &Layer,
+        all: bool,
+    ) -> Result<Vec<(Key, DirtyBlock)>, StoreError> {
         let mut changes = Vec::with_capacity(frozen.blocks.len());
         for (key, dirty) in &frozen.blocks {
-            let mut whole = self.whole(*key, dirty)?;
-            if all || dirty.is_small() && self.hides(*key, dirty)? {
-                whole.noted = whole.mask();
+            let mut whole = self.complete_pages(*key, dirty)?;
+            if all || dirty.is_small() && self.overwrites(*key, dirty)? {
+                whole.journaled = whole.mask();
             }
             changes.push((*key, whole));
         }
-        let noted = changes.iter().filter(|(_, dirty)| dirty.noted != 0);
-        self.journal.append(noted).map_err(|error| failed(&error))?;
+        let journaled = changes.iter().filter(|(_, dirty)| dirty.journaled != 0);
+        self.journal.append(journaled).map_err(|error| disk_error(&error))?;
         Ok(changes)
     }
 
     /// The number of pages that only the journal has.
-    fn noted(&self) -> u64 {
-        self.inner.state.lock().noted.bytes / PAGE
+    fn journaled_pages(&self) -> u64 {
+        self.core.state.lock().journaled.bytes / PAGE
     }
 
     fn idle(&mut self) -> Result<(), StoreError> {
-        if !self.asks.is_empty() || self.inner.state.lock().round.is_some() {
+        if !self.requests.is_empty() || self.core.state.lock().checkpoint.is_some() {
             Ok(())
-        } else if self.idle.is_multiple_of(IDLE_WAITS) {
-            self.begin_round(|layer| layer.freeze_some(PIECE))
-        } else if self.noted() > self.inner.config.noted {
-            self.begin_round(|_| Layer::default())
+        } else if self.idle.is_multiple_of(IDLE_TICKS_PER_COMMIT) {
+            self.begin_checkpoint(|layer| layer.freeze_some(BACKGROUND_COMMIT_BYTES))
+        } else if self.journaled_pages() > self.core.config.noted {
+            self.begin_checkpoint(|_| Layer::default())
         } else {
             Ok(())
         }
@@ -233,37 +259,37 @@ impl Committer {
 
     /// Checkpoints everything and stops. The caller completes the waiting requests.
     fn close(&mut self, clean: bool) -> Result<(), StoreError> {
-        let asks = std::mem::take(&mut self.asks);
-        let begun = self.begin_round(|layer| layer.freeze(&[HashRange::ALL]));
-        self.asks = asks;
-        begun.and_then(|()| self.settler.lock().work())?;
+        let requests = std::mem::take(&mut self.requests);
+        let begun = self.begin_checkpoint(|layer| layer.freeze(&[HashRange::ALL]));
+        self.requests = requests;
+        begun.and_then(|()| self.checkpointer.lock().run())?;
         if clean {
-            self.inner.dir.end(&self.inner.world)?;
+            self.core.dir.mark_clean(&self.core.world)?;
         }
-        self.inner.state.lock().stopped = Some("the engine was closed".to_owned());
+        self.core.state.lock().stopped = Some("the engine was closed".to_owned());
         Ok(())
     }
 
     /// Whether the change overwrites a page that the index has.
-    fn hides(&self, key: Key, dirty: &Dirty) -> Result<bool, StoreError> {
-        let entry = index::entry(&*self.inner.index, key)?;
+    fn overwrites(&self, key: Key, dirty: &DirtyBlock) -> Result<bool, StoreError> {
+        let entry = index::entry(&*self.core.index, key)?;
         Ok(entry.is_some_and(|entry| entry.valid & dirty.mask() != 0))
     }
 
     /// Merges each partially written page with its committed content.
-    fn whole(&self, key: Key, dirty: &Dirty) -> Result<Dirty, StoreError> {
+    fn complete_pages(&self, key: Key, dirty: &DirtyBlock) -> Result<DirtyBlock, StoreError> {
         let mut whole = dirty.clone();
         for (page, change) in whole.pages.iter_mut().enumerate() {
-            let Some(Page::Parts { have, bytes }) = change else { continue };
-            let parts = [(*have, Bytes::copy_from_slice(bytes))];
+            let Some(Page::Partial { mask, bytes }) = change else { continue };
+            let parts = [(*mask, Bytes::copy_from_slice(bytes))];
             // A partial write does not repair a lost page.
-            *change = Some(match self.below(key, dirty, page) {
+            *change = Some(match self.committed_page(key, dirty, page) {
                 Ok(below) => {
                     let mut bytes = below.map_or_else(
                         || BytesMut::zeroed(PAGE_BYTES),
                         |page| BytesMut::from(&page[..]),
                     );
-                    lay_over(&mut bytes, &parts);
+                    apply_sectors(&mut bytes, &parts);
                     Page::Whole { sum: checksum(&bytes), bytes: bytes.freeze() }
                 }
                 Err(StoreError::Damaged { .. }) => Page::Lost,
@@ -274,23 +300,28 @@ impl Committer {
     }
 
     /// The content of a page as of the last commit; `None` means zeros.
-    fn below(&self, key: Key, dirty: &Dirty, page: usize) -> Result<Option<Bytes>, StoreError> {
+    fn committed_page(
+        &self,
+        key: Key,
+        dirty: &DirtyBlock,
+        page: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
         let damaged = StoreError::Damaged { offset: key.id.start() + page as u64 * PAGE };
         if dirty.cleared & (1 << page) != 0 {
             return Ok(None);
         }
-        let looked = {
-            let state = self.inner.state.lock();
-            look_through(&[&*state.noted, &*state.settling], key, page)
+        let found_in_memory = {
+            let state = self.core.state.lock();
+            lookup_layers(&[&*state.journaled, &*state.checkpointing], key, page)
         };
-        match looked {
-            Look::Whole(bytes, _) => return Ok(Some(bytes)),
-            Look::Zero => return Ok(None),
-            Look::Lost => return Err(damaged),
-            Look::Below(_) => {}
+        match found_in_memory {
+            Lookup::Whole(bytes, _) => return Ok(Some(bytes)),
+            Lookup::Zero => return Ok(None),
+            Lookup::Lost => return Err(damaged),
+            Lookup::Below(_) => {}
         }
-        let Some(entry) = index::entry(&*self.inner.index, key)? else { return Ok(None) };
-        match self.inner.committed(&entry, page)? {
+        let Some(entry) = index::entry(&*self.core.index, key)? else { return Ok(None) };
+        match self.core.read_committed_page(&entry, page)? {
             Some(bytes) if checksum(&bytes) != entry.sums[page] => Err(damaged),
             found => Ok(found),
         }
@@ -298,8 +329,9 @@ impl Committer {
 }
 
 /// The union of the requests' scopes.
-fn scope_of(asks: &[Ask]) -> Vec<HashRange> {
-    let mut scope: Vec<HashRange> = asks.iter().flat_map(|ask| &ask.scope).copied().collect();
+fn scope_of(requests: &[CommitRequest]) -> Vec<HashRange> {
+    let mut scope: Vec<HashRange> =
+        requests.iter().flat_map(|request| &request.scope).copied().collect();
     scope.sort_unstable();
     scope.dedup();
     scope

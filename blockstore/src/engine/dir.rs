@@ -78,7 +78,7 @@ impl Dir {
                     path.display()
                 )));
             }
-            (fresh(world), None)
+            (random_id(world), None)
         };
         let can_punch = probe::probe(&**disk, path, &*lock)?;
         if version != Some(newest) {
@@ -97,7 +97,7 @@ impl Dir {
     }
 
     /// Removes the clean-stop marker, because a crash can lose data from now on.
-    pub(crate) fn begin(&self, world: &World) -> Result<(), StoreError> {
+    pub(crate) fn clear_clean_marker(&self, world: &World) -> Result<(), StoreError> {
         let clean = self.path.join("clean");
         if world.disk.exists(&clean) && !bug::is_enabled(Bug::CleanMarkStays) {
             world.disk.remove(&clean).map_err(|error| unusable(&clean, &error))?;
@@ -120,13 +120,13 @@ impl Dir {
     }
 
     /// Marks the stop as clean.
-    pub(crate) fn end(&self, world: &World) -> Result<(), StoreError> {
+    pub(crate) fn mark_clean(&self, world: &World) -> Result<(), StoreError> {
         let clean = self.path.join("clean");
         world.disk.replace(&clean, b"stopped\n").map_err(|error| unusable(&clean, &error))
     }
 }
 
-fn fresh(world: &World) -> u128 {
+fn random_id(world: &World) -> u128 {
     let mut bytes = [0; 16];
     world.dice.fill(&mut bytes);
     u128::from_le_bytes(bytes)
@@ -140,7 +140,7 @@ fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Vers
     let field = |name: &str| {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("")
     };
-    let refused = |why: String| Err(StoreError::Unusable(format!("{path} {why}")));
+    let refused = |reason: String| Err(StoreError::Unusable(format!("{path} {reason}")));
     if text.lines().next() != Some("plumeria block server") {
         return refused("is not a block server's directory".to_owned());
     }
@@ -151,15 +151,15 @@ fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Vers
         return refused(format!("cannot be used: {}", versions.refusal(version)));
     }
     if field("cluster") != format!("{cluster:032x}") {
-        let theirs = field("cluster");
+        let actual = field("cluster");
         return refused(format!(
-            "belongs to cluster {theirs}, not to {cluster:032x}: check the data directory"
+            "belongs to cluster {actual}, not to {cluster:032x}: check the data directory"
         ));
     }
     if field("server") != server.to_string() {
-        let theirs = field("server");
+        let actual = field("server");
         return refused(format!(
-            "belongs to block server {theirs}, not to {server}: check the data directory"
+            "belongs to block server {actual}, not to {server}: check the data directory"
         ));
     }
     match u128::from_str_radix(field("directory"), 16) {

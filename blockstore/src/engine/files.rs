@@ -21,11 +21,11 @@ pub(super) const FILE_UNITS: u32 = 64;
 const FILE_SLOTS: u64 = FILE_UNITS as u64 * UNIT_SLOTS;
 /// Write-back of a write of this size starts at once, so that the device works while the next
 /// write is copied. Smaller writes are left to the sync, which sends them together.
-const STREAM: u64 = 4 * BLOCK;
+const EARLY_WRITEBACK_BYTES: u64 = 4 * BLOCK;
 
 /// Whether a read may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reach {
+pub(crate) enum ReadMode {
     /// Read only from the page cache.
     Memory,
     /// Read from the disk if necessary.
@@ -65,7 +65,7 @@ impl Files {
     }
 
     /// Opens the file of a slot, if it is not open yet.
-    pub(crate) fn reach(&self, slot: Slot) -> io::Result<()> {
+    pub(crate) fn ensure_open(&self, slot: Slot) -> io::Result<()> {
         self.file(Self::number(slot)).map(drop)
     }
 
@@ -76,12 +76,12 @@ impl Files {
         slot: Slot,
         within: u64,
         buffer: &mut [u8],
-        reach: Reach,
+        mode: ReadMode,
     ) -> io::Result<()> {
         let (number, offset) = (Self::number(slot), offset_of(slot) + within);
-        match reach {
-            Reach::Disk => self.file(number)?.read_exact_at(buffer, offset),
-            Reach::Memory => {
+        match mode {
+            ReadMode::Disk => self.file(number)?.read_exact_at(buffer, offset),
+            ReadMode::Memory => {
                 let file = self.handles.get(number).ok_or(io::ErrorKind::WouldBlock)?;
                 file.read_cached_at(buffer, offset)
             }
@@ -149,7 +149,7 @@ impl<'a> Writer<'a> {
         let file = &self.unsynced[&number];
         let (offset, length) = (offset_of(slot) + within, bytes.len() as u64);
         file.write_all_at(bytes, offset)?;
-        if length >= STREAM {
+        if length >= EARLY_WRITEBACK_BYTES {
             file.begin_sync(offset, length);
         }
         Ok(())

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{
-    journal::Filling,
+    journal::Generation,
     rows::{self, Entry},
     slots::Slots,
 };
@@ -71,10 +71,10 @@ pub(crate) fn slots(index: &dyn Index) -> Result<Slots, StoreError> {
 }
 
 /// The first journal generation that is not checkpointed.
-pub(crate) fn filling(rows: &dyn Rows) -> Result<Filling, StoreError> {
-    let Some(value) = rows.get(&rows::FILLING)? else { return Ok(Filling::default()) };
+pub(crate) fn generation(rows: &dyn Rows) -> Result<Generation, StoreError> {
+    let Some(value) = rows.get(&rows::GENERATION_KEY)? else { return Ok(Generation::default()) };
     let unknown = || StoreError::Unusable("the index has a damaged journal generation".to_owned());
-    rows::filling_of(&value).ok_or_else(unknown)
+    rows::generation_of(&value).ok_or_else(unknown)
 }
 
 /// Reads the row of a block.

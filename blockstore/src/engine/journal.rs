@@ -13,28 +13,28 @@ use crate::{
     bug::{self, Bug},
     disk::PAGE,
     protocol::message::checksum,
-    store::overlay::{Dirty, Key, Layer, PAGE_BYTES, Page},
+    store::overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, Page},
 };
 
 mod header;
 
-use header::{FRONT, Front, Head, Name};
+use header::{FIXED_BYTES, FixedHeader, Header, RecordId};
 
 /// A file grows in steps of this size.
-const STEP: u64 = 256 << 10;
+const GROWTH_STEP: u64 = 256 << 10;
 /// A generation longer than this triggers a checkpoint. A reused file is truncated to this size.
-const LONG: u64 = 16 << 20;
+const MAX_GENERATION_BYTES: u64 = 16 << 20;
 /// Limit on the size of one write call.
-const STAGE: usize = 1 << 20;
+const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// One journal generation: the records between two rotations.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Filling {
+pub(crate) struct Generation {
     /// The number of earlier generations. Its parity selects the file.
     pub(crate) number: u64,
     /// The checksum of the last header before this generation. Each header includes its
     /// predecessor's checksum, so leftover records and records after a gap are never replayed.
-    pub(crate) after: u32,
+    pub(crate) previous_sum: u32,
 }
 
 /// The journal. Each record starts on a page boundary and consists of a header that describes the
@@ -43,16 +43,16 @@ pub(crate) struct Filling {
 /// The copy limits the damage of an unreadable record: its pages are marked as lost, and later
 /// records are still replayed.
 pub(super) struct Journal {
-    files: [Part; 2],
+    files: [JournalFile; 2],
     /// The position of the next record.
-    next: Place,
+    next: Position,
     /// The previous header; empty if recovery found no record.
     last: Bytes,
     /// The reused write buffer.
-    stage: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-struct Part {
+struct JournalFile {
     file: Arc<dyn File>,
     /// The initialized length of the file.
     size: u64,
@@ -60,18 +60,18 @@ struct Part {
 
 /// The position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Place {
-    filling: Filling,
+struct Position {
+    generation: Generation,
     /// The record's number within its generation.
     number: u64,
     /// The byte offset in the file.
     at: u64,
     /// The checksum of the previous header.
-    after: u32,
+    previous_sum: u32,
 }
 
 /// The changes found by recovery.
-pub(super) struct Noted {
+pub(super) struct Recovered {
     /// The previous generation, if its checkpoint did not finish.
     pub(super) older: Layer,
     /// The current generation.
@@ -80,38 +80,49 @@ pub(super) struct Noted {
 
 /// A record read during recovery.
 struct Record {
-    head: Bytes,
-    blocks: Vec<(Key, Dirty)>,
+    header: Bytes,
+    blocks: Vec<(Key, DirtyBlock)>,
     /// All pages match their checksums.
-    whole: bool,
-    next: Place,
+    intact: bool,
+    next: Position,
 }
 
-impl Place {
-    fn first(filling: Filling) -> Self {
-        Self { filling, number: 0, at: 0, after: filling.after }
+impl Position {
+    fn first(generation: Generation) -> Self {
+        Self { generation, number: 0, at: 0, previous_sum: generation.previous_sum }
     }
 
     /// The start of the next generation, if the current one ends here.
-    fn turned(self) -> Self {
-        Self::first(Filling { number: self.filling.number + 1, after: self.after })
+    fn next_generation(self) -> Self {
+        Self::first(Generation {
+            number: self.generation.number + 1,
+            previous_sum: self.previous_sum,
+        })
     }
 
-    fn name(self) -> Name {
-        Name { filling: self.filling.number, number: self.number, after: self.after }
+    fn id(self) -> RecordId {
+        RecordId {
+            generation: self.generation.number,
+            number: self.number,
+            previous_sum: self.previous_sum,
+        }
     }
 
     fn file(self) -> usize {
-        usize::from(self.filling.number % 2 == 1)
+        usize::from(self.generation.number % 2 == 1)
     }
 }
 
 impl Journal {
     /// Opens or creates the journal in `dir`, and replays it from `generation` on.
-    pub(super) fn open(world: &World, dir: &Path, filling: Filling) -> io::Result<(Self, Noted)> {
+    pub(super) fn open(
+        world: &World,
+        dir: &Path,
+        generation: Generation,
+    ) -> io::Result<(Self, Recovered)> {
         // After the first generation, a missing file means lost data.
-        let mode = if filling.number == 0 { OpenMode::Create } else { OpenMode::Write };
-        let part = |name| {
+        let mode = if generation.number == 0 { OpenMode::Create } else { OpenMode::Write };
+        let file = |name| {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
             // A killed process may have left an unsynced record, and replayed records count as
@@ -120,17 +131,21 @@ impl Journal {
                 file.sync().map_err(named)?;
             }
             let size = file.size().map_err(named)? / PAGE * PAGE;
-            io::Result::Ok(Part { file, size })
+            io::Result::Ok(JournalFile { file, size })
         };
-        let files = [part("journal.0")?, part("journal.1")?];
-        let mut journal =
-            Self { files, next: Place::first(filling), last: Bytes::new(), stage: Vec::new() };
-        let mut noted = Noted { older: Layer::default(), newer: journal.replay() };
-        if journal.head(journal.next.turned()).is_some() {
-            journal.next = journal.next.turned();
-            noted.older = std::mem::replace(&mut noted.newer, journal.replay());
+        let files = [file("journal.0")?, file("journal.1")?];
+        let mut journal = Self {
+            files,
+            next: Position::first(generation),
+            last: Bytes::new(),
+            buffer: Vec::new(),
+        };
+        let mut journaled = Recovered { older: Layer::default(), newer: journal.replay() };
+        if journal.header(journal.next.next_generation()).is_some() {
+            journal.next = journal.next.next_generation();
+            journaled.older = std::mem::replace(&mut journaled.newer, journal.replay());
         }
-        if let Some(at) = journal.later() {
+        if let Some(at) = journal.record_after_gap() {
             let from = journal.next.at;
             tracing::warn!(
                 ?dir,
@@ -139,156 +154,165 @@ impl Journal {
                 "journal is damaged; later records are dropped and must come from other replicas"
             );
         }
-        Ok((journal, noted))
+        Ok((journal, journaled))
     }
 
     /// Replays the current generation from `self.next` on.
     fn replay(&mut self) -> Layer {
         let mut layer = Layer::default();
         while let Some(record) = self.read(self.next) {
-            let goes_on = || {
-                [record.next, record.next.turned()]
+            let continues = || {
+                [record.next, record.next.next_generation()]
                     .into_iter()
-                    .any(|next| self.head(next).is_some())
+                    .any(|next| self.header(next).is_some())
             };
             // A damaged last record is a write torn by a power loss, which was never acknowledged.
-            if !record.whole && !goes_on() {
+            if !record.intact && !continues() {
                 break;
             }
-            (self.next, self.last) = (record.next, record.head);
-            record.blocks.into_iter().for_each(|(key, dirty)| layer.absorb(key, dirty));
+            (self.next, self.last) = (record.next, record.header);
+            record.blocks.into_iter().for_each(|(key, dirty)| layer.merge(key, dirty));
         }
         layer
     }
 
     /// The current generation.
-    pub(super) fn filling(&self) -> Filling {
-        self.next.filling
+    pub(super) fn generation(&self) -> Generation {
+        self.next.generation
     }
 
     /// Whether the current generation is long enough to need a checkpoint.
     pub(super) fn is_long(&self) -> bool {
-        self.next.at > LONG
+        self.next.at > MAX_GENERATION_BYTES
     }
 
     /// Starts the next generation in the other file, whose records must be checkpointed.
-    pub(super) fn turn(&mut self) -> io::Result<Filling> {
-        self.next = self.next.turned();
-        let part = &mut self.files[self.next.file()];
-        if part.size > LONG + STEP {
-            part.file.set_size(LONG)?;
-            part.size = LONG;
+    pub(super) fn rotate(&mut self) -> io::Result<Generation> {
+        self.next = self.next.next_generation();
+        let file = &mut self.files[self.next.file()];
+        if file.size > MAX_GENERATION_BYTES + GROWTH_STEP {
+            file.file.set_size(MAX_GENERATION_BYTES)?;
+            file.size = MAX_GENERATION_BYTES;
         }
-        Ok(self.next.filling)
+        Ok(self.next.generation)
     }
 
     /// Appends whole-page changes as one atomic, durable record.
     pub(super) fn append<'a>(
         &mut self,
-        blocks: impl Iterator<Item = &'a (Key, Dirty)> + Clone,
+        blocks: impl Iterator<Item = &'a (Key, DirtyBlock)> + Clone,
     ) -> io::Result<()> {
         if blocks.clone().next().is_none() {
             return Ok(());
         }
-        let head = Head::new(self.next.name(), blocks.clone(), self.last.len())?;
-        let mut stage = std::mem::take(&mut self.stage);
-        stage.clear();
-        stage.extend_from_slice(&head.bytes);
-        stage.extend_from_slice(&self.last);
-        stage.resize(stage.len().next_multiple_of(PAGE_BYTES), 0);
-        let mut next = Place { number: self.next.number + 1, after: head.front.sum, ..self.next };
+        let header = Header::new(self.next.id(), blocks.clone(), self.last.len())?;
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.clear();
+        buffer.extend_from_slice(&header.bytes);
+        buffer.extend_from_slice(&self.last);
+        buffer.resize(buffer.len().next_multiple_of(PAGE_BYTES), 0);
+        let mut next =
+            Position { number: self.next.number + 1, previous_sum: header.fixed.sum, ..self.next };
         for page in blocks.flat_map(|(_, dirty)| dirty.pages.iter().flatten()) {
             let Page::Whole { bytes, .. } = page else { continue };
-            if stage.len() >= STAGE {
-                self.write(&stage, &mut next)?;
-                stage.clear();
+            if buffer.len() >= MAX_WRITE_BYTES {
+                self.write(&buffer, &mut next)?;
+                buffer.clear();
             }
-            stage.extend_from_slice(bytes);
+            buffer.extend_from_slice(bytes);
         }
-        self.write(&stage, &mut next)?;
+        self.write(&buffer, &mut next)?;
         if !bug::is_enabled(Bug::JournalUnsynced) {
             self.files[next.file()].file.sync()?;
         }
-        (self.next, self.last, self.stage) = (next, head.bytes, stage);
+        (self.next, self.last, self.buffer) = (next, header.bytes, buffer);
         Ok(())
     }
 
     /// Writes at `to` and advances it.
-    fn write(&mut self, bytes: &[u8], to: &mut Place) -> io::Result<()> {
-        let part = &mut self.files[to.file()];
+    fn write(&mut self, bytes: &[u8], to: &mut Position) -> io::Result<()> {
+        let file = &mut self.files[to.file()];
         let end = to.at + bytes.len() as u64;
-        while part.size < end {
-            part.file.write_all_at(&[0; STEP as usize], part.size)?;
-            part.size += STEP;
+        while file.size < end {
+            file.file.write_all_at(&[0; GROWTH_STEP as usize], file.size)?;
+            file.size += GROWTH_STEP;
         }
-        part.file.write_all_at(bytes, to.at)?;
+        file.file.write_all_at(bytes, to.at)?;
         to.at = end;
         Ok(())
     }
 
     /// Reads the header of the record at `position`, falling back on the copy in the next record.
-    fn head(&self, place: Place) -> Option<Head> {
-        let (name, part) = (place.name(), &self.files[place.file()]);
-        if let Some((head, _)) = part.head(place.at, |found| found == name) {
-            return Some(head);
+    fn header(&self, position: Position) -> Option<Header> {
+        let (id, file) = (position.id(), &self.files[position.file()]);
+        if let Some((header, _)) = file.header(position.at, |found| found == id) {
+            return Some(header);
         }
-        let follows = |next: Name| (next.filling, next.number) == (name.filling, name.number + 1);
-        let behind = part.pages(place.at).filter_map(|at| part.head(at, follows));
-        let turned =
-            self.files[place.turned().file()].head(0, |next| next.filling == name.filling + 1);
-        let mut copies =
-            turned.into_iter().chain(behind).filter_map(|(_, mut copy)| Head::take(&mut copy));
-        copies.find(|copy| copy.front.name == name)
+        let follows =
+            |next: RecordId| (next.generation, next.number) == (id.generation, id.number + 1);
+        let following = file.pages(position.at).filter_map(|at| file.header(at, follows));
+        let next_generation = self.files[position.next_generation().file()]
+            .header(0, |next| next.generation == id.generation + 1);
+        let mut copies = next_generation
+            .into_iter()
+            .chain(following)
+            .filter_map(|(_, mut copy)| Header::take(&mut copy));
+        copies.find(|copy| copy.fixed.id == id)
     }
 
-    fn read(&self, place: Place) -> Option<Record> {
-        let head = self.head(place)?;
-        let at = place.at + head.front.extent().next_multiple_of(PAGE_BYTES) as u64;
-        let mut next = Place { number: place.number + 1, at, after: head.front.sum, ..place };
-        let mut whole = true;
-        let blocks = head.blocks(|sum| {
+    fn read(&self, position: Position) -> Option<Record> {
+        let header = self.header(position)?;
+        let at = position.at + header.fixed.total_length().next_multiple_of(PAGE_BYTES) as u64;
+        let mut next = Position {
+            number: position.number + 1,
+            at,
+            previous_sum: header.fixed.sum,
+            ..position
+        };
+        let mut intact = true;
+        let blocks = header.blocks(|sum| {
             let page = self.page(&mut next, sum);
-            whole &= page.is_some();
+            intact &= page.is_some();
             page
         })?;
-        Some(Record { head: head.bytes, blocks, whole, next })
+        Some(Record { header: header.bytes, blocks, intact, next })
     }
 
     /// Reads the page at `position` and advances it. Returns `None` on a checksum mismatch.
-    fn page(&self, place: &mut Place, sum: u32) -> Option<Bytes> {
+    fn page(&self, position: &mut Position, sum: u32) -> Option<Bytes> {
         let mut bytes = vec![0; PAGE_BYTES];
-        let read = self.files[place.file()].file.read_exact_at(&mut bytes, place.at);
-        place.at += PAGE;
+        let read = self.files[position.file()].file.read_exact_at(&mut bytes, position.at);
+        position.at += PAGE;
         (read.is_ok() && checksum(&bytes) == sum).then(|| bytes.into())
     }
 
     /// The offset of a record of this generation beyond the end of the replay. Records are written
     /// only after their predecessors are durable, so such a record proves damage.
-    fn later(&self) -> Option<u64> {
-        let (end, part) = (self.next.name(), &self.files[self.next.file()]);
-        let is_later = |name: Name| name.filling == end.filling && name.number > end.number;
-        part.pages(self.next.at).find(|at| part.head(*at, is_later).is_some())
+    fn record_after_gap(&self) -> Option<u64> {
+        let (end, file) = (self.next.id(), &self.files[self.next.file()]);
+        let is_later = |id: RecordId| id.generation == end.generation && id.number > end.number;
+        file.pages(self.next.at).find(|at| file.header(*at, is_later).is_some())
     }
 }
 
-impl Part {
+impl JournalFile {
     /// The possible record offsets from `from` on.
     fn pages(&self, from: u64) -> impl Iterator<Item = u64> {
         (from..self.size).step_by(PAGE_BYTES)
     }
 
     /// Reads the header at offset `at` and the copy after it, if the header is valid and `wanted`.
-    fn head(&self, at: u64, wanted: impl Fn(Name) -> bool) -> Option<(Head, Bytes)> {
-        let mut front = [0; FRONT];
-        self.file.read_exact_at(&mut front, at).ok()?;
-        let front = Front::decode(&front);
-        if !wanted(front.name) || front.extent() as u64 > self.size.saturating_sub(at) {
+    fn header(&self, at: u64, wanted: impl Fn(RecordId) -> bool) -> Option<(Header, Bytes)> {
+        let mut fixed = [0; FIXED_BYTES];
+        self.file.read_exact_at(&mut fixed, at).ok()?;
+        let fixed = FixedHeader::decode(&fixed);
+        if !wanted(fixed.id) || fixed.total_length() as u64 > self.size.saturating_sub(at) {
             return None;
         }
-        let mut bytes = vec![0; front.extent()];
+        let mut bytes = vec![0; fixed.total_length()];
         self.file.read_exact_at(&mut bytes, at).ok()?;
         let mut bytes = Bytes::from(bytes);
-        Some((Head::take(&mut bytes)?, bytes))
+        Some((Header::take(&mut bytes)?, bytes))
     }
 }
 

@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use crate::store::{HashRange, StoreError};
 
 /// How long the committer waits for work before an idle tick.
-const IDLE: Duration = Duration::from_millis(50);
+const IDLE_TICK: Duration = Duration::from_millis(50);
 
 /// Receives the result of a commit.
 pub(super) type Waiter = oneshot::Sender<Result<(), StoreError>>;
 
 /// A requested commit.
-pub(super) struct Ask {
+pub(super) struct CommitRequest {
     pub(super) scope: Vec<HashRange>,
     pub(super) waiter: Waiter,
 }
@@ -22,23 +22,23 @@ pub(super) struct Ask {
 /// The committer's next task.
 pub(super) enum Work {
     /// Serve these requests, which may be empty, and any background work that is due.
-    Asked(Vec<Ask>),
+    Commit(Vec<CommitRequest>),
     Idle,
     /// Commit everything and stop. If the flag is set, write the clean-stop marker.
-    Close(bool, Vec<Ask>),
+    Close(bool, Vec<CommitRequest>),
     /// Stop immediately.
     Abort,
 }
 
 #[derive(Default)]
 pub(super) struct Queue {
-    line: Mutex<Line>,
+    state: Mutex<QueueState>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct Line {
-    asks: Vec<Ask>,
+struct QueueState {
+    requests: Vec<CommitRequest>,
     /// Background work may be due.
     kicked: bool,
     /// The queue accepts no more requests.
@@ -47,65 +47,67 @@ struct Line {
     close: Option<bool>,
 }
 
-impl Line {
+impl QueueState {
     fn next(&mut self) -> Option<Work> {
-        let asks = std::mem::take(&mut self.asks);
+        let requests = std::mem::take(&mut self.requests);
         if self.ended {
-            return Some(self.close.take().map_or(Work::Abort, |clean| Work::Close(clean, asks)));
+            return Some(
+                self.close.take().map_or(Work::Abort, |clean| Work::Close(clean, requests)),
+            );
         }
-        (std::mem::take(&mut self.kicked) || !asks.is_empty()).then_some(Work::Asked(asks))
+        (std::mem::take(&mut self.kicked) || !requests.is_empty()).then_some(Work::Commit(requests))
     }
 }
 
 impl Queue {
-    fn change(&self, change: impl FnOnce(&mut Line)) {
-        change(&mut self.line.lock());
+    fn change(&self, change: impl FnOnce(&mut QueueState)) {
+        change(&mut self.state.lock());
         self.wake.notify_one();
     }
 
     /// Queues a commit. If the queue has ended, the waiter is dropped.
-    pub(super) fn ask(&self, ask: Ask) {
-        self.change(|line| line.asks.extend((!line.ended).then_some(ask)));
+    pub(super) fn request(&self, request: CommitRequest) {
+        self.change(|state| state.requests.extend((!state.ended).then_some(request)));
     }
 
     /// Wakes the committer to check for background work.
     pub(super) fn kick(&self) {
-        self.change(|line| line.kicked = true);
+        self.change(|state| state.kicked = true);
     }
 
     /// Queues [`Work::Close`], unless the queue has ended.
     pub(super) fn close(&self, clean: bool, waiter: Waiter) {
-        self.change(|line| {
-            if !std::mem::replace(&mut line.ended, true) {
-                line.close = Some(clean);
-                line.asks.push(Ask { scope: vec![HashRange::ALL], waiter });
+        self.change(|state| {
+            if !std::mem::replace(&mut state.ended, true) {
+                state.close = Some(clean);
+                state.requests.push(CommitRequest { scope: vec![HashRange::ALL], waiter });
             }
         });
     }
 
     /// Queues [`Work::Abort`] and drops all waiters.
     pub(super) fn abort(&self) {
-        self.change(|line| *line = Line { ended: true, ..Line::default() });
+        self.change(|state| *state = QueueState { ended: true, ..QueueState::default() });
     }
 
     #[cfg(test)]
     pub(super) fn has_ended(&self) -> bool {
-        self.line.lock().ended
+        self.state.lock().ended
     }
 
     /// The pending work, if any.
     pub(super) fn next(&self) -> Option<Work> {
-        self.line.lock().next()
+        self.state.lock().next()
     }
 
     /// Blocks until there is work or an idle tick.
     pub(super) fn wait(&self) -> Work {
-        let mut line = self.line.lock();
+        let mut state = self.state.lock();
         loop {
-            if let Some(work) = line.next() {
+            if let Some(work) = state.next() {
                 return work;
             }
-            if self.wake.wait_for(&mut line, IDLE).timed_out() {
+            if self.wake.wait_for(&mut state, IDLE_TICK).timed_out() {
                 return Work::Idle;
             }
         }
@@ -113,6 +115,6 @@ impl Queue {
 
     /// Blocks the thread for `time`.
     pub(super) fn pause(&self, time: Duration) {
-        Condvar::new().wait_for(&mut self.line.lock(), time);
+        Condvar::new().wait_for(&mut self.state.lock(), time);
     }
 }

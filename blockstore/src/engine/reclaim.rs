@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use world::Time;
 
-use super::{Inner, files::FILE_UNITS, slots::Punch};
+use super::{EngineCore, files::FILE_UNITS, slots::Punch};
 use crate::disk::BLOCK;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -19,7 +19,7 @@ const METADATA_ALLOWANCE: u64 = 256 << 10;
 
 /// Schedules reclaim passes.
 pub(super) struct Reclaimer {
-    inner: Arc<Inner>,
+    core: Arc<EngineCore>,
     next_pass: Time,
     /// Locked for the duration of a pass.
     progress: Arc<Mutex<Progress>>,
@@ -32,49 +32,49 @@ struct Progress {
 }
 
 impl Reclaimer {
-    pub(super) fn new(inner: Arc<Inner>) -> Self {
+    pub(super) fn new(core: Arc<EngineCore>) -> Self {
         let progress =
-            Progress { unverified: inner.slots.lock().sparse_files(), failure_logged: false };
-        let next_pass = if inner.dir.can_punch { Time::ZERO } else { Time::NEVER };
-        Self { inner, next_pass, progress: Arc::new(Mutex::new(progress)) }
+            Progress { unverified: core.slots.lock().sparse_files(), failure_logged: false };
+        let next_pass = if core.dir.can_punch { Time::ZERO } else { Time::NEVER };
+        Self { core, next_pass, progress: Arc::new(Mutex::new(progress)) }
     }
 
     /// The next pass, if one is due. A pass blocks on the disk.
     pub(super) fn due(&mut self) -> Option<impl FnOnce() + Send + use<>> {
-        let now = self.inner.world.clock.now();
+        let now = self.core.world.clock.now();
         if now < self.next_pass || Arc::strong_count(&self.progress) > 1 {
             return None;
         }
         self.next_pass = now + INTERVAL;
-        let (inner, progress) = (Arc::clone(&self.inner), Arc::clone(&self.progress));
-        Some(move || progress.lock().pass(&inner))
+        let (core, progress) = (Arc::clone(&self.core), Arc::clone(&self.progress));
+        Some(move || progress.lock().pass(&core))
     }
 }
 
 impl Progress {
-    fn pass(&mut self, inner: &Inner) {
-        let result = self.punch_surplus(inner).and_then(|()| self.verify_holes(inner));
+    fn pass(&mut self, core: &EngineCore) {
+        let result = self.punch_surplus(core).and_then(|()| self.verify_holes(core));
         // A failed punch loses no data. A full ext4 can refuse one, for example.
         if let Err(error) = &result
             && !self.failure_logged
         {
-            let dir = &inner.config.dir;
+            let dir = &core.config.dir;
             tracing::warn!(?dir, %error, "cannot return free space to the host's disk; retrying");
         }
         self.failure_logged = result.is_err();
     }
 
-    fn punch_surplus(&mut self, inner: &Inner) -> io::Result<()> {
-        let mut surplus = inner.slots.lock().take_surplus();
-        while inner.is_running() {
+    fn punch_surplus(&mut self, core: &EngineCore) -> io::Result<()> {
+        let mut surplus = core.slots.lock().take_surplus();
+        while core.is_running() {
             let punch = {
-                let mut slots = inner.slots.lock();
+                let mut slots = core.slots.lock();
                 let Some(punch) = slots.begin_punch_of_spare(surplus) else { break };
-                inner.state.lock().slots = slots.counts();
+                core.state.lock().slots = slots.counts();
                 punch
             };
             surplus -= punch.count();
-            if let Err(error) = inner.punch(&punch) {
+            if let Err(error) = core.punch(&punch) {
                 self.unverified.insert(punch.file());
                 return Err(error);
             }
@@ -83,18 +83,18 @@ impl Progress {
     }
 
     /// Punches the holes of each unverified file that occupies more than its slots account for.
-    fn verify_holes(&mut self, inner: &Inner) -> io::Result<()> {
+    fn verify_holes(&mut self, core: &EngineCore) -> io::Result<()> {
         while let Some(&file) = self.unverified.last()
-            && inner.is_running()
+            && core.is_running()
         {
             let units = file * FILE_UNITS..(file + 1) * FILE_UNITS;
-            let expected = inner.slots.lock().allocated_in(units.clone()) * BLOCK;
-            if inner.files.allocated(file.into())? > expected + METADATA_ALLOWANCE {
-                for unit in units.take_while(|_| inner.is_running()) {
-                    let Some(punch) = inner.slots.lock().begin_punch_of_holes(unit) else {
+            let expected = core.slots.lock().allocated_in(units.clone()) * BLOCK;
+            if core.files.allocated(file.into())? > expected + METADATA_ALLOWANCE {
+                for unit in units.take_while(|_| core.is_running()) {
+                    let Some(punch) = core.slots.lock().begin_punch_of_holes(unit) else {
                         continue;
                     };
-                    inner.punch(&punch)?;
+                    core.punch(&punch)?;
                 }
             }
             self.unverified.remove(&file);
@@ -103,7 +103,7 @@ impl Progress {
     }
 }
 
-impl Inner {
+impl EngineCore {
     fn is_running(&self) -> bool {
         self.state.lock().stopped.is_none()
     }

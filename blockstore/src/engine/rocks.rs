@@ -19,11 +19,11 @@ use world::Disk;
 use super::index::{Batch, Index, Rows};
 use crate::store::StoreError;
 
-const MEMTABLE: usize = 8 << 20;
-const CACHE: usize = 16 << 20;
+const MEMTABLE_BYTES: usize = 8 << 20;
+const BLOCK_CACHE_BYTES: usize = 16 << 20;
 /// RocksDB WAL files kept for reuse. Syncing a file whose size is unchanged needs no commit of the
 /// local file system's journal, and takes three quarters of the time.
-const OLD_LOGS: usize = 4;
+const RECYCLED_WAL_FILES: usize = 4;
 
 /// An open database.
 pub(super) struct Rocks {
@@ -34,11 +34,11 @@ pub(super) struct Rocks {
 }
 
 /// A snapshot of the database.
-struct Frozen<'a>(&'a Rocks, Snapshot<'a>);
+struct RocksSnapshot<'a>(&'a Rocks, Snapshot<'a>);
 
-fn unusable(path: &Path, why: &str) -> StoreError {
+fn unusable(path: &Path, reason: &str) -> StoreError {
     StoreError::Unusable(format!(
-        "cannot open the index {}: {why}; start the server on an empty directory to backfill \
+        "cannot open the index {}: {reason}; start the server on an empty directory to backfill \
          it from the other replicas",
         path.display()
     ))
@@ -53,10 +53,10 @@ impl Rocks {
         }
         let mut options = Options::default();
         options.create_if_missing(true);
-        options.set_write_buffer_size(MEMTABLE);
+        options.set_write_buffer_size(MEMTABLE_BYTES);
         options.set_max_write_buffer_number(3);
-        options.set_max_total_wal_size(4 * MEMTABLE as u64);
-        options.set_recycle_log_file_num(OLD_LOGS);
+        options.set_max_total_wal_size(4 * MEMTABLE_BYTES as u64);
+        options.set_recycle_log_file_num(RECYCLED_WAL_FILES);
         options.set_max_background_jobs(2);
         // The same share of the descriptors as for extent files. The top-level index of each open
         // table stays in the block cache, which bounds the useful number.
@@ -72,7 +72,7 @@ impl Rocks {
         // A torn tail after a power loss is normal: what was acknowledged as durable was synced before.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let mut table = BlockBasedOptions::default();
-        table.set_block_cache(&Cache::new_lru_cache(CACHE));
+        table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
         table.set_bloom_filter(10.0, false);
         table.set_cache_index_and_filter_blocks(true);
         // At tens of terabytes the indexes and filters are far larger than the cache. With
@@ -100,7 +100,7 @@ impl Rows for Rocks {
     }
 }
 
-impl Rows for Frozen<'_> {
+impl Rows for RocksSnapshot<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.1.get(key).map_err(|error| self.0.stop(&error))?.map(Bytes::from))
     }
@@ -108,7 +108,7 @@ impl Rows for Frozen<'_> {
 
 impl Index for Rocks {
     fn frozen(&self) -> Box<dyn Rows + '_> {
-        Box::new(Frozen(self, self.db.snapshot()))
+        Box::new(RocksSnapshot(self, self.db.snapshot()))
     }
 
     fn each(

@@ -1,6 +1,6 @@
 //! The encoding of the index's keys and values. Decoders return `None` for unknown formats.
 
-use super::journal::Filling;
+use super::journal::Generation;
 use crate::{
     ids::{BlockId, BlockVersion, ChainVersion, Order, Volume},
     store::overlay::{Key, PAGES},
@@ -9,7 +9,7 @@ use crate::{
 const BLOCK_ROW: u8 = b'b';
 const UNIT_ROW: u8 = b'a';
 /// The key of the row with the first journal generation that is not checkpointed.
-pub(crate) const FILLING: [u8; 1] = *b"j";
+pub(crate) const GENERATION_KEY: [u8; 1] = *b"j";
 const KEY_LENGTH: usize = 25;
 const ENTRY_LENGTH: usize = 1 + 8 + 16 + 2 + 4 * PAGES;
 /// The first byte of a block row. Independent of the data directory's version.
@@ -78,19 +78,19 @@ pub(crate) fn unit_value(bits: &[u64; 4]) -> [u8; 32] {
     value
 }
 
-/// The value of the row of [`FILLING`].
-pub(crate) fn filling_value(filling: Filling) -> [u8; 12] {
+/// The value of the row of [`GENERATION_KEY`].
+pub(crate) fn generation_value(generation: Generation) -> [u8; 12] {
     let mut value = [0; 12];
-    value[..8].copy_from_slice(&filling.number.to_le_bytes());
-    value[8..].copy_from_slice(&filling.after.to_le_bytes());
+    value[..8].copy_from_slice(&generation.number.to_le_bytes());
+    value[8..].copy_from_slice(&generation.previous_sum.to_le_bytes());
     value
 }
 
 /// Decodes [`generation_value`].
-pub(crate) fn filling_of(value: &[u8]) -> Option<Filling> {
-    let (number, after) = value.split_first_chunk()?;
-    let after = u32::from_le_bytes(after.try_into().ok()?);
-    Some(Filling { number: u64::from_le_bytes(*number), after })
+pub(crate) fn generation_of(value: &[u8]) -> Option<Generation> {
+    let (number, previous_sum) = value.split_first_chunk()?;
+    let previous_sum = u32::from_le_bytes(previous_sum.try_into().ok()?);
+    Some(Generation { number: u64::from_le_bytes(*number), previous_sum })
 }
 
 impl Entry {
@@ -143,9 +143,9 @@ mod tests {
         assert_eq!(key_of(&block_key(of)), Some(of));
         let bits = [1, 2, 3, u64::MAX];
         assert_eq!(unit_of(&unit_key(6), &unit_value(&bits)), Some((6, bits)));
-        let filling = Filling { number: 1 << 40, after: 7 };
-        assert_eq!(filling_of(&filling_value(filling)), Some(filling));
-        assert_eq!(filling_of(&[0; 8]), None);
+        let generation = Generation { number: 1 << 40, previous_sum: 7 };
+        assert_eq!(generation_of(&generation_value(generation)), Some(generation));
+        assert_eq!(generation_of(&[0; 8]), None);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use world::{World, disk::Sharers};
 
-use super::{EngineConfig, Inner};
+use super::{EngineConfig, EngineCore};
 use crate::{
     disk::{BLOCK, Space},
     store::Usage,
 };
 
 /// Below this multiple of the dirty limit in free space, the next commit may not fit.
-const LITTLE: u64 = 64;
+const LOW_SPACE_FACTOR: u64 = 64;
 
 /// Registers this server among those of its cluster on the same file system.
 pub(super) fn join_sharers(world: &World, config: &EngineConfig) -> Option<Box<dyn Sharers>> {
@@ -39,17 +39,17 @@ struct Sample {
     pending: u64,
 }
 
-impl Inner {
+impl EngineCore {
     fn sample(&self) -> Sample {
         let disk = || self.world.disk.space(&self.config.dir).unwrap_or_default();
         // Pending changes are costly to scan, and matter only on a nearly full disk.
-        let little = disk().free < self.config.dirty_limit * LITTLE;
+        let is_low = disk().free < self.config.dirty_limit * LOW_SPACE_FACTOR;
         let ((used_slots, spare), dirty, changes) = {
             let state = self.state.lock();
-            let changes = if little { state.coming() } else { BTreeMap::new() };
+            let changes = if is_low { state.pending_space() } else { BTreeMap::new() };
             (state.slots, state.dirty(), changes)
         };
-        let pending = self.beyond(changes);
+        let pending = self.extra_space(changes);
         // Sample the disk last, so that a concurrent commit's space is subtracted twice rather than
         // never.
         Sample { disk: disk(), used_slots, spare: spare * BLOCK, dirty, pending }

@@ -107,7 +107,7 @@ fn crash_keeps_only_committed_writes() {
 fn reopen(world: &World, config: &EngineConfig) -> Result<Engine, StoreError> {
     for _ in 0..200 {
         match Engine::open(world, config.clone()) {
-            Err(StoreError::Unusable(told)) if told.contains("in use") => {
+            Err(StoreError::Unusable(result)) if result.contains("in use") => {
                 std::thread::sleep(Duration::from_millis(10));
             }
             opened => return opened,
@@ -247,8 +247,8 @@ fn damage_affects_only_its_page() {
         commit(&engine);
         let file = std::fs::OpenOptions::new().write(true).open(dir.join("extents/00000000"));
         file.unwrap().write_all_at(b"rot", 5 * PAGE + 9).unwrap();
-        let told = engine.read(VOLUME, 0, 65536);
-        assert_eq!(told, Err(StoreError::Damaged { offset: 5 * PAGE }));
+        let result = engine.read(VOLUME, 0, 65536);
+        assert_eq!(result, Err(StoreError::Damaged { offset: 5 * PAGE }));
         assert_eq!(read(&engine, 0, 5 * 4096), bytes[..5 * 4096]);
         // Neither a partial write nor a relocation of the block repairs the page.
         write(&engine, 5 * PAGE, &[1; 512], 2);
@@ -283,8 +283,8 @@ fn unreadable_page_does_not_stop_commits() {
         bytes[..6 * 4096].copy_from_slice(&pattern(6 * PAGE, 6));
         assert_eq!(read(&engine, 0, 14 * 4096), bytes[..14 * 4096]);
         for page in [14, 15] {
-            let told = engine.read(VOLUME, page * PAGE, 4096);
-            assert_eq!(told, Err(StoreError::Damaged { offset: page * PAGE }));
+            let result = engine.read(VOLUME, page * PAGE, 4096);
+            assert_eq!(result, Err(StoreError::Damaged { offset: page * PAGE }));
         }
         write(&engine, 14 * PAGE, &bytes[14 * 4096..], 4);
         commit(&engine);
@@ -323,22 +323,22 @@ fn foreign_or_locked_directory_is_refused() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let again = Engine::open(world, settings(dir));
-        let Err(StoreError::Unusable(told)) = again else { panic!("it is in use") };
-        assert!(told.contains("in use"), "{told}");
+        let Err(StoreError::Unusable(result)) = again else { panic!("it is in use") };
+        assert!(result.contains("in use"), "{result}");
         drop(engine);
         drop(reopened(world, dir));
         for (cluster, server, word) in [(6, 1, "cluster"), (5, 2, "block server")] {
-            let mut told = String::new();
+            let mut result = String::new();
             for _ in 0..200 {
                 let config = EngineConfig::new(dir.to_owned(), cluster, ServerId(server));
                 let Err(error) = Engine::open(world, config) else { panic!("not its directory") };
-                told = error.to_string();
-                if !told.contains("in use") {
+                result = error.to_string();
+                if !result.contains("in use") {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(10));
             }
-            assert!(told.contains(word) && told.contains("belongs"), "{told}");
+            assert!(result.contains(word) && result.contains("belongs"), "{result}");
         }
     });
 }
@@ -358,8 +358,10 @@ fn directory_upgrades_but_never_downgrades() {
         }
         drop(engine);
         let old = settings(dir);
-        let Err(StoreError::Unusable(told)) = reopen(world, &old) else { panic!("it is too new") };
-        assert!(told.contains("run the release that wrote it"), "{told}");
+        let Err(StoreError::Unusable(result)) = reopen(world, &old) else {
+            panic!("it is too new")
+        };
+        assert!(result.contains("run the release that wrote it"), "{result}");
     });
 }
 
@@ -374,7 +376,7 @@ fn empty_commit_does_not_sync() {
 }
 
 /// Runs `check` repeatedly while one block is overwritten, committed and checkpointed.
-fn while_written(look: impl Fn(&Engine) + Sync) {
+fn while_written(check: impl Fn(&Engine) + Sync) {
     on_runtime(|world, dir| {
         let config = EngineConfig { noted: 1, ..settings(dir) };
         let engine = Engine::open(world, config).unwrap();
@@ -383,7 +385,7 @@ fn while_written(look: impl Fn(&Engine) + Sync) {
             for _ in 0..2 {
                 scope.spawn(|| {
                     while !done.load(std::sync::atomic::Ordering::Relaxed) {
-                        look(&engine);
+                        check(&engine);
                     }
                 });
             }
@@ -437,7 +439,7 @@ fn corrupt_index_is_not_reopened() {
         drop(reopened(world, dir));
         let tables =
             std::fs::read_dir(dir.join("index")).unwrap().map(|entry| entry.unwrap().path());
-        let mut spoilt = 0;
+        let mut corrupted = 0;
         for table in tables.filter(|path| path.extension().is_some_and(|end| end == "sst")) {
             let file = std::fs::OpenOptions::new().read(true).write(true).open(table).unwrap();
             // The data blocks come first, followed by the table's index.
@@ -446,10 +448,10 @@ fn corrupt_index_is_not_reopened() {
                 let mut byte = [0];
                 file.read_exact_at(&mut byte, at).unwrap();
                 file.write_all_at(&[!byte[0]], at).unwrap();
-                spoilt += 1;
+                corrupted += 1;
             }
         }
-        assert!(spoilt > 0);
+        assert!(corrupted > 0);
         let config = settings(dir);
         if let Ok(engine) = reopen(world, &config) {
             let read = engine.read(VOLUME, 0, 4096);

@@ -40,8 +40,8 @@ impl MapView {
     /// The chain of a group.
     #[must_use]
     pub fn chain(&self, group: Group) -> Option<&Chain> {
-        let place = self.chains.binary_search_by_key(&group, |chain| chain.group).ok()?;
-        self.chains.get(place)
+        let index = self.chains.binary_search_by_key(&group, |chain| chain.group).ok()?;
+        self.chains.get(index)
     }
 }
 
@@ -240,7 +240,9 @@ pub(super) async fn call_unchecked(
 ) -> Result<Answer, MapError> {
     Ok(match call {
         Call::Register(new) => Answer::Registered(service.register(new, deadline).await?),
-        Call::Heartbeat(beat) => Answer::Granted(service.heartbeat(beat, deadline).await?),
+        Call::Heartbeat(heartbeat) => {
+            Answer::Granted(service.heartbeat(heartbeat, deadline).await?)
+        }
         Call::News(server, incarnation, known) => {
             Answer::News(service.news(server, incarnation, known, deadline).await?)
         }
@@ -252,6 +254,6 @@ pub(super) async fn status_from_chart(
     service: &(impl MapService + ?Sized),
     deadline: Time,
 ) -> Result<MapStatus, MapError> {
-    let chart = service.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
-    Ok(MapStatus { absent: chart.absent, ..MapStatus::default() })
+    let view = service.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
+    Ok(MapStatus { absent: view.absent, ..MapStatus::default() })
 }

@@ -19,18 +19,18 @@ use crate::{
 };
 
 /// The pause after each round over all coordinators.
-const PAUSE: Duration = Duration::from_millis(50);
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// The initial timeout of one attempt. It doubles with each round, so that a slow leader eventually
 /// succeeds.
-const SILENCE: Duration = Duration::from_millis(400);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The lower bound of that timeout when the deadline is near.
-const LEAST_SILENCE: Duration = Duration::from_millis(50);
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Limit on how often the timeout doubles.
-const DOUBLINGS: usize = 3;
+const MAX_DOUBLINGS: usize = 3;
 
 /// How soon a reply is expected.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum For {
+enum ReplyTime {
     /// Promptly. A silent coordinator may be frozen, so another one is tried.
     Immediate,
     /// At any time until the deadline. Replies to other requests reveal a change of leader.
@@ -60,63 +60,64 @@ impl MapClient {
 
     /// The timeout of one attempt. A frozen coordinator must not use up the time that a block
     /// server has to renew its lease; a new leader is elected within half a second.
-    fn patience(&self, left: Duration, what: For, tries: usize) -> Duration {
-        if what == For::LongPoll {
+    fn attempt_timeout(&self, left: Duration, reply_time: ReplyTime, attempts: usize) -> Duration {
+        if reply_time == ReplyTime::LongPoll {
             return left;
         }
         // Applies to a single coordinator too, because a reply may be lost.
-        let silence = SILENCE * (1 << (tries / self.peers.len()).min(DOUBLINGS));
-        silence.min(left / 4).max(LEAST_SILENCE).min(left)
+        let timeout = ATTEMPT_TIMEOUT * (1 << (attempts / self.peers.len()).min(MAX_DOUBLINGS));
+        timeout.min(left / 4).max(MIN_ATTEMPT_TIMEOUT).min(left)
     }
 
     /// Completes when another request finds a new leader other than the peer at `index`.
-    async fn moved(&self, place: usize) {
+    async fn leader_changed(&self, index: usize) {
         let mut leader = self.leader.subscribe();
-        let led = *leader.borrow();
+        let previous = *leader.borrow();
         // The sender lives as long as this client.
-        let _ = leader.wait_for(|leader| *leader != led && *leader != place).await;
+        let _ = leader.wait_for(|leader| *leader != previous && *leader != index).await;
     }
 
     /// Makes one attempt. Returns `None` on a timeout or a change of leader.
-    async fn ask<R>(
+    async fn attempt<R>(
         &self,
-        (place, limit): (usize, Time),
+        (index, limit): (usize, Time),
         call: impl Future<Output = Result<R, MapError>> + Send,
     ) -> Option<Result<R, MapError>> {
         let answer = self.world.until(limit, call);
-        let moved = self.moved(place);
-        futures_util::pin_mut!(answer, moved);
-        match select(answer, moved).await {
+        let leader_changed = self.leader_changed(index);
+        futures_util::pin_mut!(answer, leader_changed);
+        match select(answer, leader_changed).await {
             Either::Left((answer, _)) => answer.ok(),
             Either::Right(_) => None,
         }
     }
 
     /// Calls the leader. `call` runs once per attempt, with that attempt's deadline.
-    async fn find<R, F>(
+    async fn call_leader<R, F>(
         &self,
         deadline: Time,
-        what: For,
-        ask: impl Fn(Arc<dyn MapService>, Time) -> F,
+        reply_time: ReplyTime,
+        call: impl Fn(Arc<dyn MapService>, Time) -> F,
     ) -> Result<R, MapError>
     where
         F: Future<Output = Result<R, MapError>> + Send,
     {
         let mut last = MapError::Deadline;
-        let mut place = *self.leader.borrow();
-        let mut silent = None;
-        for tries in 1.. {
+        let mut index = *self.leader.borrow();
+        let mut timed_out = None;
+        for attempts in 1.. {
             let now = self.world.clock.now();
             if now >= deadline || self.peers.is_empty() {
                 break;
             }
-            let limit = now + self.patience(deadline.since(now), what, tries - 1);
+            let limit = now + self.attempt_timeout(deadline.since(now), reply_time, attempts - 1);
             // The coordinator times out slightly earlier, so that its reply arrives in time.
             let early = limit - (limit.since(now) / 20).min(Duration::from_millis(50));
-            let call = ask(Arc::clone(&self.peers[place].1), early);
-            let error = match self.ask((place, limit), call).await {
+            let future = call(Arc::clone(&self.peers[index].1), early);
+            let error = match self.attempt((index, limit), future).await {
                 Some(Ok(answer)) => {
-                    self.leader.send_if_modified(|led| std::mem::replace(led, place) != place);
+                    self.leader
+                        .send_if_modified(|previous| std::mem::replace(previous, index) != index);
                     return Ok(answer);
                 }
                 Some(Err(
@@ -124,11 +125,11 @@ impl MapClient {
                 )) => return Err(error),
                 Some(Err(error)) => error,
                 None => {
-                    silent = Some(place);
+                    timed_out = Some(index);
                     MapError::Deadline
                 }
             };
-            let named = match error {
+            let redirect = match error {
                 MapError::NotLeader { leader: Some(leader) } => {
                     self.peers.iter().position(|(node, _)| *node == leader)
                 }
@@ -137,13 +138,13 @@ impl MapClient {
                 _ => None,
             };
             // Ignore redirects to a coordinator that has just timed out.
-            let named = named.filter(|named| Some(*named) != silent);
+            let redirect = redirect.filter(|redirect| Some(*redirect) != timed_out);
             // Follow the first two redirects immediately. Otherwise try the peers in turn, and
             // pause after each round.
-            let follow = named.is_some_and(|named| named != place) && tries <= 2;
-            place = named.unwrap_or(place + 1) % self.peers.len();
-            if !follow && tries % self.peers.len() == 0 {
-                let pause = self.world.clock.now() + PAUSE;
+            let follow = redirect.is_some_and(|redirect| redirect != index) && attempts <= 2;
+            index = redirect.unwrap_or(index + 1) % self.peers.len();
+            if !follow && attempts % self.peers.len() == 0 {
+                let pause = self.world.clock.now() + ROUND_PAUSE;
                 self.world.clock.sleep_until(pause.min(deadline)).await;
             }
             // The leader's reason to wait says more than a follower's redirect.
@@ -160,9 +161,11 @@ impl MapClient {
     /// When no leader answered.
     pub async fn view(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         // Any view satisfies version 0, so the reply should be immediate.
-        let what = if newer_than == 0 { For::Immediate } else { For::LongPoll };
-        self.find(deadline, what, |peer, limit| async move { peer.chart(newer_than, limit).await })
-            .await
+        let reply_time = if newer_than == 0 { ReplyTime::Immediate } else { ReplyTime::LongPoll };
+        self.call_leader(deadline, reply_time, |peer, limit| async move {
+            peer.chart(newer_than, limit).await
+        })
+        .await
     }
 
     /// Fences a session at all block servers. Returns once none can act for the session.
@@ -170,7 +173,7 @@ impl MapClient {
     /// # Errors
     /// When the deadline passed first. The fence may still be recorded.
     pub async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.fence(session, limit).await
         })
         .await
@@ -183,11 +186,11 @@ impl MapClient {
     pub async fn reserve(
         &self,
         session: Fence,
-        ask: SpaceRequest,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move {
-            peer.reserve(session, ask, limit).await
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.reserve(session, request, limit).await
         })
         .await
     }
@@ -197,7 +200,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
     pub async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let change = change.clone();
             async move { peer.change(change, limit).await }
         })
@@ -209,8 +212,10 @@ impl MapClient {
     /// # Errors
     /// When no leader answered.
     pub async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move { peer.status(limit).await })
-            .await
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.status(limit).await
+        })
+        .await
     }
 
     /// Records that the volume has a file system. Does nothing while the map has no id.
@@ -218,7 +223,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, or the map is suspended.
     pub async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.mark_formatted(limit).await
         })
         .await
@@ -229,8 +234,10 @@ impl MapClient {
     /// # Errors
     /// When no leader answered.
     pub async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move { peer.servers(limit).await })
-            .await
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
+            peer.servers(limit).await
+        })
+        .await
     }
 }
 
@@ -250,7 +257,7 @@ impl MapLink for MapClient {
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, LinkError> {
-        self.find(deadline, For::Immediate, |peer, limit| {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let registration = registration.clone();
             async move { peer.register(registration, limit).await }
         })
@@ -263,7 +270,7 @@ impl MapLink for MapClient {
         heartbeat: Heartbeat,
         deadline: Time,
     ) -> Result<LeaseGrant, LinkError> {
-        self.find(deadline, For::Immediate, |peer, limit| {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let heartbeat = heartbeat.clone();
             async move { peer.heartbeat(heartbeat, limit).await }
         })
@@ -278,7 +285,7 @@ impl MapLink for MapClient {
         known: KnownVersions,
         deadline: Time,
     ) -> Result<Option<MapUpdate>, LinkError> {
-        self.find(deadline, For::LongPoll, |peer, limit| async move {
+        self.call_leader(deadline, ReplyTime::LongPoll, |peer, limit| async move {
             peer.news(server, incarnation, known, limit).await
         })
         .await
@@ -292,7 +299,7 @@ impl MapLink for MapClient {
         fences: u64,
         deadline: Time,
     ) -> Result<(), LinkError> {
-        self.find(deadline, For::Immediate, |peer, limit| async move {
+        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.confirm(server, incarnation, fences, limit).await
         })
         .await
@@ -305,8 +312,9 @@ impl MapLink for MapClient {
         call: Call,
         deadline: Time,
     ) -> Result<Checked, LinkError> {
-        let what = if matches!(call, Call::News(..)) { For::LongPoll } else { For::Immediate };
-        self.find(deadline, what, |peer, limit| {
+        let reply_time =
+            if matches!(call, Call::News(..)) { ReplyTime::LongPoll } else { ReplyTime::Immediate };
+        self.call_leader(deadline, reply_time, |peer, limit| {
             let (claim, call) = (claim.clone(), call.clone());
             async move { peer.checked(claim, call, limit).await }
         })

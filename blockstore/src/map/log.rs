@@ -59,7 +59,7 @@ impl StateMachine for Map {
 /// The map on one node of its Raft group.
 pub(crate) struct Replicated(pub(crate) Host<Map>);
 
-fn failed(error: replica::Error) -> MapError {
+fn map_error(error: replica::Error) -> MapError {
     match error {
         replica::Error::NotLeader { leader } => {
             MapError::NotLeader { leader: leader.map(|node| node.0) }
@@ -72,11 +72,11 @@ fn failed(error: replica::Error) -> MapError {
 #[async_trait]
 impl Log for Replicated {
     async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, MapError> {
-        self.0.propose(command, deadline).await.map_err(failed)
+        self.0.propose(command, deadline).await.map_err(map_error)
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), MapError> {
-        self.0.barrier(deadline).await.map_err(failed)
+        self.0.barrier(deadline).await.map_err(map_error)
     }
 
     fn look(&self, look: &mut dyn FnMut(&Map)) {

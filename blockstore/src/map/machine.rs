@@ -22,12 +22,12 @@ use crate::{
 
 pub(crate) use fences::Fences;
 pub(crate) use history::{Epoch, History, Mismatch};
-pub(crate) use rows::{Row, Seat};
+pub(crate) use rows::{Replica, Row};
 
 /// The volume that every cluster has.
 pub const MAIN: Volume = Volume(1);
 /// The weight of a cluster's initial servers.
-const WEIGHT: u32 = 100;
+const DEFAULT_WEIGHT: u32 = 100;
 
 /// A change of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     /// Registers a new incarnation of a server.
     Register(Registration),
     /// The head of these chains has resynced them.
-    Equal { server: ServerId, incarnation: Incarnation, groups: Vec<(Group, ChainVersion)> },
+    Resynced { server: ServerId, incarnation: Incarnation, groups: Vec<(Group, ChainVersion)> },
     /// The head of these chains has backfilled their joiners, except for the latest changes.
     Ready {
         server: ServerId,
@@ -60,7 +60,7 @@ pub(crate) enum Command {
     Skip { server: ServerId, incarnation: Incarnation },
     /// The server stayed down. Chains continue without it, even if all remaining members have
     /// restarted.
-    Forsake { server: ServerId, incarnation: Incarnation },
+    Abandon { server: ServerId, incarnation: Incarnation },
     /// The server has been down for too long. Other servers take over its replicas.
     Replace { server: ServerId, incarnation: Incarnation },
     /// An operator's change.
@@ -68,7 +68,7 @@ pub(crate) enum Command {
     /// Fences a session.
     Fence(Fence),
     /// Prunes the fences that the watermark covers.
-    Forget(FenceWatermark),
+    PruneFences(FenceWatermark),
     /// Requests space for a session. `room` is the space available to all sessions together.
     Grant { session: Fence, ask: SpaceRequest, room: u64 },
     /// Splits every group in two, to reach this number of groups.
@@ -137,17 +137,17 @@ impl Map {
         match command {
             Command::Format { .. } => Ok(self.version),
             Command::Register(registration) => self.register(registration),
-            Command::Equal { server, incarnation, groups } => {
-                self.current(server, incarnation)?;
-                Ok(self.equal(server, &groups))
+            Command::Resynced { server, incarnation, groups } => {
+                self.check_incarnation(server, incarnation)?;
+                Ok(self.mark_resynced(server, &groups))
             }
             Command::Ready { server, incarnation, groups } => {
-                self.current(server, incarnation)?;
-                Ok(self.ready(server, &groups))
+                self.check_incarnation(server, incarnation)?;
+                Ok(self.add_joiners(server, &groups))
             }
             Command::Expire(starts) => Ok(self.expire(&starts)),
             Command::Skip { server, incarnation } => Ok(self.skip(server, incarnation)),
-            Command::Forsake { server, incarnation } => Ok(self.forsake(server, incarnation)),
+            Command::Abandon { server, incarnation } => Ok(self.abandon(server, incarnation)),
             Command::Replace { server, incarnation } => Ok(self.replace(server, incarnation)),
             Command::Change(Change::Add { server, weight, domain }) => {
                 self.add(server, weight, domain)
@@ -162,7 +162,7 @@ impl Map {
                 self.grants.remove(&session);
                 Ok(self.fences.fence(session))
             }
-            Command::Forget(bygone) => Ok(self.fences.forget(bygone)),
+            Command::PruneFences(bygone) => Ok(self.fences.prune(bygone)),
             Command::Grant { session, ask, room } => Ok(self.grant(session, ask, room)),
             Command::Split(bits) => self.split(bits),
             Command::MarkFormatted => Ok(self.mark_formatted()),
@@ -177,7 +177,7 @@ impl Map {
         bits: GroupBits,
     ) -> Result<u64, MapError> {
         match self.cluster {
-            Some(mine) if mine == cluster => return Ok(self.version),
+            Some(own) if own == cluster => return Ok(self.version),
             Some(_) => {
                 return Err(MapError::Refused(
                     "the volume map belongs to another cluster".to_owned(),
@@ -194,10 +194,10 @@ impl Map {
         self.bits = bits.0;
         self.replication = replication.min(u8::try_from(servers.len()).unwrap_or(u8::MAX));
         self.version = 1;
-        let server = || Server { weight: WEIGHT, ..Server::default() };
+        let server = || Server { weight: DEFAULT_WEIGHT, ..Server::default() };
         self.servers = servers.iter().map(|id| (*id, server())).collect();
         self.rows = (0..bits.groups()).map(|_| Row::default()).collect();
-        self.place_first();
+        self.place_initial();
         self.volumes = BTreeMap::from([(MAIN, "main".to_owned())]);
         Ok(self.version)
     }
@@ -210,9 +210,9 @@ impl Map {
                 new.server
             )));
         };
-        let emptied = server.incarnation.0 > 0 && server.directory != new.directory;
-        if emptied {
-            self.may_begin_empty(&new)?;
+        let new_directory = server.incarnation.0 > 0 && server.directory != new.directory;
+        if new_directory {
+            self.check_empty_directory(&new)?;
         }
         let server = self.servers.entry(new.server).or_default();
         if server.start == new.start && server.incarnation.0 > 0 {
@@ -231,21 +231,22 @@ impl Map {
         self.version += 1;
         // Even between clean stops, the chain may have served without some members. Only members
         // that never held data are known to be in sync.
-        let fresh =
+        let is_new =
             matches!(new.past, RestartState::Clean | RestartState::Nothing) && incarnation == 1;
-        if emptied {
-            self.unseat(new.server);
+        if new_directory {
+            self.remove_from_chains(new.server);
         }
-        self.start(new.server, new.past, fresh);
+        self.on_register(new.server, new.past, is_new);
         self.place();
         Ok(incarnation)
     }
 
     /// Checks that a server may register with a new, empty directory in place of a lost disk. The
     /// server is then backfilled.
-    fn may_begin_empty(&self, new: &Registration) -> Result<(), MapError> {
+    fn check_empty_directory(&self, new: &Registration) -> Result<(), MapError> {
         let id = new.server;
-        let refused = |why: String| Err(MapError::Refused(format!("block server {id} {why}")));
+        let refused =
+            |reason: String| Err(MapError::Refused(format!("block server {id} {reason}")));
         if new.past != RestartState::Nothing {
             return refused(
                 "was registered with another data directory; start it on that one, or on an empty one if that is lost"
@@ -259,10 +260,10 @@ impl Map {
                  has expired"
             )));
         }
-        let only = self.rows.iter().filter(|row| row.needs(id, &self.servers)).count();
-        if only > 0 {
+        let sole_copies = self.rows.iter().filter(|row| row.depends_on(id, &self.servers)).count();
+        if sole_copies > 0 {
             return refused(format!(
-                "has the only copy of {only} groups on its other data directory; start it on that one, or start the servers that have copies"
+                "has the only copy of {sole_copies} groups on its other data directory; start it on that one, or start the servers that have copies"
             ));
         }
         Ok(())
@@ -272,7 +273,7 @@ impl Map {
         if id.0 == 0 {
             return Err(MapError::Refused("a block server's number must be above zero".to_owned()));
         }
-        may_be_told(weight, &domain)?;
+        check_attributes(weight, &domain)?;
         let server = self.servers.entry(id).or_default();
         if server.weight != 0 && server.draining {
             return Err(MapError::Refused(format!(
@@ -300,7 +301,7 @@ impl Map {
         };
         let weight = weight.unwrap_or(server.weight);
         let domain = domain.unwrap_or_else(|| server.domain.clone());
-        may_be_told(weight, &domain)?;
+        check_attributes(weight, &domain)?;
         if server.weight != weight || server.domain != domain {
             (server.weight, server.domain) = (weight, domain);
             self.version += 1;
@@ -313,10 +314,14 @@ impl Map {
         if !self.servers.contains_key(&id) {
             return Err(MapError::Refused(format!("there is no block server {id}")));
         }
-        let left = self.servers.iter().filter(|(other, row)| **other != id && row.takes()).count();
-        if left < usize::from(self.replication) {
+        let remaining = self
+            .servers
+            .iter()
+            .filter(|(other, row)| **other != id && row.accepts_replicas())
+            .count();
+        if remaining < usize::from(self.replication) {
             return Err(MapError::Refused(format!(
-                "without block server {id} only {left} servers are up for {} copies; add one first",
+                "without block server {id} only {remaining} servers are up for {} copies; add one first",
                 self.replication
             )));
         }
@@ -325,7 +330,7 @@ impl Map {
         {
             server.draining = true;
             self.version += 1;
-            self.leave(id);
+            self.dismiss_all(id);
             self.place();
         }
         Ok(self.version)
@@ -333,30 +338,30 @@ impl Map {
 
     fn remove(&mut self, id: ServerId) -> Result<u64, MapError> {
         let Some(server) = self.servers.get(&id) else { return Ok(self.version) };
-        let chains = self.rows.iter().filter(|row| row.seat(id).is_some()).count();
+        let chains = self.rows.iter().filter(|row| row.replica(id).is_some()).count();
         if server.up && chains > 0 {
             return Err(MapError::Refused(format!(
                 "block server {id} is up and stores {chains} groups; drain it first: \
                  `plumeria server drain`"
             )));
         }
-        let only = self.rows.iter().filter(|row| row.needs(id, &self.servers)).count();
-        if only > 0 {
+        let sole_copies = self.rows.iter().filter(|row| row.depends_on(id, &self.servers)).count();
+        if sole_copies > 0 {
             return Err(MapError::Refused(format!(
-                "block server {id} has the only copy of {only} groups; start it again"
+                "block server {id} has the only copy of {sole_copies} groups; start it again"
             )));
         }
         self.servers.remove(&id);
         self.version += 1;
-        self.unseat(id);
-        self.forget(id);
+        self.remove_from_chains(id);
+        self.dismiss_spares(id);
         self.place();
         Ok(self.version)
     }
 
     /// Grants space. The total of all grants never grows beyond `room`.
     fn grant(&mut self, session: Fence, ask: SpaceRequest, room: u64) -> u64 {
-        if self.fences.holds(session) {
+        if self.fences.contains(session) {
             return 0;
         }
         let had = self.grants.get(&session).copied().unwrap_or(0);
@@ -371,7 +376,7 @@ impl Map {
     }
 
     /// Checks that this incarnation is the server's latest and has not expired.
-    pub(crate) fn current(
+    pub(crate) fn check_incarnation(
         &self,
         server: ServerId,
         incarnation: Incarnation,
@@ -391,11 +396,11 @@ impl Map {
 
     /// The changes that a server with versions `known` is missing. Omits chains with a member that
     /// never registered.
-    pub(crate) fn news(&self, server: ServerId, known: KnownVersions) -> MapUpdate {
+    pub(crate) fn update_for(&self, server: ServerId, known: KnownVersions) -> MapUpdate {
         let chains = (0_u32..)
             .zip(&self.rows)
-            .filter(|(_, row)| row.concerns(server) && (known.map == 0 || row.changed > known.map));
-        let (fenced, bygone) = self.fences.news(known.fences);
+            .filter(|(_, row)| row.involves(server) && (known.map == 0 || row.changed > known.map));
+        let (fenced, bygone) = self.fences.changes_since(known.fences);
         MapUpdate {
             known: self.known(),
             bits: GroupBits(self.bits),
@@ -446,7 +451,7 @@ impl Map {
 }
 
 /// Validates a server's weight and failure domain.
-fn may_be_told(weight: u32, domain: &str) -> Result<(), MapError> {
+fn check_attributes(weight: u32, domain: &str) -> Result<(), MapError> {
     if weight == 0 || domain.len() > 255 {
         return Err(MapError::Refused(
             "a block server's weight must be above zero, and its failure domain at most 255 \
@@ -459,7 +464,7 @@ fn may_be_told(weight: u32, domain: &str) -> Result<(), MapError> {
 
 impl Server {
     /// Whether new replicas may be placed on the server.
-    pub(crate) fn takes(&self) -> bool {
+    pub(crate) fn accepts_replicas(&self) -> bool {
         self.up && !self.draining
     }
 }

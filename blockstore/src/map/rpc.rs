@@ -17,8 +17,8 @@ use crate::{
     ids::{Incarnation, ServerId},
     pb::{
         self,
-        answer::What as Answered,
-        ask::What as Asked,
+        answer::What as ReplyBody,
+        ask::What as RequestBody,
         map_client::MapClient as Stub,
         map_server::{Map as Rpc, MapServer as Server},
     },
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Limit on the wait that a caller may request.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// Serves a [`MapService`] to other processes.
 pub struct MapRpc {
@@ -45,67 +45,67 @@ impl MapRpc {
     }
 
     /// `version_4`: the caller is too old to send a claim.
-    async fn answer(&self, ask: pb::Ask, version_4: bool) -> Result<Option<Answered>, Failed> {
-        let wait = Duration::from_nanos(ask.wait).min(PATIENCE);
+    async fn answer(&self, ask: pb::Ask, version_4: bool) -> Result<Option<ReplyBody>, Failed> {
+        let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
         let deadline = self.world.clock.now() + wait;
         let map = &self.service;
-        let what = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
-        Ok(match what {
-            Asked::Register(x) => {
+        let body = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
+        Ok(match body {
+            RequestBody::Register(x) => {
                 let registration = codec::from_registration(&x)?;
                 let incarnation = if version_4 {
                     checked::register_version_4(&**map, registration, deadline).await?
                 } else {
                     map.register(registration, deadline).await?
                 };
-                Some(Answered::Registered(incarnation.0))
+                Some(ReplyBody::Registered(incarnation.0))
             }
-            Asked::Heartbeat(x) => {
+            RequestBody::Heartbeat(x) => {
                 let granted = map.heartbeat(codec::from_heartbeat(&x), deadline).await?;
-                Some(Answered::Granted(codec::granted(&granted)))
+                Some(ReplyBody::Granted(codec::granted(&granted)))
             }
-            Asked::News(x) => {
+            RequestBody::News(x) => {
                 let known = x.known.unwrap_or_default();
                 let known = KnownVersions { map: known.map, fences: known.fences };
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
                 let news = map.news(server, incarnation, known, deadline).await?;
-                news.map(|news| Answered::News(codec::news(&news)))
+                news.map(|news| ReplyBody::News(codec::news(&news)))
             }
-            Asked::Confirm(x) => {
+            RequestBody::Confirm(x) => {
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
                 map.confirm(server, incarnation, x.fences, deadline).await?;
                 None
             }
-            Asked::Chart(x) => {
-                let chart = map.chart(x.newer_than, deadline).await?;
-                chart.map(|chart| Answered::Chart(codec::chart(&chart)))
+            RequestBody::Chart(x) => {
+                let view = map.chart(x.newer_than, deadline).await?;
+                view.map(|view| ReplyBody::Chart(codec::chart(&view)))
             }
-            Asked::Fence(session) => {
+            RequestBody::Fence(session) => {
                 map.fence(Fence(session), deadline).await?;
                 None
             }
-            Asked::Reserve(x) => {
+            RequestBody::Reserve(x) => {
                 let (spent, holds) = (x.spent, x.holds);
                 let ask = SpaceRequest { spent, holds, least: x.least, most: x.most };
-                Some(Answered::Reserved(map.reserve(Fence(x.session), ask, deadline).await?))
+                Some(ReplyBody::Reserved(map.reserve(Fence(x.session), ask, deadline).await?))
             }
-            Asked::Change(x) => {
+            RequestBody::Change(x) => {
                 map.change(codec::from_change(x)?, deadline).await?;
                 None
             }
-            Asked::Servers(_) => {
+            RequestBody::Servers(_) => {
                 let servers = map.servers(deadline).await?;
                 let servers = servers.iter().map(codec::server_info).collect();
-                Some(Answered::Servers(pb::Servers { servers }))
+                Some(ReplyBody::Servers(pb::Servers { servers }))
             }
-            Asked::Checked(x) => {
+            RequestBody::Checked(x) => {
                 let (claim, call) = checked::from_ask(x)?;
-                Some(Answered::Checked(checked::answer(map.checked(claim, call, deadline).await?)))
+                Some(ReplyBody::Checked(checked::answer(map.checked(claim, call, deadline).await?)))
             }
-            Asked::Status(_) => {
-                Some(Answered::Status(codec::identity::status(map.status(deadline).await?)))
+            RequestBody::Status(_) => {
+                Some(ReplyBody::Status(codec::identity::status(map.status(deadline).await?)))
             }
-            Asked::MarkFormatted(_) => map.mark_formatted(deadline).await.map(|()| None)?,
+            RequestBody::MarkFormatted(_) => map.mark_formatted(deadline).await.map(|()| None)?,
         })
     }
 }
@@ -129,11 +129,11 @@ impl From<Malformed> for Failed {
 impl Rpc for MapRpc {
     async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
         let version_4 = wire::peer(&request).is_some_and(|peer| peer.versions.newest.0 == 4);
-        let what = match self.answer(request.into_inner(), version_4).await {
-            Ok(what) => what,
-            Err(Failed(error)) => Some(Answered::Failure(codec::failure(&error))),
+        let body = match self.answer(request.into_inner(), version_4).await {
+            Ok(body) => body,
+            Err(Failed(error)) => Some(ReplyBody::Failure(codec::failure(&error))),
         };
-        Ok(Response::new(pb::Answer { what, checks_claims: true }))
+        Ok(Response::new(pb::Answer { what: body, checks_claims: true }))
     }
 }
 
@@ -151,17 +151,17 @@ impl RemoteMap {
         Self { world: world.clone(), stub }
     }
 
-    async fn ask(&self, what: Asked, deadline: Time) -> Result<Option<Answered>, MapError> {
-        unpack(self.send(what, deadline).await?)
+    async fn ask(&self, body: RequestBody, deadline: Time) -> Result<Option<ReplyBody>, MapError> {
+        unpack(self.send(body, deadline).await?)
     }
 
-    async fn send(&self, what: Asked, deadline: Time) -> Result<pb::Answer, MapError> {
+    async fn send(&self, body: RequestBody, deadline: Time) -> Result<pb::Answer, MapError> {
         let left = deadline.since(self.world.clock.now());
         // The service ends a long poll slightly before this side times out.
         let early = (left / 10).clamp(Duration::from_millis(20), Duration::from_millis(100));
         let wait = left - early.min(left / 2);
         let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
-        let ask = pb::Ask { wait, what: Some(what) };
+        let ask = pb::Ask { wait, what: Some(body) };
         let mut stub = self.stub.clone();
         let call =
             wire::unary(
@@ -174,15 +174,15 @@ impl RemoteMap {
     }
 }
 
-fn unpack(answer: pb::Answer) -> Result<Option<Answered>, MapError> {
+fn unpack(answer: pb::Answer) -> Result<Option<ReplyBody>, MapError> {
     match answer.what {
-        Some(Answered::Failure(x)) => Err(codec::from_failure(x)),
-        what => Ok(what),
+        Some(ReplyBody::Failure(x)) => Err(codec::from_failure(x)),
+        body => Ok(body),
     }
 }
 
 /// The error for a reply that does not match its request.
-fn odd<T>() -> Result<T, MapError> {
+fn unexpected_reply<T>() -> Result<T, MapError> {
     Err(MapError::Stopped("unexpected reply type".to_owned()))
 }
 
@@ -199,10 +199,10 @@ impl MapService for RemoteMap {
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, MapError> {
-        let what = Asked::Register(codec::registration(&registration));
-        match self.ask(what, deadline).await? {
-            Some(Answered::Registered(incarnation)) => Ok(Incarnation(incarnation)),
-            _ => odd(),
+        let body = RequestBody::Register(codec::registration(&registration));
+        match self.ask(body, deadline).await? {
+            Some(ReplyBody::Registered(incarnation)) => Ok(Incarnation(incarnation)),
+            _ => unexpected_reply(),
         }
     }
 
@@ -211,10 +211,10 @@ impl MapService for RemoteMap {
         heartbeat: Heartbeat,
         deadline: Time,
     ) -> Result<LeaseGrant, MapError> {
-        let what = Asked::Heartbeat(codec::heartbeat(&heartbeat));
-        match self.ask(what, deadline).await? {
-            Some(Answered::Granted(x)) => Ok(codec::from_granted(x)?),
-            _ => odd(),
+        let body = RequestBody::Heartbeat(codec::heartbeat(&heartbeat));
+        match self.ask(body, deadline).await? {
+            Some(ReplyBody::Granted(x)) => Ok(codec::from_granted(x)?),
+            _ => unexpected_reply(),
         }
     }
 
@@ -227,10 +227,10 @@ impl MapService for RemoteMap {
     ) -> Result<Option<MapUpdate>, MapError> {
         let known = pb::Known { map: known.map, fences: known.fences };
         let ask = pb::NewsAsk { server: server.0, incarnation: incarnation.0, known: Some(known) };
-        match self.ask(Asked::News(ask), deadline).await? {
-            Some(Answered::News(x)) => Ok(Some(codec::from_news(x)?)),
+        match self.ask(RequestBody::News(ask), deadline).await? {
+            Some(ReplyBody::News(x)) => Ok(Some(codec::from_news(x)?)),
             None => Ok(None),
-            _ => odd(),
+            _ => unexpected_reply(),
         }
     }
 
@@ -242,23 +242,23 @@ impl MapService for RemoteMap {
         deadline: Time,
     ) -> Result<(), MapError> {
         let ask = pb::Confirm { server: server.0, incarnation: incarnation.0, fences };
-        self.ask(Asked::Confirm(ask), deadline).await.map(drop)
+        self.ask(RequestBody::Confirm(ask), deadline).await.map(drop)
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        match self.ask(Asked::Chart(pb::ChartAsk { newer_than }), deadline).await? {
-            Some(Answered::Chart(x)) => Ok(Some(codec::from_chart(x)?)),
+        match self.ask(RequestBody::Chart(pb::ChartAsk { newer_than }), deadline).await? {
+            Some(ReplyBody::Chart(x)) => Ok(Some(codec::from_chart(x)?)),
             None => Ok(None),
-            _ => odd(),
+            _ => unexpected_reply(),
         }
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.ask(Asked::Fence(session.0), deadline).await.map(drop)
+        self.ask(RequestBody::Fence(session.0), deadline).await.map(drop)
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.ask(Asked::Change(codec::change(&change)), deadline).await.map(drop)
+        self.ask(RequestBody::Change(codec::change(&change)), deadline).await.map(drop)
     }
 
     async fn reserve(
@@ -269,45 +269,45 @@ impl MapService for RemoteMap {
     ) -> Result<u64, MapError> {
         let SpaceRequest { spent, holds, least, most } = ask;
         let ask = pb::SpaceAsk { session: session.0, spent, holds, least, most };
-        match self.ask(Asked::Reserve(ask), deadline).await? {
-            Some(Answered::Reserved(bytes)) => Ok(bytes),
-            _ => odd(),
+        match self.ask(RequestBody::Reserve(ask), deadline).await? {
+            Some(ReplyBody::Reserved(bytes)) => Ok(bytes),
+            _ => unexpected_reply(),
         }
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        match self.ask(Asked::Servers(pb::ServersAsk {}), deadline).await? {
-            Some(Answered::Servers(x)) => {
+        match self.ask(RequestBody::Servers(pb::ServersAsk {}), deadline).await? {
+            Some(ReplyBody::Servers(x)) => {
                 Ok(x.servers.iter().map(codec::from_server_info).collect::<Result<_, _>>()?)
             }
-            _ => odd(),
+            _ => unexpected_reply(),
         }
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let answer = self.send(Asked::Checked(checked::ask(&claim, &call)), deadline).await?;
+        let answer = self.send(RequestBody::Checked(checked::ask(&claim, &call)), deadline).await?;
         if !answer.checks_claims {
             return checked::call_version_4(self, &claim, call, deadline).await;
         }
         match unpack(answer)? {
-            Some(Answered::Checked(x)) => Ok(checked::from_answer(x)?),
-            _ => odd(),
+            Some(ReplyBody::Checked(x)) => Ok(checked::from_answer(x)?),
+            _ => unexpected_reply(),
         }
     }
 
     async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        let answer = self.send(Asked::Status(pb::StatusAsk {}), deadline).await?;
+        let answer = self.send(RequestBody::Status(pb::StatusAsk {}), deadline).await?;
         if !answer.checks_claims {
             return status_from_chart(self, deadline).await;
         }
         match unpack(answer)? {
-            Some(Answered::Status(x)) => Ok(codec::identity::from_status(x)),
-            _ => odd(),
+            Some(ReplyBody::Status(x)) => Ok(codec::identity::from_status(x)),
+            _ => unexpected_reply(),
         }
     }
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
-        let answer = self.send(Asked::MarkFormatted(pb::MarkFormatted {}), deadline).await?;
+        let answer = self.send(RequestBody::MarkFormatted(pb::MarkFormatted {}), deadline).await?;
         if !answer.checks_claims {
             // Succeeds only at the leader, and a version 4 leader has a map without an id.
             return status_from_chart(self, deadline).await.map(drop);

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use world::{Time, World};
 
 use self::{
-    leases::{Lease, Leases},
-    monitor::Acting,
+    leases::{LeaderState, Lease},
+    monitor::ActiveLease,
     pending_fence::PendingFence,
 };
 use super::{
@@ -80,28 +80,28 @@ impl MapConfig {
 }
 
 /// How long a space grant lasts without a renewal. Sessions renew every few seconds.
-const GRANT: Duration = Duration::from_secs(60);
+const GRANT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The version from which on commands carry the leadership, and the map has an id.
-const IDENTIFIED: wire::Version = wire::Version(5);
+const MAP_ID_VERSION: wire::Version = wire::Version(5);
 
 /// The volume map's service on one coordinator.
 pub struct MapServer {
     world: World,
     log: Arc<dyn Log>,
     config: MapConfig,
-    leases: Mutex<Leases>,
+    leader: Mutex<LeaderState>,
     /// Incremented when a server reports something, to wake waiting requests.
-    said: watch::Sender<u64>,
+    reports_changed: watch::Sender<u64>,
     /// The source of the fence watermark, if pruning is enabled.
-    sessions: Mutex<Option<prune::Sessions>>,
+    pruning: Mutex<Option<prune::PruneConfig>>,
 }
 
 impl MapServer {
     pub(crate) fn new(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Arc<Self> {
-        let said = watch::Sender::new(0);
-        let (leases, sessions) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { world: world.clone(), log, config, leases, said, sessions })
+        let reports_changed = watch::Sender::new(0);
+        let (leader, pruning) = (Mutex::default(), Mutex::default());
+        Arc::new(Self { world: world.clone(), log, config, leader, reports_changed, pruning })
     }
 
     /// Starts the service for the map that `host` replicates. The first leader creates the map.
@@ -124,25 +124,25 @@ impl MapServer {
 
     /// Runs one round of the leader's background work: expiry, splits, abandoned grants and fence
     /// pruning.
-    pub(super) async fn look_after(&self) -> Result<(), MapError> {
+    pub(super) async fn run_monitor(&self) -> Result<(), MapError> {
         let deadline = self.world.clock.now() + self.config.lease;
-        self.lead(deadline).await?;
+        self.check_leader(deadline).await?;
         for command in self.due() {
-            monitor::tell(&command);
+            monitor::log_command(&command);
             self.propose(&command, deadline).await?;
         }
-        if let Some(bits) = self.look(|map| map.outgrown(self.config.spread)) {
+        if let Some(bits) = self.with_map(|map| map.next_split(self.config.spread)) {
             tracing::info!(
                 groups = bits.groups(),
                 "cluster has grown; splitting every group in two"
             );
             self.split(bits, deadline).await?;
         }
-        for session in self.silent() {
-            let ask = SpaceRequest::default();
-            self.propose(&Command::Grant { session, ask, room: 0 }, deadline).await?;
+        for session in self.abandoned_grants() {
+            let request = SpaceRequest::default();
+            self.propose(&Command::Grant { session, ask: request, room: 0 }, deadline).await?;
         }
-        self.forget_fences(deadline).await
+        self.prune_fences(deadline).await
     }
 
     /// Splits every group in two to reach `bits`. Does nothing if there are already that many
@@ -151,43 +151,44 @@ impl MapServer {
     /// # Errors
     /// [`MapError::NotYet`] while any chain is resyncing.
     pub async fn split(&self, bits: GroupBits, deadline: Time) -> Result<(), MapError> {
-        self.lead(deadline).await?;
+        self.check_leader(deadline).await?;
         self.propose(&Command::Split(bits), deadline).await.map(drop)
     }
 
     /// Sessions that stopped renewing their grants, and are presumed to have ended.
-    fn silent(&self) -> Vec<Fence> {
+    fn abandoned_grants(&self) -> Vec<Fence> {
         let now = self.world.clock.now();
-        let mut leases = self.leases.lock();
-        let since = leases.since;
-        leases.asked.retain(|_, asked| now.since(*asked) < GRANT);
-        let silent = |session: &Fence| !leases.asked.contains_key(session);
-        if now.since(since) < GRANT {
+        let mut leader = self.leader.lock();
+        let since = leader.since;
+        leader.last_grant_request.retain(|_, asked| now.since(*asked) < GRANT_LIFETIME);
+        let silent = |session: &Fence| !leader.last_grant_request.contains_key(session);
+        if now.since(since) < GRANT_LIFETIME {
             return Vec::new();
         }
-        self.look(|map| map.grants.keys().copied().filter(silent).collect())
+        self.with_map(|map| map.grants.keys().copied().filter(silent).collect())
     }
 
     /// The monitor's due commands. Servers that are about to be expired get no further lease.
     fn due(&self) -> Vec<Command> {
         let now = self.world.clock.now();
         let (lease, replace) = (self.config.lease, self.config.replace);
-        let mut leases = self.leases.lock();
-        let acting = self.acting();
-        let acting: Vec<Acting> = acting
+        let mut leader = self.leader.lock();
+        let active = self.active();
+        let active: Vec<ActiveLease> = active
             .into_iter()
             .map(|(server, incarnation)| {
-                let Lease { until, heard, .. } = *leases.of(server, incarnation, now + lease);
-                Acting { start: (server, incarnation), until, heard }
+                let Lease { until, contacted, .. } =
+                    *leader.lease_mut(server, incarnation, now + lease);
+                ActiveLease { start: (server, incarnation), until, contacted }
             })
             .collect();
-        let (since, mut down) = (leases.since, std::mem::take(&mut leases.down));
-        let due =
-            self.look(|map| monitor::due(map, &acting, &mut down, (now, since), (lease, replace)));
-        leases.down = down;
+        let (since, mut down) = (leader.since, std::mem::take(&mut leader.down));
+        let due = self
+            .with_map(|map| monitor::due(map, &active, &mut down, (now, since), (lease, replace)));
+        leader.down = down;
         for command in &due {
             if let Command::Expire(starts) = command {
-                leases.cut(starts);
+                leader.revoke(starts);
             }
         }
         due
@@ -195,35 +196,35 @@ impl MapServer {
 
     /// Drops the volatile state, as a change of leader does.
     #[cfg(test)]
-    pub(super) fn forget_leases(&self) {
-        *self.leases.lock() = Leases::default();
+    pub(super) fn reset_leader_state(&self) {
+        *self.leader.lock() = LeaderState::default();
     }
 
-    fn acting(&self) -> Vec<(ServerId, Incarnation)> {
-        self.look(Map::active_servers)
+    fn active(&self) -> Vec<(ServerId, Incarnation)> {
+        self.with_map(Map::active_servers)
     }
 
     /// Checks that this node is the leader, and that no block server has suspended the map.
-    async fn lead(&self, deadline: Time) -> Result<(), MapError> {
-        self.take_lead(deadline).await?;
+    async fn check_leader(&self, deadline: Time) -> Result<(), MapError> {
+        self.init_leader(deadline).await?;
         self.suspension().map_or(Ok(()), |reason| Err(MapError::NotYet(reason)))
     }
 
     /// Checks that this node is the leader, and resets the volatile state in a new term. Creates
     /// the map if there is none, and gives it an id once all coordinators know version 5.
-    async fn take_lead(&self, deadline: Time) -> Result<(), MapError> {
+    async fn init_leader(&self, deadline: Time) -> Result<(), MapError> {
         let term = self.log.lead()?;
         {
-            let mut leases = self.leases.lock();
-            if leases.term != term {
+            let mut leader = self.leader.lock();
+            if leader.term != term {
                 let mut random = [0; 16];
                 self.world.dice.fill(&mut random);
                 let (leadership, since) = (u128::from_le_bytes(random), self.world.clock.now());
-                *leases = Leases { term, leadership, since, ..Leases::default() };
+                *leader = LeaderState { term, leadership, since, ..LeaderState::default() };
             }
         }
-        let (cluster, has_id) = self.look(|map| (map.cluster, map.history.is_some()));
-        if cluster == Some(self.config.cluster) && (has_id || self.log.version() < IDENTIFIED) {
+        let (cluster, has_id) = self.with_map(|map| (map.cluster, map.history.is_some()));
+        if cluster == Some(self.config.cluster) && (has_id || self.log.version() < MAP_ID_VERSION) {
             return Ok(());
         }
         let format = Command::Format {
@@ -235,18 +236,19 @@ impl MapServer {
         self.propose(&format, deadline).await.map(drop)
     }
 
-    fn look<R>(&self, look: impl FnOnce(&Map) -> R) -> R {
-        let (mut look, mut result) = (Some(look), None);
+    fn with_map<R>(&self, read: impl FnOnce(&Map) -> R) -> R {
+        let (mut read, mut result) = (Some(read), None);
         self.log.look(&mut |map| {
-            if let Some(look) = look.take() {
-                result = Some(look(map));
+            if let Some(read) = read.take() {
+                result = Some(read(map));
             }
         });
         result.expect("`Log::look` calls its closure once")
     }
 
     async fn propose(&self, command: &Command, deadline: Time) -> Result<u64, MapError> {
-        let leadership = (self.log.version() >= IDENTIFIED).then(|| self.leases.lock().leadership);
+        let leadership =
+            (self.log.version() >= MAP_ID_VERSION).then(|| self.leader.lock().leadership);
         let reply = self.log.propose(codec::encode_command(command, leadership), deadline).await?;
         codec::decode_outcome(&reply)?
     }
@@ -258,21 +260,22 @@ impl MapServer {
         limit: Time,
         ready: impl Fn() -> Result<Option<R>, MapError>,
     ) -> Result<Option<R>, MapError> {
-        let (mut moves, mut said) = (self.log.moves(), self.said.subscribe());
+        let (mut changes, mut reports_changed) =
+            (self.log.moves(), self.reports_changed.subscribe());
         loop {
-            said.borrow_and_update();
+            reports_changed.borrow_and_update();
             if let Some(result) = ready()? {
                 return Ok(Some(result));
             }
-            let moved = async {
-                let said = said.changed();
-                futures_util::pin_mut!(said);
-                match select(moves.next(), said).await {
-                    Either::Left((moved, _)) => moved.is_some(),
-                    Either::Right((moved, _)) => moved.is_ok(),
+            let changed = async {
+                let reports_changed = reports_changed.changed();
+                futures_util::pin_mut!(reports_changed);
+                match select(changes.next(), reports_changed).await {
+                    Either::Left((changed, _)) => changed.is_some(),
+                    Either::Right((changed, _)) => changed.is_ok(),
                 }
             };
-            match self.world.until(limit, moved).await {
+            match self.world.until(limit, changed).await {
                 Ok(true) => {}
                 Ok(false) => {
                     return Err(MapError::Stopped("the coordinator is stopping".to_owned()));
@@ -284,70 +287,74 @@ impl MapServer {
 
     /// Waits until all active servers have reported their space to this leader, at most for its
     /// first lease. The map has only the space at registration.
-    async fn hear_space(&self, deadline: Time) -> Result<(), MapError> {
-        let limit = self.leases.lock().since + self.config.lease;
-        let told = || {
-            let acting = self.acting();
-            let leases = self.leases.lock();
-            let told = |(server, incarnation): &(ServerId, Incarnation)| {
-                let lease = leases.servers.get(server);
+    async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
+        let limit = self.leader.lock().since + self.config.lease;
+        let reported = || {
+            let active = self.active();
+            let leader = self.leader.lock();
+            let reported = |(server, incarnation): &(ServerId, Incarnation)| {
+                let lease = leader.servers.get(server);
                 lease
                     .is_some_and(|lease| lease.incarnation == *incarnation && lease.space.is_some())
             };
-            Ok(acting.iter().all(told).then_some(()))
+            Ok(active.iter().all(reported).then_some(()))
         };
-        self.wait(limit.min(deadline), told).await.map(drop)
+        self.wait(limit.min(deadline), reported).await.map(drop)
     }
 
     fn check(&self, server: ServerId, incarnation: Incarnation) -> Result<(), MapError> {
-        self.look(|map| map.current(server, incarnation))
+        self.with_map(|map| map.check_incarnation(server, incarnation))
     }
 
     /// Updates the lease record of a current incarnation, and wakes waiting requests.
-    fn note(
+    fn update_lease(
         &self,
         server: ServerId,
         incarnation: Incarnation,
-        note: impl FnOnce(&mut Lease),
+        update: impl FnOnce(&mut Lease),
     ) -> Result<(), MapError> {
         self.check(server, incarnation)?;
         {
-            let mut leases = self.leases.lock();
-            let lease = leases.of(server, incarnation, self.world.clock.now() + self.config.lease);
+            let mut leader = self.leader.lock();
+            let lease =
+                leader.lease_mut(server, incarnation, self.world.clock.now() + self.config.lease);
             // A server that is being expired must get no lease, or it could escape a fence.
-            if lease.cut {
+            if lease.revoked {
                 return Err(MapError::Expired(server));
             }
             if lease.incarnation != incarnation {
                 return Err(MapError::Superseded(server));
             }
-            lease.heard = true;
-            note(lease);
+            lease.contacted = true;
+            update(lease);
         }
-        self.said.send_modify(|said| *said += 1);
+        self.reports_changed.send_modify(|reports_changed| *reports_changed += 1);
         Ok(())
     }
 
     /// The heartbeat's resynced chains and dropped groups that the map has not recorded yet.
-    fn unknown_equals(&self, beat: &Heartbeat) -> Vec<(Group, ChainVersion)> {
-        let news = |map: &Map, group: Group, version: ChainVersion| {
+    fn unrecorded_resyncs(&self, heartbeat: &Heartbeat) -> Vec<(Group, ChainVersion)> {
+        let is_unrecorded = |map: &Map, group: Group, version: ChainVersion| {
             let row = map.rows.get(group.0 as usize).filter(|row| row.version == version);
-            row.is_some_and(|row| !row.equal || row.former.contains(&beat.server))
+            row.is_some_and(|row| !row.equal || row.former.contains(&heartbeat.server))
         };
-        self.look(|map| beat.equal.iter().copied().filter(|(g, v)| news(map, *g, *v)).collect())
+        self.with_map(|map| {
+            heartbeat.equal.iter().copied().filter(|(g, v)| is_unrecorded(map, *g, *v)).collect()
+        })
     }
 
     /// The ready joiners that the map has not recorded yet.
-    fn unknown_ready(
+    fn unrecorded_joiners(
         &self,
         ready: &[(Group, ChainVersion, ServerId)],
     ) -> Vec<(Group, ChainVersion, ServerId)> {
-        let news = |map: &Map, (group, version, joiner): (Group, ChainVersion, ServerId)| {
-            map.rows.get(group.0 as usize).is_some_and(|row| {
-                row.version == version && row.equal && row.spare.contains(&joiner)
-            })
-        };
-        self.look(|map| ready.iter().copied().filter(|row| news(map, *row)).collect())
+        let is_unrecorded =
+            |map: &Map, (group, version, joiner): (Group, ChainVersion, ServerId)| {
+                map.rows.get(group.0 as usize).is_some_and(|row| {
+                    row.version == version && row.equal && row.spare.contains(&joiner)
+                })
+            };
+        self.with_map(|map| ready.iter().copied().filter(|row| is_unrecorded(map, *row)).collect())
     }
 }
 
@@ -358,41 +365,45 @@ impl MapService for MapServer {
         registration: Registration,
         deadline: Time,
     ) -> Result<Incarnation, MapError> {
-        self.lead(deadline).await?;
+        self.check_leader(deadline).await?;
         let (server, space) = (registration.server, registration.space);
         let number = self.propose(&Command::Register(registration), deadline).await?;
         let incarnation = Incarnation(number);
-        self.note(server, incarnation, |lease| lease.space = Some(space))?;
+        self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
         Ok(incarnation)
     }
 
-    async fn heartbeat(&self, beat: Heartbeat, deadline: Time) -> Result<LeaseGrant, MapError> {
+    async fn heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        deadline: Time,
+    ) -> Result<LeaseGrant, MapError> {
         let received = self.world.clock.now();
-        self.lead(deadline).await?;
+        self.check_leader(deadline).await?;
         self.log.barrier(deadline).await?;
-        self.check(beat.server, beat.incarnation)?;
-        let groups = self.unknown_equals(&beat);
+        self.check(heartbeat.server, heartbeat.incarnation)?;
+        let groups = self.unrecorded_resyncs(&heartbeat);
         if !groups.is_empty() {
-            let (server, incarnation) = (beat.server, beat.incarnation);
-            self.propose(&Command::Equal { server, incarnation, groups }, deadline).await?;
+            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
+            self.propose(&Command::Resynced { server, incarnation, groups }, deadline).await?;
         }
-        let groups = self.unknown_ready(&beat.ready);
+        let groups = self.unrecorded_joiners(&heartbeat.ready);
         if !groups.is_empty() {
-            let (server, incarnation) = (beat.server, beat.incarnation);
+            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
             self.propose(&Command::Ready { server, incarnation, groups }, deadline).await?;
         }
         let now = self.world.clock.now();
         let until = now + self.config.lease;
-        self.leases.lock().owed.note(beat.server, beat.owed, now);
-        self.note(beat.server, beat.incarnation, |lease| {
+        self.leader.lock().backlog.record(heartbeat.server, heartbeat.owed, now);
+        self.update_lease(heartbeat.server, heartbeat.incarnation, |lease| {
             lease.until = until;
-            lease.known = beat.known;
-            lease.confirmed = lease.confirmed.max(beat.confirmed);
-            (lease.space, lease.report.received) = (Some(beat.space), received);
-            lease.dirty = beat.dirty_bytes;
+            lease.known = heartbeat.known;
+            lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
+            (lease.space, lease.report.received) = (Some(heartbeat.space), received);
+            lease.dirty = heartbeat.dirty_bytes;
         })?;
         // Read the map after renewing the lease, so that the lease comes with every earlier fence.
-        let news = self.look(|map| map.news(beat.server, beat.known));
+        let news = self.with_map(|map| map.update_for(heartbeat.server, heartbeat.known));
         Ok(LeaseGrant { lease: self.config.lease, news, rate: self.config.rate })
     }
 
@@ -403,18 +414,18 @@ impl MapService for MapServer {
         known: KnownVersions,
         deadline: Time,
     ) -> Result<Option<MapUpdate>, MapError> {
-        self.lead(deadline).await?;
-        self.note(server, incarnation, |lease| {
+        self.check_leader(deadline).await?;
+        self.update_lease(server, incarnation, |lease| {
             (lease.known, lease.report.polls_until) = (known, deadline);
         })?;
         self.wait(deadline, || {
             self.log.lead()?;
             self.check(server, incarnation)?;
-            let (now, news) = self.look(|map| (map.known(), map.news(server, known)));
-            if now.map > known.map || now.fences > known.fences {
+            let (current, news) = self.with_map(|map| (map.known(), map.update_for(server, known)));
+            if current.map > known.map || current.fences > known.fences {
                 return Ok(Some(Some(news)));
             }
-            Ok(self.leases.lock().take_report_request(server).then_some(None))
+            Ok(self.leader.lock().take_report_request(server).then_some(None))
         })
         .await
         .map(Option::flatten)
@@ -427,45 +438,48 @@ impl MapService for MapServer {
         fences: u64,
         deadline: Time,
     ) -> Result<(), MapError> {
-        self.lead(deadline).await?;
-        self.note(server, incarnation, |lease| lease.confirmed = lease.confirmed.max(fences))
+        self.check_leader(deadline).await?;
+        self.update_lease(server, incarnation, |lease| {
+            lease.confirmed = lease.confirmed.max(fences)
+        })
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        self.lead_or_refuse(deadline).await?;
+        self.check_leader_or_refuse(deadline).await?;
         self.wait(deadline, || {
             self.log.lead()?;
-            Ok(self.look(|map| (map.version > newer_than).then(|| map.view())))
+            Ok(self.with_map(|map| (map.version > newer_than).then(|| map.view())))
         })
         .await
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.lead(deadline).await?;
+        self.check_leader(deadline).await?;
         let number = self.propose(&Command::Fence(session), deadline).await?;
         let now = self.world.clock.now();
-        let since = *self.leases.lock().fences.entry(number).or_insert(now);
+        let since = *self.leader.lock().fences.entry(number).or_insert(now);
         let mut fence = PendingFence { number, map: 0, since };
         tracing::info!(session = session.0, number, "fencing a session at the block servers");
         loop {
-            self.lead(deadline).await?;
-            let Some((over, next)) = self.pending(&fence, true) else {
+            self.check_leader(deadline).await?;
+            let Some((expired, next)) = self.pending(&fence, true) else {
                 if fence.map > 0 {
                     break;
                 }
                 // A server that expired or restarted may have left the session's write on only part
                 // of a chain. All servers must learn of the new chain versions, so that none serves
                 // before the resync.
-                fence.map = self.look(|map| map.version);
+                fence.map = self.with_map(|map| map.version);
                 continue;
             };
-            if !over.is_empty() {
-                let expire = Command::Expire(over);
-                monitor::tell(&expire);
+            if !expired.is_empty() {
+                let expire = Command::Expire(expired);
+                monitor::log_command(&expire);
                 self.propose(&expire, deadline).await?;
             }
-            let look = || Ok(self.pending(&fence, false).is_none_or(|(over, _)| !over.is_empty()));
-            let ready = || look().map(|ready: bool| ready.then_some(()));
+            let read =
+                || Ok(self.pending(&fence, false).is_none_or(|(expired, _)| !expired.is_empty()));
+            let ready = || read().map(|ready: bool| ready.then_some(()));
             self.wait(next.min(deadline), ready).await?;
             if self.world.clock.now() >= deadline {
                 return Err(MapError::Deadline);
@@ -473,18 +487,18 @@ impl MapService for MapServer {
         }
         // The confirmations count only if this node is still the leader.
         self.log.barrier(deadline).await?;
-        self.leases.lock().fences.remove(&number);
+        self.leader.lock().fences.remove(&number);
         Ok(())
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.lead_or_refuse(deadline).await?;
+        self.check_leader_or_refuse(deadline).await?;
         tracing::info!(?change, "applying an operator's change to the block servers");
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
         self.propose(&Command::Change(change), deadline).await?;
         if let Some(server) = removed {
             // If the server is added again, its incarnations restart from 1.
-            self.leases.lock().servers.remove(&server);
+            self.leader.lock().servers.remove(&server);
         }
         Ok(())
     }
@@ -492,18 +506,19 @@ impl MapService for MapServer {
     async fn reserve(
         &self,
         session: Fence,
-        ask: SpaceRequest,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        self.reserve_space(session, ask, deadline).await
+        self.reserve_space(session, request, deadline).await
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.take_lead(deadline).await?;
+        self.init_leader(deadline).await?;
         let now = self.world.clock.now();
-        let leases = self.leases.lock();
-        Ok(self
-            .look(|map| map.servers.keys().filter_map(|id| leases.info(map, *id, now)).collect()))
+        let leader = self.leader.lock();
+        Ok(self.with_map(|map| {
+            map.servers.keys().filter_map(|id| leader.info(map, *id, now)).collect()
+        }))
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
@@ -515,8 +530,8 @@ impl MapService for MapServer {
     }
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
-        self.lead_or_refuse(deadline).await?;
-        if self.look(|map| map.history.is_none() || map.is_formatted()) {
+        self.check_leader_or_refuse(deadline).await?;
+        if self.with_map(|map| map.history.is_none() || map.is_formatted()) {
             return Ok(());
         }
         self.propose(&Command::MarkFormatted, deadline).await.map(drop)

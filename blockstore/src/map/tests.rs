@@ -22,7 +22,7 @@ fn three() -> BTreeSet<ServerId> {
     [ServerId(1), ServerId(2), ServerId(3)].into()
 }
 
-fn start(server: u64, start: u128, clean: bool) -> Registration {
+fn registration(server: u64, start: u128, clean: bool) -> Registration {
     Registration {
         server: ServerId(server),
         directory: u128::from(server) << 64,
@@ -42,7 +42,7 @@ fn running() -> Map {
     let mut map = Map::new();
     map.handle(format()).unwrap();
     for server in 1..=3 {
-        map.handle(Command::Register(start(server, 1, true))).unwrap();
+        map.handle(Command::Register(registration(server, 1, true))).unwrap();
     }
     map
 }

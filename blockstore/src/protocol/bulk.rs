@@ -24,9 +24,9 @@ mod tests;
 pub use codec::{Malformed, decode_reply, decode_request, encode_reply, encode_request};
 
 /// Size of the timeout that precedes a request's header: the milliseconds left when it was sent.
-const DEADLINE: usize = 4;
+const TIMEOUT_BYTES: usize = 4;
 /// Limit on the size of a request: a body, plus the deduplication records of all writers.
-const REQUEST: u32 = 2 * MAX_BODY as u32;
+const MAX_REQUEST: u32 = 2 * MAX_BODY as u32;
 
 /// Adapts a block server to `wire::bulk::serve`.
 pub struct BulkService {
@@ -41,14 +41,14 @@ impl BulkService {
         Self { world: world.clone(), service }
     }
 
-    async fn answer(&self, peer: Identity, request: Message) -> Result<Reply, Unanswered> {
+    async fn handle(&self, peer: Identity, request: Message) -> Result<Reply, Unanswered> {
         let malformed = || Reply::Refused(Refusal::Invalid("malformed block message".to_owned()));
-        let Some((left, head)) = request.head.split_first_chunk::<DEADLINE>() else {
+        let Some((timeout, header)) = request.head.split_first_chunk::<TIMEOUT_BYTES>() else {
             return Ok(malformed());
         };
-        let left = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*left)));
-        let deadline = self.world.clock.now() + left;
-        match decode_request(request.kind, head, request.body.clone()) {
+        let timeout = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*timeout)));
+        let deadline = self.world.clock.now() + timeout;
+        match decode_request(request.kind, header, request.body.clone()) {
             Ok(request) if request.is_internal() && peer.role != Role::Block => {
                 let reason = "only block servers may send this request";
                 Ok(Reply::Refused(Refusal::Invalid(reason.to_owned())))
@@ -62,20 +62,23 @@ impl BulkService {
 #[async_trait]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
-        let reply = self.answer(peer, request).await.unwrap_or_else(|unanswered| {
-            tracing::debug!(%unanswered, "block request failed without a reply");
+        let reply = self.handle(peer, request).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "block request failed without a reply");
             Reply::Refused(Refusal::NotReady)
         });
-        let (kind, head, body) = encode_reply(&reply);
-        Message { kind, head, body }
+        let (kind, header, body) = encode_reply(&reply);
+        Message { kind, head: header, body }
     }
 
     fn answer_size(&self, request: &Message) -> usize {
-        request.head.get(DEADLINE..).map_or(0, |head| codec::answer_size(request.kind, head))
+        request
+            .head
+            .get(TIMEOUT_BYTES..)
+            .map_or(0, |header| codec::reply_size(request.kind, header))
     }
 
     fn limit(&self) -> u32 {
-        REQUEST
+        MAX_REQUEST
     }
 }
 
@@ -96,13 +99,13 @@ impl Remote {
 #[async_trait]
 impl Service for Remote {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let (kind, head, body) = encode_request(&request);
-        let left = deadline.since(self.world.clock.now()).as_millis();
-        let left = u32::try_from(left).unwrap_or(u32::MAX);
-        let mut whole = Vec::with_capacity(DEADLINE + head.len());
-        whole.extend_from_slice(&left.to_le_bytes());
-        whole.extend_from_slice(&head);
-        let message = Message { kind, head: Bytes::from(whole), body };
+        let (kind, header, body) = encode_request(&request);
+        let timeout = deadline.since(self.world.clock.now()).as_millis();
+        let timeout = u32::try_from(timeout).unwrap_or(u32::MAX);
+        let mut buffer = Vec::with_capacity(TIMEOUT_BYTES + header.len());
+        buffer.extend_from_slice(&timeout.to_le_bytes());
+        buffer.extend_from_slice(&header);
+        let message = Message { kind, head: Bytes::from(buffer), body };
         match self.client.call(message, deadline).await {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
@@ -112,7 +115,7 @@ impl Service for Remote {
 }
 
 #[derive(Default)]
-struct Table {
+struct Routes {
     local: BTreeMap<ServerId, Arc<dyn Service>>,
     /// One connection per address and hop count; see [`Dial::dial_hop`].
     remote: BTreeMap<(Address, usize), Arc<dyn Service>>,
@@ -124,7 +127,7 @@ struct Table {
 pub struct ConnectionPool {
     world: World,
     me: Identity,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<Routes>>,
 }
 
 impl ConnectionPool {
@@ -144,7 +147,7 @@ impl ConnectionPool {
         self.table.lock().local.remove(&server);
     }
 
-    fn find(&self, server: ServerId, address: &Address, hops: usize) -> Arc<dyn Service> {
+    fn resolve(&self, server: ServerId, address: &Address, hops: usize) -> Arc<dyn Service> {
         let mut table = self.table.lock();
         if let Some(service) = table.local.get(&server) {
             return Arc::clone(service);
@@ -163,21 +166,21 @@ impl Dial for ConnectionPool {
     }
 
     fn dial_hop(&self, server: ServerId, address: &Address, hops: usize) -> Arc<dyn Service> {
-        Arc::new(Line { lines: self.clone(), server, address: address.clone(), hops })
+        Arc::new(PooledService { pool: self.clone(), server, address: address.clone(), hops })
     }
 }
 
 /// Resolves its server on each call, because the server may be attached later.
-struct Line {
-    lines: ConnectionPool,
+struct PooledService {
+    pool: ConnectionPool,
     server: ServerId,
     address: Address,
     hops: usize,
 }
 
 #[async_trait]
-impl Service for Line {
+impl Service for PooledService {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        self.lines.find(self.server, &self.address, self.hops).call(request, deadline).await
+        self.pool.resolve(self.server, &self.address, self.hops).call(request, deadline).await
     }
 }

@@ -60,7 +60,7 @@ impl Call {
     pub fn server(&self) -> ServerId {
         match self {
             Self::Register(registration) => registration.server,
-            Self::Heartbeat(beat) => beat.server,
+            Self::Heartbeat(heartbeat) => heartbeat.server,
             Self::News(server, ..) => *server,
         }
     }

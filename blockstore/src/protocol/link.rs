@@ -175,7 +175,7 @@ impl FenceWatermark {
 
     /// Merges another watermark, and returns whether that changed anything. A covered session stays
     /// covered.
-    pub(crate) fn grow(&mut self, mut other: Self) -> bool {
+    pub(crate) fn merge(&mut self, mut other: Self) -> bool {
         if other.below < self.below {
             return false;
         }
@@ -277,7 +277,9 @@ pub trait MapLink: Send + Sync {
     ) -> Result<Checked, LinkError> {
         Ok(Checked::from(match call {
             Call::Register(new) => Answer::Registered(self.register(new, deadline).await?),
-            Call::Heartbeat(beat) => Answer::Granted(self.heartbeat(beat, deadline).await?),
+            Call::Heartbeat(heartbeat) => {
+                Answer::Granted(self.heartbeat(heartbeat, deadline).await?)
+            }
             Call::News(server, incarnation, known) => {
                 Answer::News(self.news(server, incarnation, known, deadline).await?)
             }

@@ -227,41 +227,42 @@ impl BlockContent {
         if other.version != self.version || other.pages & self.lost == 0 {
             return;
         }
-        *self = self.completed(other);
+        *self = self.merged(other);
     }
 
     /// Replaces lost pages with the good or zero pages of an older version.
     pub fn fall_back(&mut self, older: &Self) {
         if self.lost & !older.lost != 0 {
-            let mut taken = self.completed(older);
-            taken.lost &= older.lost;
-            *self = taken;
+            let mut merged = self.merged(older);
+            merged.lost &= older.lost;
+            *self = merged;
         }
     }
 
-    fn completed(&self, other: &Self) -> Self {
+    fn merged(&self, other: &Self) -> Self {
         let page = usize::try_from(PAGE).expect("a page is small");
-        let mut taken = Self { version: self.version, ..Self::default() };
+        let mut merged = Self { version: self.version, ..Self::default() };
         let mut body = Vec::new();
-        let (mut mine, mut theirs) = (self.good(page), other.good(page));
+        let (mut own_pages, mut other_pages) =
+            (self.present_pages(page), other.present_pages(page));
         for bit in (0..16).map(|place| 1_u16 << place) {
             let (own, found) = (
-                if self.pages & bit == 0 { None } else { mine.next() },
-                if other.pages & bit == 0 { None } else { theirs.next() },
+                if self.pages & bit == 0 { None } else { own_pages.next() },
+                if other.pages & bit == 0 { None } else { other_pages.next() },
             );
             let found = found.filter(|_| self.lost & bit != 0);
             if let Some((sum, bytes)) = own.or(found) {
-                taken.pages |= bit;
-                taken.sums.push(sum);
+                merged.pages |= bit;
+                merged.sums.push(sum);
                 body.extend_from_slice(bytes);
             }
         }
-        taken.lost = self.lost & !taken.pages;
-        taken.body = body.into();
-        taken
+        merged.lost = self.lost & !merged.pages;
+        merged.body = body.into();
+        merged
     }
 
-    fn good(&self, page: usize) -> impl Iterator<Item = (u32, &[u8])> {
+    fn present_pages(&self, page: usize) -> impl Iterator<Item = (u32, &[u8])> {
         self.sums.iter().copied().zip(self.body.chunks(page))
     }
 

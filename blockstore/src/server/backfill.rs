@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use world::Time;
 
-use super::{Inner, Seat};
+use super::{ChainReplica, ServerCore};
 use crate::{
     chain::{
         Phase,
-        listing::Pages,
-        reconcile::{Bring, plan},
+        listing::ListMerger,
+        reconcile::{Transfer, plan},
     },
     disk::{BLOCK, PAGE},
     ids::{BlockId, ChainVersion, ServerId},
@@ -33,42 +33,42 @@ use crate::{
 };
 
 /// Limit on concurrent backfills per head. With two, one compares lists while the other writes.
-const ABREAST: usize = 2;
+const MAX_CONCURRENT_BACKFILLS: usize = 2;
 /// Limit on windows in flight per head. A joiner commits each window, which delays client syncs on
 /// its disk: more windows barely speed up the backfill, but slow clients down considerably.
-const WINDOWS: usize = 4;
+const MAX_WINDOWS: usize = 4;
 /// Bytes read for a joiner at a time.
-const WINDOW: usize = 1 << 20;
+const WINDOW_BYTES: usize = 1 << 20;
 /// The minimum size that a block counts for, since each block is a separate write at the joiner.
-const LEAST: usize = 16 << 10;
+const MIN_BLOCK_COST: usize = 16 << 10;
 /// After this many rounds the joiner is added anyway, even if the chain changes faster than it is
 /// copied.
-const ROUNDS: u32 = 8;
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_ROUNDS: u32 = 8;
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The limits that all backfills of one head share.
 pub(super) struct Backfill {
     /// Permits to count a joiner's missing blocks.
-    surveys: Semaphore,
+    count_permits: Semaphore,
     /// Permits to copy blocks to a joiner.
-    syncs: Semaphore,
+    copy_permits: Semaphore,
     /// Permits for windows in flight.
-    windows: Semaphore,
+    window_permits: Semaphore,
     /// The rate limit in bytes per second. Zero means unlimited.
     rate: AtomicU64,
     /// When the rate limit allows the next block.
-    next: Mutex<Time>,
+    next_send: Mutex<Time>,
 }
 
 impl Backfill {
     pub(super) fn new() -> Self {
         Self {
-            surveys: Semaphore::new(ABREAST),
-            syncs: Semaphore::new(ABREAST),
-            windows: Semaphore::new(WINDOWS),
+            count_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
+            copy_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
+            window_permits: Semaphore::new(MAX_WINDOWS),
             rate: AtomicU64::new(0),
-            next: Mutex::default(),
+            next_send: Mutex::default(),
         }
     }
 
@@ -77,26 +77,29 @@ impl Backfill {
     }
 }
 
-impl Inner {
+impl ServerCore {
     /// Starts a backfill if this server heads a chain with a joiner, unless that backfill is
     /// already running.
-    pub(super) fn sync_joiner(self: &Arc<Self>, seat: &Arc<Seat>) {
-        let target = self.joiner(seat);
-        let mut bringing = seat.bringing.lock();
-        if *bringing == target {
+    pub(super) fn start_backfill(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
+        let target = self.joiner(replica);
+        let mut backfill_target = replica.backfill_target.lock();
+        if *backfill_target == target {
             return;
         }
-        bringing.clone_from(&target);
-        seat.owed.store(0, SeqCst);
-        drop(bringing);
+        backfill_target.clone_from(&target);
+        replica.backlog.store(0, SeqCst);
+        drop(backfill_target);
         if let Some(target) = target {
-            self.world.spawn("block-sync", Arc::clone(self).sync(Arc::clone(seat), target));
+            self.world.spawn(
+                "block-backfill",
+                Arc::clone(self).run_backfill(Arc::clone(replica), target),
+            );
         }
     }
 
     /// The chain version and joiner that this server should backfill.
-    fn joiner(&self, seat: &Seat) -> Option<(ChainVersion, Member)> {
-        let machine = seat.machine.lock();
+    fn joiner(&self, replica: &ChainReplica) -> Option<(ChainVersion, Member)> {
+        let machine = replica.machine.lock();
         if machine.phase() != Phase::Serving || !machine.is_head() {
             return None;
         }
@@ -104,176 +107,199 @@ impl Inner {
         Some((machine.version(), joiner))
     }
 
-    async fn sync(self: Arc<Self>, seat: Arc<Seat>, target: (ChainVersion, Member)) {
-        let mut pause = FIRST_PAUSE;
-        let wanted = || self.joiner(&seat).as_ref() == Some(&target) && !self.lease.is_stopped();
+    async fn run_backfill(
+        self: Arc<Self>,
+        replica: Arc<ChainReplica>,
+        target: (ChainVersion, Member),
+    ) {
+        let mut backoff = MIN_BACKOFF;
+        let wanted = || self.joiner(&replica).as_ref() == Some(&target) && !self.lease.is_stopped();
         while wanted() {
-            match self.bring_joiner(&seat, &target).await {
+            match self.backfill_rounds(&replica, &target).await {
                 Ok(()) => {
                     // After a split, this group number belongs to another group with its own
                     // backfill.
                     if wanted() {
                         let (version, joiner) = target;
-                        self.reports.ready.lock().insert(seat.group, (version, joiner.server));
+                        self.reports.ready.lock().insert(replica.group, (version, joiner.server));
                         self.reports.wake.notify_one();
                     }
                     return;
                 }
                 Err((member, refusal)) => {
-                    tracing::debug!(group = seat.group.0, server = member.server.0, %refusal, "backfill failed; retrying");
+                    tracing::debug!(group = replica.group.0, server = member.server.0, %refusal, "backfill failed; retrying");
                     if matches!(refusal, Refusal::NoSpace(_)) {
                         // Space rarely becomes free quickly.
-                        pause = LONGEST_PAUSE;
+                        backoff = MAX_BACKOFF;
                     }
                 }
             }
-            self.world.clock.sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            self.world.clock.sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
-        let mut bringing = seat.bringing.lock();
-        if bringing.as_ref() == Some(&target) {
-            *bringing = None;
-            seat.owed.store(0, SeqCst);
+        let mut backfill_target = replica.backfill_target.lock();
+        if backfill_target.as_ref() == Some(&target) {
+            *backfill_target = None;
+            replica.backlog.store(0, SeqCst);
         }
     }
 
-    async fn bring_joiner(
+    async fn backfill_rounds(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         target: &(ChainVersion, Member),
     ) -> Result<(), (Member, Refusal)> {
         let (version, joiner) = target;
         let members: Vec<Member> = {
-            let machine = seat.machine.lock();
+            let machine = replica.machine.lock();
             machine.chain().map(|chain| chain.serving().cloned().collect()).unwrap_or_default()
         };
         let Some(me) = members.first() else {
             return Err((joiner.clone(), Refusal::NotReady));
         };
         let both = [me.clone(), joiner.clone()];
-        let standings = [ReplicaState::Serving, ReplicaState::Syncing];
+        let states = [ReplicaState::Serving, ReplicaState::Syncing];
         // Counting has its own permits, so that the reported backlog covers all chains, and a
         // joiner that lacks nothing joins immediately.
-        let mut turn = self.turn_for(&self.backfill.surveys, seat, target).await?;
-        for round in 1..=ROUNDS {
+        let mut permit = self.acquire_permit(&self.backfill.count_permits, replica, target).await?;
+        for round in 1..=MAX_ROUNDS {
             // The lists are read twice, to count the blocks without keeping the lists in memory.
-            let (mut pages, mut blocks) = (Pages::new(2), 0);
-            while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
-                blocks += plan(&standings, &part).len();
+            let (mut merger, mut blocks) = (ListMerger::new(2), 0);
+            while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
+                blocks += plan(&states, &batch).len();
             }
-            tracing::debug!(group = seat.group.0, round, blocks, "counted the blocks to backfill");
-            seat.owed.store(blocks as u64 * BLOCK, SeqCst);
+            tracing::debug!(
+                group = replica.group.0,
+                round,
+                blocks,
+                "counted the blocks to backfill"
+            );
+            replica.backlog.store(blocks as u64 * BLOCK, SeqCst);
             // The final resync copies the last changes, and cannot be refused for lack of space.
             // The first round must therefore copy even a few blocks.
             if blocks == 0 || round > 1 && blocks <= self.config.few {
                 break;
             }
             if round == 1 {
-                drop(turn);
-                turn = self.turn_for(&self.backfill.syncs, seat, target).await?;
+                drop(permit);
+                permit = self.acquire_permit(&self.backfill.copy_permits, replica, target).await?;
             }
-            let mut pages = Pages::new(2);
-            while let Some(part) = self.compare((seat, *version), &both, &mut pages).await? {
-                self.give_all(seat, (*version, joiner), &members, &plan(&standings, &part)).await?;
+            let mut merger = ListMerger::new(2);
+            while let Some(batch) = self.compare((replica, *version), &both, &mut merger).await? {
+                self.send_blocks(replica, (*version, joiner), &members, &plan(&states, &batch))
+                    .await?;
             }
         }
         Ok(())
     }
 
     /// Sends the blocks in `plan`. Each window is read while the joiner writes the previous ones.
-    async fn give_all(
+    async fn send_blocks(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         target: (ChainVersion, &Member),
         members: &[Member],
-        plan: &[Bring],
+        plan: &[Transfer],
     ) -> Result<(), (Member, Refusal)> {
         let windows = stream::unfold(0, |from| async move {
             let rest = Some(&plan[from..]).filter(|rest| !rest.is_empty())?;
-            let turn = self.backfill.windows.acquire().await;
-            let own = self.sound(rest).await;
-            let next = from + own.len();
-            Some((Ok((turn, from, own)), next))
+            let permit = self.backfill.window_permits.acquire().await;
+            let local = self.read_window(rest).await;
+            let next = from + local.len();
+            Some((Ok((permit, from, local)), next))
         });
-        let given = windows.try_for_each_concurrent(None, |(turn, from, own)| async move {
-            let give = |(at, own)| self.give(seat, target, members, &plan[at], own);
-            try_join_all((from..).zip(own).map(give)).await?;
-            drop(turn);
+        let sent = windows.try_for_each_concurrent(None, |(permit, from, local)| async move {
+            let send_block =
+                |(at, local)| self.send_block(replica, target, members, &plan[at], local);
+            try_join_all((from..).zip(local).map(send_block)).await?;
+            drop(permit);
             Ok(())
         });
-        given.boxed().await
+        sent.boxed().await
     }
 
     /// Acquires a permit. Fails if the chain's joiner has changed meanwhile.
-    async fn turn_for<'a>(
+    async fn acquire_permit<'a>(
         &self,
-        turns: &'a Semaphore,
-        seat: &Seat,
+        permits: &'a Semaphore,
+        replica: &ChainReplica,
         target: &(ChainVersion, Member),
     ) -> Result<SemaphorePermit<'a>, (Member, Refusal)> {
-        match turns.acquire().await {
-            Ok(turn) if self.joiner(seat).as_ref() == Some(target) => Ok(turn),
+        match permits.acquire().await {
+            Ok(permit) if self.joiner(replica).as_ref() == Some(target) => Ok(permit),
             _ => Err((target.1.clone(), Refusal::Misplaced)),
         }
     }
 
     /// Reads the local copies of one window from the start of `blocks`, sequentially. Missing and
     /// damaged blocks are `None`.
-    async fn sound(&self, blocks: &[Bring]) -> Vec<Option<BlockContent>> {
+    async fn read_window(&self, blocks: &[Transfer]) -> Vec<Option<BlockContent>> {
         let store = Arc::clone(&self.store);
-        let blocks: Vec<BlockId> =
-            blocks.iter().take(WINDOW / LEAST).map(|bring| bring.block).collect();
+        let blocks: Vec<BlockId> = blocks
+            .iter()
+            .take(WINDOW_BYTES / MIN_BLOCK_COST)
+            .map(|transfer| transfer.block)
+            .collect();
         let mut bytes = 0;
         let fetch = move |block| {
-            (bytes < WINDOW).then(|| {
-                let own = store.fetch(block).ok().filter(|own| own.pages != 0 && own.lost == 0);
-                bytes += own.as_ref().map_or(BLOCK as usize, |own| own.body.len().max(LEAST));
-                own
+            (bytes < WINDOW_BYTES).then(|| {
+                let local =
+                    store.fetch(block).ok().filter(|local| local.pages != 0 && local.lost == 0);
+                bytes += local
+                    .as_ref()
+                    .map_or(BLOCK as usize, |local| local.body.len().max(MIN_BLOCK_COST));
+                local
             })
         };
         self.world.blocking(move || blocks.into_iter().map_while(fetch).collect()).await
     }
 
-    async fn give(
+    async fn send_block(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         (version, joiner): (ChainVersion, &Member),
         members: &[Member],
-        bring: &Bring,
-        own: Option<BlockContent>,
+        transfer: &Transfer,
+        local: Option<BlockContent>,
     ) -> Result<(), (Member, Refusal)> {
         // Data read under another chain version must not be sent under this one.
-        seat.machine.lock().at(version).map_err(|refusal| (joiner.clone(), refusal))?;
-        let content = match own {
+        replica
+            .machine
+            .lock()
+            .check_version(version)
+            .map_err(|refusal| (joiner.clone(), refusal))?;
+        let content = match local {
             Some(content) => content,
             // The head's copy may be damaged, and the leaving member may have the last good one.
-            None => self.content(seat, version, &Vec::from_iter(members), bring).await?,
+            None => {
+                self.fetch_best_copy(replica, version, &Vec::from_iter(members), transfer).await?
+            }
         };
         if content.lost != 0 {
             // A write in flight may have left the members with different versions. Sending the
             // block would make the joiner appear to be in sync, so leave it to the final resync.
             return Ok(());
         }
-        self.pace(content.body.len() as u64 + PAGE).await;
-        let (group, block) = (seat.group, bring.block);
+        self.throttle(content.body.len() as u64 + PAGE).await;
+        let (group, block) = (replica.group, transfer.block);
         let request = Request::Install { group, chain: version, block, content };
-        match self.ask(joiner, request).await? {
+        match self.call_member(joiner, request).await? {
             Reply::Done { .. } => {}
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
-        let less = |owed: u64| Some(owed.saturating_sub(BLOCK));
-        let _ = seat.owed.fetch_update(SeqCst, SeqCst, less);
+        let decrement = |backlog: u64| Some(backlog.saturating_sub(BLOCK));
+        let _ = replica.backlog.fetch_update(SeqCst, SeqCst, decrement);
         Ok(())
     }
 
     /// Waits until the rate limit allows `bytes` more.
-    async fn pace(&self, bytes: u64) {
+    async fn throttle(&self, bytes: u64) {
         let rate = self.backfill.rate.load(SeqCst);
         if rate == 0 {
             return;
         }
         let until = {
-            let mut next = self.backfill.next.lock();
+            let mut next = self.backfill.next_send.lock();
             let from = (*next).max(self.world.clock.now());
             *next = from + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
             from
@@ -282,13 +308,13 @@ impl Inner {
     }
 
     /// The backlog in bytes of each joiner of the chains that this server heads.
-    pub(super) fn owed(&self) -> Vec<(ServerId, u64)> {
-        let mut owed = std::collections::BTreeMap::<ServerId, u64>::new();
-        for seat in self.seats.read().values() {
-            if let Some((_, joiner)) = &*seat.bringing.lock() {
-                *owed.entry(joiner.server).or_default() += seat.owed.load(SeqCst);
+    pub(super) fn backlog(&self) -> Vec<(ServerId, u64)> {
+        let mut backlog = std::collections::BTreeMap::<ServerId, u64>::new();
+        for replica in self.replicas.read().values() {
+            if let Some((_, joiner)) = &*replica.backfill_target.lock() {
+                *backlog.entry(joiner.server).or_default() += replica.backlog.load(SeqCst);
             }
         }
-        owed.into_iter().collect()
+        backlog.into_iter().collect()
     }
 }

@@ -14,8 +14,8 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::{
-    Inner,
-    heartbeat::{ANSWER, PAUSE},
+    ServerCore,
+    heartbeat::{MAP_TIMEOUT, RETRY_INTERVAL},
 };
 use crate::{
     disk::Fence,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How often a pending fence checks whether its session's mutations have finished.
-const LOOK: Duration = Duration::from_millis(2);
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The server's fences, and how far it has confirmed them.
 #[derive(Default)]
@@ -36,10 +36,10 @@ pub(super) struct FenceState {
 }
 
 impl FenceState {
-    /// Starts refusing the sessions that `news` fences.
-    pub(super) fn apply(&self, news: &MapUpdate) {
-        if !news.fenced.is_empty() || news.bygone.is_some() {
-            self.sessions.write().learn(news);
+    /// Starts refusing the sessions that `update` fences.
+    pub(super) fn apply(&self, update: &MapUpdate) {
+        if !update.fenced.is_empty() || update.bygone.is_some() {
+            self.sessions.write().apply(update);
         }
     }
 
@@ -53,7 +53,7 @@ impl FenceState {
     }
 
     pub(super) fn contains(&self, session: Fence) -> bool {
-        self.sessions.read().holds(session)
+        self.sessions.read().contains(session)
     }
 
     pub(super) fn confirmed_version(&self) -> u64 {
@@ -64,59 +64,59 @@ impl FenceState {
 /// The fenced sessions: those that the map listed, and those below the watermark.
 #[derive(Default)]
 struct Fences {
-    named: BTreeSet<Fence>,
-    bygone: FenceWatermark,
+    listed: BTreeSet<Fence>,
+    watermark: FenceWatermark,
 }
 
 impl Fences {
     /// Applies an update. A late update is harmless, because a fence is permanent.
-    fn learn(&mut self, news: &MapUpdate) {
-        if let Some(bygone) = &news.bygone {
-            self.bygone.grow(bygone.clone());
-            self.named.retain(|session| !self.bygone.covers(*session));
+    fn apply(&mut self, update: &MapUpdate) {
+        if let Some(watermark) = &update.bygone {
+            self.watermark.merge(watermark.clone());
+            self.listed.retain(|session| !self.watermark.covers(*session));
         }
         // A listed session below the watermark was fenced again, and a caller awaits the
         // confirmation.
-        self.named.extend(news.fenced.iter().copied());
+        self.listed.extend(update.fenced.iter().copied());
     }
 
-    fn holds(&self, session: Fence) -> bool {
-        self.named.contains(&session) || self.bygone.covers(session)
+    fn contains(&self, session: Fence) -> bool {
+        self.listed.contains(&session) || self.watermark.covers(session)
     }
 
     /// The individually listed sessions.
-    fn named(&self) -> &BTreeSet<Fence> {
-        &self.named
+    fn listed(&self) -> &BTreeSet<Fence> {
+        &self.listed
     }
 }
 
-impl Inner {
+impl ServerCore {
     /// Confirms fences once no chain that this server heads has a mutation of their sessions in
     /// flight.
     pub(super) async fn confirm_fences(self: Arc<Self>) {
-        let mut heard = self.fences.version.subscribe();
-        let mut quiet = BTreeSet::new();
+        let mut versions = self.fences.version.subscribe();
+        let mut confirmed_sessions = BTreeSet::new();
         let mut confirmed = 0;
         loop {
-            if heard.wait_for(|fences| *fences > confirmed).await.is_err() {
+            if versions.wait_for(|fences| *fences > confirmed).await.is_err() {
                 return;
             }
             // Read the version first, so that the list includes at least that version's sessions.
             let fences = *self.fences.version.borrow();
             let sessions: Vec<Fence> = {
                 let all = self.fences.sessions.read();
-                quiet.retain(|session| all.named().contains(session));
-                all.named().difference(&quiet).copied().collect()
+                confirmed_sessions.retain(|session| all.listed().contains(session));
+                all.listed().difference(&confirmed_sessions).copied().collect()
             };
-            while !self.are_quiet(&sessions) {
-                self.world.clock.sleep(LOOK).await;
+            while !self.can_confirm_all(&sessions) {
+                self.world.clock.sleep(FENCE_CHECK_INTERVAL).await;
             }
-            quiet.extend(sessions);
+            confirmed_sessions.extend(sessions);
             self.fences.confirmed.store(fences, SeqCst);
             loop {
-                let deadline = self.world.clock.now() + ANSWER;
-                let (server, start) = (self.config.server, self.incarnation());
-                match self.link.confirm_fences(server, start, fences, deadline).await {
+                let deadline = self.world.clock.now() + MAP_TIMEOUT;
+                let (server, incarnation) = (self.config.server, self.incarnation());
+                match self.link.confirm_fences(server, incarnation, fences, deadline).await {
                     Ok(()) => break,
                     Err(
                         LinkError::Unreachable(_)
@@ -126,7 +126,7 @@ impl Inner {
                         if self.lease.is_stopped() {
                             return;
                         }
-                        self.world.clock.sleep(PAUSE).await;
+                        self.world.clock.sleep(RETRY_INTERVAL).await;
                     }
                     Err(fatal) => {
                         self.fail(&fatal.to_string());
@@ -138,11 +138,11 @@ impl Inner {
         }
     }
 
-    fn are_quiet(&self, sessions: &[Fence]) -> bool {
-        let seats: Vec<_> = self.seats.read().values().cloned().collect();
-        seats.iter().all(|seat| {
-            let mut machine = seat.machine.lock();
-            sessions.iter().all(|session| machine.is_quiet(*session))
+    fn can_confirm_all(&self, sessions: &[Fence]) -> bool {
+        let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
+        replicas.iter().all(|replica| {
+            let mut machine = replica.machine.lock();
+            sessions.iter().all(|session| machine.can_confirm_fence(*session))
         })
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     impl Sessions {
-        fn bygone(&self) -> FenceWatermark {
+        fn watermark(&self) -> FenceWatermark {
             FenceWatermark {
                 below: self.newest + 1,
                 but: self.live.union(&self.dead).copied().collect(),
@@ -177,16 +177,16 @@ mod tests {
 
     /// The fence state of a block server that may restart.
     #[derive(Default)]
-    struct Hearer {
+    struct ServerModel {
         known: KnownVersions,
         fences: Fences,
     }
 
-    impl Hearer {
-        fn hear(&mut self, map: &Map) {
-            let news = map.news(ServerId(1), self.known);
-            self.fences.learn(&news);
-            self.known = news.known;
+    impl ServerModel {
+        fn update(&mut self, map: &Map) {
+            let update = map.update_for(ServerId(1), self.known);
+            self.fences.apply(&update);
+            self.known = update.known;
         }
     }
 
@@ -203,8 +203,8 @@ mod tests {
             let servers = [ServerId(1)].into();
             map.handle(Command::Format { cluster: 7, servers, replication: 1, bits: GroupBits(0) }).unwrap();
             let (mut sessions, mut fenced) = (Sessions::default(), BTreeSet::new());
-            let (mut past, mut hearers) = (Vec::new(), [Hearer::default(), Hearer::default()]);
-            let mut late = map.news(ServerId(1), KnownVersions::default());
+            let (mut history, mut models) = (Vec::new(), [ServerModel::default(), ServerModel::default()]);
+            let mut late = map.update_for(ServerId(1), KnownVersions::default());
             for (what, which) in steps {
                 match what {
                     0..=2 => {
@@ -226,32 +226,32 @@ mod tests {
                     }
                     6 => {
                         // The source of the watermark may lag.
-                        let told: &Sessions = past.get(which % (past.len() + 1)).unwrap_or(&sessions);
-                        map.handle(Command::Forget(told.bygone())).unwrap();
+                        let source: &Sessions = history.get(which % (history.len() + 1)).unwrap_or(&sessions);
+                        map.handle(Command::PruneFences(source.watermark())).unwrap();
                     }
-                    7 => hearers[which % 2] = Hearer::default(),
+                    7 => models[which % 2] = ServerModel::default(),
                     _ => {
                         // A delayed update arrives after the newest one.
-                        let one = &mut hearers[which % 2];
-                        one.hear(&map);
-                        one.fences.learn(&std::mem::replace(&mut late, map.news(ServerId(1), one.known)));
+                        let server = &mut models[which % 2];
+                        server.update(&map);
+                        server.fences.apply(&std::mem::replace(&mut late, map.update_for(ServerId(1), server.known)));
                     }
                 }
-                past.push(sessions.clone());
-                for one in &mut hearers {
+                history.push(sessions.clone());
+                for server in &mut models {
                     // A server with a lease has applied all updates.
-                    one.hear(&map);
+                    server.update(&map);
                     for session in (0..=sessions.newest + 1).map(Fence) {
-                        let refused = one.fences.holds(session);
+                        let refused = server.fences.contains(session);
                         prop_assert!(refused || !fenced.contains(&session), "{:?} is admitted", session);
                         prop_assert!(!refused || !sessions.live.contains(&session), "live session {:?} is refused", session);
-                        prop_assert_eq!(refused, map.fences.holds(session));
+                        prop_assert_eq!(refused, map.fences.contains(session));
                     }
                 }
             }
-            map.handle(Command::Forget(sessions.bygone())).unwrap();
-            let named: BTreeSet<Fence> = map.fences.named.iter().map(|(_, session)| *session).collect();
-            prop_assert_eq!(named, sessions.dead, "only unrecovered sessions stay listed");
+            map.handle(Command::PruneFences(sessions.watermark())).unwrap();
+            let listed: BTreeSet<Fence> = map.fences.listed.iter().map(|(_, session)| *session).collect();
+            prop_assert_eq!(listed, sessions.dead, "only unrecovered sessions stay listed");
         }
     }
 }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
-use super::{Inner, UNREGISTERED};
+use super::{ServerCore, UNREGISTERED};
 use crate::{
     ids::{ChainVersion, Group, Incarnation, ServerId},
     protocol::{
@@ -16,9 +16,9 @@ use crate::{
 };
 
 /// Timeout of a request to the map.
-pub(super) const ANSWER: Duration = Duration::from_secs(2);
+pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a failed request to the map is retried.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Results that heartbeats repeat until the map has recorded them.
 #[derive(Default)]
@@ -37,12 +37,12 @@ pub(super) fn unexpected_answer() -> LinkError {
     LinkError::Refused("a coordinator sent an unexpected reply type".to_owned())
 }
 
-impl Inner {
+impl ServerCore {
     /// Renews the lease until the server stops. A server that refused the map at its start first
     /// registers with `restart_state`.
-    pub(super) async fn heartbeats(self: Arc<Self>, past: RestartState) {
+    pub(super) async fn run_heartbeats(self: Arc<Self>, restart_state: RestartState) {
         while self.incarnation() == UNREGISTERED {
-            if let Err(fatal) = self.register_start(past).await {
+            if let Err(fatal) = self.register_start(restart_state).await {
                 return self.fail(&fatal.to_string());
             }
         }
@@ -53,20 +53,24 @@ impl Inner {
                 return;
             }
             let sent = self.world.clock.now();
-            let gone = self.reports.dropped.lock().clone();
-            let beat = self.heartbeat(&gone);
-            let start = beat.incarnation;
-            let mut pause = PAUSE;
-            match self.stamps.call(&*self.link, Call::Heartbeat(beat), sent + ANSWER).await {
+            let dropped = self.reports.dropped.lock().clone();
+            let heartbeat = self.heartbeat(&dropped);
+            let incarnation = heartbeat.incarnation;
+            let mut pause = RETRY_INTERVAL;
+            match self
+                .stamps
+                .call(&*self.link, Call::Heartbeat(heartbeat), sent + MAP_TIMEOUT)
+                .await
+            {
                 Ok(Answer::Granted(granted)) => {
                     self.backfill.set_rate(granted.rate);
                     self.reports
                         .dropped
                         .lock()
-                        .retain(|group, chain| gone.get(group) != Some(chain));
+                        .retain(|group, chain| dropped.get(group) != Some(chain));
                     // Apply the update before the lease that depends on it. 5% of the lease is a
                     // margin for clock drift.
-                    self.learn(start, &granted.news);
+                    self.apply_update(incarnation, &granted.news);
                     let until = sent + (granted.lease - granted.lease / 20);
                     self.lease.extend(until);
                     pause = granted.lease / 3;
@@ -79,7 +83,7 @@ impl Inner {
                         "cannot renew the lease; retrying"
                     );
                 }
-                Err(LinkError::Expired(_)) => match self.rejoin().await {
+                Err(LinkError::Expired(_)) => match self.register_again().await {
                     Ok(()) => continue,
                     Err(fatal) => {
                         self.fail(&fatal.to_string());
@@ -101,7 +105,7 @@ impl Inner {
     }
 
     /// Registers again after the lease expired. No acknowledged write is lost.
-    async fn rejoin(&self) -> Result<(), LinkError> {
+    async fn register_again(&self) -> Result<(), LinkError> {
         tracing::warn!(
             server = self.config.server.0,
             "block server lease expired; registering again"
@@ -116,34 +120,34 @@ impl Inner {
         // ignored.
         let mut known = self.known.lock();
         known.map = 0;
-        self.reborn(incarnation);
+        self.set_incarnation(incarnation);
         self.lease.set_incarnation(incarnation);
         drop(known);
         self.reports.resynced.lock().clear();
         self.reports.ready.lock().clear();
         // The map may have missed reports of ready joiners, so the next update restarts their
         // backfills.
-        self.seats.read().values().for_each(|seat| *seat.bringing.lock() = None);
+        self.replicas.read().values().for_each(|replica| *replica.backfill_target.lock() = None);
         Ok(())
     }
 
-    fn reborn(&self, incarnation: Incarnation) {
-        let seats: Vec<_> = self.seats.read().values().cloned().collect();
-        for seat in seats {
-            seat.machine.lock().reborn(incarnation);
-            seat.moved();
+    fn set_incarnation(&self, incarnation: Incarnation) {
+        let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
+        for replica in replicas {
+            replica.machine.lock().set_incarnation(incarnation);
+            replica.wake_all();
         }
     }
 
-    fn heartbeat(&self, gone: &BTreeMap<Group, ChainVersion>) -> Heartbeat {
-        let usage = self.look_at_space();
+    fn heartbeat(&self, dropped: &BTreeMap<Group, ChainVersion>) -> Heartbeat {
+        let usage = self.sample_space();
         // A separate statement, because `apply_update` takes this lock while it holds `known`.
         let equal = self
             .reports
             .resynced
             .lock()
             .iter()
-            .chain(gone)
+            .chain(dropped)
             .map(|(group, chain)| (*group, *chain))
             .collect();
         Heartbeat {
@@ -161,7 +165,7 @@ impl Inner {
                 .iter()
                 .map(|(group, (v, id))| (*group, *v, *id))
                 .collect(),
-            owed: self.owed(),
+            owed: self.backlog(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use parking_lot::Mutex;
 use world::Time;
 
-use super::Inner;
+use super::ServerCore;
 use crate::{
     bug::{self, Bug},
     ids::Incarnation,
@@ -64,15 +64,15 @@ impl Lease {
     }
 }
 
-impl Inner {
+impl ServerCore {
     /// Checks that the server has a valid lease and has not stopped.
-    pub(super) fn live(&self) -> Result<(), Refusal> {
-        self.may_show(Freshness::Strong)
+    pub(super) fn check_lease(&self) -> Result<(), Refusal> {
+        self.check_fresh(Freshness::Strong)
     }
 
     /// Checks that the server's data is fresh enough for a read. A server with a lease has every
     /// complete write, so its data is at most as old as the end of its lease.
-    pub(super) fn may_show(&self, freshness: Freshness) -> Result<(), Refusal> {
+    pub(super) fn check_fresh(&self, freshness: Freshness) -> Result<(), Refusal> {
         let state = self.lease.state.lock();
         if state.stopped.is_some() {
             return Err(Refusal::Stopped(self.config.server));

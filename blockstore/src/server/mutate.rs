@@ -9,10 +9,10 @@ use std::{
 use futures_util::{FutureExt, future::join};
 use world::Time;
 
-use super::{Inner, Seat};
+use super::{ChainReplica, ServerCore};
 use crate::{
     bug::{self, Bug},
-    chain::{Admission, Receipt},
+    chain::{Admission, Delivery},
     disk::CHUNK,
     ids::{BlockVersion, ChainVersion, Group, Order, chunk_hash},
     protocol::message::{Change, Refusal, Reply, Request, Ticket},
@@ -20,23 +20,23 @@ use crate::{
 };
 
 /// Timeout of one attempt to forward a mutation.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an out-of-order mutation waits for its predecessor before the head must resend it.
 /// Waiting mutations occupy the flow-control window that the predecessor needs.
-const EARLY: Duration = Duration::from_millis(250);
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const REORDER_TIMEOUT: Duration = Duration::from_millis(250);
+const MIN_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
 /// A mutation with its position in the chain's order.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(super) struct OrderedMutation {
     pub(super) chain: ChainVersion,
     pub(super) order: Order,
     pub(super) ticket: Ticket,
     pub(super) change: Change,
 }
 
-impl Link {
+impl OrderedMutation {
     fn version(&self) -> BlockVersion {
         BlockVersion { chain: self.chain, order: self.order }
     }
@@ -53,7 +53,7 @@ fn durable(change: &Change) -> Option<HashRange> {
     }
 }
 
-impl Inner {
+impl ServerCore {
     /// Handles a client's mutation at the head.
     pub(super) async fn mutate(
         self: &Arc<Self>,
@@ -63,38 +63,38 @@ impl Inner {
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         change.check()?;
-        let seat = self.seat(group)?;
+        let replica = self.replica(group)?;
         if let Change::Write(write) = &change {
-            seat.check(chain, chunk_hash(write.volume, write.offset / CHUNK))?;
+            replica.check(chain, chunk_hash(write.volume, write.offset / CHUNK))?;
         }
         if self.draining.load(SeqCst) {
             return Err(Refusal::NotReady);
         }
         // A mutation that is already ordered will be applied, so its retry must not be refused.
-        if self.is_full(&change) && !seat.machine.lock().knows(&ticket) {
+        if self.is_full(&change) && !replica.machine.lock().is_duplicate(&ticket) {
             return Err(Refusal::NoSpace(self.config.server));
         }
-        self.room(deadline).await?;
-        let admission = self.admit(&seat, chain, &ticket, &change)?;
+        self.wait_for_memory(deadline).await?;
+        let admission = self.admit(&replica, chain, &ticket, &change)?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
                 // The client may next read this version from any member, so wait until all have it.
                 if now.chain == chain {
-                    self.settled(&seat, chain, now.order, deadline).await?;
+                    self.wait_for_ack(&replica, chain, now.order, deadline).await?;
                 }
                 return Err(Refusal::Changed(now));
             }
-            Admission::Refused(refusal) => return Err(seat.explain(refusal)),
+            Admission::Refused(refusal) => return Err(replica.explain(refusal)),
             Admission::Done => {
                 if durable(&change).is_some() {
-                    self.flush_members(&seat, chain, deadline).await?;
+                    self.flush_members(&replica, chain, deadline).await?;
                 }
                 return Ok(Reply::Done { chain });
             }
             Admission::Wait(order) => order,
             Admission::New(order) => {
-                let link = Link { chain, order, ticket, change };
-                let mut work = Arc::clone(self).see_through(Arc::clone(&seat), link).boxed();
+                let mutation = OrderedMutation { chain, order, ticket, change };
+                let mut work = Arc::clone(self).replicate(Arc::clone(&replica), mutation).boxed();
                 // Often completes inline if all members are in this process. Otherwise spawn a
                 // task, because replication must continue if the caller is cancelled.
                 if (&mut work).now_or_never().is_none() {
@@ -103,73 +103,73 @@ impl Inner {
                 order
             }
         };
-        self.settled(&seat, chain, order, deadline).await
+        self.wait_for_ack(&replica, chain, order, deadline).await
     }
 
-    pub(super) async fn room(&self, deadline: Time) -> Result<(), Refusal> {
-        let room = self.world.until(deadline, self.store.room()).await;
-        room.map_err(|_| Refusal::Waiting(self.config.server))
+    pub(super) async fn wait_for_memory(&self, deadline: Time) -> Result<(), Refusal> {
+        let ready = self.world.until(deadline, self.store.room()).await;
+        ready.map_err(|_| Refusal::Waiting(self.config.server))
     }
 
     /// Orders and applies a mutation under one lock, so that the store sees mutations in order.
     fn admit(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         ticket: &Ticket,
         change: &Change,
     ) -> Result<Admission, Refusal> {
         // Store errors are handled after the lock is released, because they stop the server and
         // wake the machine's waiters.
-        let mut unknown = None;
+        let mut lookup_error = None;
         let (admission, applied) = {
-            let mut machine = seat.machine.lock();
+            let mut machine = replica.machine.lock();
             // Checked under the lock, which the confirmation of a fence takes afterwards.
-            self.live()?;
+            self.check_lease()?;
             let fenced =
                 self.fences.contains(ticket.writer.session) && !bug::is_enabled(Bug::AdmitFenced);
             let version = |block| {
                 self.store.version(block).map_err(|error| {
-                    unknown = Some(error);
+                    lookup_error = Some(error);
                     Refusal::Stopped(self.config.server)
                 })
             };
             let admission = machine.admit(chain, ticket, change, fenced, version);
             let applied = match admission {
                 Admission::New(order) => {
-                    self.store.apply(seat.hashes, change, BlockVersion { chain, order })
+                    self.store.apply(replica.hashes, change, BlockVersion { chain, order })
                 }
                 _ => Ok(()),
             };
             (admission, applied)
         };
-        if let Some(error) = unknown.or(applied.err()) {
+        if let Some(error) = lookup_error.or(applied.err()) {
             return Err(self.refuse(&error));
         }
         if let Admission::Refused(Refusal::Fenced(session)) = admission {
-            let (session, group) = (session.0, seat.group.0);
+            let (session, group) = (session.0, replica.group.0);
             tracing::warn!(session, group, "refused a write from a fenced session");
         }
         Ok(admission)
     }
 
     /// Replicates an ordered mutation to all members, and commits it locally if it is durable.
-    async fn see_through(self: Arc<Self>, seat: Arc<Seat>, link: Link) {
+    async fn replicate(self: Arc<Self>, replica: Arc<ChainReplica>, mutation: OrderedMutation) {
         if bug::is_enabled(Bug::AnswerBeforeTail) {
-            seat.machine.lock().settled(link.chain, link.order);
-            seat.turn(link.order).notify_waiters();
+            replica.machine.lock().acknowledge(mutation.chain, mutation.order);
+            replica.waiters_for(mutation.order).notify_waiters();
         }
         self.world.pass("chain: ordered").await;
-        let passed = self.pass_until_done(&seat, &link);
-        let (passed, committed) = join(passed, self.commit(&link.change)).await;
+        let forwarded = self.forward_until_done(&replica, &mutation);
+        let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
         self.world.pass("chain: on all members").await;
         if let Err(error) = committed {
             self.refuse(&error);
             return;
         }
-        if passed {
-            seat.machine.lock().settled(link.chain, link.order);
-            seat.turn(link.order).notify_waiters();
+        if forwarded {
+            replica.machine.lock().acknowledge(mutation.chain, mutation.order);
+            replica.waiters_for(mutation.order).notify_waiters();
         }
     }
 
@@ -184,86 +184,95 @@ impl Inner {
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
     /// server stopped.
-    async fn pass_until_done(&self, seat: &Seat, link: &Link) -> bool {
-        let mut pause = FIRST_PAUSE;
+    async fn forward_until_done(&self, replica: &ChainReplica, mutation: &OrderedMutation) -> bool {
+        let mut backoff = MIN_BACKOFF;
         loop {
-            if seat.machine.lock().at(link.chain).is_err() || self.lease.is_stopped() {
+            if replica.machine.lock().check_version(mutation.chain).is_err()
+                || self.lease.is_stopped()
+            {
                 return false;
             }
-            let deadline = self.world.clock.now() + ATTEMPT;
-            match self.pass(seat, link, deadline).await {
+            let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
+            match self.forward_once(replica, mutation, deadline).await {
                 Ok(()) => {
-                    *seat.stuck.lock() = None;
+                    *replica.blocked_by.lock() = None;
                     return true;
                 }
                 Err(refusal) => {
                     if let Refusal::Waiting(server) = refusal {
-                        *seat.stuck.lock() = Some(server);
+                        *replica.blocked_by.lock() = Some(server);
                     }
-                    tracing::debug!(group = seat.group.0, %refusal, "cannot forward a mutation; retrying");
+                    tracing::debug!(group = replica.group.0, %refusal, "cannot forward a mutation; retrying");
                 }
             }
-            self.world.clock.sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            self.world.clock.sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Forwards a mutation to the successor, if there is one.
-    async fn pass(&self, seat: &Seat, link: &Link, deadline: Time) -> Result<(), Refusal> {
+    async fn forward_once(
+        &self,
+        replica: &ChainReplica,
+        mutation: &OrderedMutation,
+        deadline: Time,
+    ) -> Result<(), Refusal> {
         let (next, hops) = {
-            let machine = seat.machine.lock();
-            machine.at(link.chain)?;
+            let machine = replica.machine.lock();
+            machine.check_version(mutation.chain)?;
             match machine.successor() {
                 None => return Ok(()),
-                Some(next) => (next.clone(), machine.place().unwrap_or_default()),
+                Some(next) => (next.clone(), machine.position().unwrap_or_default()),
             }
         };
         let request = Request::Forward {
-            group: seat.group,
-            chain: link.chain,
-            order: link.order,
-            ticket: link.ticket,
-            change: link.change.clone(),
+            group: replica.group,
+            chain: mutation.chain,
+            order: mutation.order,
+            ticket: mutation.ticket,
+            change: mutation.change.clone(),
         };
-        match self.peer_after(&next, hops).call(request, deadline).await {
+        match self.peer_at_hop(&next, hops).call(request, deadline).await {
             Ok(Reply::Done { .. }) => Ok(()),
             Ok(Reply::Refused(waiting @ Refusal::Waiting(_))) => Err(waiting),
             Ok(other) => {
                 tracing::debug!(server = next.server.0, ?other, "successor refused a mutation");
                 Err(Refusal::Waiting(next.server))
             }
-            Err(lost) => {
-                tracing::debug!(server = next.server.0, %lost, "successor did not reply");
+            Err(error) => {
+                tracing::debug!(server = next.server.0, %error, "successor did not reply");
                 Err(Refusal::Waiting(next.server))
             }
         }
     }
 
     /// Waits until the head can acknowledge `order`.
-    async fn settled(
+    async fn wait_for_ack(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         order: Order,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
-        let is_over = || {
-            let machine = seat.machine.lock();
-            machine.at(chain).is_err() || !machine.is_open(chain, order) || self.lease.is_stopped()
+        let is_finished = || {
+            let machine = replica.machine.lock();
+            machine.check_version(chain).is_err()
+                || !machine.is_unacknowledged(chain, order)
+                || self.lease.is_stopped()
         };
         let wait = async {
             loop {
-                let turn = seat.turn(order).notified();
-                if is_over() {
+                let notified = replica.waiters_for(order).notified();
+                if is_finished() {
                     return;
                 }
-                turn.await;
+                notified.await;
             }
         };
         if self.world.until(deadline, wait).await.is_err() {
-            return Err(Refusal::Waiting(seat.stuck.lock().unwrap_or(self.config.server)));
+            return Err(Refusal::Waiting(replica.blocked_by.lock().unwrap_or(self.config.server)));
         }
-        seat.machine.lock().at(chain)?;
+        replica.machine.lock().check_version(chain)?;
         if self.lease.is_stopped() {
             return Err(Refusal::Stopped(self.config.server));
         }
@@ -274,55 +283,67 @@ impl Inner {
     pub(super) async fn forward(
         self: &Arc<Self>,
         group: Group,
-        link: Link,
+        mutation: OrderedMutation,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
-        link.change.check()?;
-        let seat = self.seat(group)?;
-        self.room(deadline).await?;
-        let known = self.receive(&seat, &link, deadline).await?;
-        if known
-            && durable(&link.change).is_none()
-            && seat.machine.lock().is_complete(link.chain, link.order)
+        mutation.change.check()?;
+        let replica = self.replica(group)?;
+        self.wait_for_memory(deadline).await?;
+        let is_duplicate = self.receive(&replica, &mutation, deadline).await?;
+        if is_duplicate
+            && durable(&mutation.change).is_none()
+            && replica.machine.lock().is_complete(mutation.chain, mutation.order)
         {
-            return Ok(Reply::Done { chain: link.chain });
+            return Ok(Reply::Done { chain: mutation.chain });
         }
-        let passed = self.pass(&seat, &link, deadline);
-        let (passed, committed) = join(passed, self.commit(&link.change)).await;
+        let forwarded = self.forward_once(&replica, &mutation, deadline);
+        let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
         committed.map_err(|error| self.refuse(&error))?;
-        passed?;
-        let mut machine = seat.machine.lock();
-        machine.at(link.chain)?;
-        machine.reached_tail(link.order);
-        Ok(Reply::Done { chain: link.chain })
+        forwarded?;
+        let mut machine = replica.machine.lock();
+        machine.check_version(mutation.chain)?;
+        machine.reached_tail(mutation.order);
+        Ok(Reply::Done { chain: mutation.chain })
     }
 
     /// Applies a forwarded mutation once all earlier ones are applied. Returns whether it is a
     /// duplicate.
-    async fn receive(&self, seat: &Seat, link: &Link, deadline: Time) -> Result<bool, Refusal> {
+    async fn receive(
+        &self,
+        replica: &ChainReplica,
+        mutation: &OrderedMutation,
+        deadline: Time,
+    ) -> Result<bool, Refusal> {
         loop {
-            let turn = seat.turn(link.order).notified();
-            let (receipt, applied) = {
-                let mut machine = seat.machine.lock();
-                self.live()?;
-                let receipt = machine.receive(link.chain, link.order, &link.ticket, &link.change);
-                let applied = match receipt {
-                    Receipt::Apply => self.store.apply(seat.hashes, &link.change, link.version()),
+            let notified = replica.waiters_for(mutation.order).notified();
+            let (delivery, applied) = {
+                let mut machine = replica.machine.lock();
+                self.check_lease()?;
+                let delivery = machine.receive(
+                    mutation.chain,
+                    mutation.order,
+                    &mutation.ticket,
+                    &mutation.change,
+                );
+                let applied = match delivery {
+                    Delivery::Apply => {
+                        self.store.apply(replica.hashes, &mutation.change, mutation.version())
+                    }
                     _ => Ok(()),
                 };
-                (receipt, applied)
+                (delivery, applied)
             };
             applied.map_err(|error| self.refuse(&error))?;
-            match receipt {
-                Receipt::Refused(refusal) => return Err(refusal),
-                Receipt::Duplicate => return Ok(true),
-                Receipt::Apply => {
-                    seat.turn(Order(link.order.0 + 1)).notify_waiters();
+            match delivery {
+                Delivery::Refused(refusal) => return Err(refusal),
+                Delivery::Duplicate => return Ok(true),
+                Delivery::Apply => {
+                    replica.waiters_for(Order(mutation.order.0 + 1)).notify_waiters();
                     return Ok(false);
                 }
-                Receipt::Early => {
-                    let soon = deadline.min(self.world.clock.now() + EARLY);
-                    if self.world.until(soon, turn).await.is_err() {
+                Delivery::Early => {
+                    let soon = deadline.min(self.world.clock.now() + REORDER_TIMEOUT);
+                    if self.world.until(soon, notified).await.is_err() {
                         return Err(Refusal::NotReady);
                     }
                 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    Inner, UNREGISTERED,
-    heartbeat::{ANSWER, PAUSE, unexpected_answer},
+    ServerCore, UNREGISTERED,
+    heartbeat::{MAP_TIMEOUT, RETRY_INTERVAL, unexpected_answer},
 };
 use crate::{
     ids::Incarnation,
@@ -15,12 +15,15 @@ use crate::{
 };
 
 /// How long a server waits for its registration before it logs the reason.
-const QUIET_WAIT: Duration = Duration::from_secs(5);
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
-impl Inner {
+impl ServerCore {
     /// Registers a newly started server. The server stays unregistered if the map is the wrong one.
-    pub(super) async fn register_start(&self, past: RestartState) -> Result<(), LinkError> {
-        let incarnation = self.register(past).await?;
+    pub(super) async fn register_start(
+        &self,
+        restart_state: RestartState,
+    ) -> Result<(), LinkError> {
+        let incarnation = self.register(restart_state).await?;
         self.lease.set_incarnation(incarnation.unwrap_or(UNREGISTERED));
         Ok(())
     }
@@ -28,7 +31,7 @@ impl Inner {
     /// Registers, retrying until the map answers. Returns `None` if the map is the wrong one.
     pub(super) async fn register(
         &self,
-        past: RestartState,
+        restart_state: RestartState,
     ) -> Result<Option<Incarnation>, LinkError> {
         let (world, server) = (&self.world, self.config.server);
         let fresh = || {
@@ -41,13 +44,13 @@ impl Inner {
             directory: self.store.directory(),
             start: fresh(),
             address: self.config.address.clone(),
-            past,
+            past: restart_state,
             space: self.store.offer(self.config.reserve),
         };
-        let mut warn_at = Some(world.clock.now() + QUIET_WAIT);
+        let mut warn_at = Some(world.clock.now() + WARN_AFTER);
         loop {
             let (call, deadline) =
-                (Call::Register(registration.clone()), world.clock.now() + ANSWER);
+                (Call::Register(registration.clone()), world.clock.now() + MAP_TIMEOUT);
             match self.stamps.call(&*self.link, call, deadline).await {
                 Ok(Answer::Registered(incarnation)) => return Ok(Some(incarnation)),
                 Ok(_) => return Err(unexpected_answer()),
@@ -62,7 +65,7 @@ impl Inner {
                              up and that no other block server runs with this number"
                         );
                     }
-                    world.clock.sleep(PAUSE).await;
+                    world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 // The reply was lost and that incarnation has expired, unused. Register as a new
                 // one.

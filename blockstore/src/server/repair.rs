@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Inner, Seat};
+use super::{ChainReplica, ServerCore};
 use crate::{
     ids::{BlockId, ChainVersion},
     protocol::{
@@ -13,18 +13,18 @@ use crate::{
 };
 
 /// Limit on repair attempts. Concurrent writes change the block's version, which fails an attempt.
-const TRIES: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(20);
+const MAX_ATTEMPTS: u32 = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Inner {
+impl ServerCore {
     /// Starts to repair a block, unless a repair is already running.
-    pub(super) fn mend(self: &Arc<Self>, seat: &Arc<Seat>, block: BlockId) {
-        if self.mending.lock().insert(block) {
-            let (inner, seat) = (Arc::clone(self), Arc::clone(seat));
-            self.world.spawn("block-mend", async move {
-                let mended = inner.mend_block(&seat, block).await;
-                let server = inner.config.server.0;
-                if mended {
+    pub(super) fn start_repair(self: &Arc<Self>, replica: &Arc<ChainReplica>, block: BlockId) {
+        if self.repairing.lock().insert(block) {
+            let (core, replica) = (Arc::clone(self), Arc::clone(replica));
+            self.world.spawn("block-repair", async move {
+                let repaired = core.repair_block(&replica, block).await;
+                let server = core.config.server.0;
+                if repaired {
                     tracing::info!(server, at = block.start(), "repaired a damaged block");
                 } else {
                     tracing::error!(
@@ -33,49 +33,49 @@ impl Inner {
                         "cannot repair a damaged block yet; the next read retries"
                     );
                 }
-                inner.mending.lock().remove(&block);
+                core.repairing.lock().remove(&block);
             });
         }
     }
 
-    async fn mend_block(&self, seat: &Seat, block: BlockId) -> bool {
-        for _ in 0..TRIES {
+    async fn repair_block(&self, replica: &ChainReplica, block: BlockId) -> bool {
+        for _ in 0..MAX_ATTEMPTS {
             let (chain, others) = {
-                let machine = seat.machine.lock();
-                let Some(row) = machine.chain() else { return false };
-                let others = row.serving().filter(|other| other.server != self.config.server);
-                (row.version, others.cloned().collect::<Vec<Member>>())
+                let machine = replica.machine.lock();
+                let Some(config) = machine.chain() else { return false };
+                let others = config.serving().filter(|other| other.server != self.config.server);
+                (config.version, others.cloned().collect::<Vec<Member>>())
             };
-            if let Some(content) = self.complete(seat, chain, block, &others).await
-                && self.replace(seat, chain, block, &content)
+            if let Some(content) = self.repaired_copy(replica, chain, block, &others).await
+                && self.install_if_unchanged(replica, chain, block, &content)
             {
-                return self.store.commit(vec![seat.hashes]).await.is_ok();
+                return self.store.commit(vec![replica.hashes]).await.is_ok();
             }
             if self.lease.is_stopped() {
                 return false;
             }
-            self.world.clock.sleep(PAUSE).await;
+            self.world.clock.sleep(RETRY_INTERVAL).await;
         }
         false
     }
 
     /// Returns the local block with its damaged pages replaced from `others`; `None` if a page has
     /// no good copy.
-    async fn complete(
+    async fn repaired_copy(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         block: BlockId,
         others: &[Member],
     ) -> Option<BlockContent> {
-        let own = self.fetch(seat.group, chain, block).await;
+        let own = self.fetch(replica.group, chain, block).await;
         let Ok(Reply::Block { mut content, .. }) = own else { return None };
         for other in others {
             if content.lost == 0 {
                 break;
             }
-            let request = Request::Fetch { group: seat.group, chain, block };
-            if let Ok(Reply::Block { content: copy, .. }) = self.ask(other, request).await
+            let request = Request::Fetch { group: replica.group, chain, block };
+            if let Ok(Reply::Block { content: copy, .. }) = self.call_member(other, request).await
                 && copy.check()
             {
                 content.repair_from(&copy);
@@ -86,15 +86,15 @@ impl Inner {
 
     /// Installs `content` if the block still has the same version. The machine's lock excludes
     /// mutations.
-    fn replace(
+    fn install_if_unchanged(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         block: BlockId,
         content: &BlockContent,
     ) -> bool {
-        let machine = seat.machine.lock();
-        machine.serves(chain).is_ok()
+        let machine = replica.machine.lock();
+        machine.check_serving(chain).is_ok()
             && self.store.version(block).is_ok_and(|version| version == content.version)
             && self.store.install(block, content).is_ok()
     }

@@ -13,32 +13,32 @@ use crate::{
 };
 
 /// The number of wait queues per group.
-const TURNS: usize = 32;
+const WAIT_QUEUES: usize = 32;
 
 /// This server's replica of one group.
-pub(super) struct Seat {
+pub(super) struct ChainReplica {
     pub(super) group: Group,
     /// The chunks of the group.
     pub(super) hashes: HashRange,
     pub(super) machine: Mutex<Machine>,
     /// Tasks that wait for a mutation, sharded by its order to avoid spurious wake-ups. Notified
     /// when the machine reaches that mutation or changes its configuration.
-    turns: [Notify; TURNS],
+    waiters: [Notify; WAIT_QUEUES],
     /// The server that last blocked the chain.
-    pub(super) stuck: Mutex<Option<ServerId>>,
+    pub(super) blocked_by: Mutex<Option<ServerId>>,
     /// The chain version and joiner of the running backfill.
-    pub(super) bringing: Mutex<Option<(ChainVersion, Member)>>,
+    pub(super) backfill_target: Mutex<Option<(ChainVersion, Member)>>,
     /// The joiner's estimated backlog in bytes.
-    pub(super) owed: AtomicU64,
+    pub(super) backlog: AtomicU64,
 }
 
-impl Seat {
+impl ChainReplica {
     pub(super) fn new(group: Group, bits: GroupBits, machine: Machine) -> Self {
         let (first, last) = bits.hashes(group);
-        let (turns, stuck) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
-        let (bringing, owed) = (Mutex::new(None), AtomicU64::new(0));
+        let (waiters, blocked_by) = (std::array::from_fn(|_| Notify::new()), Mutex::new(None));
+        let (backfill_target, backlog) = (Mutex::new(None), AtomicU64::new(0));
         let (hashes, machine) = (HashRange { first, last }, Mutex::new(machine));
-        Self { group, hashes, machine, turns, stuck, bringing, owed }
+        Self { group, hashes, machine, waiters, blocked_by, backfill_target, backlog }
     }
 
     /// Refuses a chunk of another group. A sender with a different number of groups has another
@@ -47,23 +47,23 @@ impl Seat {
         if self.hashes.contains(hash) {
             return Ok(());
         }
-        self.machine.lock().at(chain)?;
+        self.machine.lock().check_version(chain)?;
         Err(Refusal::Invalid("the chunk belongs to another group".to_owned()))
     }
 
-    pub(super) fn turn(&self, order: Order) -> &Notify {
-        &self.turns
-            [usize::try_from(order.0 % TURNS as u64).expect("less than the number of queues")]
+    pub(super) fn waiters_for(&self, order: Order) -> &Notify {
+        &self.waiters
+            [usize::try_from(order.0 % WAIT_QUEUES as u64).expect("less than the number of queues")]
     }
 
     /// Wakes all tasks that wait for mutations.
-    pub(super) fn moved(&self) {
-        self.turns.iter().for_each(Notify::notify_waiters);
+    pub(super) fn wake_all(&self) {
+        self.waiters.iter().for_each(Notify::notify_waiters);
     }
 
     /// Replaces [`Refusal::NotReady`] with the server that blocks the chain, if known.
     pub(super) fn explain(&self, refusal: Refusal) -> Refusal {
-        match (&refusal, *self.stuck.lock()) {
+        match (&refusal, *self.blocked_by.lock()) {
             (Refusal::NotReady, Some(server)) => Refusal::Waiting(server),
             _ => refusal,
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use world::Time;
 
-use super::Inner;
+use super::ServerCore;
 use crate::{
     bug::{self, Bug},
     chain::Phase,
@@ -53,16 +53,20 @@ impl Read {
     }
 }
 
-impl Inner {
+impl ServerCore {
     pub(super) async fn read(
         self: &Arc<Self>,
         read: Read,
         deadline: Time,
     ) -> Result<Reply, Refusal> {
         read.check()?;
-        let seat = self.seat(read.group)?;
-        seat.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
-        seat.machine.lock().serves(read.chain).map_err(|refusal| seat.explain(refusal))?;
+        let replica = self.replica(read.group)?;
+        replica.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
+        replica
+            .machine
+            .lock()
+            .check_serving(read.chain)
+            .map_err(|refusal| replica.explain(refusal))?;
         let found = match self.store.try_read(read.volume, read.offset, read.length) {
             Some(found) => found,
             None => {
@@ -72,7 +76,7 @@ impl Inner {
                     Ok(found) => found,
                     Err(error) => {
                         if let StoreError::Damaged { offset } = error {
-                            self.mend(&seat, BlockId::containing(read.volume, offset));
+                            self.start_repair(&replica, BlockId::containing(read.volume, offset));
                         }
                         return Err(self.refuse(&error));
                     }
@@ -83,25 +87,27 @@ impl Inner {
         // Checked after the read, so that the tail must have every mutation that the data may
         // include.
         let (dirty, tail) = {
-            let machine = seat.machine.lock();
-            machine.serves(read.chain)?;
-            let shows =
+            let machine = replica.machine.lock();
+            machine.check_serving(read.chain)?;
+            let is_weak =
                 read.freshness != Freshness::Strong || bug::is_enabled(Bug::ShowUncommitted);
-            if shows || machine.is_tail() {
+            if is_weak || machine.is_tail() {
                 (None, None)
             } else {
                 let dirty = machine.dirty(read.volume, read.offset, read.length);
                 (dirty, machine.tail().cloned())
             }
         };
-        self.may_show(read.freshness)?;
+        self.check_fresh(read.freshness)?;
         let (Some(order), Some(tail)) = (dirty, tail) else {
             return Ok(data(read.chain, found));
         };
         let peer = self.peer(&tail);
-        let ask = Request::Applied { group: read.group, chain: read.chain };
-        match peer.call(ask, deadline).await {
-            Ok(Reply::Applied { chain, order: there }) if chain == read.chain && there >= order => {
+        let request = Request::Applied { group: read.group, chain: read.chain };
+        match peer.call(request, deadline).await {
+            Ok(Reply::Applied { chain, order: applied })
+                if chain == read.chain && applied >= order =>
+            {
                 Ok(data(read.chain, found))
             }
             Ok(Reply::Applied { .. }) => match peer.call(read.request(), deadline).await {
@@ -118,24 +124,28 @@ impl Inner {
         let mut scope = Vec::with_capacity(groups.len());
         let mut last = ChainVersion(0);
         for (group, chain) in groups {
-            let seat = self.seat(*group)?;
-            seat.machine.lock().serves(*chain).map_err(|refusal| seat.explain(refusal))?;
-            scope.push(seat.hashes);
+            let replica = self.replica(*group)?;
+            replica
+                .machine
+                .lock()
+                .check_serving(*chain)
+                .map_err(|refusal| replica.explain(refusal))?;
+            scope.push(replica.hashes);
             last = *chain;
         }
         if !bug::is_enabled(Bug::FlushNothing) {
             self.store.commit(scope).await.map_err(|error| self.refuse(&error))?;
         }
         for (group, chain) in groups {
-            self.seat(*group)?.machine.lock().serves(*chain)?;
+            self.replica(*group)?.machine.lock().check_serving(*chain)?;
         }
         Ok(Reply::Done { chain: last })
     }
 
     pub(super) fn applied(&self, group: Group, chain: ChainVersion) -> Result<Reply, Refusal> {
-        let seat = self.seat(group)?;
-        let machine = seat.machine.lock();
-        machine.serves(chain)?;
+        let replica = self.replica(group)?;
+        let machine = replica.machine.lock();
+        machine.check_serving(chain)?;
         if !machine.is_tail() {
             return Err(Refusal::Misplaced);
         }
@@ -148,13 +158,13 @@ impl Inner {
         chain: ChainVersion,
         after: Option<BlockId>,
     ) -> Result<Reply, Refusal> {
-        let seat = self.seat(group)?;
+        let replica = self.replica(group)?;
         let (seen, swept) = {
-            let machine = seat.machine.lock();
-            machine.at(chain)?;
-            (machine.seen(), machine.swept())
+            let machine = replica.machine.lock();
+            machine.check_version(chain)?;
+            (machine.dedup_records(), machine.tombstones())
         };
-        let (store, hashes, page) = (Arc::clone(&self.store), seat.hashes, self.config.page);
+        let (store, hashes, page) = (Arc::clone(&self.store), replica.hashes, self.config.page);
         let listed = self.world.blocking(move || store.list(hashes, after, page)).await;
         let (blocks, more) = listed.map_err(|error| self.refuse(&error))?;
         let seen = if more { Vec::new() } else { seen };
@@ -169,7 +179,7 @@ impl Inner {
         chain: ChainVersion,
         block: BlockId,
     ) -> Result<Reply, Refusal> {
-        self.seat(group)?.machine.lock().at(chain)?;
+        self.replica(group)?.machine.lock().check_version(chain)?;
         let store = Arc::clone(&self.store);
         let fetched = self.world.blocking(move || store.fetch(block)).await;
         let content = fetched.map_err(|error| self.refuse(&error))?;
@@ -187,17 +197,17 @@ impl Inner {
         if !content.check() {
             return Err(Refusal::Garbled);
         }
-        let seat = self.seat(group)?;
-        seat.check(chain, block.hash())?;
-        seat.machine.lock().at(chain)?;
+        let replica = self.replica(group)?;
+        replica.check(chain, block.hash())?;
+        replica.machine.lock().check_version(chain)?;
         self.stamps.record().await;
-        self.room(deadline).await?;
-        let full = self.fills(content.body.len() as u64);
+        self.wait_for_memory(deadline).await?;
+        let full = self.charge_space(content.body.len() as u64);
         let (installed, phase) = {
-            let mut machine = seat.machine.lock();
-            machine.at(chain)?;
+            let mut machine = replica.machine.lock();
+            machine.check_version(chain)?;
             match machine.phase() {
-                Phase::Equalizing => {}
+                Phase::Resyncing => {}
                 // A backfill must not use the space that this server's own chains need.
                 Phase::Joining if full => return Err(Refusal::NoSpace(self.config.server)),
                 Phase::Joining => {}
@@ -213,7 +223,7 @@ impl Inner {
             // Committing each block paces the backfill to the disk. A backlog would delay the
             // clients of other chains with large commits, and those of this chain during the final
             // resync.
-            self.store.commit(vec![seat.hashes]).await.map_err(|error| self.refuse(&error))?;
+            self.store.commit(vec![replica.hashes]).await.map_err(|error| self.refuse(&error))?;
         }
         Ok(Reply::Done { chain })
     }
@@ -224,19 +234,19 @@ impl Inner {
         chain: ChainVersion,
         seen: &[DedupRecord],
     ) -> Result<Reply, Refusal> {
-        let seat = self.seat(group)?;
-        seat.machine.lock().at(chain)?;
+        let replica = self.replica(group)?;
+        replica.machine.lock().check_version(chain)?;
         self.stamps.record().await;
         let installed = {
-            let mut machine = seat.machine.lock();
-            let staged = machine.settle(chain, seen)?;
+            let mut machine = replica.machine.lock();
+            let staged = machine.finish_resync(chain, seen)?;
             staged.iter().try_for_each(|(block, content)| self.store.install(*block, content))
         };
         installed.map_err(|error| self.refuse(&error))?;
-        let commit = self.store.commit(vec![seat.hashes]);
+        let commit = self.store.commit(vec![replica.hashes]);
         commit.await.map_err(|error| self.refuse(&error))?;
-        seat.machine.lock().serve(chain)?;
-        seat.moved();
+        replica.machine.lock().serve(chain)?;
+        replica.wake_all();
         Ok(Reply::Done { chain })
     }
 }

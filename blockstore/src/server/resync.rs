@@ -6,12 +6,12 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::{join_all, try_join_all};
 use world::Time;
 
-use super::{Inner, Seat};
+use super::{ChainReplica, ServerCore};
 use crate::{
     chain::{
         Phase,
-        listing::{Page, Pages},
-        reconcile::{Bring, Holding, judges, older, plan},
+        listing::{ListMerger, Page},
+        reconcile::{Inventory, Transfer, authoritative, fallback_sources, plan},
     },
     ids::{BlockVersion, ChainVersion},
     protocol::{
@@ -21,99 +21,101 @@ use crate::{
 };
 
 /// Timeout of a request to another member.
-const ATTEMPT: Duration = Duration::from_secs(10);
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Timeout of the check that a member is reachable.
-const PRESENT: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit on the blocks that one resync copies concurrently.
-const ABREAST: usize = 16;
+const MAX_CONCURRENT_COPIES: usize = 16;
 /// Limit on the chains that one head resyncs concurrently.
 pub(super) const MAX_CONCURRENT_RESYNCS: usize = 8;
 
-impl Inner {
+impl ServerCore {
     /// Retries the resync until it succeeds or the chain version changes.
-    pub(super) async fn equalize(self: Arc<Self>, seat: Arc<Seat>, chain: ChainVersion) {
-        let mut pause = FIRST_PAUSE;
+    pub(super) async fn resync(self: Arc<Self>, replica: Arc<ChainReplica>, chain: ChainVersion) {
+        let mut backoff = MIN_BACKOFF;
         loop {
             {
-                let machine = seat.machine.lock();
-                if machine.version() != chain || machine.phase() != Phase::Equalizing {
+                let machine = replica.machine.lock();
+                if machine.version() != chain || machine.phase() != Phase::Resyncing {
                     return;
                 }
             }
             if self.lease.is_stopped() {
                 return;
             }
-            let tried = match self.resync_permits.acquire().await {
-                Ok(_turn) => self.make_equal(&seat, chain).await,
+            let result = match self.resync_permits.acquire().await {
+                Ok(_permit) => self.try_resync(&replica, chain).await,
                 Err(_) => return,
             };
-            match tried {
-                Ok(brought) => {
-                    tracing::debug!(group = seat.group.0, brought, "chain resynced");
-                    *seat.stuck.lock() = None;
-                    seat.moved();
-                    self.reports.resynced.lock().insert(seat.group, chain);
+            match result {
+                Ok(copied) => {
+                    tracing::debug!(group = replica.group.0, copied, "chain resynced");
+                    *replica.blocked_by.lock() = None;
+                    replica.wake_all();
+                    self.reports.resynced.lock().insert(replica.group, chain);
                     self.reports.wake.notify_one();
                     return;
                 }
                 Err((server, refusal)) => {
-                    tracing::debug!(group = seat.group.0, server = server.server.0, %refusal, "resync failed; retrying");
-                    *seat.stuck.lock() = Some(match refusal {
+                    tracing::debug!(group = replica.group.0, server = server.server.0, %refusal, "resync failed; retrying");
+                    *replica.blocked_by.lock() = Some(match refusal {
                         Refusal::Waiting(server) => server,
                         _ => server.server,
                     });
                 }
             }
-            self.world.clock.sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            self.world.clock.sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Makes one attempt. Returns the number of blocks copied, or the member that refused.
-    async fn make_equal(
+    async fn try_resync(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
     ) -> Result<usize, (Member, Refusal)> {
-        let members = match seat.machine.lock().chain() {
-            Some(row) if row.version == chain => row.members.clone(),
+        let members = match replica.machine.lock().chain() {
+            Some(config) if config.version == chain => config.members.clone(),
             _ => return Ok(0),
         };
         // Listing is expensive, so first check that all members are reachable.
-        try_join_all(members.iter().map(|member| self.present(member))).await?;
-        let standings: Vec<ReplicaState> = members.iter().map(|member| member.standing).collect();
-        let judges = judges(&standings);
-        let Some(first) = judges.first() else {
+        try_join_all(members.iter().map(|member| self.ping(member))).await?;
+        let states: Vec<ReplicaState> = members.iter().map(|member| member.standing).collect();
+        let authoritative = authoritative(&states);
+        let Some(first) = authoritative.first() else {
             // No member has the data. The map sends a new version when one returns.
             return Err((members[0].clone(), Refusal::NotReady));
         };
         tracing::trace!(
-            group = seat.group.0,
+            group = replica.group.0,
             judge = members[*first].server.0,
             "starting a resync"
         );
-        let (mut pages, mut count) = (Pages::new(members.len()), 0);
-        while let Some(holdings) = self.compare((seat, chain), &members, &mut pages).await? {
-            let plan = plan(&standings, &holdings);
-            for some in plan.chunks(ABREAST) {
-                let brought = some.iter().map(|bring| {
-                    let older = || older(&standings, &holdings, bring);
-                    self.bring((seat, chain), &members, bring, older)
+        let (mut merger, mut count) = (ListMerger::new(members.len()), 0);
+        while let Some(inventories) = self.compare((replica, chain), &members, &mut merger).await? {
+            let plan = plan(&states, &inventories);
+            for batch in plan.chunks(MAX_CONCURRENT_COPIES) {
+                let copied = batch.iter().map(|transfer| {
+                    let fallbacks = || fallback_sources(&states, &inventories, transfer);
+                    self.copy_block((replica, chain), &members, transfer, fallbacks)
                 });
-                try_join_all(brought).await?;
+                try_join_all(copied).await?;
             }
             count += plan.len();
         }
-        let mut seen = pages.seen();
+        let mut dedup = merger.into_dedup_records();
         // Only authoritative members count: another member's mutations may have been lost.
-        let seen: Vec<DedupRecord> =
-            judges.iter().flat_map(|place| std::mem::take(&mut seen[*place])).collect();
+        let dedup: Vec<DedupRecord> = authoritative
+            .iter()
+            .flat_map(|position| std::mem::take(&mut dedup[*position]))
+            .collect();
         let serve = |member: &Member| {
             let member = member.clone();
-            let request = Request::Serve { group: seat.group, chain, seen: seen.clone() };
-            async move { self.ask(&member, request).await.map(drop) }
+            let request = Request::Serve { group: replica.group, chain, seen: dedup.clone() };
+            async move { self.call_member(&member, request).await.map(drop) }
         };
         let serving = members.iter().filter(|member| member.standing != ReplicaState::Leaving);
         try_join_all(serving.skip(1).map(serve)).await?;
@@ -122,12 +124,12 @@ impl Inner {
     }
 
     /// Sends a request to a member, which may be this server.
-    pub(super) async fn ask(
+    pub(super) async fn call_member(
         &self,
         member: &Member,
         request: Request,
     ) -> Result<Reply, (Member, Refusal)> {
-        let deadline = self.world.clock.now() + ATTEMPT;
+        let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
         let refused = |refusal| (member.clone(), refusal);
         if member.server == self.config.server {
             return match request {
@@ -136,7 +138,9 @@ impl Inner {
                 Request::Install { group, chain, block, content } => {
                     self.install(group, chain, block, content, deadline).await
                 }
-                Request::Serve { group, chain, seen } => self.serve(group, chain, &seen).await,
+                Request::Serve { group, chain, seen: dedup } => {
+                    self.serve(group, chain, &dedup).await
+                }
                 Request::Flush { groups } => self.flush(&groups).await,
                 _ => Err(Refusal::Invalid("not a request between chain members".to_owned())),
             }
@@ -149,11 +153,11 @@ impl Inner {
         }
     }
 
-    async fn present(&self, member: &Member) -> Result<(), (Member, Refusal)> {
+    async fn ping(&self, member: &Member) -> Result<(), (Member, Refusal)> {
         if member.server == self.config.server {
             return Ok(());
         }
-        let deadline = self.world.clock.now() + PRESENT;
+        let deadline = self.world.clock.now() + PING_TIMEOUT;
         match self.peer(member).call(Request::Status, deadline).await {
             Ok(Reply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
             _ => Err((member.clone(), Refusal::Waiting(member.server))),
@@ -164,44 +168,45 @@ impl Inner {
     /// after the last.
     pub(super) async fn compare(
         &self,
-        (seat, chain): (&Seat, ChainVersion),
+        (replica, chain): (&ChainReplica, ChainVersion),
         members: &[Member],
-        pages: &mut Pages,
-    ) -> Result<Option<Vec<Holding>>, (Member, Refusal)> {
-        let asked = pages.wanted().into_iter().map(|(place, after)| async move {
-            let request = Request::List { group: seat.group, chain, after };
-            match self.ask(&members[place], request).await? {
-                Reply::Blocks { blocks, more, seen, swept, .. } => {
-                    Ok((place, Page { blocks, more, seen, swept }))
+        merger: &mut ListMerger,
+    ) -> Result<Option<Vec<Inventory>>, (Member, Refusal)> {
+        let requests = merger.needed_pages().into_iter().map(|(position, after)| async move {
+            let request = Request::List { group: replica.group, chain, after };
+            match self.call_member(&members[position], request).await? {
+                Reply::Blocks { blocks, more, seen: dedup, swept, .. } => {
+                    Ok((position, Page { blocks, more, dedup, tombstones: swept }))
                 }
                 _ => Err((
-                    members[place].clone(),
+                    members[position].clone(),
                     Refusal::Invalid("unexpected reply to a list request".to_owned()),
                 )),
             }
         });
-        for (place, page) in try_join_all(asked).await? {
-            pages.take(place, page);
+        for (position, page) in try_join_all(requests).await? {
+            merger.add_page(position, page);
         }
-        Ok(pages.part())
+        Ok(merger.next_batch())
     }
 
     /// Copies a block to the members that have another version. `fallbacks` lists the members with
     /// an older version, for pages that have no good copy.
-    async fn bring(
+    async fn copy_block(
         &self,
-        (seat, chain): (&Seat, ChainVersion),
+        (replica, chain): (&ChainReplica, ChainVersion),
         members: &[Member],
-        bring: &Bring,
-        older: impl FnOnce() -> Vec<usize>,
+        transfer: &Transfer,
+        fallbacks: impl FnOnce() -> Vec<usize>,
     ) -> Result<(), (Member, Refusal)> {
-        let sources: Vec<&Member> = bring.from.iter().map(|place| &members[*place]).collect();
-        let mut content = self.content(seat, chain, &sources, bring).await?;
+        let sources: Vec<&Member> =
+            transfer.from.iter().map(|position| &members[*position]).collect();
+        let mut content = self.fetch_best_copy(replica, chain, &sources, transfer).await?;
         if content.lost != 0 {
-            for place in older() {
-                let request = Request::Fetch { group: seat.group, chain, block: bring.block };
+            for position in fallbacks() {
+                let request = Request::Fetch { group: replica.group, chain, block: transfer.block };
                 if let Reply::Block { content: other, .. } =
-                    self.ask(&members[place], request).await?
+                    self.call_member(&members[position], request).await?
                     && other.check()
                 {
                     content.fall_back(&other);
@@ -210,34 +215,34 @@ impl Inner {
         }
         if content.lost != 0 {
             // The pages are installed as lost, so that no member returns an older version of them.
-            let (block, pages) = (bring.block.start(), content.lost.count_ones());
-            tracing::error!(block, pages, "pages of a block are damaged on all replicas");
+            let (block, merger) = (transfer.block.start(), content.lost.count_ones());
+            tracing::error!(block, merger, "pages of a block are damaged on all replicas");
         }
-        let installs = bring.to.iter().map(|place| {
-            let (block, content) = (bring.block, content.clone());
-            let request = Request::Install { group: seat.group, chain, block, content };
-            self.ask(&members[*place], request)
+        let installs = transfer.to.iter().map(|position| {
+            let (block, content) = (transfer.block, content.clone());
+            let request = Request::Install { group: replica.group, chain, block, content };
+            self.call_member(&members[*position], request)
         });
         try_join_all(installs).await.map(drop)
     }
 
     /// Assembles a block from `sources`. Pages without a good copy are marked as lost.
-    pub(super) async fn content(
+    pub(super) async fn fetch_best_copy(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         sources: &[&Member],
-        bring: &Bring,
+        transfer: &Transfer,
     ) -> Result<BlockContent, (Member, Refusal)> {
-        if bring.version == BlockVersion::default() {
+        if transfer.version == BlockVersion::default() {
             return Ok(BlockContent::default());
         }
-        let everything = BlockContent { lost: u16::MAX, ..BlockContent::default() };
-        let mut best = BlockContent { version: bring.version, ..everything };
+        let all_lost = BlockContent { lost: u16::MAX, ..BlockContent::default() };
+        let mut best = BlockContent { version: transfer.version, ..all_lost };
         let mut found = false;
         for source in sources {
-            let request = Request::Fetch { group: seat.group, chain, block: bring.block };
-            match self.ask(source, request).await {
+            let request = Request::Fetch { group: replica.group, chain, block: transfer.block };
+            match self.call_member(source, request).await {
                 Ok(Reply::Block { content, .. }) if content.check() => {
                     if found {
                         best.repair_from(&content);
@@ -254,7 +259,7 @@ impl Inner {
         }
         if best.pages | best.lost == 0 {
             // A deleted block has no version of its own, so use the tombstone's.
-            best.version = bring.version;
+            best.version = transfer.version;
         }
         Ok(best)
     }
@@ -262,17 +267,17 @@ impl Inner {
     /// Commits the group on all members, like a client's flush.
     pub(super) async fn flush_members(
         &self,
-        seat: &Seat,
+        replica: &ChainReplica,
         chain: ChainVersion,
         deadline: Time,
     ) -> Result<(), Refusal> {
-        let members = match seat.machine.lock().chain() {
-            Some(row) => row.serving().cloned().collect::<Vec<_>>(),
+        let members = match replica.machine.lock().chain() {
+            Some(config) => config.serving().cloned().collect::<Vec<_>>(),
             None => return Err(Refusal::Stale(ChainVersion(0))),
         };
-        let flush = members
-            .iter()
-            .map(|member| self.ask(member, Request::Flush { groups: vec![(seat.group, chain)] }));
+        let flush = members.iter().map(|member| {
+            self.call_member(member, Request::Flush { groups: vec![(replica.group, chain)] })
+        });
         let done = self.world.until(deadline, join_all(flush)).await;
         let done = done.map_err(|_| Refusal::Waiting(self.config.server))?;
         done.into_iter().try_for_each(|answer| answer.map(drop).map_err(|(_, refusal)| refusal))

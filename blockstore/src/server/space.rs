@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use super::Inner;
+use super::ServerCore;
 use crate::{protocol::message::Change, store::Usage};
 
 /// The reserve divided by this value is kept for the server's index and for forwarded writes.
-const LAST_PART: u64 = 16;
+const SERVER_RESERVE_DIVISOR: u64 = 16;
 
 /// The result of the last sample of the disk's free space.
 #[derive(Default)]
@@ -14,14 +14,14 @@ pub(super) struct SpaceState {
     /// Only the reserve is left, so only durable writes are admitted.
     full: AtomicBool,
     /// The reserve is nearly used up, so no client write is admitted.
-    out: AtomicBool,
+    exhausted: AtomicBool,
     /// Bytes admitted since the sample.
     admitted: AtomicU64,
 }
 
-impl Inner {
+impl ServerCore {
     /// Samples the store's usage, and updates whether writes are admitted.
-    pub(super) fn look_at_space(&self) -> Usage {
+    pub(super) fn sample_space(&self) -> Usage {
         let usage = self.store.usage();
         // Dirty data takes space when it is committed.
         let free = usage.space.free.saturating_sub(usage.dirty);
@@ -33,7 +33,7 @@ impl Inner {
         // better measure, since `free` omits the spare slots of the other servers.
         let floor = self.config.reserve - self.config.reserve / 4;
         self.space.full.store(free <= floor && self.store.offer(floor).free <= usage.dirty, SeqCst);
-        self.space.out.store(free <= self.config.reserve / LAST_PART, SeqCst);
+        self.space.exhausted.store(free <= self.config.reserve / SERVER_RESERVE_DIVISOR, SeqCst);
         self.space.admitted.store(0, SeqCst);
         usage
     }
@@ -41,16 +41,16 @@ impl Inner {
     /// Whether the change must be refused for lack of space.
     pub(super) fn is_full(&self, change: &Change) -> bool {
         let Change::Write(write) = change else { return false };
-        let full = self.fills(write.body.len() as u64);
-        self.space.out.load(SeqCst) || full && !write.durable
+        let full = self.charge_space(write.body.len() as u64);
+        self.space.exhausted.load(SeqCst) || full && !write.durable
     }
 
     /// Accounts for `bytes` more, and returns whether only the reserve is left. Samples the disk
     /// again after each eighth of the reserve.
-    pub(super) fn fills(&self, more: u64) -> bool {
-        let admitted = self.space.admitted.fetch_add(more, SeqCst) + more;
+    pub(super) fn charge_space(&self, bytes: u64) -> bool {
+        let admitted = self.space.admitted.fetch_add(bytes, SeqCst) + bytes;
         if admitted > self.config.reserve / 8 {
-            self.look_at_space();
+            self.sample_space();
         }
         self.space.full.load(SeqCst)
     }

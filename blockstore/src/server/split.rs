@@ -2,29 +2,29 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Inner, Seat};
+use super::{ChainReplica, ServerCore};
 use crate::ids::GroupBits;
 
-impl Inner {
+impl ServerCore {
     /// Switches to `bits`. Requests in the old groups are aborted, and the new groups serve once
     /// their configurations arrive.
-    pub(super) fn count_groups(&self, bits: GroupBits) {
+    pub(super) fn apply_split(&self, bits: GroupBits) {
         let before = *self.bits.read();
         if before == bits {
             return;
         }
-        let whole: Vec<Arc<Seat>> = self.seats.read().values().cloned().collect();
+        let whole: Vec<Arc<ChainReplica>> = self.replicas.read().values().cloned().collect();
         let mut parts = BTreeMap::new();
-        for seat in &whole {
-            let machine = seat.machine.lock().split();
-            for group in before.parts(seat.group, bits) {
-                parts.insert(group, Arc::new(Seat::new(group, bits, machine.clone())));
+        for replica in &whole {
+            let machine = replica.machine.lock().split();
+            for group in before.parts(replica.group, bits) {
+                parts.insert(group, Arc::new(ChainReplica::new(group, bits, machine.clone())));
             }
-            seat.moved();
+            replica.wake_all();
         }
         self.reports.resynced.lock().clear();
         self.reports.ready.lock().clear();
-        *self.seats.write() = parts;
+        *self.replicas.write() = parts;
         *self.bits.write() = bits;
     }
 }

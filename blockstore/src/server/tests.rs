@@ -25,10 +25,10 @@ async fn write_is_readable_on_every_member() {
     let bytes = pattern(3 * PAGE, 1);
     let done = cluster.write(1, 8192, &bytes, false).await;
     assert!(matches!(done, Reply::Done { .. }), "{done:?}");
-    for place in 0..3 {
-        assert_eq!(cluster.read(place, 8192, 3 * 4096).await, bytes);
-        assert_eq!(cluster.read(place, 0, 4096).await, vec![0; 4096]);
-        assert_eq!(cluster.read(place, 8192 + 512, 1024).await, bytes[512..1536]);
+    for position in 0..3 {
+        assert_eq!(cluster.read(position, 8192, 3 * 4096).await, bytes);
+        assert_eq!(cluster.read(position, 0, 4096).await, vec![0; 4096]);
+        assert_eq!(cluster.read(position, 8192 + 512, 1024).await, bytes[512..1536]);
     }
 }
 
@@ -76,11 +76,11 @@ async fn durable_data_survives_power_loss() {
         cluster.restart(server).await;
     }
     cluster.serving().await;
-    for place in 0..3 {
-        assert_eq!(cluster.read(place, 0, 4096).await, pattern(PAGE, 1));
-        assert_eq!(cluster.read(place, CHUNK, 4096).await, pattern(PAGE, 2));
+    for position in 0..3 {
+        assert_eq!(cluster.read(position, 0, 4096).await, pattern(PAGE, 1));
+        assert_eq!(cluster.read(position, CHUNK, 4096).await, pattern(PAGE, 2));
         if !cluster.same_group(CHUNK, 2 * CHUNK) && !cluster.same_group(0, 2 * CHUNK) {
-            assert_eq!(cluster.read(place, 2 * CHUNK, 4096).await, vec![0; 4096]);
+            assert_eq!(cluster.read(position, 2 * CHUNK, 4096).await, vec![0; 4096]);
         }
     }
 }
@@ -92,18 +92,18 @@ async fn restarted_member_is_resynced() {
     for page in 0..40 {
         cluster.write(page + 1, page * PAGE, &pattern(PAGE, page as u8), false).await;
     }
-    for place in 0..3 {
-        let server = cluster.member(place, 0);
+    for position in 0..3 {
+        let server = cluster.member(position, 0);
         cluster.crash(server);
         cluster.restart(server).await;
         cluster.serving().await;
         assert!(cluster.chain(0) > before);
         for page in 0..40 {
-            let read = cluster.read(place, page * PAGE, 4096).await;
+            let read = cluster.read(position, page * PAGE, 4096).await;
             assert_eq!(
                 read,
                 pattern(PAGE, page as u8),
-                "page {page} after restarting member {place}"
+                "page {page} after restarting member {position}"
             );
         }
     }
@@ -126,8 +126,8 @@ async fn refusal_names_the_member_that_is_down() {
     cluster.serving().await;
     let reply = cluster.write(2, 0, &pattern(PAGE, 2), false).await;
     assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
-    for place in 0..3 {
-        assert_eq!(cluster.read(place, 0, 4096).await, pattern(PAGE, 2));
+    for position in 0..3 {
+        assert_eq!(cluster.read(position, 0, 4096).await, pattern(PAGE, 2));
     }
 }
 
@@ -168,9 +168,9 @@ async fn wide_discard_reaches_all_members() {
     let range = Discard { volume: VOLUME, offset: PAGE, length: 1000 * CHUNK };
     let reply = cluster.mutate(2, group, Change::Discard(range)).await;
     assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
-    for place in 0..3 {
-        assert_eq!(cluster.read(place, 0, 4096).await, pattern(PAGE, 1)[..4096]);
-        assert_eq!(cluster.read(place, PAGE, 15 * 4096).await, vec![0; 15 * 4096]);
+    for position in 0..3 {
+        assert_eq!(cluster.read(position, 0, 4096).await, pattern(PAGE, 1)[..4096]);
+        assert_eq!(cluster.read(position, PAGE, 15 * 4096).await, vec![0; 15 * 4096]);
     }
 }
 
@@ -206,10 +206,14 @@ async fn engines_keep_flushed_data_after_crash() {
         cluster.restart(server).await;
     }
     cluster.serving().await;
-    for place in 0..3 {
-        assert_eq!(cluster.read(place, 0, 1 << 20).await, big, "a durable write covers its chunk");
-        assert_eq!(cluster.read(place, 1 << 20, 4096).await, pattern(PAGE, 6));
-        assert_eq!(cluster.read(place, CHUNK, 4096).await, pattern(PAGE, 7));
+    for position in 0..3 {
+        assert_eq!(
+            cluster.read(position, 0, 1 << 20).await,
+            big,
+            "a durable write covers its chunk"
+        );
+        assert_eq!(cluster.read(position, 1 << 20, 4096).await, pattern(PAGE, 6));
+        assert_eq!(cluster.read(position, CHUNK, 4096).await, pattern(PAGE, 7));
     }
     for server in 1..=3 {
         assert!(cluster.stop(server).await);
@@ -233,15 +237,15 @@ async fn damaged_page_never_reads_as_older_data() {
         cluster.restart(server).await;
     }
     cluster.serving().await;
-    for place in 0..3 {
-        let page = cluster.read_reply(place, 0, 4096).await;
+    for position in 0..3 {
+        let page = cluster.read_reply(position, 0, 4096).await;
         assert!(matches!(page, Reply::Refused(Refusal::Damaged { offset: 0 })), "{page:?}");
-        assert_eq!(cluster.read(place, PAGE, 4096).await, pattern(2 * PAGE, 1)[4096..]);
+        assert_eq!(cluster.read(position, PAGE, 4096).await, pattern(2 * PAGE, 1)[4096..]);
     }
     cluster.write(3, 0, &pattern(PAGE, 3), true).await;
-    for place in 0..3 {
+    for position in 0..3 {
         assert_eq!(
-            cluster.read(place, 0, 4096).await,
+            cluster.read(position, 0, 4096).await,
             pattern(PAGE, 3),
             "a write repairs the page"
         );
@@ -263,52 +267,52 @@ async fn damaged_unflushed_write_falls_back() {
         cluster.restart(server).await;
     }
     cluster.serving().await;
-    for place in 1..3 {
-        assert_eq!(cluster.read(place, 0, 8192).await, pattern(2 * PAGE, 1));
+    for position in 1..3 {
+        assert_eq!(cluster.read(position, 0, 8192).await, pattern(2 * PAGE, 1));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn late_update_keeps_the_joiner() {
     let cluster = Cluster::start().await;
-    let (row, head) = (cluster.row(0), cluster.server(cluster.member(0, 0)));
-    let inner = &head.inner;
-    let known = inner.known.lock().map;
-    let tell = |later: u64, start: Incarnation, joiner: Option<Member>| {
-        tell(head, known + later, start, Chain { joiner, ..row.clone() });
-        inner.seat(row.group).unwrap().machine.lock().chain().unwrap().joiner.clone()
+    let (config, head) = (cluster.chain_config(0), cluster.server(cluster.member(0, 0)));
+    let core = &head.core;
+    let known = core.known.lock().map;
+    let deliver = |later: u64, incarnation: Incarnation, joiner: Option<Member>| {
+        deliver(head, known + later, incarnation, Chain { joiner, ..config.clone() });
+        core.replica(config.group).unwrap().machine.lock().chain().unwrap().joiner.clone()
     };
-    let joiner = Member { server: ServerId(9), ..row.members[2].clone() };
-    let (now, past) = (inner.incarnation(), Incarnation(0));
-    assert_eq!(tell(5, now, Some(joiner.clone())), Some(joiner.clone()));
-    assert_eq!(tell(4, now, None), Some(joiner.clone()), "an older update arrived second");
-    assert_eq!(tell(6, past, None), Some(joiner), "an update for an earlier incarnation");
-    assert_eq!(tell(6, now, None), None);
+    let joiner = Member { server: ServerId(9), ..config.members[2].clone() };
+    let (now, old) = (core.incarnation(), Incarnation(0));
+    assert_eq!(deliver(5, now, Some(joiner.clone())), Some(joiner.clone()));
+    assert_eq!(deliver(4, now, None), Some(joiner.clone()), "an older update arrived second");
+    assert_eq!(deliver(6, old, None), Some(joiner), "an update for an earlier incarnation");
+    assert_eq!(deliver(6, now, None), None);
 }
 
 /// Delivers a chain configuration to a server.
-fn tell(server: &Server, map: u64, start: Incarnation, chain: Chain) {
-    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.inner.bits.read());
+fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
+    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.core.bits.read());
     let (chains, fenced) = (vec![chain], Vec::new());
-    server.inner.learn(start, &MapUpdate { known, bits, chains, fenced, bygone: None });
+    server.core.apply_update(incarnation, &MapUpdate { known, bits, chains, fenced, bygone: None });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_blocks_match_no_real_version() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
-    let (row, tail) = (cluster.row(0), cluster.server(cluster.member(2, 0)));
-    let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
-    let listed = async || match tail.inner.list(row.group, row.version, None).await {
+    let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
+    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
+    let listed = async || match tail.core.list(config.group, config.version, None).await {
         Ok(Reply::Blocks { blocks, .. }) => blocks,
         other => panic!("{other:?}"),
     };
     let whole = listed().await;
-    tail.inner.stamps.record().await;
-    let me = row.members[2].clone();
-    let without = Chain { members: row.members[..2].to_vec(), ..row.clone() };
-    tell(tail, known + 1, start, without.clone());
-    tell(tail, known + 2, start, Chain { joiner: Some(me), ..without });
+    tail.core.stamps.record().await;
+    let me = config.members[2].clone();
+    let without = Chain { members: config.members[..2].to_vec(), ..config.clone() };
+    deliver(tail, known + 1, incarnation, without.clone());
+    deliver(tail, known + 2, incarnation, Chain { joiner: Some(me), ..without });
     let left = listed().await;
     assert!(!whole.is_empty() && !left.contains(&whole[0]), "{left:?}");
 }
@@ -317,15 +321,20 @@ async fn dropped_blocks_match_no_real_version() {
 async fn joiner_commits_before_replying() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
-    let (row, id) = (cluster.row(0), cluster.member(2, 0));
+    let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let (tail, store) = (cluster.server(id), cluster.store(id));
-    let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
-    let (members, joiner) = (row.members[..2].to_vec(), Some(row.members[2].clone()));
-    tell(tail, known + 1, start, Chain { members, joiner, spare: vec![ServerId(id)], ..row });
+    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
+    let (members, joiner) = (config.members[..2].to_vec(), Some(config.members[2].clone()));
+    deliver(
+        tail,
+        known + 1,
+        incarnation,
+        Chain { members, joiner, spare: vec![ServerId(id)], ..config },
+    );
     let block = store.list(HashRange::ALL, None, 1).unwrap().0[0].0;
-    let deadline = tail.inner.world.clock.now() + Duration::from_secs(10);
+    let deadline = tail.core.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
-    tail.inner.install(row.group, row.version, block, content, deadline).await.unwrap();
+    tail.core.install(config.group, config.version, block, content, deadline).await.unwrap();
     assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
 }
 
@@ -333,15 +342,15 @@ async fn joiner_commits_before_replying() {
 async fn dismissed_spare_drops_its_blocks() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
-    let (row, id) = (cluster.row(0), cluster.member(2, 0));
+    let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
     let tail = cluster.server(id);
-    let (start, known) = (tail.inner.incarnation(), tail.inner.known.lock().map);
-    let members = row.members[..2].to_vec();
+    let (incarnation, known) = (tail.core.incarnation(), tail.core.known.lock().map);
+    let members = config.members[..2].to_vec();
     // The server first waits for a backfill behind another spare, and is then dismissed.
-    let waits = Chain { members, spare: vec![ServerId(9), ServerId(id)], ..row };
-    tell(tail, known + 1, start, waits.clone());
-    tell(tail, known + 2, start, Chain { spare: vec![ServerId(9)], ..waits });
-    let clock = &tail.inner.world.clock;
+    let waits = Chain { members, spare: vec![ServerId(9), ServerId(id)], ..config };
+    deliver(tail, known + 1, incarnation, waits.clone());
+    deliver(tail, known + 2, incarnation, Chain { spare: vec![ServerId(9)], ..waits });
+    let clock = &tail.core.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
     while !cluster.store(id).list(HashRange::ALL, None, 1).unwrap().0.is_empty() {
         assert!(clock.now() < deadline, "the blocks were not dropped");
@@ -353,18 +362,19 @@ async fn dismissed_spare_drops_its_blocks() {
 async fn replicas_repair_each_other() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(3 * PAGE, 1), true).await;
-    let at = |place: usize| place as u64 * PAGE;
-    for place in 0..3 {
-        assert!(cluster.store(cluster.member(place, 0)).damage(VOLUME, at(place)));
+    let at = |position: usize| position as u64 * PAGE;
+    for position in 0..3 {
+        assert!(cluster.store(cluster.member(position, 0)).damage(VOLUME, at(position)));
     }
-    let clock = &cluster.server(1).inner.world.clock;
+    let clock = &cluster.server(1).core.world.clock;
     let deadline = clock.now() + Duration::from_secs(10);
-    for place in 0..3 {
-        while !matches!(cluster.read_reply(place, at(place), 4096).await, Reply::Data { .. }) {
+    for position in 0..3 {
+        while !matches!(cluster.read_reply(position, at(position), 4096).await, Reply::Data { .. })
+        {
             assert!(clock.now() < deadline, "the page was not repaired");
             clock.sleep(Duration::from_millis(2)).await;
         }
-        assert_eq!(cluster.read(place, 0, 3 * 4096).await, pattern(3 * PAGE, 1));
+        assert_eq!(cluster.read(position, 0, 3 * 4096).await, pattern(3 * PAGE, 1));
     }
 }
 
@@ -372,16 +382,16 @@ async fn replicas_repair_each_other() {
 async fn weak_reads_outlast_the_lease() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
-    let (row, tail) = (cluster.row(0), cluster.server(cluster.member(2, 0)));
+    let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
     // Stop the heartbeats.
     tail.tasks.iter().for_each(world::Task::abort);
     let read = async |freshness| {
-        let (group, chain, volume) = (row.group, row.version, VOLUME);
+        let (group, chain, volume) = (config.group, config.version, VOLUME);
         let request = Request::Read { group, chain, volume, offset: 0, length: 512, freshness };
         // The lease ended ten seconds ago.
-        let now = tail.inner.world.clock.now();
-        tail.inner.lease.set_until(now - Duration::from_secs(10));
-        tail.inner.answer(request, now + Duration::from_secs(5)).await
+        let now = tail.core.world.clock.now();
+        tail.core.lease.set_until(now - Duration::from_secs(10));
+        tail.core.handle(request, now + Duration::from_secs(5)).await
     };
     let bounded = |seconds| Freshness::Bounded(Duration::from_secs(seconds));
     for refused in [Freshness::Strong, bounded(5)] {

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    Inner, Seat, UNREGISTERED,
-    heartbeat::{PAUSE, unexpected_answer},
+    ChainReplica, ServerCore, UNREGISTERED,
+    heartbeat::{RETRY_INTERVAL, unexpected_answer},
 };
 use crate::{
     chain::{Machine, Phase},
@@ -19,27 +19,27 @@ use crate::{
 };
 
 /// Duration of one long poll for updates.
-const NEWS: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Inner {
+impl ServerCore {
     /// Long-polls the map for new chains and fences.
-    pub(super) async fn hear(self: Arc<Self>) {
+    pub(super) async fn poll_updates(self: Arc<Self>) {
         loop {
             // Read both under one lock, because a new incarnation must receive everything again.
-            let (known, start) = {
+            let (known, incarnation) = {
                 let known = self.known.lock();
                 (*known, self.incarnation())
             };
-            if start == UNREGISTERED {
-                self.world.clock.sleep(PAUSE).await;
+            if incarnation == UNREGISTERED {
+                self.world.clock.sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            let deadline = self.world.clock.now() + NEWS;
-            let call = Call::News(self.config.server, start, known);
+            let deadline = self.world.clock.now() + POLL_TIMEOUT;
+            let call = Call::News(self.config.server, incarnation, known);
             match self.stamps.call(&*self.link, call, deadline).await {
-                Ok(Answer::News(news)) => {
-                    if let Some(news) = news {
-                        self.learn(start, &news);
+                Ok(Answer::News(update)) => {
+                    if let Some(update) = update {
+                        self.apply_update(incarnation, &update);
                     }
                     // The map ends a poll early when it wants to know the free space. An update can
                     // mean that another server has started on this disk.
@@ -51,7 +51,7 @@ impl Inner {
                 Err(
                     LinkError::Unreachable(_) | LinkError::Expired(_) | LinkError::Superseded(_),
                 ) => {
-                    self.world.clock.sleep(PAUSE).await;
+                    self.world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Err(fatal) => {
                     self.fail(&fatal.to_string());
@@ -66,30 +66,30 @@ impl Inner {
 
     /// Applies an update that was requested by `incarnation`. Ignores outdated chains, and updates
     /// for an earlier incarnation.
-    pub(super) fn learn(self: &Arc<Self>, start: Incarnation, news: &MapUpdate) {
+    pub(super) fn apply_update(self: &Arc<Self>, incarnation: Incarnation, update: &MapUpdate) {
         // Held throughout: a heartbeat and a poll can return concurrently, and the older update
         // must not overwrite the newer one.
         let mut known = self.known.lock();
-        if start != self.incarnation() {
+        if incarnation != self.incarnation() {
             return;
         }
-        self.fences.apply(news);
-        if news.known.map >= known.map {
-            if news.chains.iter().any(|chain| self.must_record(chain)) {
-                self.stamps.require(news.known.map);
+        self.fences.apply(update);
+        if update.known.map >= known.map {
+            if update.chains.iter().any(|chain| self.must_record(chain)) {
+                self.stamps.require(update.known.map);
             }
-            self.count_groups(news.bits);
-            for chain in &news.chains {
-                self.take_row(chain);
+            self.apply_split(update.bits);
+            for chain in &update.chains {
+                self.apply_chain(chain);
             }
-            known.map = news.known.map;
+            known.map = update.known.map;
         }
-        known.fences = known.fences.max(news.known.fences);
+        known.fences = known.fences.max(update.known.fences);
         self.fences.announce(known.fences);
         // A server that already serves has no later occasion: in a new cluster, after an upgrade,
         // or after a failed write.
-        let serves = |seat: &Arc<Seat>| seat.machine.lock().phase() == Phase::Serving;
-        if self.stamps.is_stale() && self.seats.read().values().any(serves) {
+        let serves = |replica: &Arc<ChainReplica>| replica.machine.lock().phase() == Phase::Serving;
+        if self.stamps.is_stale() && self.replicas.read().values().any(serves) {
             let stamps = Arc::clone(&self.stamps);
             self.world.spawn("block-stamp", async move { stamps.record().await });
         }
@@ -101,29 +101,29 @@ impl Inner {
         !chain.equal || chain.serving().all(|member| member.server != self.config.server)
     }
 
-    fn take_row(self: &Arc<Self>, chain: &Chain) {
-        let seat = {
-            let (bits, mut seats) = (*self.bits.read(), self.seats.write());
+    fn apply_chain(self: &Arc<Self>, chain: &Chain) {
+        let replica = {
+            let (bits, mut replicas) = (*self.bits.read(), self.replicas.write());
             let machine = || Machine::new(self.config.server, self.incarnation());
-            let seat = seats
+            let replica = replicas
                 .entry(chain.group)
-                .or_insert_with(|| Arc::new(Seat::new(chain.group, bits, machine())));
-            Arc::clone(seat)
+                .or_insert_with(|| Arc::new(ChainReplica::new(chain.group, bits, machine())));
+            Arc::clone(replica)
         };
-        let mut machine = seat.machine.lock();
-        let before = machine.is_done_with();
+        let mut machine = replica.machine.lock();
+        let could_drop = machine.can_drop_blocks();
         let new = machine.install(chain.clone());
-        let equalize = new && machine.phase() == Phase::Equalizing && machine.is_head();
-        let (version, done) = (machine.version(), machine.is_done_with());
+        let resync = new && machine.phase() == Phase::Resyncing && machine.is_head();
+        let (version, can_drop) = (machine.version(), machine.can_drop_blocks());
         drop(machine);
         if new {
-            seat.moved();
+            replica.wake_all();
         }
         {
             let mut equal = self.reports.resynced.lock();
             // The map has recorded the resync, or the reported version is obsolete.
-            let told = |at: &ChainVersion| *at < version || (*at == version && chain.equal);
-            if equal.get(&chain.group).is_some_and(told) {
+            let is_recorded = |at: &ChainVersion| *at < version || (*at == version && chain.equal);
+            if equal.get(&chain.group).is_some_and(is_recorded) {
                 equal.remove(&chain.group);
             }
         }
@@ -131,59 +131,59 @@ impl Inner {
             let same = chain.joiner.as_ref().is_some_and(|member| member.server == *joiner);
             *group != chain.group || (*at == version && same)
         });
-        if equalize {
+        if resync {
             self.world
-                .spawn("block-equalize", Arc::clone(self).equalize(Arc::clone(&seat), version));
+                .spawn("block-resync", Arc::clone(self).resync(Arc::clone(&replica), version));
         }
-        self.sync_joiner(&seat);
-        if !done {
+        self.start_backfill(&replica);
+        if !can_drop {
             self.reports.dropped.lock().remove(&chain.group);
-        } else if new || !before {
-            self.record_and_give_up(seat, version);
+        } else if new || !could_drop {
+            self.record_and_drop_blocks(replica, version);
         }
     }
 
     /// Drops the blocks of a group after the stamp is on disk. Otherwise an old copy of the map
     /// could have this server answer for the group with zeros.
-    fn record_and_give_up(self: &Arc<Self>, seat: Arc<Seat>, chain: ChainVersion) {
+    fn record_and_drop_blocks(self: &Arc<Self>, replica: Arc<ChainReplica>, chain: ChainVersion) {
         if !self.stamps.is_stale() {
-            return self.give_up(&seat);
+            return self.drop_blocks(&replica);
         }
-        let inner = Arc::clone(self);
-        self.world.spawn("block-give-up", async move {
-            inner.stamps.record().await;
+        let core = Arc::clone(self);
+        self.world.spawn("block-drop-group", async move {
+            core.stamps.record().await;
             // Holding `known` excludes updates. A split replaces the replica.
-            let _known = inner.known.lock();
-            let current = inner.seat(seat.group).is_ok_and(|now| Arc::ptr_eq(&now, &seat));
-            let machine = seat.machine.lock();
-            let done = machine.is_done_with() && machine.version() == chain;
+            let _known = core.known.lock();
+            let current = core.replica(replica.group).is_ok_and(|now| Arc::ptr_eq(&now, &replica));
+            let machine = replica.machine.lock();
+            let can_drop = machine.can_drop_blocks() && machine.version() == chain;
             drop(machine);
-            if current && done && !inner.lease.is_stopped() {
-                inner.give_up(&seat);
+            if current && can_drop && !core.lease.is_stopped() {
+                core.drop_blocks(&replica);
             }
         });
     }
 
     /// Drops the blocks of a group that other servers serve without this one.
-    fn give_up(self: &Arc<Self>, seat: &Arc<Seat>) {
+    fn drop_blocks(self: &Arc<Self>, replica: &Arc<ChainReplica>) {
         let all = Discard { volume: MAIN, offset: 0, length: u64::MAX - (u64::MAX % PAGE) };
         // Use a version that no chain assigns. If the server rejoins before the commit, blocks that
         // are still listed must not match any real version.
-        let chain = seat.machine.lock().version();
-        let never = BlockVersion { chain, order: Order(u64::MAX) };
-        let discarded = self.store.apply(seat.hashes, &Change::Discard(all), never);
+        let chain = replica.machine.lock().version();
+        let unassigned = BlockVersion { chain, order: Order(u64::MAX) };
+        let discarded = self.store.apply(replica.hashes, &Change::Discard(all), unassigned);
         if let Err(error) = discarded {
             self.refuse(&error);
             return;
         }
         // Report the drop only after the commit, because a crash could bring the blocks back.
-        let commit = self.store.commit(vec![seat.hashes]);
-        let (inner, seat) = (Arc::clone(self), Arc::clone(seat));
-        self.world.spawn("block-give-up", async move {
+        let commit = self.store.commit(vec![replica.hashes]);
+        let (core, replica) = (Arc::clone(self), Arc::clone(replica));
+        self.world.spawn("block-drop-group", async move {
             if commit.await.is_ok() {
-                let machine = seat.machine.lock();
-                if machine.is_done_with() && machine.version() == chain {
-                    inner.reports.dropped.lock().insert(seat.group, chain);
+                let machine = replica.machine.lock();
+                if machine.can_drop_blocks() && machine.version() == chain {
+                    core.reports.dropped.lock().insert(replica.group, chain);
                 }
             }
         });

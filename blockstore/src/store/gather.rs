@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     ReadResult,
-    overlay::{Key, PAGE_BYTES, lay_over},
+    overlay::{Key, PAGE_BYTES, apply_sectors},
 };
 use crate::{
     disk::{BLOCK, PAGE},
@@ -27,7 +27,7 @@ pub(crate) struct Gather {
 
 /// The address of one page of a read.
 #[derive(Clone, Copy)]
-pub(crate) struct Spot {
+pub(crate) struct PageAddress {
     pub(crate) key: Key,
     /// The page's number within its block.
     pub(crate) page: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Spot {
     pub(crate) index: usize,
 }
 
-impl Spot {
+impl PageAddress {
     /// The page's byte offset in the volume.
     pub(crate) fn offset(&self) -> u64 {
         self.key.id.start() + self.page as u64 * PAGE
@@ -51,7 +51,7 @@ impl Gather {
     }
 
     /// The addresses of all pages, in order.
-    pub(crate) fn spots(&self) -> Vec<Spot> {
+    pub(crate) fn addresses(&self) -> Vec<PageAddress> {
         let first = self.offset / PAGE;
         let mut key = None::<Key>;
         (0..self.sums.len())
@@ -63,13 +63,13 @@ impl Gather {
                     _ => *key.insert(Key::of(id)),
                 };
                 let page = usize::try_from(number % (BLOCK / PAGE)).expect("less than sixteen");
-                Spot { key, page, index }
+                PageAddress { key, page, index }
             })
             .collect()
     }
 
     /// The buffer for these pages. After filling it, pass each page to [`Self::verify`].
-    pub(crate) fn room(&mut self, pages: Range<usize>) -> &mut [u8] {
+    pub(crate) fn buffer_mut(&mut self, pages: Range<usize>) -> &mut [u8] {
         let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
         if self.body.len() < bytes.end {
             self.body.reserve(self.sums.len() * PAGE_BYTES - self.body.len());
@@ -79,23 +79,23 @@ impl Gather {
     }
 
     /// Checks a filled page against `sum`. Only a matching page counts as present.
-    pub(crate) fn accept(&mut self, index: usize, sum: u32) -> bool {
-        let good = checksum(self.room(index..index + 1)) == sum;
+    pub(crate) fn verify(&mut self, index: usize, sum: u32) -> bool {
+        let good = checksum(self.buffer_mut(index..index + 1)) == sum;
         self.sums[index] = good.then_some(sum);
         good
     }
 
     /// Stores a page from memory, whose checksum is known.
     pub(crate) fn put(&mut self, index: usize, bytes: &[u8], sum: u32) {
-        self.room(index..index + 1).copy_from_slice(bytes);
+        self.buffer_mut(index..index + 1).copy_from_slice(bytes);
         self.sums[index] = Some(sum);
     }
 
     /// Applies partial writes, given newest first, to a page.
-    pub(crate) fn lay_over(&mut self, index: usize, parts: &[(u8, Bytes)]) {
+    pub(crate) fn apply_sectors(&mut self, index: usize, parts: &[(u8, Bytes)]) {
         if !parts.is_empty() {
-            let page = self.room(index..index + 1);
-            lay_over(page, parts);
+            let page = self.buffer_mut(index..index + 1);
+            apply_sectors(page, parts);
             self.sums[index] = Some(checksum(page));
         }
     }
@@ -105,7 +105,7 @@ impl Gather {
         if self.sums.iter().all(Option::is_none) {
             return ReadResult::default();
         }
-        self.room(0..self.sums.len());
+        self.buffer_mut(0..self.sums.len());
         let first = usize::try_from(self.offset % PAGE).expect("less than a page");
         let (body, end) = (self.body.freeze(), first + self.length);
         let sums = self.sums.iter().enumerate().map(|(index, sum)| {

@@ -18,9 +18,9 @@ pub(crate) const PAGE_BYTES: usize = PAGE as usize;
 pub(crate) const PAGES: usize = (BLOCK / PAGE) as usize;
 const ALL_SECTORS: u8 = 0xff;
 /// A change of at most this many pages of a block is small, and goes to the journal.
-const SMALL: u32 = 4;
+const SMALL_CHANGE_PAGES: u32 = 4;
 /// A discard of more blocks than this is stored as one [`RangeDiscard`].
-const SWEEP_BLOCKS: u64 = 64;
+const RANGE_DISCARD_BLOCKS: u64 = 64;
 
 /// The sort key of a block. The chunk hash comes first, so that a group's blocks are adjacent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,13 +36,13 @@ impl Key {
 
     /// The keys of a range of hashes.
     pub(crate) fn span(hashes: HashRange) -> std::ops::RangeInclusive<Self> {
-        let least = BlockId::default();
-        let most = BlockId { volume: Volume(u64::MAX), block: u64::MAX };
-        Self { hash: hashes.first, id: least }..=Self { hash: hashes.last, id: most }
+        let min = BlockId::default();
+        let max = BlockId { volume: Volume(u64::MAX), block: u64::MAX };
+        Self { hash: hashes.first, id: min }..=Self { hash: hashes.last, id: max }
     }
 
     /// The first key after this block's chunk.
-    pub(crate) fn behind_chunk(self) -> Self {
+    pub(crate) fn next_chunk(self) -> Self {
         let block = (self.id.start() / CHUNK + 1).saturating_mul(CHUNK / BLOCK);
         Self { hash: self.hash, id: BlockId { block, ..self.id } }
     }
@@ -54,27 +54,27 @@ pub(crate) enum Page {
     /// The whole page and its checksum.
     Whole { bytes: Bytes, sum: u32 },
     /// Only the sectors in `mask` changed; the others come from lower layers.
-    Parts { have: u8, bytes: BytesMut },
+    Partial { mask: u8, bytes: BytesMut },
     /// The page has no good copy. Only a write of the whole page repairs it.
     Lost,
 }
 
 /// The changes of one block.
 #[derive(Clone, Default)]
-pub(crate) struct Dirty {
+pub(crate) struct DirtyBlock {
     pub(crate) version: BlockVersion,
     /// The block was installed whole, so `version` overrides even a higher version below.
     pub(crate) replaced: bool,
     /// Bitmap of the pages whose content in lower layers is discarded.
     pub(crate) cleared: u16,
     /// Bitmap of the changed pages that are durable in the journal, but not checkpointed.
-    pub(crate) noted: u16,
+    pub(crate) journaled: u16,
     pub(crate) pages: [Option<Page>; PAGES],
 }
 
 /// A discard of a wide range, limited to the chunks of one group.
 #[derive(Clone, Copy)]
-pub(crate) struct Sweep {
+pub(crate) struct RangeDiscard {
     pub(crate) group: HashRange,
     pub(crate) volume: Volume,
     pub(crate) first: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Sweep {
     pub(crate) version: BlockVersion,
 }
 
-impl Sweep {
+impl RangeDiscard {
     /// Bitmap of the block's discarded pages.
     pub(crate) fn covers(&self, key: Key) -> u16 {
         if key.id.volume != self.volume || !self.group.contains(key.hash) {
@@ -92,7 +92,7 @@ impl Sweep {
     }
 
     /// Whether the range overlaps the chunk that contains `id`.
-    pub(crate) fn meets_chunk(&self, id: BlockId) -> bool {
+    pub(crate) fn overlaps_chunk(&self, id: BlockId) -> bool {
         let chunk = id.start() / CHUNK;
         id.volume == self.volume && (self.first / CHUNK..=self.last / CHUNK).contains(&chunk)
     }
@@ -116,14 +116,14 @@ fn covered(id: BlockId, first: u64, last: u64) -> u16 {
 /// One layer of changes.
 #[derive(Clone, Default)]
 pub(crate) struct Layer {
-    pub(crate) blocks: BTreeMap<Key, Dirty>,
-    pub(crate) sweeps: Vec<Sweep>,
+    pub(crate) blocks: BTreeMap<Key, DirtyBlock>,
+    pub(crate) range_discards: Vec<RangeDiscard>,
     /// The total size of the changed pages.
     pub(crate) bytes: u64,
 }
 
 /// The result of looking up a page in one or more layers.
-pub(crate) enum Look {
+pub(crate) enum Lookup {
     /// The page and its checksum.
     Whole(Bytes, u32),
     /// The page was discarded.
@@ -136,7 +136,7 @@ pub(crate) enum Look {
 
 impl Layer {
     pub(crate) fn is_empty(&self) -> bool {
-        self.blocks.is_empty() && self.sweeps.is_empty()
+        self.blocks.is_empty() && self.range_discards.is_empty()
     }
 
     pub(crate) fn apply(&mut self, group: HashRange, change: &Change, version: BlockVersion) {
@@ -152,10 +152,10 @@ impl Layer {
         let mut sums = write.sums.iter();
         while !body.is_empty() {
             let key = Key::of(BlockId::containing(write.volume, offset));
-            let swept = self.swept(key);
+            let discarded = self.discarded(key);
             let dirty = self.blocks.entry(key).or_default();
             dirty.version = version;
-            dirty.cleared |= swept;
+            dirty.cleared |= discarded;
             let end = key.id.start() + (BLOCK - 1);
             while !body.is_empty() && offset <= end {
                 let within = usize::try_from(offset % PAGE).expect("less than a page");
@@ -169,8 +169,8 @@ impl Layer {
     }
 
     /// Bitmap of the block's pages that this layer's range discards cover.
-    pub(crate) fn swept(&self, key: Key) -> u16 {
-        self.sweeps.iter().fold(0, |mask, sweep| mask | sweep.covers(key))
+    pub(crate) fn discarded(&self, key: Key) -> u16 {
+        self.range_discards.iter().fold(0, |mask, range_discard| mask | range_discard.covers(key))
     }
 
     fn discard(&mut self, group: HashRange, discard: Discard, version: BlockVersion) {
@@ -179,40 +179,46 @@ impl Layer {
         }
         let last = discard.offset + (discard.length - 1);
         let first_block = discard.offset / BLOCK;
-        if last / BLOCK - first_block < SWEEP_BLOCKS {
+        if last / BLOCK - first_block < RANGE_DISCARD_BLOCKS {
             for block in first_block..=last / BLOCK {
                 let key = Key::of(BlockId { volume: discard.volume, block });
                 if group.contains(key.hash) {
                     let mask = covered(key.id, discard.offset, last);
-                    let swept = self.swept(key);
+                    let discarded = self.discarded(key);
                     let dirty = self.blocks.entry(key).or_default();
                     // A new entry must inherit this layer's earlier range discards.
-                    dirty.cleared |= swept;
+                    dirty.cleared |= discarded;
                     self.bytes -= dirty.clear(mask, version);
                 }
             }
             return;
         }
-        self.sweep(Sweep { group, volume: discard.volume, first: discard.offset, last, version });
+        self.range_discard(RangeDiscard {
+            group,
+            volume: discard.volume,
+            first: discard.offset,
+            last,
+            version,
+        });
     }
 
     /// Applies a range discard.
-    pub(crate) fn sweep(&mut self, sweep: Sweep) {
-        for (key, dirty) in self.blocks.range_mut(Key::span(sweep.group)) {
-            let mask = sweep.covers(*key);
+    pub(crate) fn range_discard(&mut self, range_discard: RangeDiscard) {
+        for (key, dirty) in self.blocks.range_mut(Key::span(range_discard.group)) {
+            let mask = range_discard.covers(*key);
             if mask != 0 {
-                self.bytes -= dirty.clear(mask, sweep.version);
+                self.bytes -= dirty.clear(mask, range_discard.version);
             }
         }
-        self.sweeps.push(sweep);
+        self.range_discards.push(range_discard);
     }
 
     /// Merges newer whole-page changes of a block into this layer.
-    pub(crate) fn absorb(&mut self, key: Key, newer: Dirty) {
-        let here = self.blocks.entry(key).or_default();
-        self.bytes -= here.bytes();
-        here.supersede(newer);
-        self.bytes += here.bytes();
+    pub(crate) fn merge(&mut self, key: Key, newer: DirtyBlock) {
+        let existing = self.blocks.entry(key).or_default();
+        self.bytes -= existing.bytes();
+        existing.supersede(newer);
+        self.bytes += existing.bytes();
     }
 
     pub(crate) fn install(&mut self, key: Key, content: &BlockContent) {
@@ -233,40 +239,47 @@ impl Layer {
     }
 
     /// Looks up a page in this layer.
-    pub(crate) fn look(&self, key: Key, page: usize) -> Look {
+    pub(crate) fn lookup(&self, key: Key, page: usize) -> Lookup {
         if let Some(dirty) = self.blocks.get(&key) {
             match &dirty.pages[page] {
-                Some(Page::Whole { bytes, sum }) => return Look::Whole(bytes.clone(), *sum),
-                Some(Page::Parts { have, bytes }) => {
-                    return Look::Below(vec![(*have, Bytes::copy_from_slice(bytes))]);
+                Some(Page::Whole { bytes, sum }) => return Lookup::Whole(bytes.clone(), *sum),
+                Some(Page::Partial { mask, bytes }) => {
+                    return Lookup::Below(vec![(*mask, Bytes::copy_from_slice(bytes))]);
                 }
-                Some(Page::Lost) => return Look::Lost,
-                None if dirty.cleared & (1 << page) != 0 => return Look::Zero,
+                Some(Page::Lost) => return Lookup::Lost,
+                None if dirty.cleared & (1 << page) != 0 => return Lookup::Zero,
                 None => {}
             }
         }
-        if self.swept(key) & (1 << page) != 0 { Look::Zero } else { Look::Below(Vec::new()) }
+        if self.discarded(key) & (1 << page) != 0 {
+            Lookup::Zero
+        } else {
+            Lookup::Below(Vec::new())
+        }
     }
 
     /// The chunks that this layer changes.
     pub(crate) fn scope(&self) -> Vec<HashRange> {
         let chunks = self.blocks.keys().map(|key| HashRange { first: key.hash, last: key.hash });
-        let mut scope: Vec<HashRange> =
-            chunks.chain(self.sweeps.iter().map(|sweep| sweep.group)).collect();
+        let mut scope: Vec<HashRange> = chunks
+            .chain(self.range_discards.iter().map(|range_discard| range_discard.group))
+            .collect();
         scope.dedup();
         scope
     }
 
     /// Whether the changes in `scope` should go to the journal: they contain only writes, and are
     /// all small or total at most `max_bytes`.
-    pub(crate) fn is_light(&self, scope: &[HashRange], most: u64) -> bool {
-        let is_met = |sweep: &Sweep| scope.iter().any(|hashes| hashes.overlaps(sweep.group));
+    pub(crate) fn is_light(&self, scope: &[HashRange], max_bytes: u64) -> bool {
+        let overlaps = |range_discard: &RangeDiscard| {
+            scope.iter().any(|hashes| hashes.overlaps(range_discard.group))
+        };
         let (mut bytes, mut small) = (0, true);
         let mut blocks = scope.iter().flat_map(|hashes| self.blocks.range(Key::span(*hashes)));
-        !self.sweeps.iter().any(is_met)
+        !self.range_discards.iter().any(overlaps)
             && blocks.all(|(_, dirty)| {
                 (bytes, small) = (bytes + dirty.bytes(), small && dirty.is_small());
-                small || dirty.is_plain() && bytes <= most
+                small || dirty.is_journalable() && bytes <= max_bytes
             })
     }
 
@@ -275,11 +288,11 @@ impl Layer {
     pub(crate) fn freeze(&mut self, scope: &[HashRange]) -> Self {
         let mut scope = scope.to_vec();
         let mut frozen = Self::default();
-        self.sweeps.retain(|sweep| {
-            let touched = scope.iter().any(|hashes| hashes.overlaps(sweep.group));
+        self.range_discards.retain(|range_discard| {
+            let touched = scope.iter().any(|hashes| hashes.overlaps(range_discard.group));
             if touched {
-                scope.push(sweep.group);
-                frozen.sweeps.push(*sweep);
+                scope.push(range_discard.group);
+                frozen.range_discards.push(*range_discard);
             }
             !touched
         });
@@ -297,7 +310,7 @@ impl Layer {
     /// Moves about `bytes` bytes of changes to a new layer, or everything if there are range
     /// discards.
     pub(crate) fn freeze_some(&mut self, bytes: u64) -> Self {
-        if !self.sweeps.is_empty() {
+        if !self.range_discards.is_empty() {
             return self.freeze(&[HashRange::ALL]);
         }
         let mut frozen = Self::default();
@@ -312,7 +325,7 @@ impl Layer {
     }
 }
 
-impl Dirty {
+impl DirtyBlock {
     /// Writes part of a page. Returns the bytes of memory added.
     fn put(&mut self, page: usize, within: usize, part: Bytes, sum: u32) -> u64 {
         let slot = &mut self.pages[page];
@@ -321,9 +334,9 @@ impl Dirty {
             *slot = Some(Page::Whole { bytes: part, sum });
             return grown;
         }
-        let (mut have, mut bytes) = match slot.take() {
+        let (mut mask, mut bytes) = match slot.take() {
             Some(Page::Whole { bytes, .. }) => (ALL_SECTORS, BytesMut::from(&bytes[..])),
-            Some(Page::Parts { have, bytes }) => (have, bytes),
+            Some(Page::Partial { mask, bytes }) => (mask, bytes),
             Some(Page::Lost) => {
                 *slot = Some(Page::Lost);
                 return grown;
@@ -334,12 +347,12 @@ impl Dirty {
             }
         };
         bytes[within..within + part.len()].copy_from_slice(&part);
-        have |= sectors(within, part.len());
-        *slot = Some(if have == ALL_SECTORS {
+        mask |= sectors(within, part.len());
+        *slot = Some(if mask == ALL_SECTORS {
             let sum = checksum(&bytes);
             Page::Whole { bytes: bytes.freeze(), sum }
         } else {
-            Page::Parts { have, bytes }
+            Page::Partial { mask, bytes }
         });
         grown
     }
@@ -348,7 +361,7 @@ impl Dirty {
     fn clear(&mut self, mask: u16, version: BlockVersion) -> u64 {
         self.version = self.version.max(version);
         self.cleared |= mask;
-        self.noted &= !mask;
+        self.journaled &= !mask;
         let mut shrunk = 0;
         for (page, slot) in self.pages.iter_mut().enumerate() {
             if mask & (1 << page) != 0 && slot.take().is_some() {
@@ -365,7 +378,7 @@ impl Dirty {
         }
         self.version = self.version.max(newer.version);
         self.cleared |= newer.cleared;
-        self.noted = self.noted & !(newer.cleared | newer.mask()) | newer.noted;
+        self.journaled = self.journaled & !(newer.cleared | newer.mask()) | newer.journaled;
         for (page, change) in newer.pages.into_iter().enumerate() {
             if change.is_some() || newer.cleared & (1 << page) != 0 {
                 self.pages[page] = change;
@@ -374,13 +387,13 @@ impl Dirty {
     }
 
     /// Whether the change can be journaled: it writes pages and discards none.
-    fn is_plain(&self) -> bool {
+    fn is_journalable(&self) -> bool {
         !self.replaced && self.cleared == 0 && self.mask() != 0
     }
 
     /// Whether the change goes to the journal regardless of the size of its commit.
     pub(crate) fn is_small(&self) -> bool {
-        self.is_plain() && self.mask().count_ones() <= SMALL
+        self.is_journalable() && self.mask().count_ones() <= SMALL_CHANGE_PAGES
     }
 
     /// The total size of the changed pages.
@@ -401,10 +414,10 @@ fn sectors(within: usize, length: usize) -> u8 {
 }
 
 /// Applies partial writes, given newest first, to a page.
-pub(crate) fn lay_over(base: &mut [u8], parts: &[(u8, Bytes)]) {
+pub(crate) fn apply_sectors(base: &mut [u8], parts: &[(u8, Bytes)]) {
     let sector = usize::try_from(SECTOR).expect("a sector is small");
-    for (have, bytes) in parts.iter().rev() {
-        for index in (0..8).filter(|index| have & (1 << index) != 0) {
+    for (mask, bytes) in parts.iter().rev() {
+        for index in (0..8).filter(|index| mask & (1 << index) != 0) {
             let range = index * sector..(index + 1) * sector;
             base[range.clone()].copy_from_slice(&bytes[range]);
         }
@@ -412,23 +425,23 @@ pub(crate) fn lay_over(base: &mut [u8], parts: &[(u8, Bytes)]) {
 }
 
 /// Looks up a page in a stack of layers, given newest first.
-pub(crate) fn look_through(layers: &[&Layer], key: Key, page: usize) -> Look {
+pub(crate) fn lookup_layers(layers: &[&Layer], key: Key, page: usize) -> Lookup {
     let mut parts = Vec::new();
     for layer in layers {
-        match layer.look(key, page) {
-            Look::Below(mut more) => parts.append(&mut more),
-            Look::Lost => return Look::Lost,
-            settled if parts.is_empty() => return settled,
-            settled => {
-                let mut bytes = match settled {
-                    Look::Whole(bytes, _) => BytesMut::from(&bytes[..]),
+        match layer.lookup(key, page) {
+            Lookup::Below(mut more) => parts.append(&mut more),
+            Lookup::Lost => return Lookup::Lost,
+            found if parts.is_empty() => return found,
+            found => {
+                let mut bytes = match found {
+                    Lookup::Whole(bytes, _) => BytesMut::from(&bytes[..]),
                     _ => BytesMut::zeroed(PAGE_BYTES),
                 };
-                lay_over(&mut bytes, &parts);
+                apply_sectors(&mut bytes, &parts);
                 let sum = checksum(&bytes);
-                return Look::Whole(bytes.freeze(), sum);
+                return Lookup::Whole(bytes.freeze(), sum);
             }
         }
     }
-    Look::Below(parts)
+    Lookup::Below(parts)
 }

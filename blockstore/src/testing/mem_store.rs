@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::store::{
     CommitFuture, HashRange, ReadResult, Store, StoreError, Usage,
     gather::Gather,
-    overlay::{Key, Layer, Look, PAGE_BYTES, PAGES, lay_over, look_through},
+    overlay::{Key, Layer, Lookup, PAGE_BYTES, PAGES, apply_sectors, lookup_layers},
 };
 use crate::{
     disk::Space,
@@ -64,10 +64,10 @@ impl MemStore {
     /// Flips a bit in the committed page at `offset`. Returns whether the page exists.
     pub fn damage(&self, volume: Volume, offset: u64) -> bool {
         let gather = Gather::new(volume, offset, 512);
-        let spot = gather.spots()[0];
+        let address = gather.addresses()[0];
         let mut state = self.state.lock();
         let page =
-            state.blocks.get_mut(&spot.key).and_then(|block| block.pages[spot.page].as_mut());
+            state.blocks.get_mut(&address.key).and_then(|block| block.pages[address.page].as_mut());
         page.is_some_and(|(bytes, _)| {
             let mut damaged = BytesMut::from(&bytes[..]);
             damaged[7] ^= 1;
@@ -88,7 +88,7 @@ fn damaged(key: Key, page: usize) -> StoreError {
 }
 
 impl State {
-    fn live(&self) -> Result<(), StoreError> {
+    fn check_open(&self) -> Result<(), StoreError> {
         if self.stopped {
             Err(StoreError::Stopped("the store was closed".to_owned()))
         } else {
@@ -97,11 +97,11 @@ impl State {
     }
 
     fn page(&self, key: Key, page: usize) -> Result<Option<(Bytes, u32)>, StoreError> {
-        let parts = match look_through(&[&self.dirty], key, page) {
-            Look::Whole(bytes, sum) => return Ok(Some((bytes, sum))),
-            Look::Zero => return Ok(None),
-            Look::Lost => return Err(damaged(key, page)),
-            Look::Below(parts) => parts,
+        let parts = match lookup_layers(&[&self.dirty], key, page) {
+            Lookup::Whole(bytes, sum) => return Ok(Some((bytes, sum))),
+            Lookup::Zero => return Ok(None),
+            Lookup::Lost => return Err(damaged(key, page)),
+            Lookup::Below(parts) => parts,
         };
         let base = self.blocks.get(&key).and_then(|block| block.pages[page].clone());
         if let Some((bytes, sum)) = &base
@@ -114,19 +114,19 @@ impl State {
         }
         let mut bytes = base
             .map_or_else(|| BytesMut::zeroed(PAGE_BYTES), |(bytes, _)| BytesMut::from(&bytes[..]));
-        lay_over(&mut bytes, &parts);
+        apply_sectors(&mut bytes, &parts);
         let sum = checksum(&bytes);
         Ok(Some((bytes.freeze(), sum)))
     }
 
     fn commit(&mut self, scope: &[HashRange]) -> Result<(), StoreError> {
-        self.live()?;
+        self.check_open()?;
         self.commits += 1;
         let frozen = self.dirty.freeze(scope);
         let mut changed: Vec<Key> = frozen.blocks.keys().copied().collect();
-        for sweep in &frozen.sweeps {
-            let rows = self.blocks.range(Key::span(sweep.group));
-            changed.extend(rows.map(|(key, _)| *key).filter(|key| sweep.covers(*key) != 0));
+        for range_discard in &frozen.range_discards {
+            let rows = self.blocks.range(Key::span(range_discard.group));
+            changed.extend(rows.map(|(key, _)| *key).filter(|key| range_discard.covers(*key) != 0));
         }
         let under =
             Self { blocks: std::mem::take(&mut self.blocks), dirty: frozen, ..Self::default() };
@@ -160,9 +160,11 @@ impl State {
         }
         let dirty = dirty.map(|dirty| dirty.version);
         let base = self.blocks.get(&key).map(|block| block.version);
-        let sweeps = self.dirty.sweeps.iter().filter(|sweep| sweep.covers(key) != 0);
-        let swept = base.and_then(|_| sweeps.map(|sweep| sweep.version).max());
-        dirty.max(base).max(swept).unwrap_or_default()
+        let range_discards =
+            self.dirty.range_discards.iter().filter(|range_discard| range_discard.covers(key) != 0);
+        let discarded =
+            base.and_then(|_| range_discards.map(|range_discard| range_discard.version).max());
+        dirty.max(base).max(discarded).unwrap_or_default()
     }
 }
 
@@ -174,7 +176,7 @@ impl Store for MemStore {
         version: BlockVersion,
     ) -> Result<(), StoreError> {
         let mut state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         state.clean = false;
         state.dirty.apply(group, change, version);
         Ok(())
@@ -186,11 +188,11 @@ impl Store for MemStore {
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
         let state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         let mut gather = Gather::new(volume, offset, length);
-        for spot in gather.spots() {
-            if let Some((bytes, sum)) = state.page(spot.key, spot.page)? {
-                gather.put(spot.index, &bytes, sum);
+        for address in gather.addresses() {
+            if let Some((bytes, sum)) = state.page(address.key, address.page)? {
+                gather.put(address.index, &bytes, sum);
             }
         }
         Ok(gather.finish())
@@ -212,7 +214,7 @@ impl Store for MemStore {
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError> {
         let state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         let after = after.map(Key::of);
         let mut keys: Vec<Key> = state
             .blocks
@@ -230,13 +232,13 @@ impl Store for MemStore {
 
     fn version(&self, block: BlockId) -> Result<BlockVersion, StoreError> {
         let state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         Ok(state.version(Key::of(block)))
     }
 
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError> {
         let state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         let key = Key::of(block);
         let mut content = BlockContent { version: state.version(key), ..BlockContent::default() };
         let mut body = BytesMut::new();
@@ -258,7 +260,7 @@ impl Store for MemStore {
 
     fn install(&self, block: BlockId, content: &BlockContent) -> Result<(), StoreError> {
         let mut state = self.state.lock();
-        state.live()?;
+        state.check_open()?;
         state.clean = false;
         state.dirty.install(Key::of(block), content);
         Ok(())

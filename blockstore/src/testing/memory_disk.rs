@@ -31,30 +31,30 @@ type Image = Option<Arc<[u8]>>;
 
 /// Limit on the unflushed states of a page that [`MemoryDisk::crash`] chooses from. The oldest are
 /// dropped, which bounds the memory of a test that never flushes.
-const STATES: usize = 4;
+const MAX_UNFLUSHED_STATES: usize = 4;
 
 /// A disk in memory; clones share it. [`MemoryDisk::open`] gives handles for sessions.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
-    shared: Arc<Mutex<Platter>>,
+    shared: Arc<Mutex<DiskState>>,
 }
 
 /// A [`MemoryDisk`] opened for one session.
 pub struct MemorySession {
-    shared: Arc<Mutex<Platter>>,
+    shared: Arc<Mutex<DiskState>>,
     session: Fence,
     traffic: Mutex<Traffic>,
 }
 
 /// The state that all sessions share.
 #[derive(Default)]
-struct Platter {
+struct DiskState {
     pages: BTreeMap<u64, Page>,
     fenced: BTreeSet<Fence>,
     /// The unflushed pages of each session.
     dirty: BTreeMap<Fence, BTreeSet<u64>>,
     /// The number of mutating requests left before the connection breaks.
-    allowance: Option<u64>,
+    requests_left: Option<u64>,
     /// The capacity in bytes, if limited.
     capacity: Option<u64>,
     /// The number of changes so far.
@@ -78,7 +78,7 @@ impl Page {
     }
 
     fn push(&mut self, image: Image) {
-        if self.since.len() == STATES {
+        if self.since.len() == MAX_UNFLUSHED_STATES {
             self.since.remove(0);
         }
         self.since.push(image);
@@ -91,7 +91,7 @@ impl Page {
         }
     }
 
-    fn is_void(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.flushed.is_none() && self.since.is_empty()
     }
 }
@@ -125,37 +125,37 @@ impl MemoryDisk {
     /// or a later one, chosen by `seed`; pages are never torn. Fences survive, and a broken
     /// connection ([`MemoryDisk::break_after`]) is restored.
     pub fn crash(&self, seed: u64) {
-        let mut platter = self.shared.lock();
+        let mut state = self.shared.lock();
         let mut rng = SplitMix64::seed_from_u64(seed);
-        platter.unsettle();
-        for page in platter.pages.values_mut() {
+        state.bump_unflushed();
+        for page in state.pages.values_mut() {
             let keep = (rng.next_u64() % (page.since.len() as u64 + 1)) as usize;
             page.since.truncate(keep);
             page.flush();
         }
-        platter.recovered();
+        state.recovered();
     }
 
     /// Simulates a power loss that keeps only flushed data.
     pub fn crash_to_flushed(&self) {
-        let mut platter = self.shared.lock();
-        platter.unsettle();
-        for page in platter.pages.values_mut() {
+        let mut state = self.shared.lock();
+        state.bump_unflushed();
+        for page in state.pages.values_mut() {
             page.since.clear();
         }
-        platter.recovered();
+        state.recovered();
     }
 
     /// Allows `requests` more writes, discards and flushes. Later ones have no effect and return
     /// [`Error::Stalled`], until [`MemoryDisk::reconnect`] or a crash. Use this to interrupt a
     /// workload at every step.
     pub fn break_after(&self, requests: u64) {
-        self.shared.lock().allowance = Some(requests);
+        self.shared.lock().requests_left = Some(requests);
     }
 
     /// Ends [`MemoryDisk::break_after`].
     pub fn reconnect(&self) {
-        self.shared.lock().allowance = None;
+        self.shared.lock().requests_left = None;
     }
 
     /// Fences `session` immediately, as if another session had requested it.
@@ -170,7 +170,7 @@ impl MemoryDisk {
     }
 }
 
-impl Platter {
+impl DiskState {
     /// The pages of a block.
     fn pages_of(block: u64) -> std::ops::Range<u64> {
         block * (BLOCK / PAGE)..(block + 1) * (BLOCK / PAGE)
@@ -184,24 +184,24 @@ impl Platter {
     }
 
     /// Gives unflushed blocks a new version, because a crash may change their content.
-    fn unsettle(&mut self) {
+    fn bump_unflushed(&mut self) {
         let unflushed = self.pages.iter().filter(|(_, page)| !page.since.is_empty());
         let blocks: Vec<u64> = unflushed.map(|(number, _)| number * PAGE / BLOCK).collect();
         self.change(blocks);
     }
 
     fn version(&self, block: u64) -> BlockVersion {
-        let there =
+        let present =
             self.pages.range(Self::pages_of(block)).any(|(_, page)| page.newest().is_some());
-        let order = self.changed.get(&block).filter(|_| there);
+        let order = self.changed.get(&block).filter(|_| present);
         let version = |order: &u64| BlockVersion { chain: ChainVersion(1), order: Order(*order) };
         order.map(version).unwrap_or_default()
     }
 
     fn recovered(&mut self) {
-        self.pages.retain(|_, page| !page.is_void());
+        self.pages.retain(|_, page| !page.is_empty());
         self.dirty.clear();
-        self.allowance = None;
+        self.requests_left = None;
     }
 
     fn space(&self) -> Space {
@@ -218,7 +218,7 @@ impl Platter {
         if self.fenced.contains(&session) {
             return Err(Error::Fenced(session.0));
         }
-        match &mut self.allowance {
+        match &mut self.requests_left {
             Some(0) => Err(Error::Stalled { server: "memory".to_owned() }),
             Some(left) => {
                 *left -= 1;
@@ -257,7 +257,7 @@ impl Platter {
             dirty.remove(&number);
             if let Some(page) = self.pages.get_mut(&number) {
                 page.flush();
-                if page.is_void() {
+                if page.is_empty() {
                     self.pages.remove(&number);
                 }
             }
@@ -277,40 +277,38 @@ impl MemorySession {
         &self,
         at: Offset,
         data: &[Bytes],
-        (when, seen): (Durability, Option<BlockVersion>),
+        (when, expected): (Durability, Option<BlockVersion>),
     ) -> Result<(), Error> {
         let length = data.iter().map(|piece| piece.len() as u64).sum();
         check_range(at, length, SECTOR)?;
-        let mut platter = self.shared.lock();
-        platter.admit(self.session)?;
-        if let Some(seen) = seen {
+        let mut state = self.shared.lock();
+        state.admit(self.session)?;
+        if let Some(expected) = expected {
             if length == 0 || at.0 / BLOCK != (at.0 + (length - 1)) / BLOCK {
                 return Err(Error::Invalid("a conditional write must stay within one block"));
             }
-            let now = platter.version(at.0 / BLOCK);
-            if now != seen {
+            let now = state.version(at.0 / BLOCK);
+            if now != expected {
                 return Err(Error::Changed(now));
             }
         }
-        if let Some(capacity) = platter.capacity {
+        if let Some(capacity) = state.capacity {
             let (first, last) = (at.0 / PAGE, (at.0 + length).div_ceil(PAGE));
-            let there = platter
-                .pages
-                .range(first..last)
-                .filter(|(_, page)| page.newest().is_some())
-                .count() as u64;
-            if platter.used() + (last - first - there) * PAGE > capacity {
+            let present =
+                state.pages.range(first..last).filter(|(_, page)| page.newest().is_some()).count()
+                    as u64;
+            if state.used() + (last - first - present) * PAGE > capacity {
                 return Err(Error::NoSpace);
             }
         }
         // Concatenate first, so that unaligned pieces change each page only once.
         let whole = data.concat();
-        platter.write(self.session, at.0, &whole);
+        state.write(self.session, at.0, &whole);
         if when == Durability::Now && length > 0 {
             let per_chunk = CHUNK / PAGE;
             let first = at.0 / CHUNK;
             let last = (at.0 + length - 1) / CHUNK;
-            platter.flush(self.session, first * per_chunk, (last + 1) * per_chunk);
+            state.flush(self.session, first * per_chunk, (last + 1) * per_chunk);
         }
         let mut traffic = self.traffic.lock();
         traffic.writes += 1;
@@ -329,10 +327,10 @@ impl VirtualDisk for MemorySession {
             traffic.read_bytes += length;
         }
         let mut bytes = BytesMut::zeroed(length as usize);
-        let platter = self.shared.lock();
+        let state = self.shared.lock();
         let first = at.0 / PAGE;
         let last = (at.0 + length).div_ceil(PAGE);
-        for (number, page) in platter.pages.range(first..last) {
+        for (number, page) in state.pages.range(first..last) {
             let Some(image) = page.newest() else { continue };
             let start = (number * PAGE).max(at.0);
             let end = (number * PAGE + PAGE).min(at.0 + length);
@@ -356,20 +354,20 @@ impl VirtualDisk for MemorySession {
         &self,
         at: Offset,
         data: Vec<Bytes>,
-        seen: BlockVersion,
+        expected: BlockVersion,
     ) -> Result<(), Error> {
-        self.put(at, &data, (Durability::Now, Some(seen)))
+        self.put(at, &data, (Durability::Now, Some(expected)))
     }
 
     async fn discard(&self, at: Offset, length: u64) -> Result<(), Error> {
         check_range(at, length, PAGE)?;
-        let mut platter = self.shared.lock();
-        platter.admit(self.session)?;
+        let mut state = self.shared.lock();
+        state.admit(self.session)?;
         let (first, last) = (at.0 / PAGE, (at.0 + length) / PAGE);
-        let there: BTreeSet<u64> =
-            platter.pages.range(first..last).map(|(number, _)| number * PAGE / BLOCK).collect();
-        platter.change(there);
-        let Platter { pages, dirty, .. } = &mut *platter;
+        let present: BTreeSet<u64> =
+            state.pages.range(first..last).map(|(number, _)| number * PAGE / BLOCK).collect();
+        state.change(present);
+        let DiskState { pages, dirty, .. } = &mut *state;
         let dirty = dirty.entry(self.session).or_default();
         for (number, page) in pages.range_mut(first..last) {
             if page.newest().is_some() {
@@ -382,18 +380,18 @@ impl VirtualDisk for MemorySession {
     }
 
     async fn flush(&self) -> Result<(), Error> {
-        let mut platter = self.shared.lock();
-        platter.admit(self.session)?;
-        platter.flush(self.session, 0, u64::MAX);
+        let mut state = self.shared.lock();
+        state.admit(self.session)?;
+        state.flush(self.session, 0, u64::MAX);
         self.traffic.lock().flushes += 1;
         Ok(())
     }
 
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
-        let mut platter = self.shared.lock();
-        platter.flush(dead, 0, u64::MAX);
-        platter.fenced.insert(dead);
-        platter.grants.remove(&dead);
+        let mut state = self.shared.lock();
+        state.flush(dead, 0, u64::MAX);
+        state.fenced.insert(dead);
+        state.grants.remove(&dead);
         Ok(())
     }
 
@@ -401,13 +399,13 @@ impl VirtualDisk for MemorySession {
         Ok(self.shared.lock().space())
     }
 
-    async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error> {
-        let mut platter = self.shared.lock();
-        platter.admit(self.session)?;
-        let had = platter.grants.remove(&self.session).unwrap_or(0);
-        let others: u64 = platter.grants.values().sum();
-        let share = ask.share(had, platter.space().grantable().saturating_sub(others));
-        platter.grants.insert(self.session, share);
+    async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
+        let mut state = self.shared.lock();
+        state.admit(self.session)?;
+        let had = state.grants.remove(&self.session).unwrap_or(0);
+        let others: u64 = state.grants.values().sum();
+        let share = request.share(had, state.space().grantable().saturating_sub(others));
+        state.grants.insert(self.session, share);
         Ok(share)
     }
 

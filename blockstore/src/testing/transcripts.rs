@@ -10,7 +10,7 @@ mod model;
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-use model::Stage;
+use model::Model;
 
 fn scripts() -> Vec<PathBuf> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/testing/transcripts/scripts");
@@ -21,8 +21,8 @@ fn scripts() -> Vec<PathBuf> {
 }
 
 /// Runs the steps of a script, and returns the script with their output.
-fn play(text: &str) -> String {
-    let mut stage = Stage::default();
+fn run_script(text: &str) -> String {
+    let mut model = Model::default();
     let mut out = String::new();
     for line in text.lines().filter(|line| !line.starts_with("  ")) {
         out.push_str(line);
@@ -30,7 +30,7 @@ fn play(text: &str) -> String {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        for answer in stage.step(line) {
+        for answer in model.step(line) {
             writeln!(out, "  {answer}").unwrap();
         }
     }
@@ -45,11 +45,11 @@ fn transcripts_match() {
     assert!(scripts.len() >= 20, "the transcripts are missing");
     for path in scripts {
         let text = fs::read_to_string(&path).unwrap();
-        let played = play(&text);
+        let output = run_script(&text);
         if write {
-            fs::write(&path, &played).unwrap();
-        } else if played != text {
-            wrong.push(format!("{}:\n{played}", path.display()));
+            fs::write(&path, &output).unwrap();
+        } else if output != text {
+            wrong.push(format!("{}:\n{output}", path.display()));
         }
     }
     assert!(wrong.is_empty(), "these transcripts differ:\n{}", wrong.join("\n"));

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crate::{
-    fake::{Fake, byte_of, page},
+    fake::{Fake, offset_in, page},
     suite,
 };
 use blockstore::{
@@ -14,8 +14,8 @@ use blockstore::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-const LONG: Duration = Duration::from_secs(10);
-const SHORT: Duration = Duration::from_millis(100);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 async fn first_byte(disk: &Client, at: u64) -> u8 {
     disk.read(Offset(at), PAGE).await.unwrap()[0]
@@ -26,7 +26,7 @@ async fn client_passes_the_suite() {
     let fake = Fake::new().await;
     let mut disks = BTreeMap::new();
     for session in 1..=8 {
-        let disk = fake.open(session, LONG).await;
+        let disk = fake.open(session, LONG_TIMEOUT).await;
         disks.insert(session, disk as Arc<dyn VirtualDisk>);
     }
     let confirming = Arc::clone(&fake);
@@ -43,9 +43,11 @@ async fn client_passes_the_suite() {
 #[tokio::test]
 async fn one_mib_write_is_one_request() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     let mib = Bytes::from(vec![7; 1 << 20]);
-    disk.write(Offset(byte_of(Group(2)) & !0xf_ffff), vec![mib], Durability::Later).await.unwrap();
+    disk.write(Offset(offset_in(Group(2)) & !0xf_ffff), vec![mib], Durability::Later)
+        .await
+        .unwrap();
     assert_eq!(fake.log().done.len(), 1);
     disk.flush().await.unwrap();
     let flushes: Vec<(ServerId, usize)> = (1..=3).map(|server| (ServerId(server), 1)).collect();
@@ -58,9 +60,9 @@ async fn one_mib_write_is_one_request() {
 #[tokio::test]
 async fn flush_is_one_request_per_server() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     for group in 0..8 {
-        disk.write(Offset(byte_of(Group(group))), page(1), Durability::Later).await.unwrap();
+        disk.write(Offset(offset_in(Group(group))), page(1), Durability::Later).await.unwrap();
     }
     disk.flush().await.unwrap();
     assert_eq!(fake.log().flushes.len(), 3);
@@ -71,7 +73,7 @@ async fn flush_is_one_request_per_server() {
 #[tokio::test]
 async fn unanswered_write_is_retried_once() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     fake.fault(|faults| faults.lost_replies = 1);
     disk.write(Offset(0), page(1), Durability::Later).await.unwrap();
     let log = fake.log();
@@ -85,9 +87,9 @@ async fn unanswered_write_is_retried_once() {
 #[tokio::test]
 async fn flush_waits_for_cancelled_write() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     fake.fault(|faults| faults.silent = (1..=3).map(ServerId).collect());
-    let at = Offset(byte_of(Group(1)));
+    let at = Offset(offset_in(Group(1)));
     {
         let write = disk.write(at, page(5), Durability::Later);
         assert!(write.now_or_never().is_none());
@@ -104,13 +106,13 @@ async fn flush_waits_for_cancelled_write() {
 async fn stale_reply_triggers_a_map_refresh() {
     let fake = Fake::new().await;
     for session in 1..=3 {
-        let disk = fake.open_muted(session, 1).await;
+        let disk = fake.open_with_lost_polls(session, 1).await;
         disk.write(Offset(0), page(1), Durability::Later).await.unwrap();
         if session == 3 {
             disk.write(Offset(PAGE), page(2), Durability::Later).await.unwrap();
         }
         fake.restart(&[1, 2, 3]).await;
-        let soon = async {
+        let operation = async {
             match session {
                 1 => disk.write(Offset(0), page(3), Durability::Later).await.map(|()| 3),
                 2 => disk.read(Offset(0), PAGE).await.map(|page| page[0]),
@@ -118,7 +120,7 @@ async fn stale_reply_triggers_a_map_refresh() {
             }
         };
         // The lost poll would be retried only after twenty seconds.
-        let done = fake.world.until(fake.world.clock.now() + LONG / 2, soon).await;
+        let done = fake.world.until(fake.world.clock.now() + LONG_TIMEOUT / 2, operation).await;
         assert!(done.is_ok_and(|done| done.is_ok()), "session {session}");
     }
 }
@@ -126,16 +128,16 @@ async fn stale_reply_triggers_a_map_refresh() {
 #[tokio::test]
 async fn stalled_write_names_server_and_completes() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, SHORT).await;
+    let disk = fake.open(1, SHORT_TIMEOUT).await;
     fake.confirm_fences().await;
-    let at = byte_of(Group(1));
+    let at = offset_in(Group(1));
     fake.fault(|faults| faults.silent = [ServerId(2)].into());
     let stalled = disk.write(Offset(at), page(5), Durability::Later).await;
     assert_eq!(stalled, Err(Error::Stalled { server: "2".to_owned() }));
     let stalled = disk.flush().await;
     assert_eq!(stalled, Err(Error::Stalled { server: "2".to_owned() }));
     fake.fault(|faults| faults.silent.clear());
-    let again = fake.open(2, LONG).await;
+    let again = fake.open(2, LONG_TIMEOUT).await;
     for _ in 0..200 {
         if first_byte(&again, at).await == 5 {
             return;
@@ -148,8 +150,8 @@ async fn stalled_write_names_server_and_completes() {
 #[tokio::test]
 async fn lost_writes_are_replayed() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
-    let at = byte_of(Group(3));
+    let disk = fake.open(1, LONG_TIMEOUT).await;
+    let at = offset_in(Group(3));
     disk.write(Offset(at), page(1), Durability::Later).await.unwrap();
     disk.flush().await.unwrap();
     disk.write(Offset(at), page(2), Durability::Later).await.unwrap();
@@ -171,8 +173,8 @@ async fn lost_writes_are_replayed() {
 #[tokio::test]
 async fn lost_discard_is_replayed() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
-    let at = byte_of(Group(3));
+    let disk = fake.open(1, LONG_TIMEOUT).await;
+    let at = offset_in(Group(3));
     disk.write(Offset(at), vec![Bytes::from(vec![9; 3 * PAGE as usize])], Durability::Now)
         .await
         .unwrap();
@@ -191,8 +193,8 @@ async fn lost_discard_is_replayed() {
 #[tokio::test]
 async fn durable_write_covers_its_chunk() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
-    let at = byte_of(Group(4));
+    let disk = fake.open(1, LONG_TIMEOUT).await;
+    let at = offset_in(Group(4));
     disk.write(Offset(at), page(1), Durability::Later).await.unwrap();
     disk.write(Offset(at + PAGE), page(2), Durability::Now).await.unwrap();
     assert_eq!(disk.unflushed(), 0);
@@ -206,25 +208,25 @@ async fn durable_write_covers_its_chunk() {
 #[tokio::test]
 async fn durable_retry_covers_no_later_write() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
-    let at = byte_of(Group(4));
+    let disk = fake.open(1, LONG_TIMEOUT).await;
+    let at = offset_in(Group(4));
     fake.fault(|faults| faults.lost_replies = 1);
     // The second write is acknowledged while the first awaits its retry.
-    let flagged = disk.write(Offset(at), page(1), Durability::Now);
+    let durable = disk.write(Offset(at), page(1), Durability::Now);
     let later = disk.write(Offset(at + PAGE), page(2), Durability::Later);
-    let (flagged, later) = futures_util::future::join(flagged, later).await;
-    assert_eq!((flagged, later, fake.log().repeated), (Ok(()), Ok(()), 1));
+    let (durable, later) = futures_util::future::join(durable, later).await;
+    assert_eq!((durable, later, fake.log().repeated), (Ok(()), Ok(()), 1));
     disk.flush().await.unwrap();
     drop(disk);
     fake.power_loss().await;
-    let again = fake.open(2, LONG).await;
+    let again = fake.open(2, LONG_TIMEOUT).await;
     assert_eq!((first_byte(&again, at).await, first_byte(&again, at + PAGE).await), (1, 2));
 }
 
 #[tokio::test]
 async fn reads_are_spread_and_fail_over() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     for stripe in 0..12 {
         let at = Offset(stripe * (4 << 20));
         disk.write(at, page(stripe as u8 + 1), Durability::Later).await.unwrap();
@@ -247,8 +249,8 @@ async fn reads_are_spread_and_fail_over() {
 }
 
 /// Opens a client that has written a page, and another one to fence it.
-async fn two(fake: &Arc<Fake>) -> (Arc<Client>, Arc<Client>) {
-    let (dead, live) = (fake.open(5, LONG).await, fake.open(6, LONG).await);
+async fn open_pair(fake: &Arc<Fake>) -> (Arc<Client>, Arc<Client>) {
+    let (dead, live) = (fake.open(5, LONG_TIMEOUT).await, fake.open(6, LONG_TIMEOUT).await);
     dead.write(Offset(0), page(1), Durability::Later).await.unwrap();
     (dead, live)
 }
@@ -270,7 +272,7 @@ async fn fence(fake: &Arc<Fake>, live: &Client) {
 #[tokio::test]
 async fn fenced_session_cannot_replay() {
     let fake = Fake::new().await;
-    let (dead, live) = two(&fake).await;
+    let (dead, live) = open_pair(&fake).await;
     fake.power_loss().await;
     fence(&fake, &live).await;
     assert_eq!(dead.flush().await, Err(Error::Fenced(5)));
@@ -281,7 +283,7 @@ async fn fenced_session_cannot_replay() {
 async fn reads_prefer_the_local_replica() {
     let fake = Fake::new().await;
     let near = Some("10.0.0.2".to_owned());
-    let config = ClientConfig { near, deadline: LONG, ..ClientConfig::new(Fence(1)) };
+    let config = ClientConfig { near, deadline: LONG_TIMEOUT, ..ClientConfig::new(Fence(1)) };
     let disk = fake.open_with(config).await;
     let hosts: Vec<_> = disk.hosts(Offset(5 * CHUNK)).into_iter().collect();
     assert_eq!(hosts, ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
@@ -298,13 +300,13 @@ async fn reads_prefer_the_local_replica() {
     let reads = read().await;
     assert_eq!(reads[&ServerId(2)], 12);
     assert_eq!(reads[&ServerId(1)] + reads[&ServerId(3)], 12);
-    assert!(fake.log().unheard < 4, "the silent server is tried only occasionally");
+    assert!(fake.log().dropped < 4, "the silent server is tried only occasionally");
 }
 
 #[tokio::test]
 async fn fenced_session_fails_every_mutation() {
     let fake = Fake::new().await;
-    let (dead, live) = two(&fake).await;
+    let (dead, live) = open_pair(&fake).await;
     fence(&fake, &live).await;
     let refused = Err(Error::Fenced(5));
     assert_eq!(dead.write(Offset(0), page(2), Durability::Later).await, refused);
@@ -316,7 +318,7 @@ async fn fenced_session_fails_every_mutation() {
 #[tokio::test]
 async fn refused_write_is_not_retained() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     fake.fault(|faults| faults.full = true);
     let full = disk.write(Offset(0), page(1), Durability::Later).await;
     assert_eq!(full, Err(Error::NoSpace));
@@ -328,7 +330,7 @@ async fn refused_write_is_not_retained() {
 #[tokio::test]
 async fn discard_reaches_each_group_once() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     disk.discard(Offset(1 << 62), 1 << 60).await.unwrap();
     let groups: Vec<u32> = fake.log().done.iter().map(|(group, ..)| group.0).collect();
     assert_eq!(groups.len(), 8);
@@ -339,7 +341,7 @@ async fn discard_reaches_each_group_once() {
 #[tokio::test]
 async fn restarts_during_writes_lose_nothing() {
     let fake = Fake::new().await;
-    let disk = fake.open(1, LONG).await;
+    let disk = fake.open(1, LONG_TIMEOUT).await;
     let writes = async {
         for page_number in 0..400_u64 {
             let byte = page_number as u8 | 1;

@@ -26,35 +26,35 @@ use world::{Address, World};
 
 /// How servers are reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum Transport {
     /// By function calls.
-    Here,
+    InProcess,
     /// Over TCP, by clients and by each other.
     Tcp,
 }
 
 pub(crate) struct Cluster {
-    reach: Reach,
+    transport: Transport,
     /// The listeners of servers that use TCP.
     serving: BTreeMap<u64, Serving>,
     pub(crate) world: World,
     coordinator: Arc<MapServer>,
     map: MapClient,
-    lines: ConnectionPool,
+    pool: ConnectionPool,
     servers: BTreeMap<u64, (MemStore, Arc<Server>)>,
 }
 
 impl Cluster {
     async fn start() -> Self {
-        Self::start_at(Reach::Here).await
+        Self::start_at(Transport::InProcess).await
     }
 
-    pub(crate) async fn start_at(reach: Reach) -> Self {
-        Self::start_with(reach, 0).await
+    pub(crate) async fn start_at(transport: Transport) -> Self {
+        Self::start_with(transport, 0).await
     }
 
     /// Starts a cluster with a backfill rate limit in bytes per second; zero means unlimited.
-    async fn start_with(reach: Reach, rate: u64) -> Self {
+    async fn start_with(transport: Transport, rate: u64) -> Self {
         let world = World::real();
         let config = MapConfig {
             cluster: 1,
@@ -70,10 +70,10 @@ impl Cluster {
         let map: Arc<dyn MapService> = coordinator.clone();
         let me = Identity::new(ClusterId(1), NodeId(9), Role::Mount);
         let mut cluster = Self {
-            reach,
+            transport,
             serving: BTreeMap::new(),
             map: MapClient::new(&world, vec![(1, map)]),
-            lines: ConnectionPool::new(&world, me),
+            pool: ConnectionPool::new(&world, me),
             servers: BTreeMap::new(),
             coordinator,
             world,
@@ -93,8 +93,8 @@ impl Cluster {
         let id = ServerId(server);
         let mut address = Address::Unix(format!("/server/{server}").into());
         let me = Identity::new(ClusterId(1), NodeId(server), Role::Block);
-        let (mut listener, mut dial) = (None, self.lines.clone());
-        if self.reach == Reach::Tcp {
+        let (mut listener, mut dial) = (None, self.pool.clone());
+        if self.transport == Transport::Tcp {
             let socket = wire::listen(&self.world, &"127.0.0.1:0".parse().unwrap()).await.unwrap();
             address = socket.address();
             (listener, dial) = (Some(socket), ConnectionPool::new(&self.world, me));
@@ -104,11 +104,11 @@ impl Cluster {
         let running =
             Server::start(&self.world, config, Arc::new(store.clone()), link, dial).await.unwrap();
         if let Some(listener) = listener {
-            let answers = Arc::new(BulkService::new(&self.world, Arc::clone(&running) as _));
-            let serving = wire::bulk::serve(&self.world, me, listener, answers);
+            let adapter = Arc::new(BulkService::new(&self.world, Arc::clone(&running) as _));
+            let serving = wire::bulk::serve(&self.world, me, listener, adapter);
             self.serving.insert(server, serving);
         } else {
-            self.lines.attach(id, Arc::clone(&running) as _);
+            self.pool.attach(id, Arc::clone(&running) as _);
         }
         self.servers.insert(server, (store, running));
     }
@@ -117,28 +117,28 @@ impl Cluster {
     pub(crate) fn kill(&mut self, server: u64) -> MemStore {
         self.serving.remove(&server);
         let (store, running) = self.servers.remove(&server).unwrap();
-        self.lines.detach(ServerId(server));
+        self.pool.detach(ServerId(server));
         drop(running);
         store.restart()
     }
 
     /// Waits until every chain is in sync, with `members` members and no spares.
-    pub(crate) async fn whole(&self, members: usize) {
-        let deadline = self.world.clock.now() + LONG;
+    pub(crate) async fn wait_until_settled(&self, members: usize) {
+        let deadline = self.world.clock.now() + TIMEOUT;
         loop {
-            let chart = self.map.view(0, deadline).await.unwrap().unwrap();
-            let rests = |chain: &Chain| chain.equal && chain.spare.is_empty();
-            if chart.chains.iter().all(|chain| rests(chain) && chain.members.len() == members) {
+            let view = self.map.view(0, deadline).await.unwrap().unwrap();
+            let is_settled = |chain: &Chain| chain.equal && chain.spare.is_empty();
+            if view.chains.iter().all(|chain| is_settled(chain) && chain.members.len() == members) {
                 return;
             }
-            assert!(self.world.clock.now() < deadline, "the chains did not settle: {chart:?}");
+            assert!(self.world.clock.now() < deadline, "the chains did not settle: {view:?}");
             self.world.clock.sleep(Duration::from_millis(20)).await;
         }
     }
 
     /// Waits until a server is in no chain.
-    async fn emptied(&self, server: ServerId) {
-        let deadline = self.world.clock.now() + LONG;
+    async fn wait_until_drained(&self, server: ServerId) {
+        let deadline = self.world.clock.now() + TIMEOUT;
         loop {
             let servers = self.map.servers(deadline).await.unwrap();
             if servers.iter().any(|info| info.server == server && info.groups == 0) {
@@ -159,12 +159,12 @@ impl Cluster {
     pub(crate) async fn open(&self, session: u64, deadline: Duration) -> Arc<Client> {
         let mut config = ClientConfig::new(Fence(session));
         config.deadline = deadline;
-        let dial = Arc::new(self.lines.clone());
+        let dial = Arc::new(self.pool.clone());
         Client::open(&self.world, self.map.clone(), dial, config).await.unwrap()
     }
 }
 
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn page(byte: u8) -> Vec<Bytes> {
     vec![Bytes::from(vec![byte; PAGE as usize])]
@@ -175,7 +175,7 @@ async fn cluster_passes_the_suite() {
     let cluster = Cluster::start().await;
     let mut disks = BTreeMap::new();
     for session in 1..=8 {
-        disks.insert(session, cluster.open(session, LONG).await as Arc<dyn VirtualDisk>);
+        disks.insert(session, cluster.open(session, TIMEOUT).await as Arc<dyn VirtualDisk>);
     }
     suite::everything(&|session| Arc::clone(&disks[&session])).await;
 }
@@ -183,7 +183,7 @@ async fn cluster_passes_the_suite() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_crashes_only_delay_writes() {
     let mut cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     let writer = Arc::clone(&disk);
     let writes = async move {
         for number in 0..300_u64 {
@@ -207,7 +207,7 @@ async fn single_crashes_only_delay_writes() {
     cluster.power_loss().await;
     disk.flush().await.unwrap();
     cluster.power_loss().await;
-    let reader = cluster.open(2, LONG).await;
+    let reader = cluster.open(2, TIMEOUT).await;
     for number in 0..300_u64 {
         let bytes = reader.read(Offset(number * 137 * BLOCK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == number as u8 | 1), "page {number}");
@@ -217,15 +217,15 @@ async fn single_crashes_only_delay_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fence_expires_a_dead_server() {
     let mut cluster = Cluster::start().await;
-    let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
+    let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
     dead.write(Offset(0), page(1), Durability::Now).await.unwrap();
     let store = cluster.kill(2);
-    let hasty = cluster.open(3, Duration::from_millis(300)).await;
-    let stalled = hasty.write(Offset(0), page(2), Durability::Later).await;
+    let impatient = cluster.open(3, Duration::from_millis(300)).await;
+    let stalled = impatient.write(Offset(0), page(2), Durability::Later).await;
     assert!(matches!(stalled, Err(Error::Stalled { .. })), "{stalled:?}");
     live.fence(Fence(1)).await.unwrap();
     live.write(Offset(PAGE), page(4), Durability::Now).await.unwrap();
-    while let Err(error) = hasty.flush().await {
+    while let Err(error) = impatient.flush().await {
         assert!(matches!(error, Error::Stalled { .. }));
     }
     assert_eq!(
@@ -236,14 +236,14 @@ async fn fence_expires_a_dead_server() {
     let refused = dead.write(Offset(0), page(3), Durability::Later).await;
     assert_eq!(refused, Err(Error::Fenced(1)));
     cluster.run(2, store).await;
-    cluster.whole(3).await;
+    cluster.wait_until_settled(3).await;
 }
 
 /// The counterpart of the memory disk's test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fenced_writes_survive_power_loss() {
     let mut cluster = Cluster::start().await;
-    let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
+    let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
     for number in 0..20 {
         dead.write(Offset(number * CHUNK), page(7), Durability::Later).await.unwrap();
     }
@@ -257,7 +257,7 @@ async fn fenced_writes_survive_power_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruned_fence_still_refuses_writes() {
     let mut cluster = Cluster::start().await;
-    let (dead, live) = (cluster.open(1, LONG).await, cluster.open(2, LONG).await);
+    let (dead, live) = (cluster.open(1, TIMEOUT).await, cluster.open(2, TIMEOUT).await);
     dead.write(Offset(0), page(1), Durability::Now).await.unwrap();
     for session in [1].into_iter().chain(3..43) {
         live.fence(Fence(session)).await.unwrap();
@@ -267,27 +267,28 @@ async fn pruned_fence_still_refuses_writes() {
     cluster.coordinator.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
         FenceWatermark { below: 43, but: but.clone() }
     });
-    let deadline = cluster.world.clock.now() + LONG;
+    let deadline = cluster.world.clock.now() + TIMEOUT;
     let known = KnownVersions { map: u64::MAX, fences: 0 };
     loop {
         let (server, start) = (ServerId(1), cluster.servers[&1].1.incarnation());
-        let news = cluster.coordinator.news(server, start, known, deadline).await.unwrap().unwrap();
-        if news.fenced.is_empty() {
-            assert!(news.bygone.unwrap().covers(Fence(1)));
+        let update =
+            cluster.coordinator.news(server, start, known, deadline).await.unwrap().unwrap();
+        if update.fenced.is_empty() {
+            assert!(update.bygone.unwrap().covers(Fence(1)));
             break;
         }
-        assert!(cluster.world.clock.now() < deadline, "the fences were not pruned: {news:?}");
+        assert!(cluster.world.clock.now() < deadline, "the fences were not pruned: {update:?}");
         cluster.world.clock.sleep(Duration::from_millis(20)).await;
     }
     // Restarted servers never saw the list, but refuse the session too.
     cluster.power_loss().await;
     live.write(Offset(0), page(2), Durability::Now).await.unwrap();
-    let again = cluster.open(1, LONG).await;
+    let again = cluster.open(1, TIMEOUT).await;
     for late in [dead, again] {
         let refused = late.write(Offset(0), page(3), Durability::Now).await;
         assert_eq!(refused, Err(Error::Fenced(1)));
     }
-    let new = cluster.open(43, LONG).await;
+    let new = cluster.open(43, TIMEOUT).await;
     assert_eq!(new.read(Offset(0), PAGE).await.unwrap()[0], 2);
     new.write(Offset(0), page(4), Durability::Now).await.unwrap();
 }
@@ -295,7 +296,7 @@ async fn pruned_fence_still_refuses_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_server_is_backfilled() {
     let mut cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     for number in 0..64 {
         disk.write(Offset(number * 3 * CHUNK), page(1), Durability::Later).await.unwrap();
     }
@@ -311,11 +312,11 @@ async fn returning_server_is_backfilled() {
     let paused = cluster.world.clock.now().since(began);
     assert!(paused < Duration::from_secs(6), "a dead server delayed writes for {paused:?}");
     cluster.run(2, store).await;
-    cluster.whole(3).await;
+    cluster.wait_until_settled(3).await;
     // Only the server that came back is left.
     cluster.kill(1);
     cluster.kill(3);
-    let reader = cluster.open(2, LONG).await;
+    let reader = cluster.open(2, TIMEOUT).await;
     for number in 0..64 {
         let expected = match number {
             50 => 0,
@@ -330,12 +331,12 @@ async fn returning_server_is_backfilled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn add_drain_and_remove_under_load() {
     let mut cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
-    let soon = |cluster: &Cluster| cluster.world.clock.now() + LONG;
+    let disk = cluster.open(1, TIMEOUT).await;
+    let deadline = |cluster: &Cluster| cluster.world.clock.now() + TIMEOUT;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
-    cluster.map.change(add, soon(&cluster)).await.unwrap();
+    cluster.map.change(add, deadline(&cluster)).await.unwrap();
     cluster.run(4, MemStore::new(4)).await;
-    cluster.map.change(Change::Drain(ServerId(1)), soon(&cluster)).await.unwrap();
+    cluster.map.change(Change::Drain(ServerId(1)), deadline(&cluster)).await.unwrap();
     let (mut number, mut longest) = (0_u64, Duration::ZERO);
     loop {
         let began = cluster.world.clock.now();
@@ -343,7 +344,7 @@ async fn add_drain_and_remove_under_load() {
         disk.write(Offset(number * 137 * BLOCK), bytes, Durability::Now).await.unwrap();
         longest = longest.max(cluster.world.clock.now().since(began));
         number += 1;
-        let servers = cluster.map.servers(soon(&cluster)).await.unwrap();
+        let servers = cluster.map.servers(deadline(&cluster)).await.unwrap();
         let drained = servers.iter().any(|info| info.server.0 == 1 && info.groups == 0);
         if drained && number > 200 {
             break;
@@ -351,10 +352,10 @@ async fn add_drain_and_remove_under_load() {
         assert!(number < 20_000, "server 1 is never empty: {servers:?}");
     }
     assert!(longest < Duration::from_secs(3), "a write waited for {longest:?}");
-    cluster.map.change(Change::Remove(ServerId(1)), soon(&cluster)).await.unwrap();
+    cluster.map.change(Change::Remove(ServerId(1)), deadline(&cluster)).await.unwrap();
     cluster.kill(1);
-    cluster.whole(3).await;
-    let reader = cluster.open(2, LONG).await;
+    cluster.wait_until_settled(3).await;
+    let reader = cluster.open(2, TIMEOUT).await;
     for number in 0..number {
         let bytes = reader.read(Offset(number * 137 * BLOCK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == (number % 255) as u8 + 1), "page {number}");
@@ -364,17 +365,17 @@ async fn add_drain_and_remove_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_server_is_not_backfilled() {
     let mut cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     for number in 0..100 {
         disk.write(Offset(number * 137 * BLOCK), page(7), Durability::Now).await.unwrap();
     }
-    let soon = cluster.world.clock.now() + LONG;
+    let deadline = cluster.world.clock.now() + TIMEOUT;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
-    cluster.map.change(add, soon).await.unwrap();
+    cluster.map.change(add, deadline).await.unwrap();
     cluster.run_with(4, MemStore::new(4), u64::MAX).await;
-    cluster.map.change(Change::Drain(ServerId(1)), soon).await.unwrap();
+    cluster.map.change(Change::Drain(ServerId(1)), deadline).await.unwrap();
     let left = async |cluster: &Cluster| {
-        let servers = cluster.map.servers(soon).await.unwrap();
+        let servers = cluster.map.servers(deadline).await.unwrap();
         servers.iter().find(|info| info.server.0 == 1).map(|info| info.groups)
     };
     cluster.world.clock.sleep(Duration::from_millis(500)).await;
@@ -382,7 +383,7 @@ async fn full_server_is_not_backfilled() {
     let store = cluster.kill(4);
     cluster.run(4, store).await;
     while left(&cluster).await != Some(0) {
-        assert!(cluster.world.clock.now() < soon, "the backfill did not resume");
+        assert!(cluster.world.clock.now() < deadline, "the backfill did not resume");
         cluster.world.clock.sleep(Duration::from_millis(20)).await;
     }
 }
@@ -390,27 +391,27 @@ async fn full_server_is_not_backfilled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_factor_changes_under_load() {
     let mut cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     let mut number = 0_u64;
     for copies in [1, 3] {
-        let soon = cluster.world.clock.now() + LONG;
-        cluster.map.change(Change::Replicate(copies), soon).await.unwrap();
+        let deadline = cluster.world.clock.now() + TIMEOUT;
+        cluster.map.change(Change::Replicate(copies), deadline).await.unwrap();
         loop {
             let bytes = page((number % 255) as u8 + 1);
             disk.write(Offset(number * 137 * BLOCK), bytes, Durability::Now).await.unwrap();
             number += 1;
-            let chart = cluster.map.view(0, soon).await.unwrap().unwrap();
+            let view = cluster.map.view(0, deadline).await.unwrap().unwrap();
             let has = |chain: &Chain| chain.equal && chain.members.len() == usize::from(copies);
-            if chart.chains.iter().all(has) {
+            if view.chains.iter().all(has) {
                 break;
             }
-            assert!(number < 20_000, "not {copies} copies: {chart:?}");
+            assert!(number < 20_000, "not {copies} copies: {view:?}");
         }
     }
     // Each of the three servers has all data.
     cluster.kill(1);
     cluster.kill(2);
-    let reader = cluster.open(2, LONG).await;
+    let reader = cluster.open(2, TIMEOUT).await;
     for number in 0..number {
         let bytes = reader.read(Offset(number * 137 * BLOCK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == (number % 255) as u8 + 1), "page {number}");
@@ -420,7 +421,7 @@ async fn replication_factor_changes_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_split_under_load() {
     let cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     let work = |slot: u64| {
         let disk = Arc::clone(&disk);
         async move {
@@ -439,7 +440,7 @@ async fn groups_split_under_load() {
     };
     let split = async {
         for bits in 7..=9 {
-            let deadline = cluster.world.clock.now() + LONG;
+            let deadline = cluster.world.clock.now() + TIMEOUT;
             while cluster.coordinator.split(GroupBits(bits), deadline).await.is_err() {
                 assert!(cluster.world.clock.now() < deadline, "the chains were never all in sync");
                 cluster.world.clock.sleep(Duration::from_millis(5)).await;
@@ -447,9 +448,9 @@ async fn groups_split_under_load() {
         }
     };
     futures_util::future::join(futures_util::future::join_all((0..8).map(work)), split).await;
-    cluster.whole(3).await;
+    cluster.wait_until_settled(3).await;
     assert_eq!(disk.unflushed(), 0);
-    let reader = cluster.open(2, LONG).await;
+    let reader = cluster.open(2, TIMEOUT).await;
     for number in 0..64 {
         let bytes = reader.read(Offset(number * 3 * CHUNK), PAGE).await.unwrap();
         assert!(bytes.iter().all(|byte| *byte == 60), "page {number}");
@@ -459,25 +460,25 @@ async fn groups_split_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backfill_avoids_damaged_head_pages() {
     let cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
-    let soon = cluster.world.clock.now() + LONG;
-    cluster.map.change(Change::Replicate(2), soon).await.unwrap();
-    cluster.whole(2).await;
+    let disk = cluster.open(1, TIMEOUT).await;
+    let deadline = cluster.world.clock.now() + TIMEOUT;
+    cluster.map.change(Change::Replicate(2), deadline).await.unwrap();
+    cluster.wait_until_settled(2).await;
     disk.write(Offset(0), page(7), Durability::Now).await.unwrap();
-    let chart = cluster.map.view(0, soon).await.unwrap().unwrap();
-    let chain = chart.chain(chart.group_of(MAIN, 0)).unwrap();
+    let view = cluster.map.view(0, deadline).await.unwrap().unwrap();
+    let chain = view.chain(view.group_of(MAIN, 0)).unwrap();
     let (head, other) = (chain.members[0].server, chain.members[1].server);
     assert!(cluster.servers[&head.0].0.damage(MAIN, 0));
     // Drain the only good copy.
-    cluster.map.change(Change::Drain(other), soon).await.unwrap();
-    cluster.emptied(other).await;
+    cluster.map.change(Change::Drain(other), deadline).await.unwrap();
+    cluster.wait_until_drained(other).await;
     assert_eq!(disk.read(Offset(0), PAGE).await.unwrap()[0], 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_combines_good_pages_of_all_copies() {
     let cluster = Cluster::start().await;
-    let disk = cluster.open(1, LONG).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     let mib = Bytes::from(vec![7; 1 << 20]);
     disk.write(Offset(0), vec![mib.clone()], Durability::Now).await.unwrap();
     for (server, (store, _)) in &cluster.servers {
@@ -489,14 +490,14 @@ async fn read_combines_good_pages_of_all_copies() {
 /// Counting only the groups being copied would underestimate the remaining time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backlog_covers_all_groups() {
-    let mut cluster = Cluster::start_with(Reach::Here, 1).await;
-    let disk = cluster.open(1, LONG).await;
+    let mut cluster = Cluster::start_with(Transport::InProcess, 1).await;
+    let disk = cluster.open(1, TIMEOUT).await;
     let store = cluster.kill(2);
     for number in 0..100 {
         disk.write(Offset(number * CHUNK), page(1), Durability::Now).await.unwrap();
     }
     cluster.run(2, store).await;
-    let deadline = cluster.world.clock.now() + LONG;
+    let deadline = cluster.world.clock.now() + TIMEOUT;
     loop {
         let servers = cluster.map.servers(deadline).await.unwrap();
         let blocks = servers.iter().map(|info| info.owed).sum::<u64>() / BLOCK;

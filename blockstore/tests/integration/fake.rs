@@ -57,7 +57,7 @@ pub(crate) struct Log {
     /// Reads, by server.
     pub(crate) reads: BTreeMap<ServerId, u32>,
     /// Requests to silent servers.
-    pub(crate) unheard: u32,
+    pub(crate) dropped: u32,
 }
 
 struct Servers {
@@ -79,14 +79,14 @@ pub(crate) struct Fake {
     starts: Mutex<u128>,
 }
 
-struct One {
+struct FakeServer {
     me: ServerId,
     servers: Arc<Mutex<Servers>>,
 }
 
 impl Dial for Fake {
     fn dial(&self, server: ServerId, _: &Address) -> Arc<dyn Service> {
-        Arc::new(One { me: server, servers: Arc::clone(&self.servers) })
+        Arc::new(FakeServer { me: server, servers: Arc::clone(&self.servers) })
     }
 }
 
@@ -130,7 +130,7 @@ impl Fake {
         self.start(servers, RestartState::Clean).await;
     }
 
-    async fn start(&self, servers: &[u64], past: RestartState) {
+    async fn start(&self, servers: &[u64], restart_state: RestartState) {
         for server in servers {
             let start = {
                 let mut starts = self.starts.lock();
@@ -142,14 +142,14 @@ impl Fake {
                 directory: u128::from(*server),
                 start,
                 address: format!("10.0.0.{server}:7000").parse().unwrap(),
-                past,
+                past: restart_state,
                 space: Space { total: 300, free: 200 },
             };
             self.map.register(registration, Time::NEVER).await.unwrap();
         }
-        let chart = self.map.chart(0, Time::NEVER).await.unwrap().unwrap();
+        let view = self.map.chart(0, Time::NEVER).await.unwrap().unwrap();
         let mut servers = self.servers.lock();
-        for chain in chart.chains {
+        for chain in view.chains {
             let members = chain.members.iter().map(|member| member.server).collect();
             servers.chains.insert(chain.group, (chain.version, members));
         }
@@ -169,16 +169,16 @@ impl Fake {
     pub(crate) async fn confirm_fences(&self) {
         for server in 1..=3 {
             let info = &self.map.servers(Time::NEVER).await.unwrap()[server as usize - 1];
-            let mut beat = Heartbeat {
+            let mut heartbeat = Heartbeat {
                 server: ServerId(server),
                 incarnation: info.incarnation,
                 ..Heartbeat::default()
             };
-            let granted = self.map.heartbeat(beat.clone(), Time::NEVER).await.unwrap();
+            let granted = self.map.heartbeat(heartbeat.clone(), Time::NEVER).await.unwrap();
             self.servers.lock().fenced.extend(granted.news.fenced);
-            beat.known = granted.news.known;
-            beat.confirmed = beat.known.fences;
-            self.map.heartbeat(beat, Time::NEVER).await.unwrap();
+            heartbeat.known = granted.news.known;
+            heartbeat.confirmed = heartbeat.known.fences;
+            self.map.heartbeat(heartbeat, Time::NEVER).await.unwrap();
         }
     }
 
@@ -203,8 +203,12 @@ impl Fake {
     }
 
     /// Opens a client whose first `lost` long polls for a map view hang.
-    pub(crate) async fn open_muted(self: &Arc<Self>, session: u64, lost: u32) -> Arc<Client> {
-        let map = Muted { map: Arc::clone(&self.map), lost: Mutex::new(lost) };
+    pub(crate) async fn open_with_lost_polls(
+        self: &Arc<Self>,
+        session: u64,
+        lost: u32,
+    ) -> Arc<Client> {
+        let map = LossyMap { map: Arc::clone(&self.map), lost: Mutex::new(lost) };
         let map = MapClient::new(&self.world, vec![(1, Arc::new(map) as Arc<dyn MapService>)]);
         self.open_at(map, ClientConfig::new(Fence(session))).await
     }
@@ -216,14 +220,14 @@ impl Fake {
 }
 
 /// A map service whose long polls for a view hang forever.
-pub(crate) struct Muted {
+pub(crate) struct LossyMap {
     pub(crate) map: Arc<MapServer>,
     /// The number of polls that will hang.
     pub(crate) lost: Mutex<u32>,
 }
 
 #[async_trait]
-impl MapService for Muted {
+impl MapService for LossyMap {
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         if newer_than > 0 && take(&mut self.lost.lock()) {
             std::future::pending::<()>().await;
@@ -231,12 +235,20 @@ impl MapService for Muted {
         self.map.chart(newer_than, deadline).await
     }
 
-    async fn register(&self, one: Registration, deadline: Time) -> Result<Incarnation, MapError> {
-        self.map.register(one, deadline).await
+    async fn register(
+        &self,
+        registration: Registration,
+        deadline: Time,
+    ) -> Result<Incarnation, MapError> {
+        self.map.register(registration, deadline).await
     }
 
-    async fn heartbeat(&self, beat: Heartbeat, deadline: Time) -> Result<LeaseGrant, MapError> {
-        self.map.heartbeat(beat, deadline).await
+    async fn heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        deadline: Time,
+    ) -> Result<LeaseGrant, MapError> {
+        self.map.heartbeat(heartbeat, deadline).await
     }
 
     async fn news(
@@ -270,10 +282,10 @@ impl MapService for Muted {
     async fn reserve(
         &self,
         session: Fence,
-        ask: SpaceRequest,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        self.map.reserve(session, ask, deadline).await
+        self.map.reserve(session, request, deadline).await
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
@@ -308,7 +320,7 @@ impl Servers {
 
     fn decide(&mut self, me: ServerId, request: Request) -> Result<Step, Step> {
         if self.faults.silent.contains(&me) {
-            self.log.unheard += 1;
+            self.log.dropped += 1;
             return Ok(Step::Silence);
         }
         if take(&mut self.faults.lost_requests) {
@@ -382,7 +394,7 @@ impl Servers {
     }
 }
 
-impl One {
+impl FakeServer {
     fn session(&self, group: Group) -> Arc<MemorySession> {
         Arc::clone(&self.servers.lock().sessions[&group])
     }
@@ -401,7 +413,7 @@ impl One {
 }
 
 #[async_trait]
-impl Service for One {
+impl Service for FakeServer {
     async fn call(&self, request: Request, _: Time) -> Result<Reply, Unanswered> {
         let unanswered = || Err(Unanswered("lost".to_owned()));
         let step = self.servers.lock().decide(self.me, request);
@@ -450,7 +462,7 @@ impl Service for One {
 }
 
 /// An offset in the first chunk of `group`.
-pub(crate) fn byte_of(group: Group) -> u64 {
+pub(crate) fn offset_in(group: Group) -> u64 {
     let chunk = (0..).find(|chunk| BITS.of(map::MAIN, chunk * CHUNK) == group);
     chunk.unwrap() * CHUNK + BLOCK
 }

@@ -29,8 +29,8 @@ impl Cluster {
         let ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let mut nodes = Vec::new();
         for id in &ids {
-            let home = dir.join(format!("node{id}"));
-            let config = GroupConfig::new(ClusterId(7), GroupId(2), *id, ids.clone(), home);
+            let node_dir = dir.join(format!("node{id}"));
+            let config = GroupConfig::new(ClusterId(7), GroupId(2), *id, ids.clone(), node_dir);
             let host = Host::open(&world, config, Map::new(), mesh.transport(*id)).await.unwrap();
             nodes.push((host.clone(), MapServer::open(&world, host, settings())));
         }
@@ -73,7 +73,7 @@ fn start(server: u64, start: u128) -> Registration {
     }
 }
 
-fn beat(server: u64, known: KnownVersions) -> Heartbeat {
+fn heartbeat(server: u64, known: KnownVersions) -> Heartbeat {
     let (server, incarnation) = (ServerId(server), Incarnation(1));
     Heartbeat { server, incarnation, known, confirmed: known.fences, ..Heartbeat::default() }
 }
@@ -83,35 +83,36 @@ async fn map_survives_failover_and_restart() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(dir.path()).await;
     let client = cluster.client();
-    let soon = || cluster.world.clock.now() + Duration::from_secs(8);
+    let deadline = || cluster.world.clock.now() + Duration::from_secs(8);
     for server in 1..=3 {
-        assert_eq!(client.register(start(server, 1), soon()).await, Ok(Incarnation(1)));
+        assert_eq!(client.register(start(server, 1), deadline()).await, Ok(Incarnation(1)));
     }
-    let granted = client.heartbeat(beat(1, KnownVersions::default()), soon()).await.unwrap();
+    let granted =
+        client.heartbeat(heartbeat(1, KnownVersions::default()), deadline()).await.unwrap();
     assert_eq!(granted.lease, LEASE);
     assert_eq!(granted.news.chains.len(), 16);
-    let before = client.view(0, soon()).await.unwrap().unwrap();
+    let before = client.view(0, deadline()).await.unwrap().unwrap();
 
     let began = cluster.world.clock.now();
     cluster.mesh.cut(cluster.leader());
-    let after = client.view(0, soon()).await.unwrap().unwrap();
+    let after = client.view(0, deadline()).await.unwrap().unwrap();
     assert_eq!(before, after);
 
     // Heartbeats confirm the fence to the new leader.
-    let fence = client.fence(Fence(9), soon());
-    let beats = async {
+    let fence = client.fence(Fence(9), deadline());
+    let heartbeats = async {
         loop {
             for server in 1..=3 {
                 let known = KnownVersions { map: after.version, fences: 0 };
-                let granted = client.heartbeat(beat(server, known), soon()).await.unwrap();
-                client.heartbeat(beat(server, granted.news.known), soon()).await.unwrap();
+                let granted = client.heartbeat(heartbeat(server, known), deadline()).await.unwrap();
+                client.heartbeat(heartbeat(server, granted.news.known), deadline()).await.unwrap();
             }
             cluster.world.clock.sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::select! {
         fenced = fence => fenced.unwrap(),
-        () = beats => {}
+        () = heartbeats => {}
     }
     let took = cluster.world.clock.now().since(began);
     assert!(took < Duration::from_secs(6), "the failover delayed the fence for {took:?}");
@@ -121,13 +122,14 @@ async fn map_survives_failover_and_restart() {
 
     let cluster = Cluster::start(dir.path()).await;
     let client = cluster.client();
-    let granted = client.heartbeat(beat(2, KnownVersions::default()), soon()).await.unwrap();
+    let granted =
+        client.heartbeat(heartbeat(2, KnownVersions::default()), deadline()).await.unwrap();
     assert_eq!(granted.news.fenced, [Fence(9)]);
-    assert_eq!(client.view(0, soon()).await.unwrap().unwrap(), before);
+    assert_eq!(client.view(0, deadline()).await.unwrap().unwrap(), before);
 }
 
 /// Creates a client whose first coordinator is frozen and whose second one leads.
-async fn beside_a_frozen_one(
+async fn with_frozen_coordinator(
     world: &World,
     dir: &Path,
 ) -> (UnixListener, Arc<MapServer>, MapClient) {
@@ -148,10 +150,10 @@ async fn beside_a_frozen_one(
 #[tokio::test]
 async fn view_request_skips_frozen_coordinator() {
     let (world, dir) = (World::real(), TempDir::new().unwrap());
-    let (_frozen, _, client) = beside_a_frozen_one(&world, dir.path()).await;
+    let (_frozen, _, client) = with_frozen_coordinator(&world, dir.path()).await;
     let began = world.clock.now();
-    let chart = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
-    assert_eq!(chart.chains.len(), 16);
+    let view = client.view(0, began + Duration::from_secs(60)).await.unwrap().unwrap();
+    assert_eq!(view.chains.len(), 16);
     let took = world.clock.now().since(began);
     assert!(took < Duration::from_secs(20), "a frozen coordinator delayed the view for {took:?}");
 }
@@ -159,17 +161,17 @@ async fn view_request_skips_frozen_coordinator() {
 #[tokio::test]
 async fn long_poll_leaves_frozen_coordinator() {
     let (world, dir) = (World::real(), TempDir::new().unwrap());
-    let (_frozen, map, client) = beside_a_frozen_one(&world, dir.path()).await;
+    let (_frozen, map, client) = with_frozen_coordinator(&world, dir.path()).await;
     let began = world.clock.now();
     let until = began + Duration::from_secs(60);
     let known = map.chart(0, until).await.unwrap().unwrap().version;
-    let news = client.view(known, until);
+    let update = client.view(known, until);
     let change = async {
         assert!(client.servers(until).await.is_ok());
         map.change(Change::Replicate(2), until).await.unwrap();
     };
-    let (news, ()) = tokio::join!(news, change);
-    assert!(news.unwrap().unwrap().version > known);
+    let (update, ()) = tokio::join!(update, change);
+    assert!(update.unwrap().unwrap().version > known);
     let took = world.clock.now().since(began);
     assert!(took < Duration::from_secs(40), "the update took {took:?}");
 }

@@ -7,10 +7,10 @@ use crate::ids::{BlockId, BlockVersion, ChainVersion, Order, Volume};
 
 /// Opens the journal. Returns the block number and first byte of each page in the older and newer
 /// generation.
-fn open(dir: &Path, filling: Filling) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {
-    let (journal, noted) = Journal::open(&World::real(), dir, filling).unwrap();
+fn open(dir: &Path, generation: Generation) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {
+    let (journal, journaled) = Journal::open(&World::real(), dir, generation).unwrap();
     let pages = |layer: Layer| {
-        let page = |dirty: &Dirty| match &dirty.pages[3] {
+        let page = |dirty: &DirtyBlock| match &dirty.pages[3] {
             Some(Page::Whole { bytes, .. }) => Some(bytes[0]),
             _ => None,
         };
@@ -19,7 +19,7 @@ fn open(dir: &Path, filling: Filling) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) 
         found.sort_unstable();
         found
     };
-    (journal, [noted.older, noted.newer].map(pages))
+    (journal, [journaled.older, journaled.newer].map(pages))
 }
 
 fn fill(journal: &mut Journal, records: std::ops::Range<u64>) {
@@ -29,54 +29,54 @@ fn fill(journal: &mut Journal, records: std::ops::Range<u64>) {
 }
 
 /// Overwrites bytes in the file of a generation.
-fn spoil(dir: &Path, filling: u64, at: u64, bytes: &[u8]) {
-    let path = dir.join(format!("journal.{}", filling % 2));
+fn corrupt(dir: &Path, generation: u64, at: u64, bytes: &[u8]) {
+    let path = dir.join(format!("journal.{}", generation % 2));
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.write_all_at(bytes, at).unwrap();
 }
 
 /// Writes one-page records, damages the file and reopens the journal.
-fn after(records: u64, at: u64, bytes: &[u8]) -> (Journal, Vec<(u64, Option<u8>)>) {
+fn reopen_damaged(records: u64, at: u64, bytes: &[u8]) -> (Journal, Vec<(u64, Option<u8>)>) {
     let dir = tempfile::tempdir().unwrap();
-    let (mut journal, found) = open(dir.path(), Filling::default());
+    let (mut journal, found) = open(dir.path(), Generation::default());
     assert_eq!(found, [[], []]);
     fill(&mut journal, 0..records);
-    spoil(dir.path(), 0, at, bytes);
-    let (journal, [older, newer]) = open(dir.path(), Filling::default());
+    corrupt(dir.path(), 0, at, bytes);
+    let (journal, [older, newer]) = open(dir.path(), Generation::default());
     assert_eq!(older, []);
     (journal, newer)
 }
 
-fn change(number: u64) -> (Key, Dirty) {
+fn change(number: u64) -> (Key, DirtyBlock) {
     let bytes = Bytes::from(vec![number as u8 + 1; PAGE_BYTES]);
     let version = BlockVersion { chain: ChainVersion(1), order: Order(number) };
-    let mut dirty = Dirty { version, ..Dirty::default() };
+    let mut dirty = DirtyBlock { version, ..DirtyBlock::default() };
     dirty.pages[3] = Some(Page::Whole { sum: checksum(&bytes), bytes });
     (Key::of(BlockId { volume: Volume(1), block: number }), dirty)
 }
 
 #[tokio::test]
 async fn replays_in_order_then_appends() {
-    let (mut journal, found) = after(3, 0, b"");
+    let (mut journal, found) = reopen_damaged(3, 0, b"");
     assert_eq!(found, [(0, Some(1)), (1, Some(2)), (2, Some(3))]);
     let next = journal.next;
     assert_eq!((next.number, next.at), (3, 6 * PAGE));
     fill(&mut journal, 9..10);
-    assert!(journal.read(next).is_some_and(|record| record.whole));
+    assert!(journal.read(next).is_some_and(|record| record.intact));
     journal.append([].iter()).unwrap();
     assert_eq!(journal.next.number, 4, "an empty append writes no record");
 }
 
 #[tokio::test]
 async fn torn_last_record_is_dropped() {
-    let (journal, found) = after(3, 5 * PAGE + 512, &[0; 512]);
+    let (journal, found) = reopen_damaged(3, 5 * PAGE + 512, &[0; 512]);
     assert_eq!(found, [(0, Some(1)), (1, Some(2))]);
     assert_eq!((journal.next.number, journal.next.at), (2, 4 * PAGE));
 }
 
 #[tokio::test]
 async fn corrupt_page_is_lost_alone() {
-    let (_, found) = after(3, 3 * PAGE + 9, b"rot");
+    let (_, found) = reopen_damaged(3, 3 * PAGE + 9, b"rot");
     assert_eq!(found, [(0, Some(1)), (1, None), (2, Some(3))]);
 }
 
@@ -84,7 +84,7 @@ async fn corrupt_page_is_lost_alone() {
 async fn corrupt_header_is_read_from_its_copy() {
     for at in [0, 5, 9, 17, 25, 29, 40] {
         for record in [0, 1] {
-            let (_, found) = after(3, record * 2 * PAGE + at, b"rot");
+            let (_, found) = reopen_damaged(3, record * 2 * PAGE + at, b"rot");
             assert_eq!(
                 found,
                 [(0, Some(1)), (1, Some(2)), (2, Some(3))],
@@ -97,24 +97,24 @@ async fn corrupt_header_is_read_from_its_copy() {
 /// Dropping the later records too would make a single replica return older data than was flushed.
 #[tokio::test]
 async fn lost_record_marks_its_pages_lost() {
-    let (_, found) = after(4, 2 * PAGE, &[0; 2 * PAGE_BYTES]);
+    let (_, found) = reopen_damaged(4, 2 * PAGE, &[0; 2 * PAGE_BYTES]);
     assert_eq!(found, [(0, Some(1)), (1, None), (2, Some(3)), (3, Some(4))]);
 }
 
 #[tokio::test]
 async fn header_copy_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    fill(&mut open(dir.path(), Filling::default()).0, 0..1);
-    fill(&mut open(dir.path(), Filling::default()).0, 1..2);
-    spoil(dir.path(), 0, 0, b"rot");
-    assert_eq!(open(dir.path(), Filling::default()).1[1], [(0, Some(1)), (1, Some(2))]);
+    fill(&mut open(dir.path(), Generation::default()).0, 0..1);
+    fill(&mut open(dir.path(), Generation::default()).0, 1..2);
+    corrupt(dir.path(), 0, 0, b"rot");
+    assert_eq!(open(dir.path(), Generation::default()).1[1], [(0, Some(1)), (1, Some(2))]);
 }
 
 #[tokio::test]
 async fn two_lost_headers_end_the_replay() {
-    let (mut journal, found) = after(5, 2 * PAGE, &[0; 3 * PAGE_BYTES]);
+    let (mut journal, found) = reopen_damaged(5, 2 * PAGE, &[0; 3 * PAGE_BYTES]);
     assert_eq!(found, [(0, Some(1))]);
-    assert_eq!(journal.later(), Some(6 * PAGE));
+    assert_eq!(journal.record_after_gap(), Some(6 * PAGE));
     for number in [8, 9] {
         fill(&mut journal, number..number + 1);
         assert!(journal.read(journal.next).is_none(), "leftover records have another predecessor");
@@ -125,14 +125,17 @@ async fn two_lost_headers_end_the_replay() {
 #[tokio::test]
 async fn unfinished_generation_is_replayed_too() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut journal, _) = open(dir.path(), Filling::default());
+    let (mut journal, _) = open(dir.path(), Generation::default());
     fill(&mut journal, 0..2);
-    let second = journal.turn().unwrap();
-    assert_eq!(open(dir.path(), Filling::default()).1, [vec![], vec![(0, Some(1)), (1, Some(2))]]);
+    let second = journal.rotate().unwrap();
+    assert_eq!(
+        open(dir.path(), Generation::default()).1,
+        [vec![], vec![(0, Some(1)), (1, Some(2))]]
+    );
     fill(&mut journal, 1..3);
-    let (found, both) = open(dir.path(), Filling::default());
+    let (found, both) = open(dir.path(), Generation::default());
     assert_eq!(both, [[(0, Some(1)), (1, Some(2))], [(1, Some(2)), (2, Some(3))]]);
-    assert_eq!((found.next, found.filling()), (journal.next, second));
+    assert_eq!((found.next, found.generation()), (journal.next, second));
     assert_eq!(
         open(dir.path(), second).1,
         [vec![], vec![(1, Some(2)), (2, Some(3))]],
@@ -140,29 +143,29 @@ async fn unfinished_generation_is_replayed_too() {
     );
     // Damage in the last record before a rotation loses only its page. Replay stops at a header
     // whose copy is also lost.
-    spoil(dir.path(), 0, 3 * PAGE, b"rot");
-    assert_eq!(open(dir.path(), Filling::default()).1[0], [(0, Some(1)), (1, None)]);
-    spoil(dir.path(), 0, 2 * PAGE, b"rot");
-    assert_eq!(open(dir.path(), Filling::default()).1[0], [(0, Some(1)), (1, None)]);
-    spoil(dir.path(), 1, journal.last.len() as u64, b"rot");
-    let (mut journal, found) = open(dir.path(), Filling::default());
+    corrupt(dir.path(), 0, 3 * PAGE, b"rot");
+    assert_eq!(open(dir.path(), Generation::default()).1[0], [(0, Some(1)), (1, None)]);
+    corrupt(dir.path(), 0, 2 * PAGE, b"rot");
+    assert_eq!(open(dir.path(), Generation::default()).1[0], [(0, Some(1)), (1, None)]);
+    corrupt(dir.path(), 1, journal.last.len() as u64, b"rot");
+    let (mut journal, found) = open(dir.path(), Generation::default());
     assert_eq!(found, [vec![], vec![(0, Some(1))]]);
     fill(&mut journal, 6..7);
-    let second = journal.turn().unwrap();
+    let second = journal.rotate().unwrap();
     assert_eq!(open(dir.path(), second).1, [[], []], "dropped records are never replayed later");
 }
 
 #[tokio::test]
 async fn earlier_generations_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut journal, _) = open(dir.path(), Filling::default());
+    let (mut journal, _) = open(dir.path(), Generation::default());
     fill(&mut journal, 0..5);
-    journal.turn().unwrap();
-    let third = journal.turn().unwrap();
+    journal.rotate().unwrap();
+    let third = journal.rotate().unwrap();
     fill(&mut journal, 7..8);
     let (journal, found) = open(dir.path(), third);
     assert_eq!(found, [vec![], vec![(7, Some(8))]]);
-    assert_eq!(journal.later(), None);
+    assert_eq!(journal.record_after_gap(), None);
     let none = tempfile::tempdir().unwrap();
     assert!(Journal::open(&World::real(), none.path(), third).is_err(), "the files are missing");
 }

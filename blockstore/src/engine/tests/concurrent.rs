@@ -14,37 +14,37 @@ use super::*;
 /// Too large for the journal, so a commit writes the index.
 const LARGE: u64 = 5 * PAGE;
 
-type Deed = Box<dyn FnOnce() + Send>;
+type Hook = Box<dyn FnOnce() + Send>;
 
 /// One-shot hooks and counters of an index.
 #[derive(Default)]
-struct Deeds {
+struct Hooks {
     /// Runs before the first row of a scan, after the scan has taken its snapshot.
-    row: Mutex<Option<Deed>>,
+    row: Mutex<Option<Hook>>,
     /// Runs before a batch with blocks is written.
-    write: Mutex<Option<Deed>>,
+    write: Mutex<Option<Hook>>,
     /// Makes that write fail.
     fails: AtomicBool,
     /// The number of rows scanned.
-    seen: AtomicU64,
+    rows_scanned: AtomicU64,
 }
 
-fn perform(deed: &Mutex<Option<Deed>>) {
-    let deed = deed.lock().take();
-    if let Some(deed) = deed {
-        deed();
+fn run_hook(hook: &Mutex<Option<Hook>>) {
+    let hook = hook.lock().take();
+    if let Some(hook) = hook {
+        hook();
     }
 }
 
-struct Watched(rocks::Rocks, Arc<Deeds>);
+struct HookedIndex(rocks::Rocks, Arc<Hooks>);
 
-impl Rows for Watched {
+impl Rows for HookedIndex {
     fn get(&self, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
         self.0.get(key)
     }
 }
 
-impl Index for Watched {
+impl Index for HookedIndex {
     fn frozen(&self) -> Box<dyn Rows + '_> {
         self.0.frozen()
     }
@@ -56,8 +56,8 @@ impl Index for Watched {
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
         self.0.each(from, before, &mut |key, value| {
-            perform(&self.1.row);
-            self.1.seen.fetch_add(1, Ordering::Relaxed);
+            run_hook(&self.1.row);
+            self.1.rows_scanned.fetch_add(1, Ordering::Relaxed);
             each(key, value)
         })
     }
@@ -65,7 +65,7 @@ impl Index for Watched {
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         // Every batch has the row with the journal generation.
         if batch.0.len() > 1 {
-            perform(&self.1.write);
+            run_hook(&self.1.write);
             if self.1.fails.load(Ordering::Relaxed) {
                 return Err(StoreError::Stopped("simulated power loss".to_owned()));
             }
@@ -74,14 +74,14 @@ impl Index for Watched {
     }
 }
 
-fn watched(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Deeds>) {
-    let deeds = Arc::new(Deeds::default());
+fn open_hooked(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Hooks>) {
+    let hooks = Arc::new(Hooks::default());
     let index = |path: &Path| {
         let rocks = rocks::Rocks::open(&world.disk, path)?;
-        Ok(Arc::new(Watched(rocks, Arc::clone(&deeds))) as Arc<dyn Index>)
+        Ok(Arc::new(HookedIndex(rocks, Arc::clone(&hooks))) as Arc<dyn Index>)
     };
     let config = settings(dir);
-    (Arc::new(Engine::with_index(world, config, index, CommitterMode::Thread).unwrap()), deeds)
+    (Arc::new(Engine::with_index(world, config, index, CommitterMode::Thread).unwrap()), hooks)
 }
 
 fn listed(engine: &Engine) -> Vec<(u64, u64)> {
@@ -93,14 +93,14 @@ fn listed(engine: &Engine) -> Vec<(u64, u64)> {
 #[test]
 fn list_during_commit_has_latest_version() {
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
+        let (engine, hooks) = open_hooked(world, dir);
         write(&engine, 0, &pattern(LARGE, 1), 1);
         commit(&engine);
         write(&engine, 0, &pattern(LARGE, 2), 2);
         let other = Arc::clone(&engine);
-        *deeds.row.lock() = Some(Box::new(move || commit(&other)));
+        *hooks.row.lock() = Some(Box::new(move || commit(&other)));
         assert_eq!(listed(&engine), [(0, 2)]);
-        assert!(deeds.row.lock().is_none());
+        assert!(hooks.row.lock().is_none());
     });
 }
 
@@ -108,17 +108,17 @@ fn list_during_commit_has_latest_version() {
 #[test]
 fn range_discard_versions_committing_block() {
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
+        let (engine, hooks) = open_hooked(world, dir);
         let id = BlockId { volume: VOLUME, block: 0 };
         let discarded_meanwhile = |order| {
-            let (tell, told) = mpsc::channel();
+            let (sender, result) = mpsc::channel();
             let other = Arc::clone(&engine);
-            *deeds.write.lock() = Some(Box::new(move || {
+            *hooks.write.lock() = Some(Box::new(move || {
                 discard(&other, 0, BLOCK * 100, order);
-                tell.send((listed(&other), other.version(id).unwrap())).unwrap();
+                sender.send((listed(&other), other.version(id).unwrap())).unwrap();
             }));
             commit(&engine);
-            told.recv().unwrap()
+            result.recv().unwrap()
         };
         write(&engine, 0, &pattern(PAGE, 1), 5);
         let content = engine.fetch(id).unwrap();
@@ -129,16 +129,16 @@ fn range_discard_versions_committing_block() {
 }
 
 /// Starts a heavy commit of block 0, which pauses before its index write until the sender is used.
-fn held_up(engine: &Engine, deeds: &Deeds) -> (CommitFuture, mpsc::Sender<()>) {
-    let ((begin, begun), (go, gone)) = (mpsc::channel(), mpsc::channel());
-    *deeds.write.lock() = Some(Box::new(move || {
+fn paused_commit(engine: &Engine, hooks: &Hooks) -> (CommitFuture, mpsc::Sender<()>) {
+    let ((begin, begun), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
+    *hooks.write.lock() = Some(Box::new(move || {
         begin.send(()).unwrap();
-        gone.recv().unwrap();
+        resumed.recv().unwrap();
     }));
     write(engine, 0, &pattern(LARGE, 1), 1);
     let commit = engine.commit(vec![HashRange::ALL]);
     begun.recv().unwrap();
-    (commit, go)
+    (commit, resume)
 }
 
 fn commit_chunk(engine: &Engine, chunk: u64) -> CommitFuture {
@@ -155,12 +155,12 @@ fn in_time(commit: CommitFuture) {
 fn light_commits_survive_two_crashes() {
     on_runtime(|world, dir| {
         for chunk in [1, 2] {
-            let (engine, deeds) = watched(world, dir);
-            deeds.fails.store(true, Ordering::Relaxed);
-            let (heavy, go) = held_up(&engine, &deeds);
+            let (engine, hooks) = open_hooked(world, dir);
+            hooks.fails.store(true, Ordering::Relaxed);
+            let (heavy, resume) = paused_commit(&engine, &hooks);
             write(&engine, chunk * CHUNK, &pattern(PAGE, 2), 2);
             in_time(commit_chunk(&engine, chunk));
-            go.send(()).unwrap();
+            resume.send(()).unwrap();
             tokio::runtime::Handle::current().block_on(heavy).unwrap_err();
         }
         let engine = reopened(world, dir);
@@ -176,8 +176,8 @@ fn light_commits_survive_two_crashes() {
 #[test]
 fn light_commit_overtakes_other_chunks_only() {
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
-        let (heavy, go) = held_up(&engine, &deeds);
+        let (engine, hooks) = open_hooked(world, dir);
+        let (heavy, resume) = paused_commit(&engine, &hooks);
         let [mut same, other] = [0, 1].map(|chunk| {
             write(&engine, chunk * CHUNK + BLOCK, &pattern(PAGE, 2), 2 + chunk);
             commit_chunk(&engine, chunk)
@@ -185,7 +185,7 @@ fn light_commit_overtakes_other_chunks_only() {
         in_time(other);
         assert_eq!((&mut same).now_or_never(), None, "the same chunk waits for the heavy commit");
         assert_eq!(engine.usage().dirty, LARGE + PAGE);
-        go.send(()).unwrap();
+        resume.send(()).unwrap();
         [heavy, same].into_iter().for_each(in_time);
         drop(engine);
         let engine = reopened(world, dir);
@@ -198,20 +198,20 @@ fn light_commit_overtakes_other_chunks_only() {
 
 /// Queues a flush behind a running one, stops the engine with `end`, and returns the queued flush's
 /// result.
-fn a_waiting_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(), StoreError> {
+fn queued_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(), StoreError> {
     let mut answer = None;
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
-        let (first, go) = held_up(&engine, &deeds);
+        let (engine, hooks) = open_hooked(world, dir);
+        let (first, resume) = paused_commit(&engine, &hooks);
         write(&engine, 0, &pattern(LARGE, 2), 2);
         let second = engine.commit(vec![HashRange::ALL]);
-        let inner = Arc::clone(&engine.inner);
+        let core = Arc::clone(&engine.core);
         let ended = std::thread::spawn(move || end(engine));
-        while !inner.queue.has_ended() {
+        while !core.queue.has_ended() {
             std::thread::yield_now();
         }
-        drop(inner);
-        go.send(()).unwrap();
+        drop(core);
+        resume.send(()).unwrap();
         let in_time = async { tokio::time::timeout(Duration::from_secs(30), second).await };
         let runtime = tokio::runtime::Handle::current();
         assert_eq!(runtime.block_on(first), Ok(()));
@@ -224,19 +224,19 @@ fn a_waiting_flush(end: impl FnOnce(Arc<Engine>) + Send + 'static) -> Result<(),
 /// An unanswered flush would keep the directory locked.
 #[test]
 fn close_completes_a_queued_flush() {
-    assert_eq!(a_waiting_flush(|engine| engine.close(true).unwrap()), Ok(()));
+    assert_eq!(queued_flush(|engine| engine.close(true).unwrap()), Ok(()));
 }
 
 #[test]
 fn drop_fails_a_queued_flush() {
-    let told = a_waiting_flush(drop);
-    assert!(matches!(told, Err(StoreError::Stopped(_))), "{told:?}");
+    let result = queued_flush(drop);
+    assert!(matches!(result, Err(StoreError::Stopped(_))), "{result:?}");
 }
 
 /// A waker that records whether the state is locked when the dirty bytes are published.
-struct Witness(Arc<Inner>, Mutex<Vec<bool>>);
+struct LockWitness(Arc<EngineCore>, Mutex<Vec<bool>>);
 
-impl Wake for Witness {
+impl Wake for LockWitness {
     fn wake(self: Arc<Self>) {
         self.1.lock().push(self.0.state.is_locked());
     }
@@ -247,9 +247,9 @@ impl Wake for Witness {
 fn dirty_bytes_are_published_under_lock() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
-        let witness = Arc::new(Witness(Arc::clone(&engine.inner), Mutex::default()));
+        let witness = Arc::new(LockWitness(Arc::clone(&engine.core), Mutex::default()));
         let waker = Waker::from(Arc::clone(&witness));
-        let mut dirty = engine.inner.dirty.subscribe();
+        let mut dirty = engine.core.dirty.subscribe();
         for change in [|engine: &Engine| write(engine, 0, &[1; 4096], 1), commit] {
             dirty.mark_unchanged();
             let mut changed = std::pin::pin!(dirty.changed());
@@ -265,16 +265,16 @@ fn dirty_bytes_are_published_under_lock() {
 #[test]
 fn range_discard_skips_other_chunks() {
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
+        let (engine, hooks) = open_hooked(world, dir);
         for block in 0..100 {
             write(&engine, block * BLOCK, &pattern(LARGE, 1), block + 1);
         }
         write(&engine, CHUNK, &pattern(PAGE, 1), 101);
         commit(&engine);
-        let before = deeds.seen.load(Ordering::Relaxed);
+        let before = hooks.rows_scanned.load(Ordering::Relaxed);
         discard(&engine, CHUNK, 2 * CHUNK, 102);
         commit(&engine);
-        let seen = deeds.seen.load(Ordering::Relaxed) - before;
+        let seen = hooks.rows_scanned.load(Ordering::Relaxed) - before;
         assert!(seen < 20, "{seen} rows were scanned");
         assert_eq!(read(&engine, CHUNK, 4096), vec![0; 4096]);
         assert_eq!(read(&engine, 99 * BLOCK, 4096), pattern(PAGE, 1));
@@ -285,17 +285,17 @@ fn range_discard_skips_other_chunks() {
 #[test]
 fn in_place_write_is_not_seen_as_damage() {
     on_runtime(|world, dir| {
-        let (engine, deeds) = watched(world, dir);
+        let (engine, hooks) = open_hooked(world, dir);
         write(&engine, 0, &pattern(LARGE, 1), 1);
         commit(&engine);
         write(&engine, 512, &[9; 512], 2);
         // This write makes the commit heavy, so the sector is checkpointed too.
         write(&engine, BLOCK, &pattern(LARGE, 3), 3);
         let before = engine.read(VOLUME, 0, 4096).unwrap();
-        let ((tell, told), other) = (mpsc::channel(), Arc::clone(&engine));
-        *deeds.write.lock() =
-            Some(Box::new(move || tell.send(other.read(VOLUME, 0, 4096)).unwrap()));
+        let ((sender, result), other) = (mpsc::channel(), Arc::clone(&engine));
+        *hooks.write.lock() =
+            Some(Box::new(move || sender.send(other.read(VOLUME, 0, 4096)).unwrap()));
         commit(&engine);
-        assert_eq!(told.try_recv().unwrap(), Ok(before));
+        assert_eq!(result.try_recv().unwrap(), Ok(before));
     });
 }

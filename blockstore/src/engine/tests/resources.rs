@@ -9,10 +9,10 @@ use super::{
 
 const MIB: u64 = 1 << 20;
 /// More than the journal takes, so each write gets a slot with its commit.
-const PIECE: u64 = 5 * PAGE;
+const WRITE_BYTES: u64 = 5 * PAGE;
 
 fn content(block: u64) -> Vec<u8> {
-    (block as u32 + 1).to_le_bytes().repeat(PIECE as usize / 4)
+    (block as u32 + 1).to_le_bytes().repeat(WRITE_BYTES as usize / 4)
 }
 
 fn write_blocks(engine: &Engine, blocks: impl IntoIterator<Item = u64>) {
@@ -21,7 +21,10 @@ fn write_blocks(engine: &Engine, blocks: impl IntoIterator<Item = u64>) {
 
 fn check_blocks(engine: &Engine, blocks: impl IntoIterator<Item = u64>) {
     for block in blocks {
-        assert!(read(engine, block * BLOCK, PIECE as usize) == content(block), "block {block}");
+        assert!(
+            read(engine, block * BLOCK, WRITE_BYTES as usize) == content(block),
+            "block {block}"
+        );
     }
 }
 
@@ -38,7 +41,7 @@ fn nearly_full(host: &Arc<Host>, world: &World, dir: &Path, files: u32) -> Engin
         let first = if unit % files::FILE_UNITS == 0 { !1 } else { !0 };
         batch.put(&rows::unit_key(unit), rows::unit_value(&[first, !0, !0, !0]).to_vec());
     }
-    engine.inner.index.write(batch).unwrap();
+    engine.core.index.write(batch).unwrap();
     drop(engine);
     host.open(world, settings(dir)).unwrap()
 }
@@ -137,7 +140,7 @@ fn punched_slots_are_not_allocated() {
         discard(&engine, 0, 512 * BLOCK, 1000);
         commit(&engine);
         // The passes run outside the committer, as they do in a server.
-        let pass = || reclaim::Reclaimer::new(Arc::clone(&engine.inner)).due().unwrap()();
+        let pass = || reclaim::Reclaimer::new(Arc::clone(&engine.core)).due().unwrap()();
         pass();
         let other = Arc::clone(&engine);
         *host.before_punch.lock() = Some(Box::new(move || {

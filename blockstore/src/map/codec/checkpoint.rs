@@ -9,7 +9,7 @@ use super::{
 use crate::{
     disk::Fence,
     ids::{ChainVersion, Incarnation, ServerId, Volume},
-    map::machine::{Fences, Map, Row, Seat, Server},
+    map::machine::{Fences, Map, Replica, Row, Server},
     pb,
 };
 
@@ -26,14 +26,14 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         domain: x.domain.clone(),
         draining: x.draining,
     };
-    let seat = |x: &Seat| pb::Seat {
+    let replica = |x: &Replica| pb::Seat {
         server: x.server.0,
         standing: standing(x.standing),
         leaving: x.leaving,
     };
     let row = |x: &Row| pb::Row {
         version: x.version.0,
-        chain: x.chain.iter().map(seat).collect(),
+        chain: x.chain.iter().map(replica).collect(),
         spare: x.spare.iter().map(|id| id.0).collect(),
         former: x.former.iter().map(|id| id.0).collect(),
         changed: x.changed,
@@ -50,11 +50,11 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         version: map.version,
         servers: map.servers.iter().map(server).collect(),
         rows: map.rows.iter().map(row).collect(),
-        fenced: map.fences.named.iter().map(|(_, session)| session.0).collect(),
-        fenced_in: map.fences.named.iter().map(|(version, _)| *version).collect(),
+        fenced: map.fences.listed.iter().map(|(_, session)| session.0).collect(),
+        fenced_in: map.fences.listed.iter().map(|(version, _)| *version).collect(),
         fences: map.fences.version,
-        bygone: Some(bygone(&map.fences.bygone)),
-        bygone_in: map.fences.since,
+        bygone: Some(bygone(&map.fences.watermark)),
+        bygone_in: map.fences.watermark_version,
         volumes: map.volumes.iter().map(volume).collect(),
         grants: map.grants.iter().map(grant).collect(),
         history: map.history.as_ref().map(identity::history),
@@ -79,14 +79,14 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
             },
         ))
     };
-    let seat = |x: pb::Seat| {
+    let replica = |x: pb::Seat| {
         let standing = from_standing(x.standing())?;
-        Ok(Seat { server: ServerId(x.server), standing, leaving: x.leaving })
+        Ok(Replica { server: ServerId(x.server), standing, leaving: x.leaving })
     };
     let row = |x: pb::Row| {
         Ok(Row {
             version: ChainVersion(x.version),
-            chain: x.chain.into_iter().map(seat).collect::<Result<_>>()?,
+            chain: x.chain.into_iter().map(replica).collect::<Result<_>>()?,
             spare: x.spare.into_iter().map(ServerId).collect(),
             former: x.former.into_iter().map(ServerId).collect(),
             changed: x.changed,
@@ -105,9 +105,9 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
     }
     let fences = Fences {
         version: x.fences.max(x.fenced.len() as u64),
-        named: versions.into_iter().zip(x.fenced.into_iter().map(Fence)).collect(),
-        bygone: x.bygone.map(from_bygone).unwrap_or_default(),
-        since: x.bygone_in,
+        listed: versions.into_iter().zip(x.fenced.into_iter().map(Fence)).collect(),
+        watermark: x.bygone.map(from_bygone).unwrap_or_default(),
+        watermark_version: x.bygone_in,
     };
     let bits = from_bits(x.bits)?;
     let cluster = x.cluster.map(|id| from_uuid(Some(id)));

@@ -33,7 +33,7 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             bits: u32::from(bits.0),
         }),
         Command::Register(x) => What::Register(registration(x)),
-        Command::Equal { server, incarnation, groups } => What::Equal(pb::Equal {
+        Command::Resynced { server, incarnation, groups } => What::Equal(pb::Equal {
             server: server.0,
             incarnation: incarnation.0,
             groups: versions(groups),
@@ -47,11 +47,11 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             starts: starts.iter().map(|(server, start)| start_of(*server, *start)).collect(),
         }),
         Command::Skip { server, incarnation } => What::Skip(start_of(*server, *incarnation)),
-        Command::Forsake { server, incarnation } => What::Forsake(start_of(*server, *incarnation)),
+        Command::Abandon { server, incarnation } => What::Forsake(start_of(*server, *incarnation)),
         Command::Replace { server, incarnation } => What::Replace(start_of(*server, *incarnation)),
         Command::Change(x) => What::Change(change(x)),
         Command::Fence(session) => What::Fence(session.0),
-        Command::Forget(x) => What::Forget(bygone(x)),
+        Command::PruneFences(x) => What::Forget(bygone(x)),
         Command::Grant { session, ask, room } => What::Grant(pb::Grant {
             session: session.0,
             holds: ask.holds,
@@ -76,7 +76,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
             bits: from_bits(x.bits)?,
         },
         What::Register(x) => Command::Register(from_registration(&x)?),
-        What::Equal(x) => Command::Equal {
+        What::Equal(x) => Command::Resynced {
             server: ServerId(x.server),
             incarnation: Incarnation(x.incarnation),
             groups: from_versions(&x.groups),
@@ -93,7 +93,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         }
         What::Forsake(x) => {
             let (server, incarnation) = from_start(x);
-            Command::Forsake { server, incarnation }
+            Command::Abandon { server, incarnation }
         }
         What::Replace(x) => {
             let (server, incarnation) = from_start(x);
@@ -101,7 +101,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         }
         What::Change(x) => Command::Change(from_change(x)?),
         What::Fence(session) => Command::Fence(Fence(session)),
-        What::Forget(x) => Command::Forget(from_bygone(x)),
+        What::Forget(x) => Command::PruneFences(from_bygone(x)),
         What::Grant(x) => Command::Grant {
             session: Fence(x.session),
             ask: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },

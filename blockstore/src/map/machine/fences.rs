@@ -8,42 +8,42 @@ pub(crate) struct Fences {
     /// Increases with every fence and every change of the watermark.
     pub(crate) version: u64,
     /// Sessions not yet pruned, each with the version that fenced it, in that order.
-    pub(crate) named: Vec<(u64, Fence)>,
-    pub(crate) bygone: FenceWatermark,
+    pub(crate) listed: Vec<(u64, Fence)>,
+    pub(crate) watermark: FenceWatermark,
     /// The version in which the watermark last changed.
-    pub(crate) since: u64,
+    pub(crate) watermark_version: u64,
 }
 
 impl Fences {
-    pub(crate) fn holds(&self, session: Fence) -> bool {
-        self.bygone.covers(session) || self.named.iter().any(|(_, named)| *named == session)
+    pub(crate) fn contains(&self, session: Fence) -> bool {
+        self.watermark.covers(session) || self.listed.iter().any(|(_, listed)| *listed == session)
     }
 
     /// Fences a session, and returns the version from which it is fenced. A session below the
     /// watermark is listed too, because the caller must learn that none of its writes is in flight.
     pub(super) fn fence(&mut self, session: Fence) -> u64 {
-        if let Some((version, _)) = self.named.iter().find(|(_, named)| *named == session) {
+        if let Some((version, _)) = self.listed.iter().find(|(_, listed)| *listed == session) {
             return *version;
         }
         self.version += 1;
-        self.named.push((self.version, session));
+        self.listed.push((self.version, session));
         self.version
     }
 
     /// Advances the watermark, and removes the sessions that it covers from the list.
-    pub(super) fn forget(&mut self, bygone: FenceWatermark) -> u64 {
-        if self.bygone.grow(bygone) {
+    pub(super) fn prune(&mut self, watermark: FenceWatermark) -> u64 {
+        if self.watermark.merge(watermark) {
             self.version += 1;
-            self.since = self.version;
-            self.named.retain(|(_, session)| !self.bygone.covers(*session));
+            self.watermark_version = self.version;
+            self.listed.retain(|(_, session)| !self.watermark.covers(*session));
         }
         self.version
     }
 
     /// The sessions fenced since version `known`, and the watermark if it has changed since.
-    pub(super) fn news(&self, known: u64) -> (Vec<Fence>, Option<FenceWatermark>) {
-        let named = self.named.iter().filter(|(version, _)| *version > known);
-        let bygone = (self.since > known).then(|| self.bygone.clone());
-        (named.map(|(_, session)| *session).collect(), bygone)
+    pub(super) fn changes_since(&self, known: u64) -> (Vec<Fence>, Option<FenceWatermark>) {
+        let listed = self.listed.iter().filter(|(version, _)| *version > known);
+        let watermark = (self.watermark_version > known).then(|| self.watermark.clone());
+        (listed.map(|(_, session)| *session).collect(), watermark)
     }
 }

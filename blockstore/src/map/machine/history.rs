@@ -198,7 +198,7 @@ impl Map {
                 let (stored, listed) = (sample.chain, row.version);
                 return Err(Mismatch::NewerChain { group, stored, listed });
             }
-            if !row.concerns(server) {
+            if !row.involves(server) {
                 return Err(Mismatch::UnassignedGroup(group));
             }
         }

@@ -6,46 +6,46 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Map, Row, Seat, Server};
+use super::{Map, Replica, Row, Server};
 use crate::{
     ids::{ChainVersion, ServerId},
     protocol::link::ReplicaState,
 };
 
 /// Limit on the groups that move at a time to separate failure domains, per server.
-const PARTING: usize = 2;
+const SEPARATING_MOVES_PER_SERVER: usize = 2;
 
 /// The number of replicas on each server, and of groups that each pair of servers shares.
-struct Tally {
+struct Load {
     count: BTreeMap<ServerId, u64>,
     pairs: BTreeMap<(ServerId, ServerId), u64>,
 }
 
 /// The servers that have or will have a replica of the group, except those that are leaving.
-fn keepers(row: &Row) -> impl Iterator<Item = ServerId> {
-    let seats = row.chain.iter().filter(|seat| !seat.leaving);
-    seats.map(|seat| seat.server).chain(row.spare.iter().copied())
+fn holders(row: &Row) -> impl Iterator<Item = ServerId> {
+    let replicas = row.chain.iter().filter(|replica| !replica.leaving);
+    replicas.map(|replica| replica.server).chain(row.spare.iter().copied())
 }
 
 /// Whether the server has a replica of the group, inside or outside the chain.
 fn involved(row: &Row, server: ServerId) -> bool {
-    row.seat(server).is_some() || row.spare.contains(&server)
+    row.replica(server).is_some() || row.spare.contains(&server)
 }
 
 fn pair(a: ServerId, b: ServerId) -> (ServerId, ServerId) {
     (a.min(b), a.max(b))
 }
 
-impl Tally {
+impl Load {
     fn of(rows: &[Row]) -> Self {
-        let mut tally = Self { count: BTreeMap::new(), pairs: BTreeMap::new() };
+        let mut load = Self { count: BTreeMap::new(), pairs: BTreeMap::new() };
         for row in rows {
-            let all: Vec<ServerId> = keepers(row).collect();
-            for (place, server) in all.iter().enumerate() {
-                tally.add(*server, &all[..place]);
+            let all: Vec<ServerId> = holders(row).collect();
+            for (index, server) in all.iter().enumerate() {
+                load.add(*server, &all[..index]);
             }
         }
-        tally
+        load
     }
 
     fn add(&mut self, server: ServerId, partners: &[ServerId]) {
@@ -77,46 +77,49 @@ impl Tally {
 }
 
 /// A deterministic, pseudo-random tie-breaker.
-fn lot(group: usize, server: ServerId) -> u64 {
+fn tie_breaker(group: usize, server: ServerId) -> u64 {
     crate::ids::chunk_hash(crate::ids::Volume(server.0), group as u64)
 }
 
 impl Map {
     /// Places the initial chains, before any server has registered.
-    pub(super) fn place_first(&mut self) {
-        let mut tally = Tally::of(&[]);
+    pub(super) fn place_initial(&mut self) {
+        let mut load = Load::of(&[]);
         for group in 0..self.rows.len() {
             let mut all: Vec<ServerId> = Vec::new();
             while all.len() < usize::from(self.replication)
-                && let Some(server) = self.candidate(&tally, group, &all, |_| true)
+                && let Some(server) = self.candidate(&load, group, &all, |_| true)
             {
-                tally.add(server, &all);
+                load.add(server, &all);
                 all.push(server);
             }
             let count = self.servers.len() as u64;
-            let turn =
+            let rotation =
                 |id: &ServerId| (id.0 % count + count * 2 - 1 - group as u64 % count) % count;
-            all.sort_by_key(turn);
-            let seat = |server| Seat { server, standing: ReplicaState::Serving, leaving: false };
+            all.sort_by_key(rotation);
+            let replica =
+                |server| Replica { server, standing: ReplicaState::Serving, leaving: false };
             let row = &mut self.rows[group];
             row.version = ChainVersion(1);
             row.changed = 1;
-            row.chain = all.into_iter().map(seat).collect();
+            row.chain = all.into_iter().map(replica).collect();
         }
     }
 
     /// Adds missing replicas, separates replicas that share a failure domain, and then rebalances.
     pub(super) fn place(&mut self) {
-        let mut tally = Tally::of(&self.rows);
+        let mut load = Load::of(&self.rows);
         for group in 0..self.rows.len() {
-            self.fill(&mut tally, group);
+            self.add_missing(&mut load, group);
         }
-        if self.part(&mut tally) {
+        if self.separate_domains(&mut load) {
             return;
         }
         let mut moves = 0;
         // Each move takes a replica from a server above its share, so the loop terminates.
-        while moves < self.rows.len() * usize::from(self.replication) && self.level(&mut tally) {
+        while moves < self.rows.len() * usize::from(self.replication)
+            && self.rebalance_one(&mut load)
+        {
             moves += 1;
         }
     }
@@ -125,33 +128,33 @@ impl Map {
     /// because moves that were blocked may now be possible.
     pub(super) fn refill(&mut self, groups: impl Iterator<Item = usize>) {
         let wanted = usize::from(self.replication);
-        let lacks =
-            |group: &usize| self.rows.get(*group).is_some_and(|row| keepers(row).count() < wanted);
-        let lacking: Vec<usize> = groups.filter(lacks).collect();
+        let is_short =
+            |group: &usize| self.rows.get(*group).is_some_and(|row| holders(row).count() < wanted);
+        let short: Vec<usize> = groups.filter(is_short).collect();
         if self.rows.iter().all(|row| row.is_settled(self.replication)) {
             self.place();
-        } else if !lacking.is_empty() {
-            let mut tally = Tally::of(&self.rows);
-            for group in lacking {
-                self.fill(&mut tally, group);
+        } else if !short.is_empty() {
+            let mut load = Load::of(&self.rows);
+            for group in short {
+                self.add_missing(&mut load, group);
             }
         }
     }
 
     /// Whether the group has more replicas than the replication factor.
     pub(super) fn has_too_many(&self, group: usize) -> bool {
-        self.rows.get(group).is_some_and(|row| keepers(row).count() > usize::from(self.replication))
+        self.rows.get(group).is_some_and(|row| holders(row).count() > usize::from(self.replication))
     }
 
     /// Dismisses the surplus replicas of all groups.
-    pub(super) fn thin(&mut self) {
-        let mut tally = Tally::of(&self.rows);
+    pub(super) fn drop_surplus(&mut self) {
+        let mut load = Load::of(&self.rows);
         for group in 0..self.rows.len() {
-            let mut all: Vec<ServerId> = keepers(&self.rows[group]).collect();
+            let mut all: Vec<ServerId> = holders(&self.rows[group]).collect();
             while all.len() > usize::from(self.replication)
-                && let Some(server) = self.surplus(&tally, group, &all)
+                && let Some(server) = self.surplus(&load, group, &all)
             {
-                tally.take(server, &all);
+                load.take(server, &all);
                 all.retain(|other| *other != server);
                 self.rows[group].dismiss(server);
                 self.rows[group].changed = self.version;
@@ -161,49 +164,51 @@ impl Map {
 
     /// Chooses the replica to drop from `all`. Prefers an out-of-date replica, then one that shares
     /// its failure domain, then one on a loaded server. Never chooses the last copy of the data.
-    fn surplus(&self, tally: &Tally, group: usize, all: &[ServerId]) -> Option<ServerId> {
+    fn surplus(&self, load: &Load, group: usize, all: &[ServerId]) -> Option<ServerId> {
         let row = &self.rows[group];
-        let worth = |id: &ServerId| {
+        let rank = |id: &ServerId| {
             let rest: Vec<ServerId> = all.iter().copied().filter(|other| other != id).collect();
             let server = self.servers.get(id);
             let domain = server.map_or("", |server| server.domain.as_str());
             let weight = u64::from(server.map_or(1, |server| server.weight.max(1)));
-            let fill = tally.count(*id) * (1 << 20) / weight;
-            let standing = row.seat(*id).map(|seat| seat.standing);
+            let usage = load.count(*id) * (1 << 20) / weight;
+            let standing = row.replica(*id).map(|replica| replica.standing);
             (
                 standing.is_none(),
                 standing,
                 self.domains(&rest).contains(domain),
-                fill,
-                lot(group, *id),
+                usage,
+                tie_breaker(group, *id),
             )
         };
-        let free = all.iter().copied().filter(|id| !row.needs(*id, &self.servers));
-        free.max_by_key(worth)
+        let free = all.iter().copied().filter(|id| !row.depends_on(*id, &self.servers));
+        free.max_by_key(rank)
     }
 
-    fn fill(&mut self, tally: &mut Tally, group: usize) {
+    fn add_missing(&mut self, load: &mut Load, group: usize) {
         loop {
-            let all: Vec<ServerId> = keepers(&self.rows[group]).collect();
+            let all: Vec<ServerId> = holders(&self.rows[group]).collect();
             if all.len() >= usize::from(self.replication) {
                 return;
             }
             let (row, servers) = (&mut self.rows[group], &self.servers);
-            let may_stay = |seat: &&mut Seat| {
-                seat.leaving
-                    && seat.standing != ReplicaState::Leaving
-                    && servers.get(&seat.server).is_some_and(Server::takes)
+            let may_stay = |replica: &&mut Replica| {
+                replica.leaving
+                    && replica.standing != ReplicaState::Leaving
+                    && servers.get(&replica.server).is_some_and(Server::accepts_replicas)
             };
             // Cancel a departure that only served rebalancing.
-            if let Some(seat) = row.chain.iter_mut().find(may_stay) {
-                seat.leaving = false;
-                tally.add(seat.server, &all);
+            if let Some(replica) = row.chain.iter_mut().find(may_stay) {
+                replica.leaving = false;
+                load.add(replica.server, &all);
                 continue;
             }
             let row = &self.rows[group];
-            let free = |(id, server): (&ServerId, &Server)| server.takes() && !involved(row, *id);
-            let Some(server) = self.candidate(tally, group, &all, free) else { return };
-            tally.add(server, &all);
+            let free = |(id, server): (&ServerId, &Server)| {
+                server.accepts_replicas() && !involved(row, *id)
+            };
+            let Some(server) = self.candidate(load, group, &all, free) else { return };
+            load.add(server, &all);
             self.rows[group].spare.push(server);
             self.rows[group].changed = self.version;
         }
@@ -212,33 +217,36 @@ impl Map {
     /// The best server for another replica next to `partners`.
     fn candidate(
         &self,
-        tally: &Tally,
+        load: &Load,
         group: usize,
         partners: &[ServerId],
-        may: impl Fn((&ServerId, &Server)) -> bool,
+        is_eligible: impl Fn((&ServerId, &Server)) -> bool,
     ) -> Option<ServerId> {
         let used = self.domains(partners);
-        let able: Vec<(&ServerId, &Server)> = self
+        let eligible: Vec<(&ServerId, &Server)> = self
             .servers
             .iter()
             .filter(|(id, server)| server.weight > 0 && !partners.contains(id))
-            .filter(|(id, server)| may((id, server)))
+            .filter(|(id, server)| is_eligible((id, server)))
             .collect();
-        let apart = |(_, server): &&(&ServerId, &Server)| !used.contains(server.domain.as_str());
-        let other: Vec<_> = able.iter().filter(apart).copied().collect();
+        let in_other_domain =
+            |(_, server): &&(&ServerId, &Server)| !used.contains(server.domain.as_str());
+        let other: Vec<_> = eligible.iter().filter(in_other_domain).copied().collect();
         // A copy in a shared failure domain is better than no copy.
-        let able = if other.is_empty() { able } else { other };
+        let eligible = if other.is_empty() { eligible } else { other };
         // Among the least loaded servers, choose the one that spreads partners best.
-        let fill = |id: ServerId, server: &Server, more: u64| {
-            (tally.count(id) + more) * (1 << 20) / u64::from(server.weight)
+        let usage = |id: ServerId, server: &Server, more: u64| {
+            (load.count(id) + more) * (1 << 20) / u64::from(server.weight)
         };
-        let least = able.iter().map(|(id, server)| fill(**id, server, 1)).min()?;
-        let near = able.into_iter().filter(|(id, server)| fill(**id, server, 0) < least);
-        near.min_by_key(|(id, server)| {
-            let shared = tally.shared(**id, partners);
-            (shared, fill(**id, server, 1), lot(group, **id))
-        })
-        .map(|(id, _)| *id)
+        let least = eligible.iter().map(|(id, server)| usage(**id, server, 1)).min()?;
+        let least_loaded =
+            eligible.into_iter().filter(|(id, server)| usage(**id, server, 0) < least);
+        least_loaded
+            .min_by_key(|(id, server)| {
+                let shared = load.shared(**id, partners);
+                (shared, usage(**id, server, 1), tie_breaker(group, **id))
+            })
+            .map(|(id, _)| *id)
     }
 
     /// The named failure domains of these servers.
@@ -249,24 +257,26 @@ impl Map {
 
     /// Moves one replica from a server above its share to one below. Returns whether a move was
     /// possible.
-    fn level(&mut self, tally: &mut Tally) -> bool {
-        let fill = |id: ServerId, server: &Server, more: u64| {
-            (tally.count(id) + more) * (1 << 20) / u64::from(server.weight.max(1))
+    fn rebalance_one(&mut self, load: &mut Load) -> bool {
+        let usage = |id: ServerId, server: &Server, more: u64| {
+            (load.count(id) + more) * (1 << 20) / u64::from(server.weight.max(1))
         };
-        let takers = || self.servers.iter().filter(|(_, server)| server.takes());
+        let targets = || self.servers.iter().filter(|(_, server)| server.accepts_replicas());
         let mut under: Vec<(u64, ServerId)> =
-            takers().map(|(id, server)| (fill(*id, server, 1), *id)).collect();
+            targets().map(|(id, server)| (usage(*id, server, 1), *id)).collect();
         let mut over: Vec<(u64, ServerId)> =
-            takers().map(|(id, server)| (fill(*id, server, 0), *id)).collect();
+            targets().map(|(id, server)| (usage(*id, server, 0), *id)).collect();
         under.sort_unstable();
         over.sort_unstable_by(|a, b| b.cmp(a));
-        for (had, from) in over {
-            for (has, to) in under.iter().take_while(|(has, _)| *has < had) {
-                assert!(*has < had);
+        for (source_usage, from) in over {
+            for (target_usage, to) in
+                under.iter().take_while(|(target_usage, _)| *target_usage < source_usage)
+            {
+                assert!(*target_usage < source_usage);
                 if from != *to
-                    && let Some(group) = self.movable(tally, from, *to)
+                    && let Some(group) = self.movable(load, from, *to)
                 {
-                    self.shift(tally, group, from, *to);
+                    self.move_replica(load, group, from, *to);
                     return true;
                 }
             }
@@ -275,22 +285,22 @@ impl Map {
     }
 
     /// The best group to move from one server to the other, if any.
-    fn movable(&self, tally: &Tally, from: ServerId, to: ServerId) -> Option<usize> {
+    fn movable(&self, load: &Load, from: ServerId, to: ServerId) -> Option<usize> {
         let mut best = None;
         for (group, row) in self.rows.iter().enumerate() {
             let settled = row.spare.iter().all(|spare| *spare == from)
-                && row.chain.iter().all(|seat| !seat.leaving);
+                && row.chain.iter().all(|replica| !replica.leaving);
             if !settled || !involved(row, from) || involved(row, to) {
                 continue;
             }
-            let rest: Vec<ServerId> = keepers(row).filter(|id| *id != from).collect();
+            let rest: Vec<ServerId> = holders(row).filter(|id| *id != from).collect();
             let domain = self.servers.get(&to).map_or("", |server| server.domain.as_str());
             let rest_domains = self.domains(&rest);
             // Never move a replica into the failure domain of another one.
             if rest_domains.contains(domain) {
                 continue;
             }
-            let key = (tally.shared(to, &rest), lot(group, to));
+            let key = (load.shared(to, &rest), tie_breaker(group, to));
             if best.is_none_or(|(least, _)| key < least) {
                 best = Some((key, group));
             }
@@ -304,26 +314,26 @@ impl Map {
     /// Only a few groups move at a time; the next batch starts when all have settled
     /// ([`Map::refill`]). Operators set domains one server at a time, so early moves may turn out
     /// to be unnecessary.
-    fn part(&mut self, tally: &mut Tally) -> bool {
-        if !self.share_domains() {
+    fn separate_domains(&mut self, load: &mut Load) -> bool {
+        if !self.has_shared_domains() {
             return false;
         }
         let unsettled = self.rows.iter().filter(|row| !row.is_settled(self.replication)).count();
-        let takers = self.servers.values().filter(|server| server.takes()).count();
-        let mut left = (takers * PARTING).saturating_sub(unsettled);
+        let targets = self.servers.values().filter(|server| server.accepts_replicas()).count();
+        let mut left = (targets * SEPARATING_MOVES_PER_SERVER).saturating_sub(unsettled);
         for group in 0..self.rows.len() {
-            let Some((from, to)) = self.parting(tally, group) else { continue };
+            let Some((from, to)) = self.separating_move(load, group) else { continue };
             if left == 0 {
                 return true;
             }
             left -= 1;
-            self.shift(tally, group, from, to);
+            self.move_replica(load, group, from, to);
         }
         false
     }
 
     /// Whether any two servers share a failure domain.
-    fn share_domains(&self) -> bool {
+    fn has_shared_domains(&self) -> bool {
         let mut seen = BTreeSet::new();
         let mut named = self.servers.values().filter(|server| !server.domain.is_empty());
         named.any(|server| !seen.insert(server.domain.as_str()))
@@ -331,34 +341,36 @@ impl Map {
 
     /// A move that separates the group's replicas: from the most loaded server in a shared failure
     /// domain to a server in an unused one.
-    fn parting(&self, tally: &Tally, group: usize) -> Option<(ServerId, ServerId)> {
+    fn separating_move(&self, load: &Load, group: usize) -> Option<(ServerId, ServerId)> {
         let row = &self.rows[group];
         if !row.is_settled(self.replication) {
             return None;
         }
-        let all: Vec<ServerId> = keepers(row).collect();
+        let all: Vec<ServerId> = holders(row).collect();
         let rest = |id: ServerId| -> Vec<ServerId> {
             all.iter().copied().filter(|other| *other != id).collect()
         };
         let shares = |id: &ServerId| {
             let server = self.servers.get(id)?;
             let shares = self.domains(&rest(*id)).contains(server.domain.as_str());
-            shares.then(|| (tally.count(*id) * (1 << 20) / u64::from(server.weight.max(1)), *id))
+            shares.then(|| (load.count(*id) * (1 << 20) / u64::from(server.weight.max(1)), *id))
         };
         let (_, from) = all.iter().filter_map(shares).max()?;
         let rest = rest(from);
         let used = self.domains(&rest);
-        let alone = |(id, server): (&ServerId, &Server)| {
-            server.takes() && !involved(row, *id) && !used.contains(server.domain.as_str())
+        let in_unused_domain = |(id, server): (&ServerId, &Server)| {
+            server.accepts_replicas()
+                && !involved(row, *id)
+                && !used.contains(server.domain.as_str())
         };
-        Some((from, self.candidate(tally, group, &rest, alone)?))
+        Some((from, self.candidate(load, group, &rest, in_unused_domain)?))
     }
 
-    fn shift(&mut self, tally: &mut Tally, group: usize, from: ServerId, to: ServerId) {
+    fn move_replica(&mut self, load: &mut Load, group: usize, from: ServerId, to: ServerId) {
         let row = &mut self.rows[group];
-        let rest: Vec<ServerId> = keepers(row).filter(|id| *id != from).collect();
-        tally.take(from, &rest);
-        tally.add(to, &rest);
+        let rest: Vec<ServerId> = holders(row).filter(|id| *id != from).collect();
+        load.take(from, &rest);
+        load.add(to, &rest);
         row.dismiss(from);
         row.spare.push(to);
         row.changed = self.version;

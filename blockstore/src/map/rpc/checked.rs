@@ -10,7 +10,7 @@ use crate::{
         codec::{self, Malformed, identity},
         machine::Mismatch,
     },
-    pb::{self, checked_answer::Answer as Answered, checked_ask::Call as Called},
+    pb::{self, checked_answer::Answer as ReplyBody, checked_ask::Call as CallBody},
     protocol::{
         identity::{Answer, Call, Checked, Claim},
         link::{Registration, RestartState},
@@ -19,9 +19,9 @@ use crate::{
 
 pub(super) fn ask(claim: &Claim, call: &Call) -> pb::CheckedAsk {
     let call = match call {
-        Call::Register(x) => Called::Register(codec::registration(x)),
-        Call::Heartbeat(x) => Called::Heartbeat(codec::heartbeat(x)),
-        Call::News(server, incarnation, known) => Called::News(pb::NewsAsk {
+        Call::Register(x) => CallBody::Register(codec::registration(x)),
+        Call::Heartbeat(x) => CallBody::Heartbeat(codec::heartbeat(x)),
+        Call::News(server, incarnation, known) => CallBody::News(pb::NewsAsk {
             server: server.0,
             incarnation: incarnation.0,
             known: codec::known(*known),
@@ -35,9 +35,9 @@ pub(super) fn from_ask(x: pb::CheckedAsk) -> Result<(Claim, Call), Malformed> {
         return Err(Malformed("a checked request lacks its claim or its call".to_owned()));
     };
     let call = match call {
-        Called::Register(x) => Call::Register(codec::from_registration(&x)?),
-        Called::Heartbeat(x) => Call::Heartbeat(codec::from_heartbeat(&x)),
-        Called::News(x) => {
+        CallBody::Register(x) => Call::Register(codec::from_registration(&x)?),
+        CallBody::Heartbeat(x) => Call::Heartbeat(codec::from_heartbeat(&x)),
+        CallBody::News(x) => {
             Call::News(ServerId(x.server), Incarnation(x.incarnation), codec::from_known(x.known))
         }
     };
@@ -46,20 +46,20 @@ pub(super) fn from_ask(x: pb::CheckedAsk) -> Result<(Claim, Call), Malformed> {
 
 pub(super) fn answer(x: Checked) -> pb::CheckedAnswer {
     let answer = match x.answer {
-        Answer::Registered(incarnation) => Some(Answered::Registered(incarnation.0)),
-        Answer::Granted(granted) => Some(Answered::Granted(codec::granted(&granted))),
-        Answer::News(news) => news.map(|news| Answered::News(codec::news(&news))),
-        Answer::WrongMap(reason) => Some(Answered::WrongMap(reason)),
+        Answer::Registered(incarnation) => Some(ReplyBody::Registered(incarnation.0)),
+        Answer::Granted(granted) => Some(ReplyBody::Granted(codec::granted(&granted))),
+        Answer::News(news) => news.map(|news| ReplyBody::News(codec::news(&news))),
+        Answer::WrongMap(reason) => Some(ReplyBody::WrongMap(reason)),
     };
     pb::CheckedAnswer { stamp: x.stamp.map(identity::stamp), provisional: x.provisional, answer }
 }
 
 pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
     let answer = match x.answer {
-        Some(Answered::Registered(incarnation)) => Answer::Registered(Incarnation(incarnation)),
-        Some(Answered::Granted(x)) => Answer::Granted(codec::from_granted(x)?),
-        Some(Answered::News(x)) => Answer::News(Some(codec::from_news(x)?)),
-        Some(Answered::WrongMap(reason)) => Answer::WrongMap(reason),
+        Some(ReplyBody::Registered(incarnation)) => Answer::Registered(Incarnation(incarnation)),
+        Some(ReplyBody::Granted(x)) => Answer::Granted(codec::from_granted(x)?),
+        Some(ReplyBody::News(x)) => Answer::News(Some(codec::from_news(x)?)),
+        Some(ReplyBody::WrongMap(reason)) => Answer::WrongMap(reason),
         None => Answer::News(None),
     };
     Ok(Checked { answer, stamp: x.stamp.map(identity::from_stamp), provisional: x.provisional })
@@ -76,7 +76,7 @@ pub(super) async fn register_version_4(
     match map.checked(claim, Call::Register(registration), deadline).await?.answer {
         Answer::Registered(incarnation) => Ok(incarnation),
         Answer::WrongMap(reason) => Err(MapError::NotYet(reason)),
-        Answer::Granted(_) | Answer::News(_) => super::odd(),
+        Answer::Granted(_) | Answer::News(_) => super::unexpected_reply(),
     }
 }
 
@@ -89,25 +89,25 @@ pub(super) async fn call_version_4(
 ) -> Result<Checked, MapError> {
     let registers_data = matches!(&call, Call::Register(new) if new.past != RestartState::Nothing);
     if registers_data || claim.recorded.or(claim.received).is_some() {
-        let chart = map.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
-        if let Some(mismatch) = contradiction(&chart, claim, call.server()) {
+        let view = map.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
+        if let Some(mismatch) = contradiction(&view, claim, call.server()) {
             return Ok(Answer::WrongMap(mismatch.explain(call.server())).into());
         }
     }
     call_unchecked(map, call, deadline).await.map(Checked::from)
 }
 
-fn contradiction(chart: &MapView, claim: &Claim, server: ServerId) -> Option<Mismatch> {
+fn contradiction(view: &MapView, claim: &Claim, server: ServerId) -> Option<Mismatch> {
     // A map gets its id after its last version 4 coordinator is gone.
     if let Some(stamp) = claim.recorded.or(claim.received) {
         return Some(Mismatch::OtherMap { recorded: stamp.map, served: None });
     }
-    if chart.absent.contains(&server) {
+    if view.absent.contains(&server) {
         return Some(Mismatch::UnknownServer);
     }
     claim.samples.iter().find_map(|sample| {
-        let group = chart.bits.of_hash(sample.hash);
-        let (stored, listed) = (sample.chain, chart.chain(group)?.version);
+        let group = view.bits.of_hash(sample.hash);
+        let (stored, listed) = (sample.chain, view.chain(group)?.version);
         (stored > listed).then_some(Mismatch::NewerChain { group, stored, listed })
     })
 }

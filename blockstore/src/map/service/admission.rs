@@ -44,14 +44,14 @@ impl MapServer {
     /// Why the map is not served, if a running block server casts doubt on it.
     pub(super) fn suspension(&self) -> Option<String> {
         let now = self.world.clock.now();
-        let mut leases = self.leases.lock();
-        let refusal = leases.refusals.current(now).find(|refusal| refusal.suspends);
+        let mut leader = self.leader.lock();
+        let refusal = leader.refusals.current(now).find(|refusal| refusal.suspends);
         refusal.map(|refusal| refusal.reason.clone())
     }
 
-    /// Like [`MapServer::lead`], but a suspension is a final error that the caller shows to a user.
-    pub(super) async fn lead_or_refuse(&self, deadline: Time) -> Result<(), MapError> {
-        self.take_lead(deadline).await?;
+    /// Like [`MapServer::check_leader`], but a suspension is a final error that the caller shows to a user.
+    pub(super) async fn check_leader_or_refuse(&self, deadline: Time) -> Result<(), MapError> {
+        self.init_leader(deadline).await?;
         self.suspension().map_or(Ok(()), |reason| Err(MapError::Refused(reason)))
     }
 
@@ -62,7 +62,7 @@ impl MapServer {
         call: Call,
         deadline: Time,
     ) -> Result<Checked, MapError> {
-        self.take_lead(deadline).await?;
+        self.init_leader(deadline).await?;
         let server = call.server();
         if self.verify(claim, &call).is_err() {
             // A deposed leader lags behind the block servers and must not take that for a mismatch.
@@ -85,7 +85,7 @@ impl MapServer {
             return Ok(Answer::WrongMap(reason).into());
         }
         let answer = call_unchecked(self, call, deadline).await?;
-        Ok(self.look(|map| {
+        Ok(self.with_map(|map| {
             let provisional = !map.is_formatted() && map.absent().next().is_some();
             Checked { answer, stamp: map.stamp(), provisional }
         }))
@@ -94,9 +94,9 @@ impl MapServer {
     fn verify(&self, claim: &Claim, call: &Call) -> Result<(), Violation> {
         // A server that held a lease of this leader before its upgrade has served these chains.
         let served =
-            self.leases.lock().servers.get(&call.server()).is_some_and(|lease| lease.heard);
+            self.leader.lock().servers.get(&call.server()).is_some_and(|lease| lease.contacted);
         let samples = if served { &[] } else { &claim.samples[..] };
-        self.look(|map| {
+        self.with_map(|map| {
             if let Some(recorded) = claim.recorded {
                 map.check_stamp(recorded).map_err(Violation::Disk)?;
             } else if let Call::Register(registration) = call {
@@ -109,11 +109,11 @@ impl MapServer {
 
     /// Remembers a refusal and returns its message.
     fn note_refusal(&self, server: ServerId, directory: u128, mismatch: Mismatch) -> String {
-        let suspends = self.look(|map| map.is_doubted(mismatch, server, directory));
+        let suspends = self.with_map(|map| map.is_doubted(mismatch, server, directory));
         let reason = mismatch.explain(server);
         let refusal = MapRefusal { server, reason: reason.clone(), suspends };
         let expiry = self.world.clock.now() + REFUSAL_LIFETIME;
-        let known = self.leases.lock().refusals.0.insert((server, directory), (refusal, expiry));
+        let known = self.leader.lock().refusals.0.insert((server, directory), (refusal, expiry));
         if known.is_none() {
             tracing::error!(map_suspended = suspends, "{reason}");
         }
@@ -122,11 +122,11 @@ impl MapServer {
 
     /// See [`crate::map::MapService::status`].
     pub(super) async fn report(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        self.take_lead(deadline).await?;
+        self.init_leader(deadline).await?;
         self.log.barrier(deadline).await?;
         let now = self.world.clock.now();
-        let refusals = self.leases.lock().refusals.current(now).cloned().collect();
-        Ok(self.look(|map| MapStatus {
+        let refusals = self.leader.lock().refusals.current(now).cloned().collect();
+        Ok(self.with_map(|map| MapStatus {
             stamp: map.stamp(),
             formatted: map.is_formatted(),
             absent: map.absent().collect(),

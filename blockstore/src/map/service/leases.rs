@@ -6,7 +6,7 @@ use world::Time;
 
 use super::{
     admission,
-    monitor::{Down, Owed},
+    monitor::{Backlog, DownServers},
     space,
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 
 /// The volatile state of the leader of `term`.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct LeaderState {
     pub(super) term: u64,
     /// The random number of this leadership.
     pub(super) leadership: u128,
@@ -32,13 +32,13 @@ pub(super) struct Leases {
     /// When this leader first saw each pending fence, by list version. A retried request therefore
     /// does not restart the wait for a silent server.
     pub(super) fences: BTreeMap<u64, Time>,
-    pub(super) down: Down,
-    pub(super) owed: Owed,
+    pub(super) down: DownServers,
+    pub(super) backlog: Backlog,
     /// Bytes that sessions recently wrote, each with the time until which the servers' reports may
     /// omit them.
-    pub(super) settling: Vec<(Time, u64)>,
+    pub(super) unreported: Vec<(Time, u64)>,
     /// When each session last requested space.
-    pub(super) asked: BTreeMap<Fence, Time>,
+    pub(super) last_grant_request: BTreeMap<Fence, Time>,
 }
 
 /// A server's lease and its latest report to this leader.
@@ -54,15 +54,15 @@ pub(super) struct Lease {
     pub(super) report: space::Report,
     pub(super) dirty: u64,
     /// The server has contacted this leader.
-    pub(super) heard: bool,
+    pub(super) contacted: bool,
     /// The incarnation is being expired, and must not get another lease.
-    pub(super) cut: bool,
+    pub(super) revoked: bool,
 }
 
-impl Leases {
+impl LeaderState {
     /// The server's lease record, reset if `incarnation` is new. A new record lasts until `until`,
     /// because the server may hold a lease from the previous leader or may have just registered.
-    pub(super) fn of(
+    pub(super) fn lease_mut(
         &mut self,
         server: ServerId,
         incarnation: Incarnation,
@@ -76,10 +76,10 @@ impl Leases {
     }
 
     /// Denies these incarnations any further lease.
-    pub(super) fn cut(&mut self, starts: &[(ServerId, Incarnation)]) {
+    pub(super) fn revoke(&mut self, starts: &[(ServerId, Incarnation)]) {
         for (server, incarnation) in starts {
-            self.of(*server, *incarnation, Time::ZERO).cut = true;
-            self.owed.forget(*server);
+            self.lease_mut(*server, *incarnation, Time::ZERO).revoked = true;
+            self.backlog.remove_head(*server);
         }
     }
 
@@ -91,12 +91,12 @@ impl Leases {
 
     /// Records that a session wrote `spent` bytes. Returns the total written within the last lease,
     /// which the servers' reports may still count as free.
-    pub(super) fn settling(&mut self, spent: u64, now: Time, lease: Duration) -> u64 {
-        self.settling.retain(|(until, _)| *until > now);
+    pub(super) fn unreported(&mut self, spent: u64, now: Time, lease: Duration) -> u64 {
+        self.unreported.retain(|(until, _)| *until > now);
         if spent > 0 {
-            self.settling.push((now + lease, spent));
+            self.unreported.push((now + lease, spent));
         }
-        self.settling.iter().fold(0, |sum, (_, spent)| sum.saturating_add(*spent))
+        self.unreported.iter().fold(0, |sum, (_, spent)| sum.saturating_add(*spent))
     }
 
     /// Describes a server for operators.
@@ -104,8 +104,8 @@ impl Leases {
         let row = map.servers.get(&server)?;
         let lease = self.servers.get(&server).filter(|lease| lease.incarnation == row.incarnation);
         let left = lease.map_or(Duration::ZERO, |lease| lease.until.since(now));
-        let keeps = || map.rows.iter().filter(|group| group.seat(server).is_some());
-        let unequal = keeps().filter(|group| !group.equal).count() as u32;
+        let chains = || map.rows.iter().filter(|group| group.replica(server).is_some());
+        let unequal = chains().filter(|group| !group.equal).count() as u32;
         let missing = map.rows.iter().filter(|group| group.spare.contains(&server)).count() as u32;
         Some(ServerInfo {
             server,
@@ -122,12 +122,12 @@ impl Leases {
             lease_left: left,
             space: self.space(server, row),
             dirty_bytes: lease.map_or(0, |lease| lease.dirty),
-            groups: keeps().count() as u32,
-            heads: keeps().filter(|group| group.head() == Some(server)).count() as u32,
+            groups: chains().count() as u32,
+            heads: chains().filter(|group| group.head() == Some(server)).count() as u32,
             unequal,
             missing,
-            owed: self.owed.bytes(server),
-            pace: self.owed.pace(server),
+            owed: self.backlog.bytes(server),
+            pace: self.backlog.rate(server),
             weight: row.weight,
             domain: row.domain.clone(),
         })

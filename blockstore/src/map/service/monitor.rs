@@ -19,35 +19,35 @@ use crate::{
 
 /// How many leases a chain waits for a member that is down while all others have restarted. That
 /// member may have the only copy of unflushed writes.
-const FORSAKE: u32 = 4;
+const ABANDON_AFTER_LEASES: u32 = 4;
 /// How many leases a server has to contact a new leader.
-const UNHEARD: u32 = 2;
+const FIRST_CONTACT_LEASES: u32 = 2;
 /// The shortest interval over which a backfill rate is measured.
-const PACE: Duration = Duration::from_secs(1);
+const RATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the servers four times per lease, until the service is dropped.
-pub(super) async fn care(map: Weak<MapServer>, world: World) {
+pub(super) async fn run(map: Weak<MapServer>, world: World) {
     while let Some(map) = map.upgrade() {
-        if let Err(error) = map.look_after().await {
+        if let Err(error) = map.run_monitor().await {
             tracing::debug!(%error, "server check skipped; not the leader, or the map is unavailable");
         }
-        let pause = map.lease() / 4;
+        let interval = map.lease() / 4;
         drop(map);
-        world.clock.sleep(pause).await;
+        world.clock.sleep(interval).await;
     }
 }
 
 /// Spawns the monitor task.
 pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
-    world.spawn("map-care", care(Arc::downgrade(map), world.clone()));
+    world.spawn("map-monitor", run(Arc::downgrade(map), world.clone()));
 }
 
 /// The lease of an incarnation that the map has not expired.
-pub(super) struct Acting {
+pub(super) struct ActiveLease {
     pub(super) start: (ServerId, Incarnation),
     pub(super) until: Time,
     /// The server has contacted this leader.
-    pub(super) heard: bool,
+    pub(super) contacted: bool,
 }
 
 /// The incarnations to expire now.
@@ -55,100 +55,106 @@ pub(super) struct Acting {
 /// Servers that fail together must expire together. Otherwise the last one would count as the only
 /// up-to-date member, and losing its disk would lose the data despite the other copies. While
 /// another lease is about to end, expiry is therefore delayed by half a lease.
-pub(super) fn over(
-    leases: &[((ServerId, Incarnation), Time)],
+pub(super) fn to_expire(
+    leader: &[((ServerId, Incarnation), Time)],
     now: Time,
     lease: Duration,
 ) -> Vec<(ServerId, Incarnation)> {
-    let quiet = |until: Time| now < until && until.since(now) < lease / 2;
-    let more = if leases.iter().any(|row| quiet(row.1)) { lease / 2 } else { Duration::ZERO };
-    leases.iter().filter(|row| now >= row.1 + more).map(|row| row.0).collect()
+    let about_to_end = |until: Time| now < until && until.since(now) < lease / 2;
+    let delay =
+        if leader.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };
+    leader.iter().filter(|row| now >= row.1 + delay).map(|row| row.0).collect()
 }
 
 /// The servers that this leader has seen down.
 #[derive(Default)]
-pub(super) struct Down(BTreeMap<(ServerId, Incarnation), Absence>);
+pub(super) struct DownServers(BTreeMap<(ServerId, Incarnation), Absence>);
 
 #[derive(Clone, Copy)]
 struct Absence {
     /// When this leader first saw the server down.
     since: Time,
     /// Since when a chain with a running, up-to-date member has been waiting for the server.
-    held: Option<Time>,
+    blocking_since: Option<Time>,
 }
 
 /// The commands that are due for unresponsive servers. `since` is the start of this leadership.
 pub(super) fn due(
     map: &Map,
-    acting: &[Acting],
-    down: &mut Down,
+    active: &[ActiveLease],
+    down: &mut DownServers,
     (now, since): (Time, Time),
     (lease, replace): (Duration, Duration),
 ) -> Vec<Command> {
     let mut due = Vec::new();
-    let until = |one: &Acting| {
-        let until = if one.heard { one.until } else { one.until.max(since + lease * UNHEARD) };
+    let until = |entry: &ActiveLease| {
+        let until = if entry.contacted {
+            entry.until
+        } else {
+            entry.until.max(since + lease * FIRST_CONTACT_LEASES)
+        };
         if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until }
     };
-    let leases: Vec<_> = acting.iter().map(|one| (one.start, until(one))).collect();
-    let silent = over(&leases, now, lease);
-    if !silent.is_empty() {
-        due.push(Command::Expire(silent));
+    let leader: Vec<_> = active.iter().map(|entry| (entry.start, until(entry))).collect();
+    let expired = to_expire(&leader, now, lease);
+    if !expired.is_empty() {
+        due.push(Command::Expire(expired));
     }
-    let mut still = BTreeMap::new();
+    let mut still_down = BTreeMap::new();
     for (id, row) in map.servers.iter().filter(|(_, row)| !row.up) {
         let (server, incarnation) = (*id, row.incarnation);
         let known = down.0.get(&(server, incarnation)).copied();
-        let Absence { since: from, held } = known.unwrap_or(Absence { since: now, held: None });
-        let holds = map.rows.iter().any(|row| row.outlives(server, &map.servers));
-        let held = holds.then(|| held.unwrap_or(now));
-        still.insert((server, incarnation), Absence { since: from, held });
-        let spared = || map.rows.iter().any(|row| row.spares(server, &map.servers));
+        let Absence { since: from, blocking_since } =
+            known.unwrap_or(Absence { since: now, blocking_since: None });
+        let is_blocking = map.rows.iter().any(|row| row.can_skip(server, &map.servers));
+        let blocking_since = is_blocking.then(|| blocking_since.unwrap_or(now));
+        still_down.insert((server, incarnation), Absence { since: from, blocking_since });
+        let can_leave = || map.rows.iter().any(|row| row.can_lose(server, &map.servers));
         if incarnation.0 == 0 {
-            if now >= since + lease * (UNHEARD + 1) && spared() {
+            if now >= since + lease * (FIRST_CONTACT_LEASES + 1) && can_leave() {
                 due.push(Command::Expire(vec![(server, incarnation)]));
             }
-        } else if now >= from + lease * FORSAKE && spared() {
-            due.push(Command::Forsake { server, incarnation });
-        } else if held.is_some_and(|held| now >= held + lease / 2) {
+        } else if now >= from + lease * ABANDON_AFTER_LEASES && can_leave() {
+            due.push(Command::Abandon { server, incarnation });
+        } else if blocking_since.is_some_and(|blocking_since| now >= blocking_since + lease / 2) {
             due.push(Command::Skip { server, incarnation });
         }
-        if now >= from + replace && map.drops(server) {
+        if now >= from + replace && map.has_replaceable(server) {
             due.push(Command::Replace { server, incarnation });
         }
     }
-    down.0 = still;
+    down.0 = still_down;
     due
 }
 
 /// The backfill backlog of each joiner, as the heads report it.
 #[derive(Default)]
-pub(super) struct Owed {
+pub(super) struct Backlog {
     by_head: BTreeMap<ServerId, Vec<(ServerId, u64)>>,
     /// For each joiner: the time and backlog of the last sample, and the smoothed rate.
-    paces: BTreeMap<ServerId, (Time, u64, u64)>,
+    rates: BTreeMap<ServerId, (Time, u64, u64)>,
 }
 
-impl Owed {
+impl Backlog {
     /// Records a head's report.
-    pub(super) fn note(&mut self, head: ServerId, owed: Vec<(ServerId, u64)>, now: Time) {
-        let known: Vec<ServerId> = owed.iter().map(|(joiner, _)| *joiner).collect();
-        self.by_head.insert(head, owed);
+    pub(super) fn record(&mut self, head: ServerId, backlog: Vec<(ServerId, u64)>, now: Time) {
+        let known: Vec<ServerId> = backlog.iter().map(|(joiner, _)| *joiner).collect();
+        self.by_head.insert(head, backlog);
         for joiner in known {
             let bytes = self.bytes(joiner);
-            let (at, before, pace) = *self.paces.entry(joiner).or_insert((now, bytes, 0));
+            let (at, before, rate) = *self.rates.entry(joiner).or_insert((now, bytes, 0));
             let passed = now.since(at);
-            if passed >= PACE {
+            if passed >= RATE_SAMPLE_INTERVAL {
                 let done = u128::from(before.saturating_sub(bytes)) * 1_000_000_000;
-                let fresh = u64::try_from(done / passed.as_nanos().max(1)).unwrap_or(u64::MAX);
-                let pace = if pace == 0 { fresh } else { pace / 2 + fresh / 2 };
-                self.paces.insert(joiner, (now, bytes, pace));
+                let sample = u64::try_from(done / passed.as_nanos().max(1)).unwrap_or(u64::MAX);
+                let rate = if rate == 0 { sample } else { rate / 2 + sample / 2 };
+                self.rates.insert(joiner, (now, bytes, rate));
             }
         }
     }
 
     /// Drops the report of an expired head.
-    pub(super) fn forget(&mut self, head: ServerId) {
+    pub(super) fn remove_head(&mut self, head: ServerId) {
         self.by_head.remove(&head);
     }
 
@@ -161,13 +167,13 @@ impl Owed {
     }
 
     /// The joiner's backfill rate in bytes per second.
-    pub(super) fn pace(&self, joiner: ServerId) -> u64 {
-        self.paces.get(&joiner).map_or(0, |(_, _, pace)| *pace)
+    pub(super) fn rate(&self, joiner: ServerId) -> u64 {
+        self.rates.get(&joiner).map_or(0, |(_, _, rate)| *rate)
     }
 }
 
 /// Logs a command of the monitor.
-pub(super) fn tell(command: &Command) {
+pub(super) fn log_command(command: &Command) {
     match command {
         Command::Expire(starts) => {
             for (server, _) in starts {
@@ -177,7 +183,7 @@ pub(super) fn tell(command: &Command) {
         Command::Skip { server, .. } => {
             tracing::warn!(%server, "block server did not return with the others that expired; chains continue without it");
         }
-        Command::Forsake { server, .. } => {
+        Command::Abandon { server, .. } => {
             tracing::warn!(%server, "block server is still down; chains continue without it and may lose unflushed writes");
         }
         Command::Replace { server, .. } => {

@@ -22,29 +22,29 @@ impl MapServer {
     pub(super) fn pending(
         &self,
         fence: &PendingFence,
-        cut: bool,
+        revoke: bool,
     ) -> Option<(Vec<(ServerId, Incarnation)>, Time)> {
         let (now, lease) = (self.world.clock.now(), self.config.lease);
-        let mut leases = self.leases.lock();
-        let acting = self.acting();
+        let mut leader = self.leader.lock();
+        let active = self.active();
         let (mut rows, mut all) = (Vec::new(), true);
-        for (server, incarnation) in acting {
-            let row = leases.of(server, incarnation, now + lease);
+        for (server, incarnation) in active {
+            let row = leader.lease_mut(server, incarnation, now + lease);
             let done = row.confirmed >= fence.number && row.known.map >= fence.map;
             all &= done;
             // Even a long-silent server gets one lease to confirm this fence.
             let until = if done { row.until } else { row.until.max(fence.since + lease) };
             rows.push(((server, incarnation), until));
         }
-        let moments = rows.iter().flat_map(|row| [row.1, row.1 + lease / 2]);
-        let next = moments.filter(|moment| *moment > now).min().unwrap_or(Time::NEVER);
+        let wakeups = rows.iter().flat_map(|row| [row.1, row.1 + lease / 2]);
+        let next = wakeups.filter(|wakeup| *wakeup > now).min().unwrap_or(Time::NEVER);
         if all {
             return None;
         }
-        let over = monitor::over(&rows, now, lease);
-        if cut {
-            leases.cut(&over);
+        let expired = monitor::to_expire(&rows, now, lease);
+        if revoke {
+            leader.revoke(&expired);
         }
-        Some((over, next))
+        Some((expired, next))
     }
 }

@@ -5,9 +5,9 @@ use crate::{map::machine::Command, protocol::link::FenceWatermark};
 use world::Time;
 
 /// The source of the watermark, and the minimum number of fences to prune at a time.
-pub(super) struct Sessions {
-    many: usize,
-    bygone: Box<dyn Fn() -> FenceWatermark + Send + Sync>,
+pub(super) struct PruneConfig {
+    batch: usize,
+    watermark: Box<dyn Fn() -> FenceWatermark + Send + Sync>,
 }
 
 impl MapServer {
@@ -20,29 +20,29 @@ impl MapServer {
     /// are kept.
     pub fn enable_fence_pruning(
         &self,
-        many: usize,
-        bygone: impl Fn() -> FenceWatermark + Send + Sync + 'static,
+        batch: usize,
+        watermark: impl Fn() -> FenceWatermark + Send + Sync + 'static,
     ) {
-        *self.sessions.lock() = Some(Sessions { many, bygone: Box::new(bygone) });
+        *self.pruning.lock() = Some(PruneConfig { batch, watermark: Box::new(watermark) });
     }
 
     /// Prunes fences if a whole batch is covered.
-    pub(super) async fn forget_fences(&self, deadline: Time) -> Result<(), MapError> {
-        let Some(bygone) = self.forgettable() else { return Ok(()) };
-        tracing::info!(below = bygone.below, "pruning the fences of ended sessions");
-        self.propose(&Command::Forget(bygone), deadline).await.map(drop)
+    pub(super) async fn prune_fences(&self, deadline: Time) -> Result<(), MapError> {
+        let Some(watermark) = self.prunable() else { return Ok(()) };
+        tracing::info!(below = watermark.below, "pruning the fences of ended sessions");
+        self.propose(&Command::PruneFences(watermark), deadline).await.map(drop)
     }
 
-    fn forgettable(&self) -> Option<FenceWatermark> {
-        let named = self.look(|map| map.fences.named.len());
-        let (many, bygone) = {
-            let sessions = self.sessions.lock();
-            let sessions = sessions.as_ref().filter(|sessions| named >= sessions.many)?;
-            (sessions.many, (sessions.bygone)())
+    fn prunable(&self) -> Option<FenceWatermark> {
+        let listed = self.with_map(|map| map.fences.listed.len());
+        let (batch, watermark) = {
+            let pruning = self.pruning.lock();
+            let pruning = pruning.as_ref().filter(|pruning| listed >= pruning.batch)?;
+            (pruning.batch, (pruning.watermark)())
         };
-        let covered = self.look(|map| {
-            map.fences.named.iter().filter(|(_, session)| bygone.covers(*session)).count()
+        let covered = self.with_map(|map| {
+            map.fences.listed.iter().filter(|(_, session)| watermark.covers(*session)).count()
         });
-        (covered >= many).then_some(bygone)
+        (covered >= batch).then_some(watermark)
     }
 }

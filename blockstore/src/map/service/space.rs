@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Leases, MapServer};
+use super::{LeaderState, MapServer};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::ServerId,
@@ -30,7 +30,7 @@ pub(super) struct Report {
     requested: bool,
 }
 
-impl Leases {
+impl LeaderState {
     /// Whether a heartbeat of `server` is wanted. Each request is returned once.
     pub(super) fn take_report_request(&mut self, server: ServerId) -> bool {
         let lease = self.servers.get_mut(&server);
@@ -47,38 +47,38 @@ impl MapServer {
     pub(super) async fn reserve_space(
         &self,
         session: Fence,
-        ask: SpaceRequest,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        self.lead(deadline).await?;
-        self.hear_space(deadline).await?;
-        let granted = self.grant(session, ask, deadline).await?;
-        if granted >= ask.least || !self.refresh_reports(deadline).await? {
+        self.check_leader(deadline).await?;
+        self.wait_for_space_reports(deadline).await?;
+        let granted = self.grant(session, request, deadline).await?;
+        if granted >= request.least || !self.refresh_reports(deadline).await? {
             return Ok(granted);
         }
-        self.grant(session, SpaceRequest { spent: 0, ..ask }, deadline).await
+        self.grant(session, SpaceRequest { spent: 0, ..request }, deadline).await
     }
 
     async fn grant(
         &self,
         session: Fence,
-        ask: SpaceRequest,
+        request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
         let room = {
-            let mut leases = self.leases.lock();
+            let mut leader = self.leader.lock();
             let (now, lease) = (self.world.clock.now(), self.config.lease);
-            leases.asked.insert(session, now);
+            leader.last_grant_request.insert(session, now);
             let reports =
-                self.acting().into_iter().map(|(server, _)| leases.report_received(server));
+                self.active().into_iter().map(|(server, _)| leader.report_received(server));
             // A write is committed before its session mentions it, so later reports include it.
             let oldest_report = reports.min().unwrap_or(Time::ZERO);
-            leases.settling.retain(|(until, _)| *until >= oldest_report + lease);
-            let settling = leases.settling(ask.spent, now, lease);
-            let room = self.look(|map| map.room(|id, server| leases.space(id, server)));
-            room.saturating_sub(settling)
+            leader.unreported.retain(|(until, _)| *until >= oldest_report + lease);
+            let unreported = leader.unreported(request.spent, now, lease);
+            let room = self.with_map(|map| map.room(|id, server| leader.space(id, server)));
+            room.saturating_sub(unreported)
         };
-        self.propose(&Command::Grant { session, ask, room }, deadline).await
+        self.propose(&Command::Grant { session, ask: request, room }, deadline).await
     }
 
     /// Asks the servers that are polling for a heartbeat and waits for them. Returns whether any
@@ -86,7 +86,7 @@ impl MapServer {
     async fn refresh_reports(&self, deadline: Time) -> Result<bool, MapError> {
         let now = self.world.clock.now();
         let mut asked = Vec::new();
-        for (server, lease) in &mut self.leases.lock().servers {
+        for (server, lease) in &mut self.leader.lock().servers {
             if lease.report.polls_until > now && lease.until > now {
                 lease.report.requested = true;
                 asked.push(*server);
@@ -95,10 +95,10 @@ impl MapServer {
         if asked.is_empty() {
             return Ok(false);
         }
-        self.said.send_modify(|said| *said += 1);
+        self.reports_changed.send_modify(|reports_changed| *reports_changed += 1);
         let all_reported = || {
-            let leases = self.leases.lock();
-            Ok(asked.iter().all(|server| leases.report_received(*server) > now).then_some(()))
+            let leader = self.leader.lock();
+            Ok(asked.iter().all(|server| leader.report_received(*server) > now).then_some(()))
         };
         self.wait(deadline.min(now + REFRESH_TIMEOUT), all_reported).await?;
         Ok(true)

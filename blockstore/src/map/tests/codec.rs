@@ -3,7 +3,7 @@
 use proptest::prelude::{Just, Strategy, any, prop, prop_oneof, proptest};
 use prost::Message;
 
-use super::{format, start};
+use super::{format, registration};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
@@ -26,9 +26,9 @@ fn commands() -> impl Strategy<Value = Command> {
     prop_oneof![
         Just(format()),
         (1..5_u64, 1..5_u128, any::<bool>())
-            .prop_map(|(server, at, clean)| Command::Register(start(server, at, clean))),
+            .prop_map(|(server, at, clean)| Command::Register(registration(server, at, clean))),
         (server.clone(), 0..5_u64, groups).prop_map(|(server, incarnation, groups)| {
-            Command::Equal { server, incarnation: Incarnation(incarnation), groups }
+            Command::Resynced { server, incarnation: Incarnation(incarnation), groups }
         }),
         prop::collection::vec((server, (0..5_u64).prop_map(Incarnation)), 0..4)
             .prop_map(Command::Expire),
@@ -36,7 +36,7 @@ fn commands() -> impl Strategy<Value = Command> {
             let (server, incarnation) = (ServerId(server), Incarnation(incarnation));
             match what {
                 0 => Command::Skip { server, incarnation },
-                1 => Command::Forsake { server, incarnation },
+                1 => Command::Abandon { server, incarnation },
                 _ => Command::Replace { server, incarnation },
             }
         }),
@@ -48,7 +48,7 @@ fn commands() -> impl Strategy<Value = Command> {
         ),
         (0..9_u64).prop_map(|session| Command::Fence(Fence(session))),
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
-            .prop_map(|(below, but)| Command::Forget(FenceWatermark { below, but })),
+            .prop_map(|(below, but)| Command::PruneFences(FenceWatermark { below, but })),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
         (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(|(session, least, more, room)| {
             let ask = SpaceRequest { spent: 0, holds: more, least, most: least + more };

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use wire::Version;
 use world::{Time, World};
 
-use super::{format, running, start, three};
+use super::{format, registration, running, three};
 use crate::{
     disk::{Fence, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, ServerId},
@@ -86,14 +86,14 @@ fn unstamped_blocks_are_checked() {
     let mut map = Map::new();
     let (servers, bits) = (three(), GroupBits(3));
     map.handle(Command::Format { cluster: 7, servers, replication: 2, bits }).unwrap();
-    let full = start(1, 2, true);
+    let full = registration(1, 2, true);
     assert_eq!(map.check_blocks(&full, &[]), Err(Mismatch::UnknownServer));
     let empty = Registration { past: RestartState::Nothing, ..full.clone() };
     assert_eq!(map.check_blocks(&empty, &[]), Ok(()));
 
-    map.handle(Command::Register(start(1, 1, true))).unwrap();
+    map.handle(Command::Register(registration(1, 1, true))).unwrap();
     let find = |member: bool| {
-        let place = map.rows.iter().position(|row| row.seat(ServerId(1)).is_some() == member);
+        let place = map.rows.iter().position(|row| row.replica(ServerId(1)).is_some() == member);
         Group(u32::try_from(place.unwrap()).unwrap())
     };
     let check =
@@ -160,8 +160,9 @@ fn service(log: Arc<dyn Log>) -> Arc<MapServer> {
 }
 
 async fn register(map: &MapServer, server: u64, recorded: Option<Stamp>) -> Checked {
-    let past = if recorded.is_some() { RestartState::Clean } else { RestartState::Nothing };
-    let registration = Registration { past, ..start(server, 1, true) };
+    let restart_state =
+        if recorded.is_some() { RestartState::Clean } else { RestartState::Nothing };
+    let registration = Registration { past: restart_state, ..registration(server, 1, true) };
     let claim = Claim { directory: registration.directory, recorded, ..Claim::default() };
     map.checked(claim, Call::Register(registration), Time::NEVER).await.unwrap()
 }
@@ -188,7 +189,7 @@ async fn one_refusal_suspends_a_new_map() {
     let refused = MapError::Refused(reason.clone());
     assert_eq!(map.chart(0, Time::NEVER).await.unwrap_err(), refused);
     assert_eq!(map.change(set_weight(5), Time::NEVER).await.unwrap_err(), refused);
-    assert_eq!(map.look_after().await.unwrap_err(), MapError::NotYet(reason.clone()));
+    assert_eq!(map.run_monitor().await.unwrap_err(), MapError::NotYet(reason.clone()));
     let status = map.status(Time::NEVER).await.unwrap();
     assert_eq!(status.suspension(), Some(&*reason));
     assert_eq!(status.absent, [ServerId(2), ServerId(3)]);
@@ -209,9 +210,11 @@ async fn foreign_directory_does_not_suspend_map() {
 async fn process_of_another_map_gets_no_lease() {
     let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
-    let beat = super::service::beat(1, 1, crate::protocol::link::KnownVersions::default(), 0);
+    let heartbeat_message =
+        super::service::heartbeat(1, 1, crate::protocol::link::KnownVersions::default(), 0);
     let claim = Claim { received: Some(FOREIGN), ..Claim::default() };
-    let error = map.checked(claim, Call::Heartbeat(beat), Time::NEVER).await.unwrap_err();
+    let error =
+        map.checked(claim, Call::Heartbeat(heartbeat_message), Time::NEVER).await.unwrap_err();
     assert!(error.to_string().contains("start the server again"), "{error}");
     assert_eq!(map.status(Time::NEVER).await.unwrap().refusals, []);
 }

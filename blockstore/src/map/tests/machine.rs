@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{format, running, start, three};
+use super::{format, registration, running, three};
 use crate::{
     disk::{CHUNK, Fence},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
@@ -14,7 +14,7 @@ use crate::{
 };
 
 fn members(map: &Map, group: usize) -> Vec<u64> {
-    map.rows[group].chain.iter().map(|seat| seat.server.0).collect()
+    map.rows[group].chain.iter().map(|replica| replica.server.0).collect()
 }
 
 /// Reports, as the group's head, that the resync is done and the joiner is ready.
@@ -23,7 +23,7 @@ pub(super) fn advance(map: &mut Map, group: u32) {
     let head = &chain.members[0];
     let (server, incarnation) = (head.server, head.incarnation);
     let groups = vec![(Group(group), chain.version)];
-    map.handle(Command::Equal { server, incarnation, groups }).unwrap();
+    map.handle(Command::Resynced { server, incarnation, groups }).unwrap();
     if let Some(joiner) = chain.joiner {
         let groups = vec![(Group(group), chain.version, joiner.server)];
         map.handle(Command::Ready { server, incarnation, groups }).unwrap();
@@ -51,7 +51,7 @@ fn report(map: &mut Map, server: u64, incarnation: u64) -> Result<u64, MapError>
     let groups = (0_u32..).zip(&map.rows).map(|(group, row)| (Group(group), row.version));
     let groups = groups.collect();
     let (server, incarnation) = (ServerId(server), Incarnation(incarnation));
-    map.handle(Command::Equal { server, incarnation, groups })
+    map.handle(Command::Resynced { server, incarnation, groups })
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn first_registrations_need_no_resync() {
 #[test]
 fn unclean_restart_needs_a_resync() {
     let mut map = running();
-    assert_eq!(map.handle(Command::Register(start(2, 2, false))), Ok(2));
+    assert_eq!(map.handle(Command::Register(registration(2, 2, false))), Ok(2));
     assert!(map.rows.iter().all(|row| row.version == ChainVersion(5)));
     assert_eq!(equal(&map), 0);
     report(&mut map, 1, 1).unwrap();
@@ -115,10 +115,10 @@ fn unclean_restart_needs_a_resync() {
 #[test]
 fn report_of_old_version_is_ignored() {
     let mut map = running();
-    map.handle(Command::Register(start(2, 2, false))).unwrap();
+    map.handle(Command::Register(registration(2, 2, false))).unwrap();
     let groups = vec![(Group(0), ChainVersion(4)), (Group(99), ChainVersion(5))];
     let (server, incarnation) = (ServerId(1), Incarnation(1));
-    map.handle(Command::Equal { server, incarnation, groups }).unwrap();
+    map.handle(Command::Resynced { server, incarnation, groups }).unwrap();
     assert_eq!(equal(&map), 0);
 }
 
@@ -126,7 +126,7 @@ fn report_of_old_version_is_ignored() {
 fn clean_restarts_need_a_resync() {
     let mut map = running();
     for server in 1..=3 {
-        map.handle(Command::Register(start(server, 2, true))).unwrap();
+        map.handle(Command::Register(registration(server, 2, true))).unwrap();
         assert_eq!(equal(&map), 0, "the head may have had a write in flight");
     }
     assert!(map.rows.iter().all(|row| row.intact == ChainVersion(0)), "but nothing was lost");
@@ -139,19 +139,19 @@ fn clean_restarts_need_a_resync() {
 #[test]
 fn mixed_restarts_need_a_resync() {
     let mut map = running();
-    map.handle(Command::Register(start(1, 2, true))).unwrap();
-    map.handle(Command::Register(start(2, 2, false))).unwrap();
-    map.handle(Command::Register(start(3, 2, true))).unwrap();
-    map.handle(Command::Register(start(2, 3, true))).unwrap();
+    map.handle(Command::Register(registration(1, 2, true))).unwrap();
+    map.handle(Command::Register(registration(2, 2, false))).unwrap();
+    map.handle(Command::Register(registration(3, 2, true))).unwrap();
+    map.handle(Command::Register(registration(2, 3, true))).unwrap();
     assert_eq!(equal(&map), 0);
 }
 
 #[test]
 fn registration_is_idempotent() {
     let mut map = running();
-    assert_eq!(map.handle(Command::Register(start(2, 2, false))), Ok(2));
+    assert_eq!(map.handle(Command::Register(registration(2, 2, false))), Ok(2));
     let before = map.clone();
-    assert_eq!(map.handle(Command::Register(start(2, 2, false))), Ok(2));
+    assert_eq!(map.handle(Command::Register(registration(2, 2, false))), Ok(2));
     assert_eq!(map, before);
 }
 
@@ -159,19 +159,19 @@ fn registration_is_idempotent() {
 fn unknown_server_or_directory_is_refused() {
     let mut map = running();
     let before = map.clone();
-    let stranger = map.handle(Command::Register(start(9, 1, true)));
-    assert!(matches!(stranger, Err(MapError::Refused(text)) if text.contains("block server 9")));
-    let mut other = start(2, 2, true);
+    let unknown = map.handle(Command::Register(registration(9, 1, true)));
+    assert!(matches!(unknown, Err(MapError::Refused(text)) if text.contains("block server 9")));
+    let mut other = registration(2, 2, true);
     other.directory += 1;
     assert!(matches!(map.handle(Command::Register(other)), Err(MapError::Refused(_))));
     assert_eq!(map, before);
 }
 
 /// Registers server 2 with a new data directory.
-fn emptied(past: RestartState) -> Command {
-    let mut registration = start(2, 9, false);
+fn emptied(restart_state: RestartState) -> Command {
+    let mut registration = registration(2, 9, false);
     registration.directory += 1;
-    Command::Register(Registration { past, ..registration })
+    Command::Register(Registration { past: restart_state, ..registration })
 }
 
 #[test]
@@ -185,8 +185,8 @@ fn replaced_disk_is_backfilled() {
     let (server, incarnation) = (ServerId(2), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
     let before = map.clone();
-    for past in [RestartState::Lost, RestartState::Clean] {
-        let other = map.handle(emptied(past));
+    for restart_state in [RestartState::Lost, RestartState::Clean] {
+        let other = map.handle(emptied(restart_state));
         assert!(
             matches!(other, Err(MapError::Refused(_))),
             "an unknown directory with data: {other:?}"
@@ -202,7 +202,7 @@ fn replaced_disk_is_backfilled() {
     for group in 0..map.rows.len() {
         assert_eq!(members(&map, group).len(), 3);
     }
-    let back = map.handle(Command::Register(start(2, 10, false)));
+    let back = map.handle(Command::Register(registration(2, 10, false)));
     assert!(
         matches!(back, Err(MapError::Refused(_))),
         "the old directory is no longer registered: {back:?}"
@@ -217,7 +217,7 @@ fn empty_disk_cannot_replace_only_copy() {
     }
     let refused = map.handle(emptied(RestartState::Nothing));
     assert!(
-        matches!(&refused, Err(MapError::Refused(why)) if why.contains("only copy")),
+        matches!(&refused, Err(MapError::Refused(reason)) if reason.contains("only copy")),
         "{refused:?}"
     );
 }
@@ -225,10 +225,12 @@ fn empty_disk_cannot_replace_only_copy() {
 #[test]
 fn empty_restarted_server_is_stale() {
     let mut map = running();
-    let nothing = Registration { past: RestartState::Nothing, ..start(2, 2, false) };
+    let nothing = Registration { past: RestartState::Nothing, ..registration(2, 2, false) };
     map.handle(Command::Register(nothing)).unwrap();
     assert!(
-        map.rows.iter().all(|row| row.seat(ServerId(2)).unwrap().standing == ReplicaState::Stale)
+        map.rows
+            .iter()
+            .all(|row| row.replica(ServerId(2)).unwrap().standing == ReplicaState::Stale)
     );
 }
 
@@ -237,10 +239,10 @@ fn expired_server_rejoins_at_the_tail() {
     let mut map = running();
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
-    assert!(map.current(server, incarnation).is_err());
+    assert!(map.check_incarnation(server, incarnation).is_err());
     assert!(map.rows.iter().all(|row| row.version == ChainVersion(5) && !row.equal));
-    assert!(map.rows.iter().all(|row| row.seat(server).is_none() && row.spare == [server]));
-    let again = map.handle(Command::Register(start(3, 1, true)));
+    assert!(map.rows.iter().all(|row| row.replica(server).is_none() && row.spare == [server]));
+    let again = map.handle(Command::Register(registration(3, 1, true)));
     assert_eq!(again, Err(MapError::Expired(server)));
     let before = map.clone();
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
@@ -248,7 +250,7 @@ fn expired_server_rejoins_at_the_tail() {
     report(&mut map, 1, 1).unwrap();
     report(&mut map, 2, 1).unwrap();
     assert_eq!(equal(&map), 8, "the survivors continue");
-    assert_eq!(map.handle(Command::Register(start(3, 2, true))), Ok(2));
+    assert_eq!(map.handle(Command::Register(registration(3, 2, true))), Ok(2));
     assert_eq!(equal(&map), 8, "a spare does not interrupt the chains");
     let chain = map.view().chains[0].clone();
     assert_eq!(chain.joiner.map(|member| member.server), Some(server));
@@ -274,11 +276,11 @@ fn last_copy_is_never_removed() {
         assert_eq!(members(&map, group).len(), 1, "the last one stays");
     }
     // The servers that expired first return, but their copies are out of date.
-    map.handle(Command::Register(start(1, 2, false))).unwrap();
-    map.handle(Command::Register(start(2, 2, false))).unwrap();
+    map.handle(Command::Register(registration(1, 2, false))).unwrap();
+    map.handle(Command::Register(registration(2, 2, false))).unwrap();
     assert!(map.rows.iter().all(|row| row.chain.len() == 1 && row.chain[0].server.0 == 3));
-    let forsake = Command::Forsake { server: ServerId(3), incarnation: Incarnation(1) };
-    map.handle(forsake).unwrap();
+    let abandon = Command::Abandon { server: ServerId(3), incarnation: Incarnation(1) };
+    map.handle(abandon).unwrap();
     assert!(map.rows.iter().all(|row| row.chain.len() == 1));
     let remove = Command::Change(Change::Remove(ServerId(3)));
     assert!(matches!(map.handle(remove), Err(MapError::Refused(text)) if text.contains("only")));
@@ -287,17 +289,17 @@ fn last_copy_is_never_removed() {
 #[test]
 fn stale_members_wait_until_abandon() {
     let mut map = running();
-    map.handle(Command::Register(start(1, 2, false))).unwrap();
-    map.handle(Command::Register(start(2, 2, false))).unwrap();
+    map.handle(Command::Register(registration(1, 2, false))).unwrap();
+    map.handle(Command::Register(registration(2, 2, false))).unwrap();
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
     assert!(
-        map.rows.iter().all(|row| row.seat(server).is_some()),
+        map.rows.iter().all(|row| row.replica(server).is_some()),
         "the server may have the newest data"
     );
     assert!(map.rows.iter().all(|row| row.intact == ChainVersion(0)));
-    map.handle(Command::Forsake { server, incarnation }).unwrap();
-    assert!(map.rows.iter().all(|row| row.seat(server).is_none()));
+    map.handle(Command::Abandon { server, incarnation }).unwrap();
+    assert!(map.rows.iter().all(|row| row.replica(server).is_none()));
     assert!(map.rows.iter().all(|row| row.intact == row.version), "clients must replay");
 }
 
@@ -308,18 +310,18 @@ fn drained_server_leaves_after_replacement() {
     assert!(matches!(map.handle(drain()), Err(MapError::Refused(text)) if text.contains("add")));
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.handle(Command::Change(add)).unwrap();
-    map.handle(Command::Register(start(4, 1, true))).unwrap();
+    map.handle(Command::Register(registration(4, 1, true))).unwrap();
     map.handle(drain()).unwrap();
-    assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).is_some()));
+    assert!(map.rows.iter().all(|row| row.replica(ServerId(2)).is_some()));
     finish(&mut map);
-    assert!(map.rows.iter().all(|row| row.seat(ServerId(2)).is_none() && row.chain.len() == 3));
+    assert!(map.rows.iter().all(|row| row.replica(ServerId(2)).is_none() && row.chain.len() == 3));
     assert!(
-        map.news(ServerId(2), KnownVersions::default()).chains.len() == 8,
+        map.update_for(ServerId(2), KnownVersions::default()).chains.len() == 8,
         "the server learns that it has left"
     );
     map.handle(Command::Change(Change::Remove(ServerId(2)))).unwrap();
     assert!(matches!(
-        map.handle(Command::Register(start(2, 9, true))),
+        map.handle(Command::Register(registration(2, 9, true))),
         Err(MapError::Refused(text)) if text.contains("server add")
     ));
 }
@@ -335,8 +337,8 @@ fn active_member_cannot_be_removed() {
 fn unregistered_server_can_expire() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
-    map.handle(Command::Register(start(1, 1, true))).unwrap();
-    map.handle(Command::Register(start(2, 1, true))).unwrap();
+    map.handle(Command::Register(registration(1, 1, true))).unwrap();
+    map.handle(Command::Register(registration(2, 1, true))).unwrap();
     assert!(map.view().chains.is_empty());
     let (server, incarnation) = (ServerId(3), Incarnation(0));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
@@ -350,31 +352,34 @@ fn fence_is_idempotent() {
     assert_eq!(map.handle(Command::Fence(Fence(50))), Ok(1));
     assert_eq!(map.handle(Command::Fence(Fence(40))), Ok(2));
     assert_eq!(map.handle(Command::Fence(Fence(50))), Ok(1));
-    let news = map.news(ServerId(1), KnownVersions { map: map.version, fences: 1 });
+    let news = map.update_for(ServerId(1), KnownVersions { map: map.version, fences: 1 });
     assert_eq!(news.fenced, [Fence(40)]);
     assert_eq!(news.known.fences, 2);
     assert!(news.chains.is_empty());
-    assert_eq!(map.news(ServerId(1), KnownVersions::default()).fenced, [Fence(50), Fence(40)]);
+    assert_eq!(
+        map.update_for(ServerId(1), KnownVersions::default()).fenced,
+        [Fence(50), Fence(40)]
+    );
 }
 
 #[test]
 fn update_has_changed_complete_chains() {
     let mut map = Map::new();
     map.handle(format()).unwrap();
-    map.handle(Command::Register(start(1, 1, true))).unwrap();
-    assert!(map.news(ServerId(1), KnownVersions::default()).chains.is_empty());
+    map.handle(Command::Register(registration(1, 1, true))).unwrap();
+    assert!(map.update_for(ServerId(1), KnownVersions::default()).chains.is_empty());
     assert_eq!(map.view().absent, [ServerId(2), ServerId(3)]);
-    map.handle(Command::Register(start(2, 1, true))).unwrap();
-    map.handle(Command::Register(start(3, 1, true))).unwrap();
+    map.handle(Command::Register(registration(2, 1, true))).unwrap();
+    map.handle(Command::Register(registration(3, 1, true))).unwrap();
     let known = map.known();
-    assert_eq!(map.news(ServerId(1), KnownVersions::default()).chains.len(), 8);
-    map.handle(Command::Register(start(3, 2, false))).unwrap();
+    assert_eq!(map.update_for(ServerId(1), KnownVersions::default()).chains.len(), 8);
+    map.handle(Command::Register(registration(3, 2, false))).unwrap();
     let groups = vec![(Group(1), ChainVersion(5))];
     let after = map.known();
     let (server, incarnation) = (ServerId(2), Incarnation(1));
-    map.handle(Command::Equal { server, incarnation, groups }).unwrap();
-    assert_eq!(map.news(ServerId(1), known).chains.len(), 8);
-    let news = map.news(ServerId(1), after);
+    map.handle(Command::Resynced { server, incarnation, groups }).unwrap();
+    assert_eq!(map.update_for(ServerId(1), known).chains.len(), 8);
+    let news = map.update_for(ServerId(1), after);
     assert_eq!(news.chains.len(), 1);
     assert!(news.chains[0].equal && news.chains[0].group == Group(1));
     assert_eq!(news.chains[0].members[2].incarnation, Incarnation(2));
@@ -382,12 +387,12 @@ fn update_has_changed_complete_chains() {
 
 #[test]
 fn view_has_a_chain_for_every_offset() {
-    let chart = running().view();
+    let view = running().view();
     for chunk in 0..100 {
-        let group = chart.group_of(MAIN, chunk * CHUNK + 5);
-        assert_eq!(chart.chain(group).unwrap().group, group);
+        let group = view.group_of(MAIN, chunk * CHUNK + 5);
+        assert_eq!(view.chain(group).unwrap().group, group);
     }
-    assert!(chart.chain(Group(8)).is_none());
+    assert!(view.chain(Group(8)).is_none());
 }
 
 #[test]
@@ -402,8 +407,8 @@ fn split_keeps_placement_and_bumps_versions() {
     assert_eq!((after.bits, after.chains.len()), (more, 2 * before.chains.len()));
     assert!(after.chains.iter().all(|chain| chain.version > newest && !chain.equal));
     for chunk in 0..100 {
-        let keep = |chart: &crate::map::MapView| {
-            let chain = chart.chain(chart.group_of(MAIN, chunk * CHUNK)).unwrap();
+        let keep = |view: &crate::map::MapView| {
+            let chain = view.chain(view.group_of(MAIN, chunk * CHUNK)).unwrap();
             chain.members.iter().map(|member| member.server).collect::<BTreeSet<_>>()
         };
         assert_eq!(keep(&before), keep(&after));
@@ -417,10 +422,10 @@ fn split_keeps_placement_and_bumps_versions() {
 #[test]
 fn groups_split_until_spread_is_met() {
     let mut map = running();
-    assert_eq!(map.outgrown(8), None, "three servers with eight groups each");
-    while let Some(more) = map.outgrown(40) {
+    assert_eq!(map.next_split(8), None, "three servers with eight groups each");
+    while let Some(more) = map.next_split(40) {
         map.handle(Command::Split(more)).unwrap();
-        assert_eq!(map.outgrown(40), None, "no split during a resync");
+        assert_eq!(map.next_split(40), None, "no split during a resync");
         finish(&mut map);
     }
     assert_eq!(map.rows.len(), 64);
@@ -432,9 +437,9 @@ fn highest_server_number_works() {
     let last = ServerId(u64::MAX);
     let add = Change::Add { server: last, weight: 100, domain: String::new() };
     map.handle(Command::Change(add)).unwrap();
-    map.handle(Command::Register(start(last.0, 1, true))).unwrap();
+    map.handle(Command::Register(registration(last.0, 1, true))).unwrap();
     finish(&mut map);
-    assert!(map.rows.iter().any(|row| row.seat(last).is_some()));
+    assert!(map.rows.iter().any(|row| row.replica(last).is_some()));
 }
 
 #[test]
@@ -444,16 +449,16 @@ fn former_member_gets_updates_until_empty() {
     map.handle(Command::Change(add)).unwrap();
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
-    map.handle(Command::Register(start(4, 1, true))).unwrap();
+    map.handle(Command::Register(registration(4, 1, true))).unwrap();
     map.handle(Command::Replace { server, incarnation }).unwrap();
     finish(&mut map);
-    map.handle(Command::Register(start(3, 2, false))).unwrap();
-    let heard = |map: &Map| map.news(server, KnownVersions::default()).chains;
-    assert_eq!(heard(&map).len(), 8, "the server may have blocks of every group");
+    map.handle(Command::Register(registration(3, 2, false))).unwrap();
+    let received = |map: &Map| map.update_for(server, KnownVersions::default()).chains;
+    assert_eq!(received(&map).len(), 8, "the server may have blocks of every group");
     let before = map.version;
     report(&mut map, 3, 2).unwrap();
     assert_eq!(map.version, before, "the report affects no other server");
-    let left = heard(&map);
+    let left = received(&map);
     assert!(!left.is_empty() && left.iter().all(|chain| chain.spare.contains(&server)), "{left:?}");
 }
 
@@ -465,11 +470,13 @@ fn surplus_copies_are_dropped_after_outage() {
         .unwrap();
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.handle(Command::Change(add)).unwrap();
-    map.handle(Command::Register(start(4, 1, true))).unwrap();
+    map.handle(Command::Register(registration(4, 1, true))).unwrap();
     map.handle(Command::Change(Change::Replicate(1))).unwrap();
-    assert!(map.rows.iter().all(|row| row.chain.iter().filter(|seat| !seat.leaving).count() == 3));
+    assert!(
+        map.rows.iter().all(|row| row.chain.iter().filter(|replica| !replica.leaving).count() == 3)
+    );
     for server in 1..=3 {
-        map.handle(Command::Register(start(server, 2, false))).unwrap();
+        map.handle(Command::Register(registration(server, 2, false))).unwrap();
     }
     finish(&mut map);
     assert!(map.rows.iter().all(|row| row.is_settled(1)), "{:?}", map.rows);

@@ -6,7 +6,7 @@ use proptest::prelude::{ProptestConfig, any, prop, prop_assert, prop_assert_eq, 
 
 use super::{
     machine::{advance, finish},
-    start,
+    registration,
 };
 use crate::{
     ids::{GroupBits, Incarnation, ServerId},
@@ -17,13 +17,13 @@ use crate::{
     protocol::link::ReplicaState,
 };
 
-fn made(servers: u64, replication: u8, bits: u8) -> Map {
+fn formatted_map(servers: u64, replication: u8, bits: u8) -> Map {
     let mut map = Map::new();
     let ids = (1..=servers).map(ServerId).collect();
     let bits = GroupBits(bits);
     map.handle(Command::Format { cluster: 7, servers: ids, replication, bits }).unwrap();
     for server in 1..=servers {
-        map.handle(Command::Register(start(server, 1, true))).unwrap();
+        map.handle(Command::Register(registration(server, 1, true))).unwrap();
     }
     map
 }
@@ -31,20 +31,20 @@ fn made(servers: u64, replication: u8, bits: u8) -> Map {
 fn add(map: &mut Map, server: u64, weight: u32, domain: &str) {
     let (id, domain) = (ServerId(server), domain.to_owned());
     map.handle(Command::Change(Change::Add { server: id, weight, domain })).unwrap();
-    map.handle(Command::Register(start(server, 1, true))).unwrap();
+    map.handle(Command::Register(registration(server, 1, true))).unwrap();
 }
 
 /// Members of each group, sorted.
 fn sets(map: &Map) -> Vec<BTreeSet<ServerId>> {
     let set = |row: &super::super::machine::Row| {
-        row.chain.iter().map(|seat| seat.server).chain(row.spare.iter().copied()).collect()
+        row.chain.iter().map(|replica| replica.server).chain(row.spare.iter().copied()).collect()
     };
     map.rows.iter().map(set).collect()
 }
 
 fn counts(map: &Map) -> BTreeMap<ServerId, f64> {
     let mut counts = BTreeMap::new();
-    for server in map.rows.iter().flat_map(|row| &row.chain).map(|seat| seat.server) {
+    for server in map.rows.iter().flat_map(|row| &row.chain).map(|replica| replica.server) {
         *counts.entry(server).or_insert(0.0) += 1.0;
     }
     counts
@@ -55,7 +55,7 @@ proptest! {
 
     #[test]
     fn replicas_are_balanced_and_distinct(servers in 1_u64..20, copies in 1_u8..=5) {
-        let map = made(servers, copies, 8);
+        let map = formatted_map(servers, copies, 8);
         let copies = u64::from(copies).min(servers);
         prop_assert!(sets(&map).iter().all(|set| set.len() as u64 == copies));
         let counts = counts(&map);
@@ -67,7 +67,7 @@ proptest! {
     fn new_server_takes_only_its_share(
         servers in 3_u64..12, weight in prop::sample::select(vec![50_u32, 100, 200])
     ) {
-        let mut map = made(servers, 3, 8);
+        let mut map = formatted_map(servers, 3, 8);
         let before = sets(&map);
         add(&mut map, 99, weight, "");
         finish(&mut map);
@@ -76,9 +76,9 @@ proptest! {
         let mut moved = 0;
         for (before, after) in before.iter().zip(&after) {
             prop_assert_eq!(after.len(), 3);
-            let come: Vec<_> = after.difference(before).collect();
-            prop_assert!(come.iter().all(|server| **server == new), "{come:?} moved unnecessarily");
-            moved += come.len();
+            let added: Vec<_> = after.difference(before).collect();
+            prop_assert!(added.iter().all(|server| **server == new), "{added:?} moved unnecessarily");
+            moved += added.len();
         }
         let total = 256.0 * 3.0;
         let weights = servers as f64 * 100.0 + f64::from(weight);
@@ -89,7 +89,7 @@ proptest! {
     #[test]
     fn weights_are_met_within_five_percent(weights in prop::collection::vec(1_u32..4, 5..8)) {
         // Start with three servers of default weight, and add the weighted ones.
-        let mut map = made(3, 3, 8);
+        let mut map = formatted_map(3, 3, 8);
         for (server, weight) in (10..).zip(&weights) {
             add(&mut map, server, weight * 50, "");
             finish(&mut map);
@@ -105,26 +105,26 @@ proptest! {
 
     #[test]
     fn failed_server_is_spread_over_all_others(dead in 1_u64..=12) {
-        let mut map = made(12, 3, 9);
+        let mut map = formatted_map(12, 3, 9);
         let before = sets(&map);
         let (server, incarnation) = (ServerId(dead), Incarnation(1));
         map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
         finish(&mut map);
         map.handle(Command::Replace { server, incarnation }).unwrap();
         finish(&mut map);
-        let mut takers = BTreeMap::<ServerId, u32>::new();
+        let mut targets = BTreeMap::<ServerId, u32>::new();
         for (before, after) in before.iter().zip(sets(&map)) {
             prop_assert_eq!(after.len(), 3);
             if before.contains(&server) {
-                for taker in after.difference(before) {
-                    *takers.entry(*taker).or_default() += 1;
+                for target in after.difference(before) {
+                    *targets.entry(*target).or_default() += 1;
                 }
             } else {
                 prop_assert_eq!(before, &after);
             }
         }
-        prop_assert_eq!(takers.len(), 11, "{:?}", takers);
-        prop_assert!(takers.values().all(|n| (6..=18).contains(n)), "{:?}", takers);
+        prop_assert_eq!(targets.len(), 11, "{:?}", targets);
+        prop_assert!(targets.values().all(|n| (6..=18).contains(n)), "{:?}", targets);
     }
 
     #[test]
@@ -132,7 +132,7 @@ proptest! {
         before in prop::collection::vec(0_u32..32, 0..160), drained in 1_u64..=6, then in 1_u64..=6,
         between in prop::collection::vec(0_u32..32, 0..160),
     ) {
-        let mut map = made(4, 3, 5);
+        let mut map = formatted_map(4, 3, 5);
         // Drain while servers 5 and 6 are being backfilled.
         add(&mut map, 5, 100, "");
         add(&mut map, 6, 100, "");
@@ -159,7 +159,7 @@ proptest! {
         asked in prop::collection::vec((1_u8..=5, prop::collection::vec(0_u32..32, 0..80)), 1..5),
         drained in prop::option::of(1_u64..=7),
     ) {
-        let mut map = made(7, 3, 5);
+        let mut map = formatted_map(7, 3, 5);
         if let Some(server) = drained {
             map.handle(Command::Change(Change::Drain(ServerId(server)))).unwrap();
         }
@@ -169,7 +169,7 @@ proptest! {
             for group in moves {
                 advance(&mut map, group);
                 // Every chain always has an up-to-date member.
-                let has = |seat: &super::super::machine::Seat| seat.standing == ReplicaState::Serving;
+                let has = |replica: &super::super::machine::Replica| replica.standing == ReplicaState::Serving;
                 prop_assert!(map.rows.iter().all(|row| row.chain.iter().any(has)));
             }
             wanted = copies;
@@ -185,7 +185,7 @@ proptest! {
 
     #[test]
     fn copies_stay_in_different_domains(racks in 3_usize..6, seed in any::<u8>()) {
-        let mut map = made(1, 1, 7);
+        let mut map = formatted_map(1, 1, 7);
         map.replication = 3;
         let name = |server: u64| format!("rack{}", (server as usize + usize::from(seed)) % racks);
         for server in 10..22 {
@@ -202,7 +202,7 @@ proptest! {
 }
 
 /// Sets the failure domain of an existing server.
-fn name(map: &mut Map, server: u64, domain: &str) {
+fn set_domain(map: &mut Map, server: u64, domain: &str) {
     let (server, domain) = (ServerId(server), Some(domain.to_owned()));
     map.handle(Command::Change(Change::Set { server, weight: None, domain })).unwrap();
 }
@@ -219,7 +219,7 @@ proptest! {
         racks in 3_u64..6, each in 2_u64..4, copies in 2_u8..=3,
     ) {
         let servers = racks * each;
-        let mut map = made(servers, copies, 7);
+        let mut map = formatted_map(servers, copies, 7);
         let before = sets(&map);
         // Set all domains before any group moves.
         for server in 1..=servers {
@@ -228,8 +228,8 @@ proptest! {
         let shared: Vec<usize> =
             before.iter().map(|set| usize::from(copies) - domains(&map, set)).collect();
         prop_assert!(shared.iter().any(|shared| *shared > 0), "no replicas share a domain");
-        name(&mut map, 1, "rack01");
-        name(&mut map, 1, "rack1");
+        set_domain(&mut map, 1, "rack01");
+        set_domain(&mut map, 1, "rack1");
         // Two separating moves per server, plus the final rebalancing.
         let most = 3 * servers as usize;
         loop {
@@ -259,15 +259,15 @@ proptest! {
     fn domains_separate_during_other_moves(
         named in prop::collection::vec((1_u64..=8, 0_u64..4, prop::collection::vec(0_u32..32, 0..60)), 0..8),
     ) {
-        let mut map = made(8, 3, 5);
+        let mut map = formatted_map(8, 3, 5);
         for (server, rack, moves) in named {
-            name(&mut map, server, &format!("rack{rack}"));
+            set_domain(&mut map, server, &format!("rack{rack}"));
             for group in moves {
                 advance(&mut map, group);
             }
         }
         for server in 1..=8 {
-            name(&mut map, server, &format!("rack{}", server % 4));
+            set_domain(&mut map, server, &format!("rack{}", server % 4));
         }
         finish(&mut map);
         for set in sets(&map) {
@@ -279,22 +279,22 @@ proptest! {
 
 #[test]
 fn fewer_domains_than_copies_is_stable() {
-    let mut map = made(4, 3, 5);
+    let mut map = formatted_map(4, 3, 5);
     for server in 1..=4 {
-        name(&mut map, server, if server < 4 { "left" } else { "right" });
+        set_domain(&mut map, server, if server < 4 { "left" } else { "right" });
     }
     finish(&mut map);
     for set in sets(&map) {
         assert!(set.contains(&ServerId(4)), "one copy is in the other domain: {set:?}");
     }
     let before = map.clone();
-    name(&mut map, 4, "right");
+    set_domain(&mut map, 4, "right");
     assert_eq!(map, before, "an unchanged domain moves nothing");
 }
 
 #[test]
 fn set_validates_server_and_weight() {
-    let mut map = made(3, 3, 3);
+    let mut map = formatted_map(3, 3, 3);
     let before = map.clone();
     let mut set = |server: u64, weight| {
         let change = Change::Set { server: ServerId(server), weight, domain: None };
@@ -307,7 +307,7 @@ fn set_validates_server_and_weight() {
 
 #[test]
 fn partners_are_spread_evenly() {
-    let map = made(10, 3, 10);
+    let map = formatted_map(10, 3, 10);
     let mut pairs = BTreeMap::<(ServerId, ServerId), u32>::new();
     for set in sets(&map) {
         for a in &set {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::{Clock, Time, Wall, World};
 
-use super::{start, three};
+use super::{registration, three};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{GroupBits, Incarnation, ServerId},
@@ -23,26 +23,26 @@ pub(super) const LEASE: Duration = Duration::from_secs(2);
 
 /// The state of a [`ManualClock`].
 #[derive(Default)]
-struct Hands {
+struct ClockState {
     now: Time,
     timers: Vec<(Time, oneshot::Sender<()>)>,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Handmade(Arc<Mutex<Hands>>);
+pub(super) struct ManualClock(Arc<Mutex<ClockState>>);
 
-impl Handmade {
+impl ManualClock {
     pub(super) fn advance(&self, by: Duration) {
-        let mut hands = self.0.lock();
-        hands.now = hands.now + by;
-        let now = hands.now;
-        for (_, timer) in hands.timers.extract_if(.., |(at, _)| *at <= now) {
+        let mut state = self.0.lock();
+        state.now = state.now + by;
+        let now = state.now;
+        for (_, timer) in state.timers.extract_if(.., |(at, _)| *at <= now) {
             let _ = timer.send(());
         }
     }
 }
 
-impl Clock for Handmade {
+impl Clock for ManualClock {
     fn now(&self) -> Time {
         self.0.lock().now
     }
@@ -52,12 +52,12 @@ impl Clock for Handmade {
     }
 
     fn sleep_until(&self, deadline: Time) -> BoxFuture<'static, ()> {
-        let mut hands = self.0.lock();
-        if deadline <= hands.now {
+        let mut state = self.0.lock();
+        if deadline <= state.now {
             return futures_util::future::ready(()).boxed();
         }
         let (sender, receiver) = oneshot::channel();
-        hands.timers.push((deadline, sender));
+        state.timers.push((deadline, sender));
         receiver.map(drop).boxed()
     }
 }
@@ -75,14 +75,14 @@ fn config() -> MapConfig {
     }
 }
 
-pub(super) fn solo() -> (Handmade, Arc<MapServer>) {
-    let clock = Handmade::default();
+pub(super) fn solo() -> (ManualClock, Arc<MapServer>) {
+    let clock = ManualClock::default();
     let world = World { clock: Arc::new(clock.clone()), ..World::real() };
     // No monitor task runs; tests call `run_monitor` themselves.
     (clock, MapServer::new(&world, Arc::new(SoloLog::new()), config()))
 }
 
-pub(super) fn beat(
+pub(super) fn heartbeat(
     server: u64,
     incarnation: u64,
     known: KnownVersions,
@@ -93,13 +93,13 @@ pub(super) fn beat(
     Heartbeat { server, incarnation, known, confirmed, space, ..Heartbeat::default() }
 }
 
-pub(super) async fn three_up(map: &MapServer) {
+pub(super) async fn register_three(map: &MapServer) {
     for server in 1..=3 {
-        map.register(start(server, 1, true), Time::NEVER).await.unwrap();
+        map.register(registration(server, 1, true), Time::NEVER).await.unwrap();
     }
     for server in 1..=3 {
-        let beat = beat(server, 1, KnownVersions::default(), 0);
-        let granted = map.heartbeat(beat, Time::NEVER).await.unwrap();
+        let report = heartbeat(server, 1, KnownVersions::default(), 0);
+        let granted = map.heartbeat(report, Time::NEVER).await.unwrap();
         assert_eq!(granted.lease, LEASE);
         assert_eq!(granted.news.chains.len(), 8);
     }
@@ -110,14 +110,14 @@ async fn server_list_shows_leases_and_space() {
     let (clock, map) = solo();
     let before = map.servers(Time::NEVER).await.unwrap();
     assert!(before.iter().all(|server| server.state == ServerState::Expected));
-    three_up(&map).await;
+    register_three(&map).await;
     clock.advance(LEASE / 2);
-    map.heartbeat(beat(1, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+    map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     clock.advance(LEASE / 2);
     let servers = map.servers(Time::NEVER).await.unwrap();
     let states: Vec<ServerState> = servers.iter().map(|server| server.state).collect();
     assert_eq!(states, [ServerState::Up, ServerState::Suspect, ServerState::Suspect]);
-    map.look_after().await.unwrap();
+    map.run_monitor().await.unwrap();
     let servers = map.servers(Time::NEVER).await.unwrap();
     assert_eq!(servers[1].state, ServerState::Down);
     assert_eq!(servers[0].lease_left, LEASE / 2);
@@ -128,18 +128,18 @@ async fn server_list_shows_leases_and_space() {
 #[tokio::test]
 async fn fence_waits_for_all_confirmations() {
     let (_, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
     let known = KnownVersions { map: 1, fences: 0 };
     let news = map.news(ServerId(1), Incarnation(1), known, Time::NEVER).await.unwrap().unwrap();
     assert_eq!(news.fenced, [Fence(9)]);
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, news.known, 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, news.known, 0), Time::NEVER).await.unwrap();
         map.confirm(ServerId(server), Incarnation(1), 1, Time::NEVER).await.unwrap();
     }
     assert!(fence.as_mut().now_or_never().is_none());
-    map.heartbeat(beat(3, 1, news.known, 1), Time::NEVER).await.unwrap();
+    map.heartbeat(heartbeat(3, 1, news.known, 1), Time::NEVER).await.unwrap();
     assert_eq!(fence.await, Ok(()));
     assert_eq!(
         map.fence(Fence(9), Time::NEVER).await,
@@ -151,56 +151,56 @@ async fn fence_waits_for_all_confirmations() {
 #[tokio::test]
 async fn fence_expires_a_silent_server() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
     let known = KnownVersions { map: 4, fences: 1 };
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
     clock.advance(LEASE - Duration::from_millis(1));
     assert!(fence.as_mut().now_or_never().is_none());
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
     clock.advance(Duration::from_millis(1));
     assert!(fence.as_mut().now_or_never().is_none(), "the survivors know the old versions only");
-    let late = map.heartbeat(beat(3, 1, known, 1), Time::NEVER).await;
+    let late = map.heartbeat(heartbeat(3, 1, known, 1), Time::NEVER).await;
     assert_eq!(late.unwrap_err(), MapError::Expired(ServerId(3)));
     for server in [1, 2] {
-        let granted = map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        let granted = map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
         assert!(granted.news.chains.iter().all(|chain| !chain.equal));
-        map.heartbeat(beat(server, 1, granted.news.known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, granted.news.known, 1), Time::NEVER).await.unwrap();
     }
     assert_eq!(fence.await, Ok(()));
-    let incarnation = map.register(start(3, 2, true), Time::NEVER).await.unwrap();
+    let incarnation = map.register(registration(3, 2, true), Time::NEVER).await.unwrap();
     assert_eq!(incarnation, Incarnation(2));
     let granted =
-        map.heartbeat(beat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     assert_eq!(granted.news.fenced, [Fence(9)], "no lease without the fences");
 }
 
 #[tokio::test]
 async fn fence_waits_for_new_chain_versions() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let known = KnownVersions { map: 4, fences: 1 };
     clock.advance(LEASE / 2);
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 0), Time::NEVER).await.unwrap();
     }
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
     // Server 3 may have forwarded the session's write to server 2 only. The monitor expires server
     // 3, not the fence.
     clock.advance(LEASE / 2);
-    map.look_after().await.unwrap();
+    map.run_monitor().await.unwrap();
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
     assert!(fence.as_mut().now_or_never().is_none(), "server 1 could still serve the old version");
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, KnownVersions { map: 5, fences: 1 }, 1), Time::NEVER)
+        map.heartbeat(heartbeat(server, 1, KnownVersions { map: 5, fences: 1 }, 1), Time::NEVER)
             .await
             .unwrap();
     }
@@ -210,14 +210,16 @@ async fn fence_waits_for_new_chain_versions() {
 #[tokio::test]
 async fn servers_failing_together_expire_together() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let moment = Duration::from_millis(100);
     for server in 1..=3 {
         clock.advance(moment);
-        map.heartbeat(beat(server, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, KnownVersions::default(), 0), Time::NEVER)
+            .await
+            .unwrap();
     }
     let states = async || {
-        map.look_after().await.unwrap();
+        map.run_monitor().await.unwrap();
         let servers = map.servers(Time::NEVER).await.unwrap();
         servers.iter().filter(|server| server.state == ServerState::Down).count()
     };
@@ -227,35 +229,37 @@ async fn servers_failing_together_expire_together() {
     assert_eq!(states().await, 3);
     // Two servers return after a crash; the third has lost its disk.
     for server in [1, 2] {
-        map.register(start(server, 2, false), Time::NEVER).await.unwrap();
+        map.register(registration(server, 2, false), Time::NEVER).await.unwrap();
     }
-    let members = |chart: MapView| chart.chains.iter().map(|chain| chain.members.len()).max();
+    let members = |view: MapView| view.chains.iter().map(|chain| chain.members.len()).max();
     assert_eq!(members(map.chart(0, Time::NEVER).await.unwrap().unwrap()), Some(3));
-    map.look_after().await.unwrap();
+    map.run_monitor().await.unwrap();
     clock.advance(LEASE * 4);
     for server in [1, 2] {
-        map.heartbeat(beat(server, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 2, KnownVersions::default(), 0), Time::NEVER)
+            .await
+            .unwrap();
     }
-    map.look_after().await.unwrap();
-    let chart = map.chart(0, Time::NEVER).await.unwrap().unwrap();
-    assert_eq!(members(chart), Some(2), "the chains continue without the third server");
+    map.run_monitor().await.unwrap();
+    let view = map.chart(0, Time::NEVER).await.unwrap().unwrap();
+    assert_eq!(members(view), Some(2), "the chains continue without the third server");
 }
 
 #[tokio::test]
 async fn first_to_return_waits_for_the_others() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     clock.advance(LEASE * 2);
-    map.look_after().await.unwrap();
+    map.run_monitor().await.unwrap();
     let members = async || {
-        map.look_after().await.unwrap();
-        let chart = map.chart(0, Time::NEVER).await.unwrap().unwrap();
-        chart.chains.iter().map(|chain| chain.members.len()).collect::<Vec<_>>()
+        map.run_monitor().await.unwrap();
+        let view = map.chart(0, Time::NEVER).await.unwrap().unwrap();
+        view.chains.iter().map(|chain| chain.members.len()).collect::<Vec<_>>()
     };
-    map.register(start(1, 2, true), Time::NEVER).await.unwrap();
+    map.register(registration(1, 2, true), Time::NEVER).await.unwrap();
     assert_eq!(members().await, [3; 8], "continuing alone would invalidate the other copies");
     clock.advance(LEASE / 4);
-    map.register(start(2, 2, true), Time::NEVER).await.unwrap();
+    map.register(registration(2, 2, true), Time::NEVER).await.unwrap();
     assert_eq!(members().await, [3; 8]);
     clock.advance(LEASE / 4);
     assert_eq!(members().await, [2; 8], "the third server is skipped");
@@ -264,26 +268,26 @@ async fn first_to_return_waits_for_the_others() {
 #[tokio::test]
 async fn restart_during_fence_gets_a_new_lease() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let mut fence = map.fence(Fence(9), Time::NEVER);
     assert!(fence.as_mut().now_or_never().is_none());
     let known = KnownVersions { map: 4, fences: 1 };
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
     // Server 3 restarts just before the fence would expire its previous incarnation.
     clock.advance(LEASE - Duration::from_millis(1));
-    assert_eq!(map.register(start(3, 2, false), Time::NEVER).await, Ok(Incarnation(2)));
+    assert_eq!(map.register(registration(3, 2, false), Time::NEVER).await, Ok(Incarnation(2)));
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, known, 1), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, known, 1), Time::NEVER).await.unwrap();
     }
     clock.advance(Duration::from_millis(1));
     assert!(fence.as_mut().now_or_never().is_none());
     let granted =
-        map.heartbeat(beat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(3, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
     for (server, start) in [(1, 1), (2, 1), (3, 2)] {
-        let beat = beat(server, start, granted.news.known, 1);
-        map.heartbeat(beat, Time::NEVER).await.unwrap();
+        let report = heartbeat(server, start, granted.news.known, 1);
+        map.heartbeat(report, Time::NEVER).await.unwrap();
     }
     assert_eq!(fence.await, Ok(()));
 }
@@ -291,7 +295,7 @@ async fn restart_during_fence_gets_a_new_lease() {
 #[tokio::test]
 async fn unconfirmed_fence_times_out() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let mut fence = map.fence(Fence(9), Time::ZERO + LEASE / 2);
     assert!(fence.as_mut().now_or_never().is_none());
     clock.advance(LEASE / 2);
@@ -301,17 +305,17 @@ async fn unconfirmed_fence_times_out() {
 #[tokio::test]
 async fn long_poll_ends_on_change_or_deadline() {
     let (clock, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let known = KnownVersions { map: 4, fences: 0 };
     let deadline = Time::ZERO + Duration::from_secs(1);
     let mut news = map.news(ServerId(1), Incarnation(1), known, deadline);
     assert!(news.as_mut().now_or_never().is_none());
     clock.advance(Duration::from_secs(1));
     assert_eq!(news.await, Ok(None));
-    let mut chart = map.chart(4, Time::NEVER);
-    assert!(chart.as_mut().now_or_never().is_none());
-    map.register(start(3, 2, false), Time::NEVER).await.unwrap();
-    assert_eq!(chart.await.unwrap().unwrap().version, 5);
+    let mut view = map.chart(4, Time::NEVER);
+    assert!(view.as_mut().now_or_never().is_none());
+    map.register(registration(3, 2, false), Time::NEVER).await.unwrap();
+    assert_eq!(view.await.unwrap().unwrap().version, 5);
 }
 
 #[tokio::test]
@@ -333,19 +337,20 @@ async fn grpc_client_reaches_the_leader() {
     let client = MapClient::new(&world, peers);
     let soon = || world.clock.now() + Duration::from_secs(5);
     for server in 1..=3 {
-        client.register(start(server, 1, true), soon()).await.unwrap();
+        client.register(registration(server, 1, true), soon()).await.unwrap();
     }
-    let granted = client.heartbeat(beat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap();
+    let granted =
+        client.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap();
     assert_eq!(granted.lease, LEASE);
     assert_eq!(
         granted.news,
-        map.heartbeat(beat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap().news
+        map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap().news
     );
-    let chart = client.view(0, soon()).await.unwrap().unwrap();
-    assert_eq!(Some(chart), map.chart(0, soon()).await.unwrap());
+    let view = client.view(0, soon()).await.unwrap().unwrap();
+    assert_eq!(Some(view), map.chart(0, soon()).await.unwrap());
     for server in 1..=3 {
         let known = KnownVersions { map: 4, fences: 1 };
-        client.heartbeat(beat(server, 1, known, 0), soon()).await.unwrap();
+        client.heartbeat(heartbeat(server, 1, known, 0), soon()).await.unwrap();
         let (server, incarnation) = (ServerId(server), Incarnation(1));
         client.confirm_fences(server, incarnation, 1, soon()).await.unwrap();
     }
@@ -366,71 +371,73 @@ async fn grpc_client_reaches_the_leader() {
 #[tokio::test]
 async fn silent_servers_expire_then_are_abandoned() {
     let (clock, map) = solo();
-    three_up(&map).await;
-    let members = |chart: MapView| -> Vec<u64> {
-        chart.chains[0].members.iter().map(|member| member.server.0).collect()
+    register_three(&map).await;
+    let members = |view: MapView| -> Vec<u64> {
+        view.chains[0].members.iter().map(|member| member.server.0).collect()
     };
-    let chart = || map.chart(0, Time::NEVER);
+    let view = || map.chart(0, Time::NEVER);
     clock.advance(LEASE - Duration::from_millis(1));
-    map.look_after().await.unwrap();
-    assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2, 3], "the lease has not ended");
+    map.run_monitor().await.unwrap();
+    assert_eq!(members(view().await.unwrap().unwrap()), [1, 2, 3], "the lease has not ended");
     for server in [1, 2] {
-        map.heartbeat(beat(server, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+        map.heartbeat(heartbeat(server, 1, KnownVersions::default(), 0), Time::NEVER)
+            .await
+            .unwrap();
     }
     clock.advance(Duration::from_millis(1));
-    map.look_after().await.unwrap();
-    assert_eq!(members(chart().await.unwrap().unwrap()), [1, 2]);
-    let late = map.heartbeat(beat(3, 1, KnownVersions::default(), 0), Time::NEVER).await;
+    map.run_monitor().await.unwrap();
+    assert_eq!(members(view().await.unwrap().unwrap()), [1, 2]);
+    let late = map.heartbeat(heartbeat(3, 1, KnownVersions::default(), 0), Time::NEVER).await;
     assert_eq!(late.unwrap_err(), MapError::Expired(ServerId(3)));
     // The other two restart. One of them fails immediately, and is abandoned only after the grace
     // period.
     for server in [1, 2] {
-        map.register(start(server, 2, false), Time::NEVER).await.unwrap();
+        map.register(registration(server, 2, false), Time::NEVER).await.unwrap();
     }
     clock.advance(LEASE * 2);
-    map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
-    map.look_after().await.unwrap();
+    map.heartbeat(heartbeat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+    map.run_monitor().await.unwrap();
     assert_eq!(
-        members(chart().await.unwrap().unwrap()),
+        members(view().await.unwrap().unwrap()),
         [1, 2],
         "server 2 may have the newest data"
     );
     // The grace period of four leases starts when the monitor sees the server down.
-    map.look_after().await.unwrap();
+    map.run_monitor().await.unwrap();
     clock.advance(LEASE * 4);
-    map.heartbeat(beat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
-    map.look_after().await.unwrap();
-    let chart = chart().await.unwrap().unwrap();
-    assert!(chart.chains.iter().all(|chain| chain.members.len() == 1));
-    assert!(chart.chains.iter().all(|chain| chain.intact == chain.version));
+    map.heartbeat(heartbeat(1, 2, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+    map.run_monitor().await.unwrap();
+    let view = view().await.unwrap().unwrap();
+    assert!(view.chains.iter().all(|chain| chain.members.len() == 1));
+    assert!(view.chains.iter().all(|chain| chain.intact == chain.version));
 }
 
 #[tokio::test]
 async fn removed_server_number_can_be_reused() {
     let (_, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let add = || Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.change(add(), Time::NEVER).await.unwrap();
     for attempt in 1..=2 {
-        map.register(start(4, attempt, false), Time::NEVER).await.unwrap();
+        map.register(registration(4, attempt, false), Time::NEVER).await.unwrap();
     }
     map.change(Change::Remove(ServerId(4)), Time::NEVER).await.unwrap();
     map.change(add(), Time::NEVER).await.unwrap();
-    assert_eq!(map.register(start(4, 3, false), Time::NEVER).await, Ok(Incarnation(1)));
+    assert_eq!(map.register(registration(4, 3, false), Time::NEVER).await, Ok(Incarnation(1)));
 }
 
 #[tokio::test]
 async fn left_groups_are_sent_until_dropped() {
     let (_, map) = solo();
-    three_up(&map).await;
+    register_three(&map).await;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.change(add, Time::NEVER).await.unwrap();
-    map.register(start(4, 1, true), Time::NEVER).await.unwrap();
+    map.register(registration(4, 1, true), Time::NEVER).await.unwrap();
     map.change(Change::Drain(ServerId(4)), Time::NEVER).await.unwrap();
-    let beat = || beat(4, 1, KnownVersions::default(), 0);
-    let told = map.heartbeat(beat(), Time::NEVER).await.unwrap().news.chains;
-    assert!(!told.is_empty(), "the server may have received blocks");
-    let equal = told.iter().map(|chain| (chain.group, chain.version)).collect();
-    let granted = map.heartbeat(Heartbeat { equal, ..beat() }, Time::NEVER).await.unwrap();
+    let report = || heartbeat(4, 1, KnownVersions::default(), 0);
+    let chains = map.heartbeat(report(), Time::NEVER).await.unwrap().news.chains;
+    assert!(!chains.is_empty(), "the server may have received blocks");
+    let equal = chains.iter().map(|chain| (chain.group, chain.version)).collect();
+    let granted = map.heartbeat(Heartbeat { equal, ..report() }, Time::NEVER).await.unwrap();
     assert_eq!(granted.news.chains, []);
 }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use proptest::prelude::{any, prop, proptest};
 use world::Time;
 
-use super::{running, service, start};
+use super::{registration, running, service};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{Incarnation, ServerId},
@@ -28,7 +28,7 @@ proptest! {
         for (session, least, more, ends) in asks {
             let session = Fence(session);
             let before = map.grants.get(&session).copied();
-            if ends && !map.fences.holds(session) {
+            if ends && !map.fences.contains(session) {
                 map.handle(Command::Grant { session, ask: ask(0, 0), room }).unwrap();
                 assert_eq!(map.grants.get(&session), None, "an empty request releases the grant");
                 continue;
@@ -98,7 +98,7 @@ fn first_full_server_limits_space() {
 #[tokio::test]
 async fn unreported_writes_are_not_granted_again() {
     let (clock, map) = service::solo();
-    service::three_up(&map).await;
+    service::register_three(&map).await;
     // Each server reports 50 free, of which 1 is reserved.
     let reserve = |session, spent, least| {
         map.reserve(
@@ -119,8 +119,8 @@ async fn unreported_writes_are_not_granted_again() {
 #[tokio::test]
 async fn new_leader_waits_for_space_reports() {
     let (_, map) = service::solo();
-    service::three_up(&map).await;
-    map.forget_leases();
+    service::register_three(&map).await;
+    map.reset_leader_state();
     let ask = ask(40, 40);
     let mut grant = map.reserve(Fence(1), ask, Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
@@ -131,8 +131,8 @@ async fn new_leader_waits_for_space_reports() {
     }
     assert!(grant.as_mut().now_or_never().is_none(), "no server has reported its space");
     for server in 1..=3 {
-        let beat = service::beat(server, 1, KnownVersions::default(), 0);
-        map.heartbeat(beat, Time::NEVER).await.unwrap();
+        let heartbeat_message = service::heartbeat(server, 1, KnownVersions::default(), 0);
+        map.heartbeat(heartbeat_message, Time::NEVER).await.unwrap();
     }
     assert_eq!(grant.await, Ok(40));
 }
@@ -140,12 +140,12 @@ async fn new_leader_waits_for_space_reports() {
 #[tokio::test]
 async fn missing_report_uses_registered_space() {
     let (clock, map) = service::solo();
-    service::three_up(&map).await;
-    map.forget_leases();
+    service::register_three(&map).await;
+    map.reset_leader_state();
     for server in [1, 2, 3].map(ServerId) {
         map.confirm(server, Incarnation(1), 0, Time::NEVER).await.unwrap();
     }
-    let all = start(1, 1, true).space.grantable();
+    let all = registration(1, 1, true).space.grantable();
     let mut grant = map.reserve(Fence(1), ask(all, all), Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     clock.advance(service::LEASE);
@@ -155,14 +155,14 @@ async fn missing_report_uses_registered_space() {
 #[tokio::test]
 async fn unrenewed_grant_expires() {
     let (clock, map) = service::solo();
-    service::three_up(&map).await;
+    service::register_three(&map).await;
     let reserve = |session, least| map.reserve(Fence(session), ask(least, least), Time::NEVER);
     assert_eq!(reserve(1, 20).await, Ok(20));
     assert_eq!(reserve(2, 20).await, Ok(20));
     for _ in 0..7 {
         clock.advance(Duration::from_secs(10));
         assert_eq!(reserve(2, 20).await, Ok(20));
-        map.look_after().await.unwrap();
+        map.run_monitor().await.unwrap();
     }
     assert_eq!(reserve(3, 29).await, Ok(29), "the first grant has expired");
     assert_eq!(reserve(4, 1).await, Ok(0), "the second grant was renewed");
@@ -171,7 +171,7 @@ async fn unrenewed_grant_expires() {
 #[tokio::test]
 async fn huge_spent_values_do_not_overflow() {
     let (_, map) = service::solo();
-    service::three_up(&map).await;
+    service::register_three(&map).await;
     for session in [1, 2] {
         let ask = SpaceRequest { spent: u64::MAX, holds: 0, least: 1, most: 1 };
         assert_eq!(map.reserve(Fence(session), ask, Time::NEVER).await, Ok(0));
@@ -181,7 +181,7 @@ async fn huge_spent_values_do_not_overflow() {
 #[tokio::test]
 async fn refusal_first_refreshes_space_reports() {
     let (clock, map) = service::solo();
-    service::three_up(&map).await;
+    service::register_three(&map).await;
     let known = KnownVersions { map: u64::MAX, fences: 0 };
     let mut polls = [1, 2, 3].map(|id| map.news(ServerId(id), Incarnation(1), known, Time::NEVER));
     assert!(polls.iter_mut().all(|poll| poll.as_mut().now_or_never().is_none()));
@@ -192,7 +192,7 @@ async fn refusal_first_refreshes_space_reports() {
     for (server, poll) in (1..).zip(polls) {
         assert!(matches!(poll.now_or_never(), Some(Ok(None))), "the poll ends without an update");
         // The 45 were deleted again, so 50 are still free.
-        map.heartbeat(service::beat(server, 1, KnownVersions::default(), 0), Time::NEVER)
+        map.heartbeat(service::heartbeat(server, 1, KnownVersions::default(), 0), Time::NEVER)
             .await
             .unwrap();
     }

@@ -26,9 +26,9 @@ type Result<T> = std::result::Result<T, Malformed>;
 
 /// Builds a header from little-endian values.
 #[derive(Default)]
-struct Pen(Vec<u8>);
+struct Encoder(Vec<u8>);
 
-impl Pen {
+impl Encoder {
     fn u8(&mut self, value: u8) -> &mut Self {
         self.0.push(value);
         self
@@ -54,8 +54,8 @@ impl Pen {
     }
 
     fn text(&mut self, text: &str) -> &mut Self {
-        self.list(text.as_bytes(), |pen, byte| {
-            pen.u8(*byte);
+        self.list(text.as_bytes(), |encoder, byte| {
+            encoder.u8(*byte);
         })
     }
 
@@ -87,16 +87,16 @@ impl Pen {
     }
 
     fn sums(&mut self, sums: &[u32]) -> &mut Self {
-        self.list(sums, |pen, sum| {
-            pen.u32(*sum);
+        self.list(sums, |encoder, sum| {
+            encoder.u32(*sum);
         })
     }
 
-    fn seen(&mut self, seen: &[DedupRecord]) -> &mut Self {
-        self.list(seen, |pen, seen| {
-            pen.u64(seen.writer.session.0).u64(seen.writer.client).u64(seen.floor.0);
-            pen.list(&seen.done, |pen, sequence| {
-                pen.u64(sequence.0);
+    fn dedup_records(&mut self, seen: &[DedupRecord]) -> &mut Self {
+        self.list(seen, |encoder, seen| {
+            encoder.u64(seen.writer.session.0).u64(seen.writer.client).u64(seen.floor.0);
+            encoder.list(&seen.done, |encoder, sequence| {
+                encoder.u64(sequence.0);
             });
         })
     }
@@ -128,9 +128,9 @@ impl Pen {
 }
 
 /// Reads what an [`Encoder`] wrote.
-struct Eye<'a>(&'a [u8]);
+struct Decoder<'a>(&'a [u8]);
 
-impl Eye<'_> {
+impl Decoder<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk::<N>().ok_or(Malformed)?;
         self.0 = rest;
@@ -157,14 +157,14 @@ impl Eye<'_> {
         self.take().map(u64::from_le_bytes)
     }
 
-    /// Reads a list whose items take at least `least` bytes each, which bounds the allocation.
+    /// Reads a list whose items take at least `min_item_bytes` bytes each, which bounds the allocation.
     fn list<T>(
         &mut self,
-        least: usize,
+        min_item_bytes: usize,
         mut each: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<Vec<T>> {
         let count = self.u32()? as usize;
-        if count > self.0.len() / least {
+        if count > self.0.len() / min_item_bytes {
             return Err(Malformed);
         }
         (0..count).map(|_| each(self)).collect()
@@ -213,11 +213,11 @@ impl Eye<'_> {
         self.list(4, Self::u32)
     }
 
-    fn seen(&mut self) -> Result<Vec<DedupRecord>> {
-        self.list(28, |eye| {
-            let writer = eye.writer()?;
-            let floor = Sequence(eye.u64()?);
-            let done = eye.list(8, |eye| eye.u64().map(Sequence))?;
+    fn dedup_records(&mut self) -> Result<Vec<DedupRecord>> {
+        self.list(28, |decoder| {
+            let writer = decoder.writer()?;
+            let floor = Sequence(decoder.u64()?);
+            let done = decoder.list(8, |decoder| decoder.u64().map(Sequence))?;
             Ok(DedupRecord { writer, floor, done })
         })
     }
@@ -248,7 +248,7 @@ impl Eye<'_> {
     }
 
     /// Returns `value` if the input was consumed completely.
-    fn end<T>(self, value: T) -> Result<T> {
+    fn finish<T>(self, value: T) -> Result<T> {
         if self.0.is_empty() { Ok(value) } else { Err(Malformed) }
     }
 }
@@ -256,105 +256,110 @@ impl Eye<'_> {
 /// Encodes a request as kind, header and body.
 #[must_use]
 pub fn encode_request(request: &Request) -> (u16, Bytes, Bytes) {
-    let mut pen = Pen::default();
+    let mut encoder = Encoder::default();
     let mut body = Bytes::new();
     let kind = match request {
         Request::Read { group, chain, volume, offset, length, freshness } => {
-            pen.chain(*group, *chain).u64(volume.0).u64(*offset).u32(*length);
-            pen.freshness(*freshness);
+            encoder.chain(*group, *chain).u64(volume.0).u64(*offset).u32(*length);
+            encoder.freshness(*freshness);
             1
         }
         Request::Mutate { group, chain, ticket, change } => {
-            body = pen.chain(*group, *chain).ticket(ticket).change(change);
+            body = encoder.chain(*group, *chain).ticket(ticket).change(change);
             2
         }
         Request::Flush { groups } => {
-            pen.list(groups, |pen, (group, chain)| {
-                pen.chain(*group, *chain);
+            encoder.list(groups, |encoder, (group, chain)| {
+                encoder.chain(*group, *chain);
             });
             3
         }
         Request::Forward { group, chain, order, ticket, change } => {
-            body = pen.chain(*group, *chain).u64(order.0).ticket(ticket).change(change);
+            body = encoder.chain(*group, *chain).u64(order.0).ticket(ticket).change(change);
             4
         }
         Request::Applied { group, chain } => {
-            pen.chain(*group, *chain);
+            encoder.chain(*group, *chain);
             5
         }
         Request::List { group, chain, after } => {
-            pen.chain(*group, *chain).u8(u8::from(after.is_some()));
-            pen.block(after.unwrap_or_default());
+            encoder.chain(*group, *chain).u8(u8::from(after.is_some()));
+            encoder.block(after.unwrap_or_default());
             6
         }
         Request::Fetch { group, chain, block } => {
-            pen.chain(*group, *chain).block(*block);
+            encoder.chain(*group, *chain).block(*block);
             7
         }
         Request::Install { group, chain, block, content } => {
-            body = pen.chain(*group, *chain).block(*block).content(content);
+            body = encoder.chain(*group, *chain).block(*block).content(content);
             8
         }
         Request::Serve { group, chain, seen } => {
-            pen.chain(*group, *chain).seen(seen);
+            encoder.chain(*group, *chain).dedup_records(seen);
             9
         }
         Request::Status => 10,
     };
-    (kind, pen.0.into(), body)
+    (kind, encoder.0.into(), body)
 }
 
 /// Decodes the output of [`encode_request`].
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn decode_request(kind: u16, head: &[u8], body: Bytes) -> Result<Request> {
+pub fn decode_request(kind: u16, header: &[u8], body: Bytes) -> Result<Request> {
     if body.len() > MAX_BODY {
         return Err(Malformed);
     }
-    let mut eye = Eye(head);
+    let mut decoder = Decoder(header);
     if kind == 3 {
-        let groups = eye.list(12, Eye::group)?;
-        return eye.end(Request::Flush { groups });
+        let groups = decoder.list(12, Decoder::group)?;
+        return decoder.finish(Request::Flush { groups });
     }
     if kind == 10 {
-        return eye.end(Request::Status);
+        return decoder.finish(Request::Status);
     }
-    let (group, chain) = eye.group()?;
+    let (group, chain) = decoder.group()?;
     let request = match kind {
         1 => {
-            let (volume, offset, length) = (Volume(eye.u64()?), eye.u64()?, eye.u32()?);
-            let freshness = eye.freshness()?;
+            let (volume, offset, length) = (Volume(decoder.u64()?), decoder.u64()?, decoder.u32()?);
+            let freshness = decoder.freshness()?;
             Request::Read { group, chain, volume, offset, length, freshness }
         }
-        2 => Request::Mutate { group, chain, ticket: eye.ticket()?, change: eye.change(body)? },
+        2 => Request::Mutate {
+            group,
+            chain,
+            ticket: decoder.ticket()?,
+            change: decoder.change(body)?,
+        },
         4 => {
-            let order = Order(eye.u64()?);
-            let (ticket, change) = (eye.ticket()?, eye.change(body)?);
+            let order = Order(decoder.u64()?);
+            let (ticket, change) = (decoder.ticket()?, decoder.change(body)?);
             Request::Forward { group, chain, order, ticket, change }
         }
         5 => Request::Applied { group, chain },
         6 => {
-            let some = eye.flag()?;
-            let block = eye.block()?;
-            Request::List { group, chain, after: some.then_some(block) }
+            let has_cursor = decoder.flag()?;
+            let block = decoder.block()?;
+            Request::List { group, chain, after: has_cursor.then_some(block) }
         }
-        7 => Request::Fetch { group, chain, block: eye.block()? },
+        7 => Request::Fetch { group, chain, block: decoder.block()? },
         8 => {
-            let (block, content) = (eye.block()?, eye.content(body)?);
+            let (block, content) = (decoder.block()?, decoder.content(body)?);
             Request::Install { group, chain, block, content }
         }
-        9 => Request::Serve { group, chain, seen: eye.seen()? },
+        9 => Request::Serve { group, chain, seen: decoder.dedup_records()? },
         _ => return Err(Malformed),
     };
-    eye.end(request)
+    decoder.finish(request)
 }
 
 /// An upper bound on the size of the reply body for an encoded request.
-pub(super) fn answer_size(kind: u16, head: &[u8]) -> usize {
+pub(super) fn reply_size(kind: u16, header: &[u8]) -> usize {
     match kind {
         // The length of a read follows group, chain, volume and offset.
-        1 => head.get(28..32).and_then(|length| length.first_chunk()).map_or(0, |length| {
+        1 => header.get(28..32).and_then(|length| length.first_chunk()).map_or(0, |length| {
             usize::try_from(u32::from_le_bytes(*length)).unwrap_or(MAX_BODY).min(MAX_BODY)
         }),
         7 => BLOCK as usize,
@@ -365,65 +370,69 @@ pub(super) fn answer_size(kind: u16, head: &[u8]) -> usize {
 /// Encodes a reply as kind, header and body.
 #[must_use]
 pub fn encode_reply(reply: &Reply) -> (u16, Bytes, Bytes) {
-    let mut pen = Pen::default();
+    let mut encoder = Encoder::default();
     let mut out = Bytes::new();
     let kind = match reply {
         Reply::Data { chain, sums, body } => {
-            pen.u64(chain.0).sums(sums);
+            encoder.u64(chain.0).sums(sums);
             out = body.clone();
             101
         }
         Reply::Done { chain } => {
-            pen.u64(chain.0);
+            encoder.u64(chain.0);
             102
         }
         Reply::Applied { chain, order } => {
-            pen.u64(chain.0).u64(order.0);
+            encoder.u64(chain.0).u64(order.0);
             103
         }
         Reply::Blocks { chain, blocks, more, seen, swept } => {
-            pen.u64(chain.0).u8(u8::from(*more));
-            pen.list(blocks, |pen, (block, version)| {
-                pen.block(*block).version(*version);
+            encoder.u64(chain.0).u8(u8::from(*more));
+            encoder.list(blocks, |encoder, (block, version)| {
+                encoder.block(*block).version(*version);
             });
-            pen.seen(seen).list(swept, |pen, one| {
-                pen.u64(one.volume.0).u64(one.first).u64(one.last).version(one.version);
+            encoder.dedup_records(seen).list(swept, |encoder, tombstone| {
+                encoder
+                    .u64(tombstone.volume.0)
+                    .u64(tombstone.first)
+                    .u64(tombstone.last)
+                    .version(tombstone.version);
             });
             104
         }
         Reply::Block { chain, content } => {
-            out = pen.u64(chain.0).content(content);
+            out = encoder.u64(chain.0).content(content);
             105
         }
         Reply::Status(status) => {
-            pen.u64(status.server.0).u64(status.incarnation.0);
-            pen.u32(status.chains).u32(status.serving);
-            pen.u64(status.space.total).u64(status.space.free).u64(status.used_slots);
-            pen.u64(status.dirty_bytes).u64(status.lease_left_ms);
+            encoder.u64(status.server.0).u64(status.incarnation.0);
+            encoder.u32(status.chains).u32(status.serving);
+            encoder.u64(status.space.total).u64(status.space.free).u64(status.used_slots);
+            encoder.u64(status.dirty_bytes).u64(status.lease_left_ms);
             106
         }
         Reply::Refused(refusal) => {
-            encode_refusal(&mut pen, refusal);
+            encode_refusal(&mut encoder, refusal);
             107
         }
     };
-    (kind, pen.0.into(), out)
+    (kind, encoder.0.into(), out)
 }
 
-fn encode_refusal(pen: &mut Pen, refusal: &Refusal) {
+fn encode_refusal(encoder: &mut Encoder, refusal: &Refusal) {
     match refusal {
-        Refusal::Stale(chain) => pen.u8(1).u64(chain.0),
-        Refusal::NotReady => pen.u8(2),
-        Refusal::Misplaced => pen.u8(3),
-        Refusal::Fenced(session) => pen.u8(4).u64(session.0),
-        Refusal::Answered => pen.u8(5),
-        Refusal::Changed(version) => pen.u8(6).version(*version),
-        Refusal::Waiting(server) => pen.u8(7).u64(server.0),
-        Refusal::Damaged { offset } => pen.u8(8).u64(*offset),
-        Refusal::Garbled => pen.u8(9),
-        Refusal::NoSpace(server) => pen.u8(10).u64(server.0),
-        Refusal::Stopped(server) => pen.u8(11).u64(server.0),
-        Refusal::Invalid(text) => pen.u8(12).text(text),
+        Refusal::Stale(chain) => encoder.u8(1).u64(chain.0),
+        Refusal::NotReady => encoder.u8(2),
+        Refusal::Misplaced => encoder.u8(3),
+        Refusal::Fenced(session) => encoder.u8(4).u64(session.0),
+        Refusal::Answered => encoder.u8(5),
+        Refusal::Changed(version) => encoder.u8(6).version(*version),
+        Refusal::Waiting(server) => encoder.u8(7).u64(server.0),
+        Refusal::Damaged { offset } => encoder.u8(8).u64(*offset),
+        Refusal::Garbled => encoder.u8(9),
+        Refusal::NoSpace(server) => encoder.u8(10).u64(server.0),
+        Refusal::Stopped(server) => encoder.u8(11).u64(server.0),
+        Refusal::Invalid(text) => encoder.u8(12).text(text),
     };
 }
 
@@ -431,56 +440,57 @@ fn encode_refusal(pen: &mut Pen, refusal: &Refusal) {
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn decode_reply(kind: u16, head: &[u8], body: Bytes) -> Result<Reply> {
+pub fn decode_reply(kind: u16, header: &[u8], body: Bytes) -> Result<Reply> {
     if body.len() > MAX_BODY {
         return Err(Malformed);
     }
-    let mut eye = Eye(head);
+    let mut decoder = Decoder(header);
     let reply = match kind {
-        101 => Reply::Data { chain: eye.chain()?, sums: eye.sums()?, body },
-        102 => Reply::Done { chain: eye.chain()? },
-        103 => Reply::Applied { chain: eye.chain()?, order: Order(eye.u64()?) },
+        101 => Reply::Data { chain: decoder.chain()?, sums: decoder.sums()?, body },
+        102 => Reply::Done { chain: decoder.chain()? },
+        103 => Reply::Applied { chain: decoder.chain()?, order: Order(decoder.u64()?) },
         104 => {
-            let (chain, more) = (eye.chain()?, eye.flag()?);
-            let blocks = eye.list(32, |eye| Ok((eye.block()?, eye.version()?)))?;
-            let seen = eye.seen()?;
-            let swept = eye.list(40, |eye| {
-                let (volume, first, last) = (Volume(eye.u64()?), eye.u64()?, eye.u64()?);
-                Ok(Tombstone { volume, first, last, version: eye.version()? })
+            let (chain, more) = (decoder.chain()?, decoder.flag()?);
+            let blocks = decoder.list(32, |decoder| Ok((decoder.block()?, decoder.version()?)))?;
+            let seen = decoder.dedup_records()?;
+            let swept = decoder.list(40, |decoder| {
+                let (volume, first, last) =
+                    (Volume(decoder.u64()?), decoder.u64()?, decoder.u64()?);
+                Ok(Tombstone { volume, first, last, version: decoder.version()? })
             })?;
             Reply::Blocks { chain, blocks, more, seen, swept }
         }
-        105 => Reply::Block { chain: eye.chain()?, content: eye.content(body)? },
+        105 => Reply::Block { chain: decoder.chain()?, content: decoder.content(body)? },
         106 => Reply::Status(ServerStatus {
-            server: ServerId(eye.u64()?),
-            incarnation: Incarnation(eye.u64()?),
-            chains: eye.u32()?,
-            serving: eye.u32()?,
-            space: Space { total: eye.u64()?, free: eye.u64()? },
-            used_slots: eye.u64()?,
-            dirty_bytes: eye.u64()?,
-            lease_left_ms: eye.u64()?,
+            server: ServerId(decoder.u64()?),
+            incarnation: Incarnation(decoder.u64()?),
+            chains: decoder.u32()?,
+            serving: decoder.u32()?,
+            space: Space { total: decoder.u64()?, free: decoder.u64()? },
+            used_slots: decoder.u64()?,
+            dirty_bytes: decoder.u64()?,
+            lease_left_ms: decoder.u64()?,
         }),
-        107 => Reply::Refused(decode_refusal(&mut eye)?),
+        107 => Reply::Refused(decode_refusal(&mut decoder)?),
         _ => return Err(Malformed),
     };
-    eye.end(reply)
+    decoder.finish(reply)
 }
 
-fn decode_refusal(eye: &mut Eye<'_>) -> Result<Refusal> {
-    Ok(match eye.u8()? {
-        1 => Refusal::Stale(eye.chain()?),
+fn decode_refusal(decoder: &mut Decoder<'_>) -> Result<Refusal> {
+    Ok(match decoder.u8()? {
+        1 => Refusal::Stale(decoder.chain()?),
         2 => Refusal::NotReady,
         3 => Refusal::Misplaced,
-        4 => Refusal::Fenced(Fence(eye.u64()?)),
+        4 => Refusal::Fenced(Fence(decoder.u64()?)),
         5 => Refusal::Answered,
-        6 => Refusal::Changed(eye.version()?),
-        7 => Refusal::Waiting(ServerId(eye.u64()?)),
-        8 => Refusal::Damaged { offset: eye.u64()? },
+        6 => Refusal::Changed(decoder.version()?),
+        7 => Refusal::Waiting(ServerId(decoder.u64()?)),
+        8 => Refusal::Damaged { offset: decoder.u64()? },
         9 => Refusal::Garbled,
-        10 => Refusal::NoSpace(ServerId(eye.u64()?)),
-        11 => Refusal::Stopped(ServerId(eye.u64()?)),
-        12 => Refusal::Invalid(eye.text()?),
+        10 => Refusal::NoSpace(ServerId(decoder.u64()?)),
+        11 => Refusal::Stopped(ServerId(decoder.u64()?)),
+        12 => Refusal::Invalid(decoder.text()?),
         _ => return Err(Malformed),
     })
 }

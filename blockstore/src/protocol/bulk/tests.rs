@@ -93,17 +93,17 @@ fn replies() -> Vec<Reply> {
 #[test]
 fn round_trip_and_reject_truncation() {
     for request in requests() {
-        let (kind, head, body) = encode_request(&request);
-        assert_eq!(decode_request(kind, &head, body.clone()), Ok(request));
-        for cut in 0..head.len() {
-            assert!(decode_request(kind, &head[..cut], body.clone()).is_err());
+        let (kind, header, body) = encode_request(&request);
+        assert_eq!(decode_request(kind, &header, body.clone()), Ok(request));
+        for cut in 0..header.len() {
+            assert!(decode_request(kind, &header[..cut], body.clone()).is_err());
         }
     }
     for reply in replies() {
-        let (kind, head, body) = encode_reply(&reply);
-        assert_eq!(decode_reply(kind, &head, body.clone()), Ok(reply));
-        for cut in 0..head.len() {
-            assert!(decode_reply(kind, &head[..cut], body.clone()).is_err());
+        let (kind, header, body) = encode_reply(&reply);
+        assert_eq!(decode_reply(kind, &header, body.clone()), Ok(reply));
+        for cut in 0..header.len() {
+            assert!(decode_reply(kind, &header[..cut], body.clone()).is_err());
         }
     }
 }
@@ -125,12 +125,12 @@ proptest! {
     #[test]
     fn decoders_never_panic(
         kind in prop_oneof![0u16..12, 100u16..110, any::<u16>()],
-        head in proptest::collection::vec(any::<u8>(), 0..200),
+        header in proptest::collection::vec(any::<u8>(), 0..200),
         body in proptest::collection::vec(any::<u8>(), 0..50),
     ) {
         let body = Bytes::from(body);
-        let _ = decode_reply(kind, &head, body.clone());
-        if let Ok(Request::Mutate { change, .. }) = decode_request(kind, &head, body) {
+        let _ = decode_reply(kind, &header, body.clone());
+        if let Ok(Request::Mutate { change, .. }) = decode_request(kind, &header, body) {
             let _ = change.check();
         }
     }
@@ -158,17 +158,17 @@ async fn remote_and_local_calls_agree() {
     let address = Address::Unix(dir.path().join("s"));
     let listener = world.net.listen(&address).await.unwrap();
     let service: Arc<dyn Service> = Arc::new(Echo);
-    let answers = Arc::new(BulkService::new(&world, Arc::clone(&service)));
-    let serving = wire::bulk::serve(&world, me, listener, answers);
-    let lines = ConnectionPool::new(&world, me);
-    let peer = lines.dial(ServerId(1), &address);
+    let adapter = Arc::new(BulkService::new(&world, Arc::clone(&service)));
+    let serving = wire::bulk::serve(&world, me, listener, adapter);
+    let pool = ConnectionPool::new(&world, me);
+    let peer = pool.dial(ServerId(1), &address);
     let request = &requests()[1];
     let deadline = world.clock.now() + Duration::from_secs(10);
-    let far = peer.call(request.clone(), deadline).await.unwrap();
-    lines.attach(ServerId(1), service);
-    let near = peer.call(request.clone(), deadline).await.unwrap();
-    assert_eq!(far, near);
-    assert!(matches!(near, Reply::Data { .. }));
+    let remote = peer.call(request.clone(), deadline).await.unwrap();
+    pool.attach(ServerId(1), service);
+    let local = peer.call(request.clone(), deadline).await.unwrap();
+    assert_eq!(remote, local);
+    assert!(matches!(local, Reply::Data { .. }));
     let mount = ConnectionPool::new(&world, Identity { role: Role::Mount, ..me });
     let mount = mount.dial(ServerId(1), &address);
     for request in requests() {

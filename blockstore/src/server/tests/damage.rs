@@ -33,8 +33,8 @@ fn flip(dir: &Path, server: u64, pages: &BTreeMap<Vec<u8>, u64>, bit: u64) -> us
         for at in (0..length).step_by(PAGE as usize) {
             file.read_exact_at(&mut bytes, at).unwrap();
             if pages.contains_key(&bytes) {
-                let place = bit % (PAGE * 8);
-                bytes[(place / 8) as usize] ^= 1 << (place % 8);
+                let position = bit % (PAGE * 8);
+                bytes[(position / 8) as usize] ^= 1 << (position % 8);
                 file.write_all_at(&bytes, at).unwrap();
                 flipped += 1;
             }
@@ -44,7 +44,7 @@ fn flip(dir: &Path, server: u64, pages: &BTreeMap<Vec<u8>, u64>, bit: u64) -> us
 }
 
 /// Reads a page from one member; `None` if the member reports damage.
-async fn read(cluster: &Cluster, place: usize, number: u64) -> Option<Vec<u8>> {
+async fn read(cluster: &Cluster, position: usize, number: u64) -> Option<Vec<u8>> {
     let offset = number * PAGE;
     let request = Request::Read {
         group: cluster.group(offset),
@@ -54,7 +54,7 @@ async fn read(cluster: &Cluster, place: usize, number: u64) -> Option<Vec<u8>> {
         length: PAGE as u32,
         freshness: Freshness::Strong,
     };
-    match cluster.call(place, offset, request).await {
+    match cluster.call(position, offset, request).await {
         Reply::Data { body, .. } => Some(body.to_vec()),
         Reply::Refused(Refusal::Damaged { .. }) => None,
         other => panic!("page {number}: {other:?}"),
@@ -74,7 +74,7 @@ async fn bit_flips_are_detected_and_repaired() {
     let mut damaged = 0;
     for round in 0..ROUNDS {
         let server = round % 3 + 1;
-        let place = (0..3).find(|place| cluster.member(*place, 0) == server).unwrap();
+        let position = (0..3).find(|position| cluster.member(*position, 0) == server).unwrap();
         let chosen: BTreeMap<Vec<u8>, u64> = (0..FLIPS)
             .map(|index| (index * 37 + round * 101) % PAGES)
             .map(|number| (page(number), number))
@@ -84,7 +84,7 @@ async fn bit_flips_are_detected_and_repaired() {
         for number in chosen.values() {
             let mut tries = 0;
             loop {
-                match read(&cluster, place, *number).await {
+                match read(&cluster, position, *number).await {
                     Some(bytes) => {
                         assert_eq!(bytes, page(*number), "a bad byte was returned");
                         break;
@@ -97,7 +97,7 @@ async fn bit_flips_are_detected_and_repaired() {
             }
         }
         for number in 0..PAGES {
-            assert_eq!(read(&cluster, place, number).await, Some(page(number)));
+            assert_eq!(read(&cluster, position, number).await, Some(page(number)));
         }
     }
     // Pages of one block are repaired together, often before they are read.

@@ -24,7 +24,7 @@ use crate::{
 
 pub(super) const VOLUME: Volume = MAIN;
 pub(super) const SESSION: u64 = 11;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn pattern(length: u64, seed: u8) -> Vec<u8> {
     (0..length).map(|i| (i / 512) as u8 ^ (i as u8).wrapping_mul(31) ^ seed).collect()
@@ -33,11 +33,11 @@ pub(super) fn pattern(length: u64, seed: u8) -> Vec<u8> {
 pub(super) struct Cluster {
     world: World,
     map: MapClient,
-    lines: ConnectionPool,
+    pool: ConnectionPool,
     dir: Option<PathBuf>,
     memory: BTreeMap<u64, MemStore>,
     servers: BTreeMap<u64, Arc<Server>>,
-    chart: parking_lot::Mutex<Option<MapView>>,
+    view: parking_lot::Mutex<Option<MapView>>,
 }
 
 impl Cluster {
@@ -59,10 +59,10 @@ impl Cluster {
         };
         let map = MapClient::new(&world, vec![(1, MapServer::solo(&world, config))]);
         let me = Identity::new(ClusterId(7), NodeId(1), Role::Block);
-        let lines = ConnectionPool::new(&world, me);
+        let pool = ConnectionPool::new(&world, me);
         let memory = (1..=3).map(|server| (server, MemStore::new(u128::from(server)))).collect();
-        let (servers, chart) = (BTreeMap::new(), parking_lot::Mutex::new(None));
-        let mut cluster = Self { world, map, lines, dir, memory, servers, chart };
+        let (servers, view) = (BTreeMap::new(), parking_lot::Mutex::new(None));
+        let mut cluster = Self { world, map, pool, dir, memory, servers, view };
         for server in 1..=3 {
             cluster.restart(server).await;
         }
@@ -98,9 +98,9 @@ impl Cluster {
         &self.servers[&server]
     }
 
-    pub(super) fn row(&self, offset: u64) -> Chain {
+    pub(super) fn chain_config(&self, offset: u64) -> Chain {
         let group = self.group(offset);
-        self.chart(|chart| chart.chain(group).unwrap().clone())
+        self.view(|view| view.chain(group).unwrap().clone())
     }
 
     pub(super) fn store(&self, server: u64) -> &MemStore {
@@ -114,17 +114,17 @@ impl Cluster {
         };
         let address = Address::Unix(format!("/nowhere/{server}").into());
         // Small pages make each comparison span many batches.
-        let usual = ServerConfig::new(ServerId(server), address);
-        let config = ServerConfig { reserve: 0, page: 3, ..usual };
-        let (link, dial) = (Arc::new(self.map.clone()), Arc::new(self.lines.clone()));
+        let defaults = ServerConfig::new(ServerId(server), address);
+        let config = ServerConfig { reserve: 0, page: 3, ..defaults };
+        let (link, dial) = (Arc::new(self.map.clone()), Arc::new(self.pool.clone()));
         let started = Server::start(&self.world, config, store, link, dial).await.unwrap();
-        self.lines.attach(ServerId(server), Arc::clone(&started) as Arc<dyn Service>);
+        self.pool.attach(ServerId(server), Arc::clone(&started) as Arc<dyn Service>);
         self.servers.insert(server, started);
     }
 
     /// Kills a server, which loses its uncommitted data.
     pub(super) fn crash(&mut self, server: u64) {
-        self.lines.detach(ServerId(server));
+        self.pool.detach(ServerId(server));
         self.servers.remove(&server);
         let after = self.memory[&server].restart();
         self.memory.insert(server, after);
@@ -132,7 +132,7 @@ impl Cluster {
 
     pub(super) async fn stop(&mut self, server: u64) -> bool {
         let stopped = self.servers.remove(&server).unwrap();
-        self.lines.detach(ServerId(server));
+        self.pool.detach(ServerId(server));
         let clean = stopped.stop(Duration::from_secs(1)).await.unwrap();
         let after = self.memory[&server].restart();
         self.memory.insert(server, after);
@@ -141,7 +141,7 @@ impl Cluster {
 
     /// Waits until every chain serves.
     pub(super) async fn serving(&self) {
-        let deadline = self.world.clock.now() + PATIENCE;
+        let deadline = self.world.clock.now() + TIMEOUT;
         while self.servers.values().any(|server| {
             let status = server.status();
             // A server learns of its chains just before it has a lease.
@@ -150,15 +150,15 @@ impl Cluster {
             assert!(self.world.clock.now() < deadline, "the chains never started serving");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        *self.chart.lock() = self.map.view(0, deadline).await.unwrap();
+        *self.view.lock() = self.map.view(0, deadline).await.unwrap();
     }
 
-    fn chart<R>(&self, look: impl FnOnce(&MapView) -> R) -> R {
-        look(self.chart.lock().as_ref().unwrap())
+    fn view<R>(&self, read: impl FnOnce(&MapView) -> R) -> R {
+        read(self.view.lock().as_ref().unwrap())
     }
 
     pub(super) fn group(&self, offset: u64) -> Group {
-        self.chart(|chart| chart.group_of(VOLUME, offset))
+        self.view(|view| view.group_of(VOLUME, offset))
     }
 
     pub(super) fn same_group(&self, a: u64, b: u64) -> bool {
@@ -167,41 +167,41 @@ impl Cluster {
 
     pub(super) fn chain(&self, offset: u64) -> ChainVersion {
         let group = self.group(offset);
-        self.chart(|chart| chart.chain(group).unwrap().version)
+        self.view(|view| view.chain(group).unwrap().version)
     }
 
-    pub(super) fn member(&self, place: usize, offset: u64) -> u64 {
+    pub(super) fn member(&self, position: usize, offset: u64) -> u64 {
         let group = self.group(offset);
-        self.chart(|chart| chart.chain(group).unwrap().members[place].server.0)
+        self.view(|view| view.chain(group).unwrap().members[position].server.0)
     }
 
-    pub(super) async fn call(&self, place: usize, offset: u64, request: Request) -> Reply {
-        self.call_for(place, offset, request, PATIENCE).await
+    pub(super) async fn call(&self, position: usize, offset: u64, request: Request) -> Reply {
+        self.call_for(position, offset, request, TIMEOUT).await
     }
 
     async fn call_for(
         &self,
-        place: usize,
+        position: usize,
         offset: u64,
         request: Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Reply {
-        let server = ServerId(self.member(place, offset));
-        let peer = self.lines.dial(server, &Address::Unix("/nowhere/x".into()));
-        peer.call(request, self.world.clock.now() + patience).await.unwrap()
+        let server = ServerId(self.member(position, offset));
+        let peer = self.pool.dial(server, &Address::Unix("/nowhere/x".into()));
+        peer.call(request, self.world.clock.now() + timeout).await.unwrap()
     }
 
     fn request(&self, sequence: u64, floor: u64, group: Group, change: Change) -> Request {
         let writer = Writer { session: Fence(SESSION), client: 1 };
         let ticket = Ticket { writer, sequence: Sequence(sequence), floor: Sequence(floor) };
-        let chain = self.chart(|chart| chart.chain(group).unwrap().version);
+        let chain = self.view(|view| view.chain(group).unwrap().version);
         Request::Mutate { group, chain, ticket, change }
     }
 
     pub(super) async fn mutate(&self, sequence: u64, group: Group, change: Change) -> Reply {
-        let server = self.chart(|chart| chart.chain(group).unwrap().members[0].server);
-        let peer = self.lines.dial(server, &Address::Unix("/nowhere/x".into()));
-        let deadline = self.world.clock.now() + PATIENCE;
+        let server = self.view(|view| view.chain(group).unwrap().members[0].server);
+        let peer = self.pool.dial(server, &Address::Unix("/nowhere/x".into()));
+        let deadline = self.world.clock.now() + TIMEOUT;
         peer.call(self.request(sequence, 1, group, change), deadline).await.unwrap()
     }
 
@@ -244,14 +244,14 @@ impl Cluster {
         sequence: u64,
         offset: u64,
         bytes: &[u8],
-        patience: Duration,
+        timeout: Duration,
     ) -> Reply {
         let change = Self::change(offset, bytes, false);
         let request = self.request(sequence, 1, self.group(offset), change);
-        self.call_for(0, offset, request, patience).await
+        self.call_for(0, offset, request, timeout).await
     }
 
-    pub(super) async fn read_reply(&self, place: usize, offset: u64, length: u32) -> Reply {
+    pub(super) async fn read_reply(&self, position: usize, offset: u64, length: u32) -> Reply {
         let request = Request::Read {
             group: self.group(offset),
             chain: self.chain(offset),
@@ -260,11 +260,11 @@ impl Cluster {
             length,
             freshness: Freshness::Strong,
         };
-        self.call(place, offset, request).await
+        self.call(position, offset, request).await
     }
 
-    pub(super) async fn read(&self, place: usize, offset: u64, length: usize) -> Vec<u8> {
-        match self.read_reply(place, offset, u32::try_from(length).unwrap()).await {
+    pub(super) async fn read(&self, position: usize, offset: u64, length: usize) -> Vec<u8> {
+        match self.read_reply(position, offset, u32::try_from(length).unwrap()).await {
             Reply::Data { body, .. } if body.is_empty() => vec![0; length],
             Reply::Data { body, sums, .. } => {
                 assert_eq!(sums, page_sums(offset, &body));
@@ -275,14 +275,14 @@ impl Cluster {
     }
 
     pub(super) async fn flush(&self, offset: u64) {
-        for place in 0..3 {
+        for position in 0..3 {
             let groups = vec![(self.group(offset), self.chain(offset))];
-            let reply = self.call(place, offset, Request::Flush { groups }).await;
+            let reply = self.call(position, offset, Request::Flush { groups }).await;
             assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
         }
     }
 
     pub(super) async fn fence(&self, session: Fence) {
-        self.map.fence(session, self.world.clock.now() + PATIENCE).await.unwrap();
+        self.map.fence(session, self.world.clock.now() + TIMEOUT).await.unwrap();
     }
 }

@@ -6,8 +6,8 @@ use world::Address;
 
 use crate::{
     chain::{
-        Admission, Machine, Phase, Receipt,
-        reconcile::{Bring, Holding, judges, plan},
+        Admission, Delivery, Machine, Phase,
+        reconcile::{Inventory, Transfer, authoritative, plan},
     },
     disk::{BLOCK, Fence, PAGE, Space},
     ids::{
@@ -34,7 +34,7 @@ struct Server {
     machine: Machine,
     known: KnownVersions,
     /// The blocks in memory, including uncommitted changes.
-    holds: Blocks,
+    blocks: Blocks,
     /// The committed blocks.
     disk: Blocks,
     /// Applied mutations that the server may still have to forward.
@@ -44,21 +44,21 @@ struct Server {
 type Blocks = BTreeMap<BlockId, BlockVersion>;
 
 impl Server {
-    fn holding(&self) -> Holding {
-        Holding { blocks: self.holds.clone(), swept: self.machine.swept() }
+    fn inventory(&self) -> Inventory {
+        Inventory { blocks: self.blocks.clone(), tombstones: self.machine.tombstones() }
     }
 
     fn install(&mut self, block: BlockId, content: &BlockContent) {
         if content.pages == 0 {
-            self.holds.remove(&block);
+            self.blocks.remove(&block);
         } else {
-            self.holds.insert(block, content.version);
+            self.blocks.insert(block, content.version);
         }
     }
 }
 
 #[derive(Default)]
-pub(super) struct Stage {
+pub(super) struct Model {
     map: Map,
     servers: BTreeMap<u64, Server>,
     starts: u128,
@@ -79,7 +79,7 @@ fn at(version: BlockVersion) -> String {
     format!("{}.{}", version.chain.0, version.order.0)
 }
 
-impl Stage {
+impl Model {
     /// Executes one step and returns its output.
     pub(super) fn step(&mut self, line: &str) -> Vec<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -88,7 +88,7 @@ impl Stage {
             "format" => self.format(id(), number(words.get(3)) as u8),
             "start" => self.start(id(), words[2]),
             "expire" => self.expire(&words[1..]),
-            "skip" | "forsake" | "replace" => self.fate(words[0], id()),
+            "skip" | "abandon" | "replace" => self.give_up_on(words[0], id()),
             "split" => self.handle(Command::Split(GroupBits(self.map.bits + 1))),
             "add" => self.change(MapChange::Add {
                 server: ServerId(id()),
@@ -103,15 +103,17 @@ impl Stage {
             "drain" => self.change(MapChange::Drain(ServerId(id()))),
             "remove" => self.change(MapChange::Remove(ServerId(id()))),
             "copies" => self.change(MapChange::Replicate(id() as u8)),
-            "hear" => words[1..].iter().flat_map(|id| self.hear(id.parse().unwrap())).collect(),
-            "equalize" => self.equalize(id(), &words[2..]),
-            "sync" => self.sync(id()),
+            "update" => {
+                words[1..].iter().flat_map(|id| self.apply_update(id.parse().unwrap())).collect()
+            }
+            "resync" => self.resync(id(), &words[2..]),
+            "backfill" => self.backfill(id()),
             "write" | "discard" => self.mutate(words[0], id(), &words[2..]),
             "forward" => self.forward(id(), number(words.get(2)), number(words.get(3))),
-            "settle" => self.settle(id(), number(words.get(2))),
+            "ack" => self.ack(id(), number(words.get(2))),
             "commit" => self.commit(id()),
             "read" => vec![self.read(id(), number(words.get(2)), number(words.get(3)))],
-            "quiet" => vec![self.quiet(id(), number(words.get(2)))],
+            "confirm" => vec![self.confirm(id(), number(words.get(2)))],
             "show" => vec![self.show()],
             other => panic!("no such step: {other}"),
         }
@@ -125,19 +127,19 @@ impl Stage {
     }
 
     fn show(&self) -> String {
-        let row = &self.map.rows[0];
-        let seat = |seat: &crate::map::machine::Seat| {
-            let mark = match (seat.standing, seat.leaving) {
+        let config = &self.map.rows[0];
+        let replica = |replica: &crate::map::machine::Replica| {
+            let mark = match (replica.standing, replica.leaving) {
                 (ReplicaState::Serving, false) => "",
                 (ReplicaState::Serving, true) => " (to leave)",
                 (ReplicaState::Stale, _) => " stale",
                 (ReplicaState::Syncing, _) => " syncing",
                 (ReplicaState::Leaving, _) => " leaving",
             };
-            format!("{}{mark}", seat.server)
+            format!("{}{mark}", replica.server)
         };
-        let chain: Vec<String> = row.chain.iter().map(seat).collect();
-        let spare: Vec<String> = row
+        let chain: Vec<String> = config.chain.iter().map(replica).collect();
+        let spare: Vec<String> = config
             .spare
             .iter()
             .map(|id| {
@@ -145,14 +147,14 @@ impl Stage {
                 format!("{id} {}", if up { "waiting" } else { "offline" })
             })
             .collect();
-        let equal = if row.equal { "equal" } else { "not equal" };
+        let equal = if config.equal { "in sync" } else { "needs resync" };
         let outside =
             if spare.is_empty() { String::new() } else { format!("; {}", spare.join(", ")) };
         format!(
             "chain {} [{}] {equal}, intact since {}{outside}",
-            row.version.0,
+            config.version.0,
             chain.join(", "),
-            row.intact.0
+            config.intact.0
         )
     }
 
@@ -164,18 +166,18 @@ impl Stage {
             self.start(id, "clean");
         }
         for id in 1..=servers {
-            self.hear(id);
+            self.apply_update(id);
         }
         vec![self.show()]
     }
 
-    fn start(&mut self, id: u64, past: &str) -> Vec<String> {
-        let past = match past {
+    fn start(&mut self, id: u64, restart_state: &str) -> Vec<String> {
+        let restart_state = match restart_state {
             "clean" => RestartState::Clean,
             "unbroken" => RestartState::Unbroken,
             "lost" => RestartState::Lost,
             "empty" => RestartState::Nothing,
-            other => panic!("no such past: {other}"),
+            other => panic!("unknown restart state: {other}"),
         };
         self.starts += 1;
         let registration = Registration {
@@ -183,7 +185,7 @@ impl Stage {
             directory: u128::from(id),
             start: self.starts,
             address: Address::Unix(format!("/{id}").into()),
-            past,
+            past: restart_state,
             space: Space::default(),
         };
         let incarnation = match self.map.handle(Command::Register(registration)) {
@@ -191,16 +193,16 @@ impl Stage {
             Err(error) => return vec![format!("refused: {error}")],
         };
         let old = self.servers.remove(&id);
-        let server = match (old, past) {
+        let server = match (old, restart_state) {
             (Some(mut old), RestartState::Unbroken) => {
-                old.machine.reborn(Incarnation(incarnation));
+                old.machine.set_incarnation(Incarnation(incarnation));
                 Server { incarnation, known: KnownVersions::default(), ..old }
             }
             (old, _) => {
                 let disk = old.map_or_else(Blocks::new, |old| old.disk);
                 let machine = Machine::new(ServerId(id), Incarnation(incarnation));
                 let (known, log, bits) = (KnownVersions::default(), BTreeMap::new(), self.map.bits);
-                Server { incarnation, bits, machine, known, holds: disk.clone(), disk, log }
+                Server { incarnation, bits, machine, known, blocks: disk.clone(), disk, log }
             }
         };
         self.servers.insert(id, server);
@@ -216,12 +218,12 @@ impl Stage {
         self.handle(Command::Expire(ids.iter().map(latest).collect()))
     }
 
-    fn fate(&mut self, what: &str, id: u64) -> Vec<String> {
+    fn give_up_on(&mut self, what: &str, id: u64) -> Vec<String> {
         let server = ServerId(id);
         let incarnation = self.map.servers[&server].incarnation;
         self.handle(match what {
             "skip" => Command::Skip { server, incarnation },
-            "forsake" => Command::Forsake { server, incarnation },
+            "abandon" => Command::Abandon { server, incarnation },
             _ => Command::Replace { server, incarnation },
         })
     }
@@ -230,24 +232,24 @@ impl Stage {
         self.handle(Command::Change(change))
     }
 
-    fn hear(&mut self, id: u64) -> Vec<String> {
+    fn apply_update(&mut self, id: u64) -> Vec<String> {
         let server = self.servers.get_mut(&id).unwrap();
-        let news = self.map.news(ServerId(id), server.known);
-        server.known = news.known;
-        if server.bits != news.bits.0 {
-            server.bits = news.bits.0;
+        let update = self.map.update_for(ServerId(id), server.known);
+        server.known = update.known;
+        if server.bits != update.bits.0 {
+            server.bits = update.bits.0;
             server.machine = server.machine.split();
         }
-        for chain in news.chains.into_iter().filter(|chain| chain.group == GROUP) {
+        for chain in update.chains.into_iter().filter(|chain| chain.group == GROUP) {
             if server.machine.install(chain) {
                 server.log.clear();
             }
         }
         let phase = match server.machine.phase() {
             Phase::Out => "is out",
-            Phase::Joining => "is to be brought what it lacks",
+            Phase::Joining => "awaits backfill",
             Phase::Leaving => "leaves",
-            Phase::Equalizing => "waits until the members are equal",
+            Phase::Resyncing => "awaits resync",
             Phase::Serving if server.machine.is_head() => "serves as the head",
             Phase::Serving => "serves",
         };
@@ -257,81 +259,87 @@ impl Stage {
     /// Runs a resync as `server::resync` does, and reports it to the map. With `halfway`, only
     /// copies the blocks. With `but SERVER`, that member misses the final request, and nothing is
     /// reported.
-    fn equalize(&mut self, id: u64, words: &[&str]) -> Vec<String> {
+    fn resync(&mut self, id: u64, words: &[&str]) -> Vec<String> {
         let head = &self.servers[&id].machine;
-        if !head.is_head() || head.phase() != Phase::Equalizing {
-            return vec![format!("{id} has nothing to make equal")];
+        if !head.is_head() || head.phase() != Phase::Resyncing {
+            return vec![format!("{id} has nothing to resync")];
         }
-        let row = head.chain().unwrap().clone();
-        let version = row.version;
-        for member in &row.members {
-            let there = self.servers.get(&member.server.0);
-            let heard = there.is_some_and(|server| {
-                server.incarnation == member.incarnation.0 && server.machine.at(version).is_ok()
+        let config = head.chain().unwrap().clone();
+        let version = config.version;
+        for member in &config.members {
+            let server_model = self.servers.get(&member.server.0);
+            let heard = server_model.is_some_and(|server| {
+                server.incarnation == member.incarnation.0
+                    && server.machine.check_version(version).is_ok()
             });
-            let up = self.map.current(member.server, member.incarnation).is_ok();
+            let up = self.map.check_incarnation(member.server, member.incarnation).is_ok();
             if !heard || !up {
-                return vec![format!("{} has not heard of version {}", member.server, version.0)];
+                return vec![format!("{} does not know version {}", member.server, version.0)];
             }
         }
-        let standings: Vec<ReplicaState> =
-            row.members.iter().map(|member| member.standing).collect();
-        let holdings: Vec<Holding> =
-            row.members.iter().map(|member| self.servers[&member.server.0].holding()).collect();
-        let judges = judges(&standings);
-        if judges.is_empty() {
-            return vec!["nobody has the data".to_owned()];
+        let states: Vec<ReplicaState> =
+            config.members.iter().map(|member| member.standing).collect();
+        let inventories: Vec<Inventory> = config
+            .members
+            .iter()
+            .map(|member| self.servers[&member.server.0].inventory())
+            .collect();
+        let authoritative = authoritative(&states);
+        if authoritative.is_empty() {
+            return vec!["no member has the data".to_owned()];
         }
-        let mut said = Vec::new();
-        for bring in plan(&standings, &holdings) {
-            let name = |place: &usize| row.members[*place].server.to_string();
-            let to: Vec<String> = bring.to.iter().map(name).collect();
-            let content = self.content(row.members[bring.from[0]].server, &bring);
+        let mut output = Vec::new();
+        for transfer in plan(&states, &inventories) {
+            let name = |position: &usize| config.members[*position].server.to_string();
+            let to: Vec<String> = transfer.to.iter().map(name).collect();
+            let content = self.content(config.members[transfer.from[0]].server, &transfer);
             let gone = if content.pages == 0 { "nothing since " } else { "" };
-            let gone = if bring.version == BlockVersion::default() { "" } else { gone };
-            said.push(format!(
+            let gone = if transfer.version == BlockVersion::default() { "" } else { gone };
+            output.push(format!(
                 "block {} becomes {gone}{} on {}",
-                bring.block.block,
-                at(bring.version),
+                transfer.block.block,
+                at(transfer.version),
                 to.join(", ")
             ));
-            for place in &bring.to {
-                self.bring(&row.members[*place], bring.block, content.clone());
+            for position in &transfer.to {
+                self.deliver(&config.members[*position], transfer.block, content.clone());
             }
         }
         if words.first() == Some(&"halfway") {
-            return said;
+            return output;
         }
-        let seen: Vec<_> = judges
+        let seen: Vec<_> = authoritative
             .iter()
-            .flat_map(|place| self.servers[&row.members[*place].server.0].machine.seen())
+            .flat_map(|position| {
+                self.servers[&config.members[*position].server.0].machine.dedup_records()
+            })
             .collect();
-        let deaf = words.get(1).map(|word| number(Some(word)));
-        for member in row.serving().filter(|member| deaf != Some(member.server.0)) {
+        let skipped = words.get(1).map(|word| number(Some(word)));
+        for member in config.serving().filter(|member| skipped != Some(member.server.0)) {
             let server = self.servers.get_mut(&member.server.0).unwrap();
-            for (block, content) in server.machine.settle(version, &seen).unwrap() {
+            for (block, content) in server.machine.finish_resync(version, &seen).unwrap() {
                 server.install(block, &content);
             }
-            server.disk = server.holds.clone();
+            server.disk = server.blocks.clone();
             server.machine.serve(version).unwrap();
         }
-        if deaf.is_some() {
-            return said;
+        if skipped.is_some() {
+            return output;
         }
         let (server, incarnation) = (ServerId(id), Incarnation(self.servers[&id].incarnation));
         let groups = vec![(GROUP, version)];
-        said.extend(self.handle(Command::Equal { server, incarnation, groups }));
-        said
+        output.extend(self.handle(Command::Resynced { server, incarnation, groups }));
+        output
     }
 
     /// The content of a block on the source of a transfer.
-    fn content(&self, from: ServerId, bring: &Bring) -> BlockContent {
-        let there = self.servers[&from.0].holds.contains_key(&bring.block);
-        let version = bring.version;
-        BlockContent { version, pages: u16::from(there), ..BlockContent::default() }
+    fn content(&self, from: ServerId, transfer: &Transfer) -> BlockContent {
+        let server_model = self.servers[&from.0].blocks.contains_key(&transfer.block);
+        let version = transfer.version;
+        BlockContent { version, pages: u16::from(server_model), ..BlockContent::default() }
     }
 
-    fn bring(&mut self, member: &Member, block: BlockId, content: BlockContent) {
+    fn deliver(&mut self, member: &Member, block: BlockId, content: BlockContent) {
         let server = self.servers.get_mut(&member.server.0).unwrap();
         if let Some(content) = server.machine.stage(block, content) {
             server.install(block, &content);
@@ -339,34 +347,42 @@ impl Stage {
     }
 
     /// Backfills the joiner and reports it as ready.
-    fn sync(&mut self, id: u64) -> Vec<String> {
+    fn backfill(&mut self, id: u64) -> Vec<String> {
         let head = &self.servers[&id].machine;
         let Some(joiner) = head.chain().and_then(|chain| chain.joiner.clone()) else {
-            return vec!["nobody waits".to_owned()];
+            return vec!["no joiner".to_owned()];
         };
         let version = head.version();
-        let there = &self.servers[&joiner.server.0];
-        if there.machine.at(version).is_err() || there.machine.phase() != Phase::Joining {
-            return vec![format!("{} has not heard of it", joiner.server)];
+        let server_model = &self.servers[&joiner.server.0];
+        if server_model.machine.check_version(version).is_err()
+            || server_model.machine.phase() != Phase::Joining
+        {
+            return vec![format!("{} does not know that it is the joiner", joiner.server)];
         }
-        let holdings = [self.servers[&id].holding(), there.holding()];
-        let mut said = Vec::new();
-        for bring in plan(&[ReplicaState::Serving, ReplicaState::Syncing], &holdings) {
-            let (block, version) = (bring.block, bring.version);
-            said.push(format!("block {} goes to {}: {}", block.block, joiner.server, at(version)));
-            let content = self.content(ServerId(id), &bring);
-            self.bring(&joiner, block, content);
+        let inventories = [self.servers[&id].inventory(), server_model.inventory()];
+        let mut output = Vec::new();
+        for transfer in plan(&[ReplicaState::Serving, ReplicaState::Syncing], &inventories) {
+            let (block, version) = (transfer.block, transfer.version);
+            output.push(format!(
+                "block {} goes to {}: {}",
+                block.block,
+                joiner.server,
+                at(version)
+            ));
+            let content = self.content(ServerId(id), &transfer);
+            self.deliver(&joiner, block, content);
         }
         let (server, incarnation) = (ServerId(id), Incarnation(self.servers[&id].incarnation));
         let groups = vec![(GROUP, version, joiner.server)];
-        said.extend(self.handle(Command::Ready { server, incarnation, groups }));
-        said
+        output.extend(self.handle(Command::Ready { server, incarnation, groups }));
+        output
     }
 
     /// `write SERVER SEQUENCE BLOCK [at CHAIN] [if VERSION.ORDER] [by SESSION] [fenced]`
     fn mutate(&mut self, what: &str, id: u64, words: &[&str]) -> Vec<String> {
-        let after =
-            |key: &str| words.iter().position(|word| *word == key).map(|place| words[place + 1]);
+        let after = |key: &str| {
+            words.iter().position(|word| *word == key).map(|position| words[position + 1])
+        };
         let (sequence, number_of) = (number(words.first()), number(words.get(1)));
         let server = self.servers.get_mut(&id).unwrap();
         let version = match after("at") {
@@ -384,8 +400,8 @@ impl Stage {
         let writer = Writer { session, client: 1 };
         let ticket = Ticket { writer, sequence: Sequence(sequence), floor: Sequence(1) };
         let change = change(what, number_of, condition);
-        let holds = &server.holds;
-        let version_of = |block: BlockId| Ok(holds.get(&block).copied().unwrap_or_default());
+        let blocks = &server.blocks;
+        let version_of = |block: BlockId| Ok(blocks.get(&block).copied().unwrap_or_default());
         let fenced = words.contains(&"fenced");
         match server.machine.admit(version, &ticket, &change, fenced, version_of) {
             Admission::New(order) => {
@@ -393,8 +409,8 @@ impl Stage {
                 server.log.insert(order, (ticket, change));
                 vec![format!("{id} orders it as {}.{}", version.0, order.0)]
             }
-            Admission::Wait(order) => vec![format!("it is under way as {}.{}", version.0, order.0)],
-            Admission::Done => vec!["it was done before".to_owned()],
+            Admission::Wait(order) => vec![format!("in flight as {}.{}", version.0, order.0)],
+            Admission::Done => vec!["already done".to_owned()],
             Admission::Refused(refusal) => vec![format!("refused: {refusal}")],
         }
     }
@@ -407,22 +423,22 @@ impl Stage {
         };
         let server = self.servers.get_mut(&to).unwrap();
         vec![match server.machine.receive(version, order, &ticket, &change) {
-            Receipt::Apply => {
+            Delivery::Apply => {
                 apply(server, (version, order), &change);
                 server.log.insert(order, (ticket, change));
                 format!("{to} applies {}.{}", version.0, order.0)
             }
-            Receipt::Early => "one before it is missing".to_owned(),
-            Receipt::Duplicate => "it is known".to_owned(),
-            Receipt::Refused(refusal) => format!("refused: {refusal}"),
+            Delivery::Early => "an earlier mutation is missing".to_owned(),
+            Delivery::Duplicate => "duplicate".to_owned(),
+            Delivery::Refused(refusal) => format!("refused: {refusal}"),
         }]
     }
 
-    fn settle(&mut self, id: u64, order: u64) -> Vec<String> {
+    fn ack(&mut self, id: u64, order: u64) -> Vec<String> {
         let server = self.servers.get_mut(&id).unwrap();
         let version = server.machine.version();
-        if server.machine.is_open(version, Order(order)) {
-            server.machine.settled(version, Order(order));
+        if server.machine.is_unacknowledged(version, Order(order)) {
+            server.machine.acknowledge(version, Order(order));
         } else {
             server.machine.reached_tail(Order(order));
         }
@@ -431,14 +447,14 @@ impl Stage {
 
     fn commit(&mut self, id: u64) -> Vec<String> {
         let server = self.servers.get_mut(&id).unwrap();
-        server.disk = server.holds.clone();
+        server.disk = server.blocks.clone();
         Vec::new()
     }
 
     /// Reads a block as a client that has chain version `version`.
     fn read(&self, id: u64, version: u64, number: u64) -> String {
         let server = &self.servers[&id];
-        if let Err(refusal) = server.machine.serves(ChainVersion(version)) {
+        if let Err(refusal) = server.machine.check_serving(ChainVersion(version)) {
             return format!("refused: {refusal}");
         }
         let (machine, offset) = (&server.machine, number * BLOCK);
@@ -447,13 +463,13 @@ impl Stage {
         {
             return format!("asks the tail whether it has {}", order.0);
         }
-        at(server.holds.get(&block(number)).copied().unwrap_or_default())
+        at(server.blocks.get(&block(number)).copied().unwrap_or_default())
     }
 
-    fn quiet(&mut self, id: u64, session: u64) -> String {
+    fn confirm(&mut self, id: u64, session: u64) -> String {
         let server = self.servers.get_mut(&id).unwrap();
-        let quiet = server.machine.is_quiet(Fence(session));
-        format!("{id} {}", if quiet { "confirms the fence" } else { "has something under way" })
+        let quiet = server.machine.can_confirm_fence(Fence(session));
+        format!("{id} {}", if quiet { "confirms the fence" } else { "has a mutation in flight" })
     }
 }
 
@@ -475,10 +491,10 @@ fn apply(server: &mut Server, (chain, order): (ChainVersion, Order), change: &Ch
     match change {
         Change::Write(write) => {
             let id = BlockId::containing(write.volume, write.offset);
-            server.holds.insert(id, BlockVersion { chain, order });
+            server.blocks.insert(id, BlockVersion { chain, order });
         }
         Change::Discard(discard) => {
-            server.holds.remove(&BlockId::containing(discard.volume, discard.offset));
+            server.blocks.remove(&BlockId::containing(discard.volume, discard.offset));
         }
     }
 }
