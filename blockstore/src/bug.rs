@@ -100,7 +100,7 @@ world::seeded_bugs! {
              checkpointed",
             Test("light_commit_overtakes_other_chunks_only")
         ),
-        EmptyFillingStays(
+        EmptyGenerationStays(
             "empty-filling-stays",
             "after a restart the index keeps an empty journal generation, so the next restart \
              misses the newest one",

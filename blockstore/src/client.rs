@@ -331,9 +331,9 @@ impl ClientCore {
     /// Waits before a retry, with exponential backoff. A new map view ends the wait.
     async fn backoff(&self, retries: u32) {
         let delay = (MIN_BACKOFF * (1 << retries.min(8))).min(MAX_BACKOFF);
-        let moved = self.map_cache.changed();
-        futures_util::pin_mut!(moved);
-        select(moved, self.world.clock.sleep(delay)).await;
+        let changed = self.map_cache.changed();
+        futures_util::pin_mut!(changed);
+        select(changed, self.world.clock.sleep(delay)).await;
     }
 
     /// Builds the error for a request that timed out, naming the servers that most likely blocked
@@ -353,9 +353,10 @@ impl ClientCore {
         let down: Vec<String> = servers
             .iter()
             .filter(|info| {
-                let suspect = ServerState::Suspect;
-                matches!(info.state, ServerState::Down | ServerState::Expected)
-                    || info.state == suspect
+                matches!(
+                    info.state,
+                    ServerState::Down | ServerState::Expected | ServerState::Suspect
+                )
             })
             .filter(|info| in_chain(info.server))
             .map(|info| info.server.to_string())
@@ -453,8 +454,8 @@ impl VirtualDisk for Client {
             return Ok(());
         }
         let part = Part { offset: at.0, length, content: Content::Discard };
-        let table = self.core.groups_in(at.0, length);
-        let parts = table.into_iter().map(|state| (state, part.clone())).collect();
+        let groups = self.core.groups_in(at.0, length);
+        let parts = groups.into_iter().map(|state| (state, part.clone())).collect();
         self.core.mutate(parts, MutationOptions::default()).await
     }
 

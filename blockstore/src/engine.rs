@@ -230,9 +230,9 @@ impl Engine {
             slots.assume_no_holes();
         }
         let generation = index::generation(&*index)?;
-        let (journal, journaled) =
+        let (journal, recovered) =
             Journal::open(world, &config.dir, generation).map_err(unusable)?;
-        let (older, newer) = (Arc::new(journaled.older), Arc::new(journaled.newer));
+        let (older, newer) = (Arc::new(recovered.older), Arc::new(recovered.newer));
         world.disk.sync_dir(&config.dir).map_err(unusable)?;
         dir.clear_clean_marker(world)?;
         let state = State {
@@ -264,7 +264,7 @@ impl Engine {
         // Checkpoint even an empty generation: recovery reads only the generation in the index and
         // the next one.
         if journal.generation() != generation
-            && !(older.is_empty() && bug::is_enabled(Bug::EmptyFillingStays))
+            && !(older.is_empty() && bug::is_enabled(Bug::EmptyGenerationStays))
         {
             checkpointer.schedule(older, journal.generation(), Vec::new());
         }

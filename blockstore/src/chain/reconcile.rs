@@ -51,7 +51,7 @@ pub(crate) fn authoritative(states: &[ReplicaState]) -> Vec<usize> {
     let with_state = |wanted: &[ReplicaState]| -> Vec<usize> {
         let positions = states.iter().enumerate();
         positions
-            .filter(|(_, standing)| wanted.contains(standing))
+            .filter(|(_, state)| wanted.contains(state))
             .map(|(position, _)| position)
             .collect()
     };

@@ -108,21 +108,17 @@ mod tests {
     #[test]
     fn doubtful_only_if_write_may_have_applied() {
         let version = |chain| BlockVersion { chain: ChainVersion(chain), order: Order(1) };
-        let classify_rejection = |now, first, intact| {
+        let classify = |now, first, intact| {
             classify_rejection(version(now), ChainVersion(first), ChainVersion(intact))
         };
         assert_eq!(
-            classify_rejection(5, 5, 0),
+            classify(5, 5, 0),
             Error::Changed(version(5)),
             "the chain has its deduplication records"
         );
-        assert_eq!(classify_rejection(5, 5, 5), Error::Changed(version(5)));
-        assert_eq!(
-            classify_rejection(4, 5, 6),
-            Error::Changed(version(4)),
-            "the change predates the write"
-        );
-        assert_eq!(classify_rejection(5, 5, 6), Error::Doubtful(version(5)));
-        assert_eq!(classify_rejection(6, 5, 6), Error::Doubtful(version(6)));
+        assert_eq!(classify(5, 5, 5), Error::Changed(version(5)));
+        assert_eq!(classify(4, 5, 6), Error::Changed(version(4)), "the change predates the write");
+        assert_eq!(classify(5, 5, 6), Error::Doubtful(version(5)));
+        assert_eq!(classify(6, 5, 6), Error::Doubtful(version(6)));
     }
 }

@@ -133,12 +133,12 @@ impl ClientCore {
 
     /// Fails if the session is fenced, or if a chain lost acknowledged writes that could not be
     /// replayed.
-    fn check_no_loss(&self, table: &[&GroupState]) -> Result<(), Error> {
+    fn check_no_loss(&self, groups: &[&GroupState]) -> Result<(), Error> {
         if self.fenced.load(Ordering::Relaxed) {
             return Err(Error::Fenced(self.config.session.0));
         }
         let failed = |state: &&GroupState| state.tracker.lock().failed.clone();
-        table.iter().find_map(failed).map_or(Ok(()), Err)
+        groups.iter().find_map(failed).map_or(Ok(()), Err)
     }
 
     /// Waits until all of the group's mutations up to `upto` are answered.

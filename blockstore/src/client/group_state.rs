@@ -140,9 +140,9 @@ impl GroupState {
         let part = |group: &Group| {
             Arc::new(Self::new(*group, bits, tracker.for_child(|offset| contains(*group, offset))))
         };
-        let table = parts.iter().map(part).collect();
+        let children = parts.iter().map(part).collect();
         *tracker = WriteTracker { retired: true, ..WriteTracker::default() };
-        table
+        children
     }
 }
 
@@ -252,8 +252,8 @@ impl WriteTracker {
         (intact, version): (ChainVersion, ChainVersion),
     ) -> u64 {
         self.release_if(|id, _, ack| {
-            let requests = id.0 <= target.upto && ack.number <= target.acks;
-            requests && intact <= ack.version && ack.version <= version
+            let is_earlier = id.0 <= target.upto && ack.number <= target.acks;
+            is_earlier && intact <= ack.version && ack.version <= version
         })
     }
 
@@ -277,27 +277,28 @@ impl WriteTracker {
     /// Releases the durable mutations, and trims older ones that they overwrote, so that a replay
     /// cannot restore older bytes. Returns the released bytes.
     fn release_if(&mut self, covered: impl Fn(MutationId, &Part, Ack) -> bool) -> u64 {
-        let (mut released, mut left) = (Vec::new(), None);
+        let (mut released, mut oldest_kept) = (Vec::new(), None);
         for (id, retained) in &self.retained {
             match retained.ack {
                 Some(ack) if covered(*id, &retained.part, ack) => released.push(*id),
-                Some(_) => left = left.or(Some(*id)),
+                Some(_) => oldest_kept = oldest_kept.or(Some(*id)),
                 None => {}
             }
         }
-        let mut retained_bytes = 0;
+        let mut bytes = 0;
         let mut released: Vec<(MutationId, u64, u64)> = released
             .into_iter()
             .filter_map(|id| self.retained.remove(&id).map(|retained| (id, retained.part)))
             .map(|(id, part)| {
-                retained_bytes += part.retained_bytes();
+                bytes += part.retained_bytes();
                 (id, part.offset, part.end())
             })
             .collect();
         // Usually no older mutation remains.
-        let Some(oldest) = left.filter(|left| released.last().is_some_and(|last| *left < last.0))
+        let Some(oldest) = oldest_kept
+            .filter(|oldest_kept| released.last().is_some_and(|last| *oldest_kept < last.0))
         else {
-            return retained_bytes;
+            return bytes;
         };
         let acked = self.retained.range(oldest..).filter(|(_, retained)| retained.ack.is_some());
         let older: Vec<MutationId> = acked.map(|(id, _)| *id).rev().collect();
@@ -306,9 +307,9 @@ impl WriteTracker {
             while let Some((_, start, end)) = released.pop_if(|(later, ..)| *later > id) {
                 newer.add(start, end);
             }
-            retained_bytes += self.trim(id, &newer);
+            bytes += self.trim(id, &newer);
         }
-        retained_bytes
+        bytes
     }
 
     /// Removes the ranges in `newer` from a mutation. Returns the released bytes.
@@ -371,7 +372,7 @@ impl WriteTracker {
             if retained.ack.is_some_and(|ack| ack.version < version) {
                 for (start, end) in newer.gaps(start, end) {
                     split_into_requests(&retained.part.slice(start, end), |part| {
-                        lost.push((*id, part))
+                        lost.push((*id, part));
                     });
                 }
             }
@@ -395,14 +396,14 @@ impl WriteTracker {
         parts: Vec<(MutationId, Part, ChainVersion)>,
     ) -> (u64, u64) {
         self.intact = self.intact.max(version);
-        let has_shadowed = self.shadowed(version);
-        self.has_shadowed = !has_shadowed.is_empty();
+        let shadowed = self.shadowed(version);
+        self.has_shadowed = !shadowed.is_empty();
         let (mut before, mut after) = (0, 0);
         for id in self.acked_before(version) {
             before +=
                 self.retained.remove(&id).map_or(0, |retained| retained.part.retained_bytes());
         }
-        for (id, part, ack) in has_shadowed {
+        for (id, part, ack) in shadowed {
             after += part.retained_bytes();
             self.keep(id, part, Some(ack));
         }
@@ -416,25 +417,25 @@ impl WriteTracker {
 
     /// The data acknowledged before `version` that only unanswered mutations overwrite.
     fn shadowed(&self, version: ChainVersion) -> Vec<(MutationId, Part, Ack)> {
-        let (mut answered, mut open) = (Ranges::default(), Ranges::default());
-        let mut under = Vec::new();
+        let (mut answered, mut in_flight) = (Ranges::default(), Ranges::default());
+        let mut shadowed = Vec::new();
         for (id, Retained { part, ack }) in self.retained.iter().rev() {
             let (start, end) = (part.offset, part.end());
             let Some(ack) = ack else {
-                open.add(start, end);
+                in_flight.add(start, end);
                 continue;
             };
             if ack.version < version {
                 let left = answered.gaps(start, end);
                 for (start, end) in
-                    left.into_iter().flat_map(|(start, end)| open.intersection(start, end))
+                    left.into_iter().flat_map(|(start, end)| in_flight.intersection(start, end))
                 {
-                    under.push((*id, part.slice(start, end), *ack));
+                    shadowed.push((*id, part.slice(start, end), *ack));
                 }
             }
             answered.add(start, end);
         }
-        under
+        shadowed
     }
 }
 

@@ -87,8 +87,8 @@ impl ClientCore {
         mutation: Mutation,
     ) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
-            let table = self.children(&state, &mutation.part).await?;
-            let parts = table
+            let children = self.children(&state, &mutation.part).await?;
+            let parts = children
                 .into_iter()
                 .map(|state| Arc::clone(&self).send_until_answered(state, mutation.clone()));
             join_all(parts).await.into_iter().collect()
@@ -235,9 +235,9 @@ impl ClientCore {
         version: ChainVersion,
         call: DetachOnDrop<Result<Reply, Unanswered>>,
     ) -> Option<Result<Reply, Unanswered>> {
-        let moved = self.map_cache.until(|view| Self::is_outdated(view, state, version));
-        futures_util::pin_mut!(moved);
-        let Either::Left((reply, _)) = select(call, moved).await else { return None };
+        let changed = self.map_cache.until(|view| Self::is_outdated(view, state, version));
+        futures_util::pin_mut!(changed);
+        let Either::Left((reply, _)) = select(call, changed).await else { return None };
         if let Ok(Reply::Refused(Refusal::Stale(newer)) | Reply::Data { chain: newer, .. }) = &reply
         {
             self.note_chain_version(state, *newer);
@@ -344,8 +344,8 @@ impl ClientCore {
             let done: Vec<_> =
                 stream::iter(replays).buffer_unordered(MAX_CONCURRENT_REPLAYS).collect().await;
             let (mut parts, mut failed) = (Vec::new(), None);
-            for mutation in done {
-                match mutation {
+            for result in done {
+                match result {
                     Some(Ok(part)) => parts.push(part),
                     Some(Err(error)) => failed = Some(error),
                     // The tracker is unchanged, so the next replay starts over.

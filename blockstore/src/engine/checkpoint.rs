@@ -85,7 +85,7 @@ impl Checkpointer {
         for (key, dirty) in &changes.blocks {
             self.write_block(&mut writes, *key, dirty)?;
         }
-        for (key, dirty) in &self.discarded(changes)? {
+        for (key, dirty) in &self.discarded_blocks(changes)? {
             self.write_block(&mut writes, *key, dirty)?;
         }
         writes.batch.put(&rows::GENERATION_KEY, rows::generation_value(generation).to_vec());
@@ -99,10 +99,10 @@ impl Checkpointer {
     }
 
     /// The blocks that only range discards change.
-    fn discarded(&self, changes: &Layer) -> Result<BTreeMap<Key, DirtyBlock>, StoreError> {
+    fn discarded_blocks(&self, changes: &Layer) -> Result<BTreeMap<Key, DirtyBlock>, StoreError> {
         let mut groups = BTreeMap::<HashRange, Vec<&RangeDiscard>>::new();
-        for range_discard in &changes.range_discards {
-            groups.entry(range_discard.group).or_default().push(range_discard);
+        for discard in &changes.range_discards {
+            groups.entry(discard.group).or_default().push(discard);
         }
         let mut found = BTreeMap::<Key, DirtyBlock>::new();
         for (group, range_discards) in groups {
@@ -112,19 +112,16 @@ impl Checkpointer {
             while from <= to {
                 let mut next = None;
                 index::each_entry(&*self.core.index, (from, to), |key, entry| {
-                    if !range_discards
-                        .iter()
-                        .any(|range_discard| range_discard.overlaps_chunk(key.id))
-                    {
+                    if !range_discards.iter().any(|discard| discard.overlaps_chunk(key.id)) {
                         next = Some(key.next_chunk());
                         return false;
                     }
-                    for range_discard in &range_discards {
-                        let mask = range_discard.covers(key) & entry.valid;
+                    for discard in &range_discards {
+                        let mask = discard.covers(key) & entry.valid;
                         if mask != 0 && !changes.blocks.contains_key(&key) {
                             let dirty = found.entry(key).or_default();
                             dirty.cleared |= mask;
-                            dirty.version = dirty.version.max(range_discard.version);
+                            dirty.version = dirty.version.max(discard.version);
                         }
                     }
                     true
@@ -304,9 +301,9 @@ impl<'a> CheckpointWrites<'a> {
     /// Buffers a page, so that adjacent pages are written with one call.
     fn put(&mut self, (slot, page): (Slot, usize), bytes: &[u8]) -> Result<(), StoreError> {
         let page_number = |(slot, page): (Slot, usize)| slot.0 * PAGES as u64 + page as u64;
-        let staged = (self.buffer.len() / PAGE_BYTES) as u64;
+        let buffered = (self.buffer.len() / PAGE_BYTES) as u64;
         let next = self.buffer_start.is_some_and(|first| {
-            page_number(first) + staged == page_number((slot, page))
+            page_number(first) + buffered == page_number((slot, page))
                 && Files::number(first.0) == Files::number(slot)
         });
         if !next || self.buffer.len() >= MAX_WRITE_BYTES {

@@ -129,10 +129,10 @@ impl Committer {
         }
         // Sampled before the light commits. A checkpoint that ends later wakes the committer again,
         // and the remaining requests may then be light.
-        let no_checkpoint = self.core.state.lock().checkpoint.is_none();
+        let checkpoint_running = self.core.state.lock().checkpoint.is_some();
         self.serve_light()?;
         let config = &self.core.config;
-        if !no_checkpoint {
+        if checkpoint_running {
             Ok(())
         } else if !self.requests.is_empty() {
             let scope = scope_of(&self.requests);
@@ -202,10 +202,7 @@ impl Committer {
         let heavy = HeavyChanges { scope: frozen.scope(), bytes: frozen.bytes };
         let all = self.core.with_slots_locked(|state| {
             let mut all = Arc::unwrap_or_clone(std::mem::take(&mut state.journaled));
-            frozen
-                .range_discards
-                .iter()
-                .for_each(|range_discard| all.range_discard(*range_discard));
+            frozen.range_discards.iter().for_each(|discard| all.discard_range(*discard));
             changes.into_iter().for_each(|(key, dirty)| all.merge(key, dirty));
             (state.checkpointing, state.committing) = (Arc::new(all), Arc::default());
             state.checkpoint = Some(heavy);

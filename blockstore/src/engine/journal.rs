@@ -122,7 +122,7 @@ impl Journal {
     ) -> io::Result<(Self, Recovered)> {
         // After the first generation, a missing file means lost data.
         let mode = if generation.number == 0 { OpenMode::Create } else { OpenMode::Write };
-        let file = |name| {
+        let open_file = |name| {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
             // A killed process may have left an unsynced record, and replayed records count as
@@ -133,17 +133,17 @@ impl Journal {
             let size = file.size().map_err(named)? / PAGE * PAGE;
             io::Result::Ok(JournalFile { file, size })
         };
-        let files = [file("journal.0")?, file("journal.1")?];
+        let files = [open_file("journal.0")?, open_file("journal.1")?];
         let mut journal = Self {
             files,
             next: Position::first(generation),
             last: Bytes::new(),
             buffer: Vec::new(),
         };
-        let mut journaled = Recovered { older: Layer::default(), newer: journal.replay() };
+        let mut recovered = Recovered { older: Layer::default(), newer: journal.replay() };
         if journal.header(journal.next.next_generation()).is_some() {
             journal.next = journal.next.next_generation();
-            journaled.older = std::mem::replace(&mut journaled.newer, journal.replay());
+            recovered.older = std::mem::replace(&mut recovered.newer, journal.replay());
         }
         if let Some(at) = journal.record_after_gap() {
             let from = journal.next.at;
@@ -154,7 +154,7 @@ impl Journal {
                 "journal is damaged; later records are dropped and must come from other replicas"
             );
         }
-        Ok((journal, journaled))
+        Ok((journal, recovered))
     }
 
     /// Replays the current generation from `self.next` on.

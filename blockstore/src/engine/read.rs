@@ -300,8 +300,8 @@ impl MemoryVersion {
 
 /// The version of the latest range discard that covers a block.
 fn latest(range_discards: &[RangeDiscard], key: Key) -> BlockVersion {
-    let over = range_discards.iter().filter(|range_discard| range_discard.covers(key) != 0);
-    over.map(|range_discard| range_discard.version).max().unwrap_or_default()
+    let over = range_discards.iter().filter(|discard| discard.covers(key) != 0);
+    over.map(|discard| discard.version).max().unwrap_or_default()
 }
 
 const _: () = assert!(PAGES == 16);

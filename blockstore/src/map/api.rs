@@ -223,7 +223,7 @@ pub trait MapService: Send + Sync {
 
     /// The identity of the map, the state of its volume and the servers that refuse it.
     async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        status_from_chart(self, deadline).await
+        status_from_view(self, deadline).await
     }
 
     /// Records that the volume has a file system. Does nothing while the map has no id.
@@ -250,7 +250,7 @@ pub(super) async fn call_unchecked(
 }
 
 /// The status of a map that has no id.
-pub(super) async fn status_from_chart(
+pub(super) async fn status_from_view(
     service: &(impl MapService + ?Sized),
     deadline: Time,
 ) -> Result<MapStatus, MapError> {

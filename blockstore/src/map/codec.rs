@@ -188,7 +188,7 @@ pub(crate) fn from_heartbeat(x: &pb::Heartbeat) -> Heartbeat {
     }
 }
 
-fn standing(x: ReplicaState) -> i32 {
+fn replica_state(x: ReplicaState) -> i32 {
     match x {
         ReplicaState::Serving => pb::Standing::Serving,
         ReplicaState::Stale => pb::Standing::Stale,
@@ -198,7 +198,7 @@ fn standing(x: ReplicaState) -> i32 {
     .into()
 }
 
-fn from_standing(x: pb::Standing) -> Result<ReplicaState> {
+fn from_replica_state(x: pb::Standing) -> Result<ReplicaState> {
     Ok(match x {
         pb::Standing::Serving => ReplicaState::Serving,
         pb::Standing::Stale => ReplicaState::Stale,
@@ -213,12 +213,12 @@ fn member(x: &Member) -> pb::Member {
         server: x.server.0,
         incarnation: x.incarnation.0,
         address: x.address.to_string(),
-        standing: standing(x.standing),
+        standing: replica_state(x.standing),
     }
 }
 
 fn from_member(x: &pb::Member) -> Result<Member> {
-    let standing = from_standing(x.standing())?;
+    let standing = from_replica_state(x.standing())?;
     Ok(Member {
         server: ServerId(x.server),
         incarnation: Incarnation(x.incarnation),
@@ -255,44 +255,44 @@ fn from_chains(chains: Vec<pb::Chain>) -> Result<Vec<Chain>> {
     chains.into_iter().map(from_chain).collect()
 }
 
-fn bygone(x: &FenceWatermark) -> pb::Bygone {
+fn watermark(x: &FenceWatermark) -> pb::Bygone {
     pb::Bygone { below: x.below, but: x.but.iter().map(|session| session.0).collect() }
 }
 
-fn from_bygone(x: pb::Bygone) -> FenceWatermark {
+fn from_watermark(x: pb::Bygone) -> FenceWatermark {
     FenceWatermark { below: x.below, but: x.but.into_iter().map(Fence).collect() }
 }
 
-pub(crate) fn news(x: &MapUpdate) -> pb::News {
+pub(crate) fn update(x: &MapUpdate) -> pb::News {
     pb::News {
         known: known(x.known),
         bits: u32::from(x.bits.0),
         chains: x.chains.iter().map(chain).collect(),
         fenced: x.fenced.iter().map(|session| session.0).collect(),
-        bygone: x.bygone.as_ref().map(bygone),
+        bygone: x.bygone.as_ref().map(watermark),
     }
 }
 
-pub(crate) fn from_news(x: pb::News) -> Result<MapUpdate> {
+pub(crate) fn from_update(x: pb::News) -> Result<MapUpdate> {
     Ok(MapUpdate {
         known: from_known(x.known),
         bits: from_bits(x.bits)?,
         chains: from_chains(x.chains)?,
         fenced: x.fenced.into_iter().map(Fence).collect(),
-        bygone: x.bygone.map(from_bygone),
+        bygone: x.bygone.map(from_watermark),
     })
 }
 
 pub(crate) fn granted(x: &LeaseGrant) -> pb::Granted {
-    pb::Granted { lease: nanos(x.lease), news: Some(news(&x.news)), rate: x.rate }
+    pb::Granted { lease: nanos(x.lease), news: Some(update(&x.news)), rate: x.rate }
 }
 
 pub(crate) fn from_granted(x: pb::Granted) -> Result<LeaseGrant> {
     let news = x.news.ok_or_else(|| Malformed::missing("the update of a lease grant"))?;
-    Ok(LeaseGrant { lease: Duration::from_nanos(x.lease), news: from_news(news)?, rate: x.rate })
+    Ok(LeaseGrant { lease: Duration::from_nanos(x.lease), news: from_update(news)?, rate: x.rate })
 }
 
-pub(crate) fn chart(x: &MapView) -> pb::Chart {
+pub(crate) fn view(x: &MapView) -> pb::Chart {
     pb::Chart {
         version: x.version,
         bits: u32::from(x.bits.0),
@@ -302,7 +302,7 @@ pub(crate) fn chart(x: &MapView) -> pb::Chart {
     }
 }
 
-pub(crate) fn from_chart(x: pb::Chart) -> Result<MapView> {
+pub(crate) fn from_view(x: pb::Chart) -> Result<MapView> {
     let chains = from_chains(x.chains)?;
     if !chains.is_sorted_by(|a, b| a.group < b.group) {
         return Err(Malformed("the chains of the map view are not sorted".to_owned()));

@@ -69,8 +69,8 @@ pub(crate) enum Command {
     Fence(Fence),
     /// Prunes the fences that the watermark covers.
     PruneFences(FenceWatermark),
-    /// Requests space for a session. `room` is the space available to all sessions together.
-    Grant { session: Fence, ask: SpaceRequest, room: u64 },
+    /// Requests space for a session. `available` is the space available to all sessions together.
+    Grant { session: Fence, request: SpaceRequest, available: u64 },
     /// Splits every group in two, to reach this number of groups.
     Split(GroupBits),
     /// The volume has a file system and must never be formatted again.
@@ -145,7 +145,7 @@ impl Map {
                 self.check_incarnation(server, incarnation)?;
                 Ok(self.add_joiners(server, &groups))
             }
-            Command::Expire(starts) => Ok(self.expire(&starts)),
+            Command::Expire(incarnations) => Ok(self.expire(&incarnations)),
             Command::Skip { server, incarnation } => Ok(self.skip(server, incarnation)),
             Command::Abandon { server, incarnation } => Ok(self.abandon(server, incarnation)),
             Command::Replace { server, incarnation } => Ok(self.replace(server, incarnation)),
@@ -162,8 +162,10 @@ impl Map {
                 self.grants.remove(&session);
                 Ok(self.fences.fence(session))
             }
-            Command::PruneFences(bygone) => Ok(self.fences.prune(bygone)),
-            Command::Grant { session, ask, room } => Ok(self.grant(session, ask, room)),
+            Command::PruneFences(watermark) => Ok(self.fences.prune(watermark)),
+            Command::Grant { session, request, available } => {
+                Ok(self.grant(session, request, available))
+            }
             Command::Split(bits) => self.split(bits),
             Command::MarkFormatted => Ok(self.mark_formatted()),
         }
@@ -359,14 +361,14 @@ impl Map {
         Ok(self.version)
     }
 
-    /// Grants space. The total of all grants never grows beyond `room`.
-    fn grant(&mut self, session: Fence, ask: SpaceRequest, room: u64) -> u64 {
+    /// Grants space. The total of all grants never grows beyond `available`.
+    fn grant(&mut self, session: Fence, request: SpaceRequest, available: u64) -> u64 {
         if self.fences.contains(session) {
             return 0;
         }
         let had = self.grants.get(&session).copied().unwrap_or(0);
         let all: u64 = self.grants.values().sum();
-        let share = ask.share(had, room.saturating_sub(all - had));
+        let share = request.share(had, available.saturating_sub(all - had));
         if share == 0 {
             self.grants.remove(&session);
         } else {
@@ -400,13 +402,13 @@ impl Map {
         let chains = (0_u32..)
             .zip(&self.rows)
             .filter(|(_, row)| row.involves(server) && (known.map == 0 || row.changed > known.map));
-        let (fenced, bygone) = self.fences.changes_since(known.fences);
+        let (fenced, watermark) = self.fences.changes_since(known.fences);
         MapUpdate {
             known: self.known(),
             bits: GroupBits(self.bits),
             chains: chains.filter_map(|(group, row)| self.chain(group, row)).collect(),
             fenced,
-            bygone,
+            bygone: watermark,
         }
     }
 
@@ -436,17 +438,17 @@ impl Map {
     /// A server gets replicas in proportion to its weight, and at most one per group, so the first
     /// server to fill up sets the limit. A server that is down counts with its last report, because
     /// it will return or be replaced.
-    pub(crate) fn room(&self, space: impl Fn(ServerId, &Server) -> Space) -> u64 {
+    pub(crate) fn available_space(&self, space: impl Fn(ServerId, &Server) -> Space) -> u64 {
         let stays = |server: &Server| !server.draining && server.incarnation.0 > 0;
         let staying: Vec<_> = self.servers.iter().filter(|(_, server)| stays(server)).collect();
         let weights: u128 = staying.iter().map(|(_, server)| u128::from(server.weight)).sum();
         let copies = u128::from(self.replication).min(staying.len() as u128);
-        let room = |(id, server): &(&ServerId, &Server)| {
+        let available = |(id, server): &(&ServerId, &Server)| {
             let (free, weight) = (space(**id, server).grantable(), u128::from(server.weight));
             let share = u128::from(free) * weights / (weight * copies).max(1);
             u64::try_from(share).unwrap_or(u64::MAX).max(free)
         };
-        staying.iter().map(room).min().unwrap_or(0)
+        staying.iter().map(available).min().unwrap_or(0)
     }
 }
 

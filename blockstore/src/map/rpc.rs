@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use world::{Address, Time, World};
 
 use super::{
-    api::{Change, MapError, MapService, MapView, ServerInfo, status_from_chart},
+    api::{Change, MapError, MapService, MapView, ServerInfo, status_from_view},
     codec::{self, Malformed},
 };
 use crate::{
@@ -45,7 +45,7 @@ impl MapRpc {
     }
 
     /// `version_4`: the caller is too old to send a claim.
-    async fn answer(&self, ask: pb::Ask, version_4: bool) -> Result<Option<ReplyBody>, Failed> {
+    async fn execute(&self, ask: pb::Ask, version_4: bool) -> Result<Option<ReplyBody>, Failed> {
         let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
         let deadline = self.world.clock.now() + wait;
         let map = &self.service;
@@ -69,7 +69,7 @@ impl MapRpc {
                 let known = KnownVersions { map: known.map, fences: known.fences };
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
                 let news = map.news(server, incarnation, known, deadline).await?;
-                news.map(|news| ReplyBody::News(codec::news(&news)))
+                news.map(|news| ReplyBody::News(codec::update(&news)))
             }
             RequestBody::Confirm(x) => {
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
@@ -78,7 +78,7 @@ impl MapRpc {
             }
             RequestBody::Chart(x) => {
                 let view = map.chart(x.newer_than, deadline).await?;
-                view.map(|view| ReplyBody::Chart(codec::chart(&view)))
+                view.map(|view| ReplyBody::Chart(codec::view(&view)))
             }
             RequestBody::Fence(session) => {
                 map.fence(Fence(session), deadline).await?;
@@ -129,7 +129,7 @@ impl From<Malformed> for Failed {
 impl Rpc for MapRpc {
     async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
         let version_4 = wire::peer(&request).is_some_and(|peer| peer.versions.newest.0 == 4);
-        let body = match self.answer(request.into_inner(), version_4).await {
+        let body = match self.execute(request.into_inner(), version_4).await {
             Ok(body) => body,
             Err(Failed(error)) => Some(ReplyBody::Failure(codec::failure(&error))),
         };
@@ -151,7 +151,11 @@ impl RemoteMap {
         Self { world: world.clone(), stub }
     }
 
-    async fn ask(&self, body: RequestBody, deadline: Time) -> Result<Option<ReplyBody>, MapError> {
+    async fn request(
+        &self,
+        body: RequestBody,
+        deadline: Time,
+    ) -> Result<Option<ReplyBody>, MapError> {
         unpack(self.send(body, deadline).await?)
     }
 
@@ -200,7 +204,7 @@ impl MapService for RemoteMap {
         deadline: Time,
     ) -> Result<Incarnation, MapError> {
         let body = RequestBody::Register(codec::registration(&registration));
-        match self.ask(body, deadline).await? {
+        match self.request(body, deadline).await? {
             Some(ReplyBody::Registered(incarnation)) => Ok(Incarnation(incarnation)),
             _ => unexpected_reply(),
         }
@@ -212,7 +216,7 @@ impl MapService for RemoteMap {
         deadline: Time,
     ) -> Result<LeaseGrant, MapError> {
         let body = RequestBody::Heartbeat(codec::heartbeat(&heartbeat));
-        match self.ask(body, deadline).await? {
+        match self.request(body, deadline).await? {
             Some(ReplyBody::Granted(x)) => Ok(codec::from_granted(x)?),
             _ => unexpected_reply(),
         }
@@ -227,8 +231,8 @@ impl MapService for RemoteMap {
     ) -> Result<Option<MapUpdate>, MapError> {
         let known = pb::Known { map: known.map, fences: known.fences };
         let ask = pb::NewsAsk { server: server.0, incarnation: incarnation.0, known: Some(known) };
-        match self.ask(RequestBody::News(ask), deadline).await? {
-            Some(ReplyBody::News(x)) => Ok(Some(codec::from_news(x)?)),
+        match self.request(RequestBody::News(ask), deadline).await? {
+            Some(ReplyBody::News(x)) => Ok(Some(codec::from_update(x)?)),
             None => Ok(None),
             _ => unexpected_reply(),
         }
@@ -242,23 +246,23 @@ impl MapService for RemoteMap {
         deadline: Time,
     ) -> Result<(), MapError> {
         let ask = pb::Confirm { server: server.0, incarnation: incarnation.0, fences };
-        self.ask(RequestBody::Confirm(ask), deadline).await.map(drop)
+        self.request(RequestBody::Confirm(ask), deadline).await.map(drop)
     }
 
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        match self.ask(RequestBody::Chart(pb::ChartAsk { newer_than }), deadline).await? {
-            Some(ReplyBody::Chart(x)) => Ok(Some(codec::from_chart(x)?)),
+        match self.request(RequestBody::Chart(pb::ChartAsk { newer_than }), deadline).await? {
+            Some(ReplyBody::Chart(x)) => Ok(Some(codec::from_view(x)?)),
             None => Ok(None),
             _ => unexpected_reply(),
         }
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.ask(RequestBody::Fence(session.0), deadline).await.map(drop)
+        self.request(RequestBody::Fence(session.0), deadline).await.map(drop)
     }
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.ask(RequestBody::Change(codec::change(&change)), deadline).await.map(drop)
+        self.request(RequestBody::Change(codec::change(&change)), deadline).await.map(drop)
     }
 
     async fn reserve(
@@ -269,14 +273,14 @@ impl MapService for RemoteMap {
     ) -> Result<u64, MapError> {
         let SpaceRequest { spent, holds, least, most } = ask;
         let ask = pb::SpaceAsk { session: session.0, spent, holds, least, most };
-        match self.ask(RequestBody::Reserve(ask), deadline).await? {
+        match self.request(RequestBody::Reserve(ask), deadline).await? {
             Some(ReplyBody::Reserved(bytes)) => Ok(bytes),
             _ => unexpected_reply(),
         }
     }
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        match self.ask(RequestBody::Servers(pb::ServersAsk {}), deadline).await? {
+        match self.request(RequestBody::Servers(pb::ServersAsk {}), deadline).await? {
             Some(ReplyBody::Servers(x)) => {
                 Ok(x.servers.iter().map(codec::from_server_info).collect::<Result<_, _>>()?)
             }
@@ -298,7 +302,7 @@ impl MapService for RemoteMap {
     async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
         let answer = self.send(RequestBody::Status(pb::StatusAsk {}), deadline).await?;
         if !answer.checks_claims {
-            return status_from_chart(self, deadline).await;
+            return status_from_view(self, deadline).await;
         }
         match unpack(answer)? {
             Some(ReplyBody::Status(x)) => Ok(codec::identity::from_status(x)),
@@ -310,7 +314,7 @@ impl MapService for RemoteMap {
         let answer = self.send(RequestBody::MarkFormatted(pb::MarkFormatted {}), deadline).await?;
         if !answer.checks_claims {
             // Succeeds only at the leader, and a version 4 leader has a map without an id.
-            return status_from_chart(self, deadline).await.map(drop);
+            return status_from_view(self, deadline).await.map(drop);
         }
         unpack(answer).map(drop)
     }

@@ -140,7 +140,7 @@ impl MapServer {
         }
         for session in self.abandoned_grants() {
             let request = SpaceRequest::default();
-            self.propose(&Command::Grant { session, ask: request, room: 0 }, deadline).await?;
+            self.propose(&Command::Grant { session, request, available: 0 }, deadline).await?;
         }
         self.prune_fences(deadline).await
     }
@@ -160,12 +160,12 @@ impl MapServer {
         let now = self.world.clock.now();
         let mut leader = self.leader.lock();
         let since = leader.since;
-        leader.last_grant_request.retain(|_, asked| now.since(*asked) < GRANT_LIFETIME);
-        let silent = |session: &Fence| !leader.last_grant_request.contains_key(session);
+        leader.last_grant_request.retain(|_, at| now.since(*at) < GRANT_LIFETIME);
+        let is_abandoned = |session: &Fence| !leader.last_grant_request.contains_key(session);
         if now.since(since) < GRANT_LIFETIME {
             return Vec::new();
         }
-        self.with_map(|map| map.grants.keys().copied().filter(silent).collect())
+        self.with_map(|map| map.grants.keys().copied().filter(is_abandoned).collect())
     }
 
     /// The monitor's due commands. Servers that are about to be expired get no further lease.
@@ -173,13 +173,13 @@ impl MapServer {
         let now = self.world.clock.now();
         let (lease, replace) = (self.config.lease, self.config.replace);
         let mut leader = self.leader.lock();
-        let active = self.active();
+        let active = self.active_servers();
         let active: Vec<ActiveLease> = active
             .into_iter()
             .map(|(server, incarnation)| {
                 let Lease { until, contacted, .. } =
                     *leader.lease_mut(server, incarnation, now + lease);
-                ActiveLease { start: (server, incarnation), until, contacted }
+                ActiveLease { id: (server, incarnation), until, contacted }
             })
             .collect();
         let (since, mut down) = (leader.since, std::mem::take(&mut leader.down));
@@ -187,8 +187,8 @@ impl MapServer {
             .with_map(|map| monitor::due(map, &active, &mut down, (now, since), (lease, replace)));
         leader.down = down;
         for command in &due {
-            if let Command::Expire(starts) = command {
-                leader.revoke(starts);
+            if let Command::Expire(incarnations) = command {
+                leader.revoke(incarnations);
             }
         }
         due
@@ -200,7 +200,7 @@ impl MapServer {
         *self.leader.lock() = LeaderState::default();
     }
 
-    fn active(&self) -> Vec<(ServerId, Incarnation)> {
+    fn active_servers(&self) -> Vec<(ServerId, Incarnation)> {
         self.with_map(Map::active_servers)
     }
 
@@ -260,17 +260,16 @@ impl MapServer {
         limit: Time,
         ready: impl Fn() -> Result<Option<R>, MapError>,
     ) -> Result<Option<R>, MapError> {
-        let (mut changes, mut reports_changed) =
-            (self.log.moves(), self.reports_changed.subscribe());
+        let (mut changes, mut reports) = (self.log.moves(), self.reports_changed.subscribe());
         loop {
-            reports_changed.borrow_and_update();
+            reports.borrow_and_update();
             if let Some(result) = ready()? {
                 return Ok(Some(result));
             }
             let changed = async {
-                let reports_changed = reports_changed.changed();
-                futures_util::pin_mut!(reports_changed);
-                match select(changes.next(), reports_changed).await {
+                let reports = reports.changed();
+                futures_util::pin_mut!(reports);
+                match select(changes.next(), reports).await {
                     Either::Left((changed, _)) => changed.is_some(),
                     Either::Right((changed, _)) => changed.is_ok(),
                 }
@@ -290,7 +289,7 @@ impl MapServer {
     async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
         let limit = self.leader.lock().since + self.config.lease;
         let reported = || {
-            let active = self.active();
+            let active = self.active_servers();
             let leader = self.leader.lock();
             let reported = |(server, incarnation): &(ServerId, Incarnation)| {
                 let lease = leader.servers.get(server);
@@ -328,7 +327,7 @@ impl MapServer {
             lease.contacted = true;
             update(lease);
         }
-        self.reports_changed.send_modify(|reports_changed| *reports_changed += 1);
+        self.reports_changed.send_modify(|count| *count += 1);
         Ok(())
     }
 
@@ -336,7 +335,7 @@ impl MapServer {
     fn unrecorded_resyncs(&self, heartbeat: &Heartbeat) -> Vec<(Group, ChainVersion)> {
         let is_unrecorded = |map: &Map, group: Group, version: ChainVersion| {
             let row = map.rows.get(group.0 as usize).filter(|row| row.version == version);
-            row.is_some_and(|row| !row.equal || row.former.contains(&heartbeat.server))
+            row.is_some_and(|row| !row.in_sync || row.former.contains(&heartbeat.server))
         };
         self.with_map(|map| {
             heartbeat.equal.iter().copied().filter(|(g, v)| is_unrecorded(map, *g, *v)).collect()
@@ -351,7 +350,7 @@ impl MapServer {
         let is_unrecorded =
             |map: &Map, (group, version, joiner): (Group, ChainVersion, ServerId)| {
                 map.rows.get(group.0 as usize).is_some_and(|row| {
-                    row.version == version && row.equal && row.spare.contains(&joiner)
+                    row.version == version && row.in_sync && row.spare.contains(&joiner)
                 })
             };
         self.with_map(|map| ready.iter().copied().filter(|row| is_unrecorded(map, *row)).collect())
@@ -440,7 +439,7 @@ impl MapService for MapServer {
     ) -> Result<(), MapError> {
         self.check_leader(deadline).await?;
         self.update_lease(server, incarnation, |lease| {
-            lease.confirmed = lease.confirmed.max(fences)
+            lease.confirmed = lease.confirmed.max(fences);
         })
     }
 
@@ -477,9 +476,9 @@ impl MapService for MapServer {
                 monitor::log_command(&expire);
                 self.propose(&expire, deadline).await?;
             }
-            let read =
+            let is_resolved =
                 || Ok(self.pending(&fence, false).is_none_or(|(expired, _)| !expired.is_empty()));
-            let ready = || read().map(|ready: bool| ready.then_some(()));
+            let ready = || is_resolved().map(|ready: bool| ready.then_some(()));
             self.wait(next.min(deadline), ready).await?;
             if self.world.clock.now() >= deadline {
                 return Err(MapError::Deadline);

@@ -120,7 +120,7 @@ impl ServerCore {
         // ignored.
         let mut known = self.known.lock();
         known.map = 0;
-        self.set_incarnation(incarnation);
+        self.update_machines(incarnation);
         self.lease.set_incarnation(incarnation);
         drop(known);
         self.reports.resynced.lock().clear();
@@ -131,7 +131,7 @@ impl ServerCore {
         Ok(())
     }
 
-    fn set_incarnation(&self, incarnation: Incarnation) {
+    fn update_machines(&self, incarnation: Incarnation) {
         let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
         for replica in replicas {
             replica.machine.lock().set_incarnation(incarnation);

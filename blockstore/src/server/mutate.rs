@@ -43,7 +43,7 @@ impl OrderedMutation {
 }
 
 /// The chunk to commit before the reply, if the change is a durable write.
-fn durable(change: &Change) -> Option<HashRange> {
+fn chunk_to_commit(change: &Change) -> Option<HashRange> {
     match change {
         Change::Write(write) if write.durable => {
             let hash = chunk_hash(write.volume, write.offset / CHUNK);
@@ -86,7 +86,7 @@ impl ServerCore {
             }
             Admission::Refused(refusal) => return Err(replica.explain(refusal)),
             Admission::Done => {
-                if durable(&change).is_some() {
+                if chunk_to_commit(&change).is_some() {
                     self.flush_members(&replica, chain, deadline).await?;
                 }
                 return Ok(Reply::Done { chain });
@@ -176,7 +176,7 @@ impl ServerCore {
     /// The commit starts when first polled, which is after the forward: the tail commits last and
     /// determines the latency.
     async fn commit(&self, change: &Change) -> Result<(), StoreError> {
-        match durable(change) {
+        match chunk_to_commit(change) {
             Some(chunk) => self.store.commit(vec![chunk]).await,
             None => Ok(()),
         }
@@ -291,7 +291,7 @@ impl ServerCore {
         self.wait_for_memory(deadline).await?;
         let is_duplicate = self.receive(&replica, &mutation, deadline).await?;
         if is_duplicate
-            && durable(&mutation.change).is_none()
+            && chunk_to_commit(&mutation.change).is_none()
             && replica.machine.lock().is_complete(mutation.chain, mutation.order)
         {
             return Ok(Reply::Done { chain: mutation.chain });
@@ -342,8 +342,8 @@ impl ServerCore {
                     return Ok(false);
                 }
                 Delivery::Early => {
-                    let soon = deadline.min(self.world.clock.now() + REORDER_TIMEOUT);
-                    if self.world.until(soon, notified).await.is_err() {
+                    let limit = deadline.min(self.world.clock.now() + REORDER_TIMEOUT);
+                    if self.world.until(limit, notified).await.is_err() {
                         return Err(Refusal::NotReady);
                     }
                 }

@@ -91,7 +91,7 @@ impl ServerCore {
         };
         tracing::trace!(
             group = replica.group.0,
-            judge = members[*first].server.0,
+            source = members[*first].server.0,
             "starting a resync"
         );
         let (mut merger, mut count) = (ListMerger::new(members.len()), 0);
@@ -215,8 +215,8 @@ impl ServerCore {
         }
         if content.lost != 0 {
             // The pages are installed as lost, so that no member returns an older version of them.
-            let (block, merger) = (transfer.block.start(), content.lost.count_ones());
-            tracing::error!(block, merger, "pages of a block are damaged on all replicas");
+            let (block, pages) = (transfer.block.start(), content.lost.count_ones());
+            tracing::error!(block, pages, "pages of a block are damaged on all replicas");
         }
         let installs = transfer.to.iter().map(|position| {
             let (block, content) = (transfer.block, content.clone());

@@ -120,11 +120,11 @@ impl ServerCore {
             replica.wake_all();
         }
         {
-            let mut equal = self.reports.resynced.lock();
+            let mut resynced = self.reports.resynced.lock();
             // The map has recorded the resync, or the reported version is obsolete.
             let is_recorded = |at: &ChainVersion| *at < version || (*at == version && chain.equal);
-            if equal.get(&chain.group).is_some_and(is_recorded) {
-                equal.remove(&chain.group);
+            if resynced.get(&chain.group).is_some_and(is_recorded) {
+                resynced.remove(&chain.group);
             }
         }
         self.reports.ready.lock().retain(|group, (at, joiner)| {

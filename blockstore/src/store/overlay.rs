@@ -170,7 +170,7 @@ impl Layer {
 
     /// Bitmap of the block's pages that this layer's range discards cover.
     pub(crate) fn discarded(&self, key: Key) -> u16 {
-        self.range_discards.iter().fold(0, |mask, range_discard| mask | range_discard.covers(key))
+        self.range_discards.iter().fold(0, |mask, discard| mask | discard.covers(key))
     }
 
     fn discard(&mut self, group: HashRange, discard: Discard, version: BlockVersion) {
@@ -193,7 +193,7 @@ impl Layer {
             }
             return;
         }
-        self.range_discard(RangeDiscard {
+        self.discard_range(RangeDiscard {
             group,
             volume: discard.volume,
             first: discard.offset,
@@ -203,14 +203,14 @@ impl Layer {
     }
 
     /// Applies a range discard.
-    pub(crate) fn range_discard(&mut self, range_discard: RangeDiscard) {
-        for (key, dirty) in self.blocks.range_mut(Key::span(range_discard.group)) {
-            let mask = range_discard.covers(*key);
+    pub(crate) fn discard_range(&mut self, discard: RangeDiscard) {
+        for (key, dirty) in self.blocks.range_mut(Key::span(discard.group)) {
+            let mask = discard.covers(*key);
             if mask != 0 {
-                self.bytes -= dirty.clear(mask, range_discard.version);
+                self.bytes -= dirty.clear(mask, discard.version);
             }
         }
-        self.range_discards.push(range_discard);
+        self.range_discards.push(discard);
     }
 
     /// Merges newer whole-page changes of a block into this layer.
@@ -261,9 +261,8 @@ impl Layer {
     /// The chunks that this layer changes.
     pub(crate) fn scope(&self) -> Vec<HashRange> {
         let chunks = self.blocks.keys().map(|key| HashRange { first: key.hash, last: key.hash });
-        let mut scope: Vec<HashRange> = chunks
-            .chain(self.range_discards.iter().map(|range_discard| range_discard.group))
-            .collect();
+        let mut scope: Vec<HashRange> =
+            chunks.chain(self.range_discards.iter().map(|discard| discard.group)).collect();
         scope.dedup();
         scope
     }
@@ -271,9 +270,8 @@ impl Layer {
     /// Whether the changes in `scope` should go to the journal: they contain only writes, and are
     /// all small or total at most `max_bytes`.
     pub(crate) fn is_light(&self, scope: &[HashRange], max_bytes: u64) -> bool {
-        let overlaps = |range_discard: &RangeDiscard| {
-            scope.iter().any(|hashes| hashes.overlaps(range_discard.group))
-        };
+        let overlaps =
+            |discard: &RangeDiscard| scope.iter().any(|hashes| hashes.overlaps(discard.group));
         let (mut bytes, mut small) = (0, true);
         let mut blocks = scope.iter().flat_map(|hashes| self.blocks.range(Key::span(*hashes)));
         !self.range_discards.iter().any(overlaps)
@@ -288,11 +286,11 @@ impl Layer {
     pub(crate) fn freeze(&mut self, scope: &[HashRange]) -> Self {
         let mut scope = scope.to_vec();
         let mut frozen = Self::default();
-        self.range_discards.retain(|range_discard| {
-            let touched = scope.iter().any(|hashes| hashes.overlaps(range_discard.group));
+        self.range_discards.retain(|discard| {
+            let touched = scope.iter().any(|hashes| hashes.overlaps(discard.group));
             if touched {
-                scope.push(range_discard.group);
-                frozen.range_discards.push(*range_discard);
+                scope.push(discard.group);
+                frozen.range_discards.push(*discard);
             }
             !touched
         });

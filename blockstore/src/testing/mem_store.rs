@@ -124,9 +124,9 @@ impl State {
         self.commits += 1;
         let frozen = self.dirty.freeze(scope);
         let mut changed: Vec<Key> = frozen.blocks.keys().copied().collect();
-        for range_discard in &frozen.range_discards {
-            let rows = self.blocks.range(Key::span(range_discard.group));
-            changed.extend(rows.map(|(key, _)| *key).filter(|key| range_discard.covers(*key) != 0));
+        for discard in &frozen.range_discards {
+            let rows = self.blocks.range(Key::span(discard.group));
+            changed.extend(rows.map(|(key, _)| *key).filter(|key| discard.covers(*key) != 0));
         }
         let under =
             Self { blocks: std::mem::take(&mut self.blocks), dirty: frozen, ..Self::default() };
@@ -161,9 +161,8 @@ impl State {
         let dirty = dirty.map(|dirty| dirty.version);
         let base = self.blocks.get(&key).map(|block| block.version);
         let range_discards =
-            self.dirty.range_discards.iter().filter(|range_discard| range_discard.covers(key) != 0);
-        let discarded =
-            base.and_then(|_| range_discards.map(|range_discard| range_discard.version).max());
+            self.dirty.range_discards.iter().filter(|discard| discard.covers(key) != 0);
+        let discarded = base.and_then(|_| range_discards.map(|discard| discard.version).max());
         dirty.max(base).max(discarded).unwrap_or_default()
     }
 }

@@ -8,7 +8,7 @@ use crate::ids::{BlockId, BlockVersion, ChainVersion, Order, Volume};
 /// Opens the journal. Returns the block number and first byte of each page in the older and newer
 /// generation.
 fn open(dir: &Path, generation: Generation) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {
-    let (journal, journaled) = Journal::open(&World::real(), dir, generation).unwrap();
+    let (journal, recovered) = Journal::open(&World::real(), dir, generation).unwrap();
     let pages = |layer: Layer| {
         let page = |dirty: &DirtyBlock| match &dirty.pages[3] {
             Some(Page::Whole { bytes, .. }) => Some(bytes[0]),
@@ -19,7 +19,7 @@ fn open(dir: &Path, generation: Generation) -> (Journal, [Vec<(u64, Option<u8>)>
         found.sort_unstable();
         found
     };
-    (journal, [journaled.older, journaled.newer].map(pages))
+    (journal, [recovered.older, recovered.newer].map(pages))
 }
 
 fn fill(journal: &mut Journal, records: std::ops::Range<u64>) {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::{
-    Malformed, Result, bygone, from_bits, from_bygone, from_copies, from_space, from_standing,
-    from_uuid, identity, optional_address, space, standing, unversioned, uuid, versioned,
+    Malformed, Result, from_bits, from_copies, from_replica_state, from_space, from_uuid,
+    from_watermark, identity, optional_address, replica_state, space, unversioned, uuid, versioned,
+    watermark,
 };
 use crate::{
     disk::Fence,
@@ -28,7 +29,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
     };
     let replica = |x: &Replica| pb::Seat {
         server: x.server.0,
-        standing: standing(x.standing),
+        standing: replica_state(x.state),
         leaving: x.leaving,
     };
     let row = |x: &Row| pb::Row {
@@ -37,7 +38,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         spare: x.spare.iter().map(|id| id.0).collect(),
         former: x.former.iter().map(|id| id.0).collect(),
         changed: x.changed,
-        equal: x.equal,
+        equal: x.in_sync,
         clean: x.clean.iter().map(|id| id.0).collect(),
         intact: x.intact.0,
     };
@@ -53,7 +54,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         fenced: map.fences.listed.iter().map(|(_, session)| session.0).collect(),
         fenced_in: map.fences.listed.iter().map(|(version, _)| *version).collect(),
         fences: map.fences.version,
-        bygone: Some(bygone(&map.fences.watermark)),
+        bygone: Some(watermark(&map.fences.watermark)),
         bygone_in: map.fences.watermark_version,
         volumes: map.volumes.iter().map(volume).collect(),
         grants: map.grants.iter().map(grant).collect(),
@@ -80,8 +81,8 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         ))
     };
     let replica = |x: pb::Seat| {
-        let standing = from_standing(x.standing())?;
-        Ok(Replica { server: ServerId(x.server), standing, leaving: x.leaving })
+        let standing = from_replica_state(x.standing())?;
+        Ok(Replica { server: ServerId(x.server), state: standing, leaving: x.leaving })
     };
     let row = |x: pb::Row| {
         Ok(Row {
@@ -90,7 +91,7 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
             spare: x.spare.into_iter().map(ServerId).collect(),
             former: x.former.into_iter().map(ServerId).collect(),
             changed: x.changed,
-            equal: x.equal,
+            in_sync: x.equal,
             clean: x.clean.into_iter().map(ServerId).collect(),
             intact: ChainVersion(x.intact),
         })
@@ -106,7 +107,7 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
     let fences = Fences {
         version: x.fences.max(x.fenced.len() as u64),
         listed: versions.into_iter().zip(x.fenced.into_iter().map(Fence)).collect(),
-        watermark: x.bygone.map(from_bygone).unwrap_or_default(),
+        watermark: x.bygone.map(from_watermark).unwrap_or_default(),
         watermark_version: x.bygone_in,
     };
     let bits = from_bits(x.bits)?;

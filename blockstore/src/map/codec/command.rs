@@ -4,9 +4,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    Malformed, Result, bygone, change, failure, from_bits, from_bygone, from_change, from_copies,
-    from_failure, from_joined, from_registration, from_uuid, from_versions, joined, registration,
-    unversioned, uuid, versioned, versions,
+    Malformed, Result, change, failure, from_bits, from_change, from_copies, from_failure,
+    from_joined, from_registration, from_uuid, from_versions, from_watermark, joined, registration,
+    unversioned, uuid, versioned, versions, watermark,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -43,21 +43,21 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             incarnation: incarnation.0,
             groups: joined(groups),
         }),
-        Command::Expire(starts) => What::Expire(pb::Starts {
-            starts: starts.iter().map(|(server, start)| start_of(*server, *start)).collect(),
+        Command::Expire(incarnations) => What::Expire(pb::Starts {
+            starts: incarnations.iter().map(|(server, start)| start_of(*server, *start)).collect(),
         }),
         Command::Skip { server, incarnation } => What::Skip(start_of(*server, *incarnation)),
         Command::Abandon { server, incarnation } => What::Forsake(start_of(*server, *incarnation)),
         Command::Replace { server, incarnation } => What::Replace(start_of(*server, *incarnation)),
         Command::Change(x) => What::Change(change(x)),
         Command::Fence(session) => What::Fence(session.0),
-        Command::PruneFences(x) => What::Forget(bygone(x)),
-        Command::Grant { session, ask, room } => What::Grant(pb::Grant {
+        Command::PruneFences(x) => What::Forget(watermark(x)),
+        Command::Grant { session, request, available } => What::Grant(pb::Grant {
             session: session.0,
-            holds: ask.holds,
-            least: ask.least,
-            most: ask.most,
-            room: *room,
+            holds: request.holds,
+            least: request.least,
+            most: request.most,
+            room: *available,
         }),
         Command::Split(bits) => What::Split(u32::from(bits.0)),
         Command::MarkFormatted => What::MarkFormatted(pb::MarkFormatted {}),
@@ -101,11 +101,11 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
         }
         What::Change(x) => Command::Change(from_change(x)?),
         What::Fence(session) => Command::Fence(Fence(session)),
-        What::Forget(x) => Command::PruneFences(from_bygone(x)),
+        What::Forget(x) => Command::PruneFences(from_watermark(x)),
         What::Grant(x) => Command::Grant {
             session: Fence(x.session),
-            ask: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },
-            room: x.room,
+            request: SpaceRequest { spent: 0, holds: x.holds, least: x.least, most: x.most },
+            available: x.room,
         },
         What::Split(bits) => Command::Split(from_bits(bits)?),
         What::MarkFormatted(_) => Command::MarkFormatted,

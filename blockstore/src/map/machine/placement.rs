@@ -28,7 +28,7 @@ fn holders(row: &Row) -> impl Iterator<Item = ServerId> {
 }
 
 /// Whether the server has a replica of the group, inside or outside the chain.
-fn involved(row: &Row, server: ServerId) -> bool {
+fn has_replica(row: &Row, server: ServerId) -> bool {
     row.replica(server).is_some() || row.spare.contains(&server)
 }
 
@@ -97,8 +97,7 @@ impl Map {
             let rotation =
                 |id: &ServerId| (id.0 % count + count * 2 - 1 - group as u64 % count) % count;
             all.sort_by_key(rotation);
-            let replica =
-                |server| Replica { server, standing: ReplicaState::Serving, leaving: false };
+            let replica = |server| Replica { server, state: ReplicaState::Serving, leaving: false };
             let row = &mut self.rows[group];
             row.version = ChainVersion(1);
             row.changed = 1;
@@ -172,10 +171,10 @@ impl Map {
             let domain = server.map_or("", |server| server.domain.as_str());
             let weight = u64::from(server.map_or(1, |server| server.weight.max(1)));
             let usage = load.count(*id) * (1 << 20) / weight;
-            let standing = row.replica(*id).map(|replica| replica.standing);
+            let state = row.replica(*id).map(|replica| replica.state);
             (
-                standing.is_none(),
-                standing,
+                state.is_none(),
+                state,
                 self.domains(&rest).contains(domain),
                 usage,
                 tie_breaker(group, *id),
@@ -194,7 +193,7 @@ impl Map {
             let (row, servers) = (&mut self.rows[group], &self.servers);
             let may_stay = |replica: &&mut Replica| {
                 replica.leaving
-                    && replica.standing != ReplicaState::Leaving
+                    && replica.state != ReplicaState::Leaving
                     && servers.get(&replica.server).is_some_and(Server::accepts_replicas)
             };
             // Cancel a departure that only served rebalancing.
@@ -205,7 +204,7 @@ impl Map {
             }
             let row = &self.rows[group];
             let free = |(id, server): (&ServerId, &Server)| {
-                server.accepts_replicas() && !involved(row, *id)
+                server.accepts_replicas() && !has_replica(row, *id)
             };
             let Some(server) = self.candidate(load, group, &all, free) else { return };
             load.add(server, &all);
@@ -290,7 +289,7 @@ impl Map {
         for (group, row) in self.rows.iter().enumerate() {
             let settled = row.spare.iter().all(|spare| *spare == from)
                 && row.chain.iter().all(|replica| !replica.leaving);
-            if !settled || !involved(row, from) || involved(row, to) {
+            if !settled || !has_replica(row, from) || has_replica(row, to) {
                 continue;
             }
             let rest: Vec<ServerId> = holders(row).filter(|id| *id != from).collect();
@@ -360,7 +359,7 @@ impl Map {
         let used = self.domains(&rest);
         let in_unused_domain = |(id, server): (&ServerId, &Server)| {
             server.accepts_replicas()
-                && !involved(row, *id)
+                && !has_replica(row, *id)
                 && !used.contains(server.domain.as_str())
         };
         Some((from, self.candidate(load, group, &rest, in_unused_domain)?))

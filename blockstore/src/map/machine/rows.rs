@@ -18,7 +18,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Replica {
     pub(crate) server: ServerId,
-    pub(crate) standing: ReplicaState,
+    pub(crate) state: ReplicaState,
     /// The member will leave once another replica has replaced it.
     pub(crate) leaving: bool,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Row {
     /// The version of the map in which this row last changed.
     pub(crate) changed: u64,
     /// The members are in sync and may serve.
-    pub(crate) equal: bool,
+    pub(crate) in_sync: bool,
     /// Members that registered for the first time, without data, since the chain was last in sync.
     pub(crate) clean: BTreeSet<ServerId>,
     /// All writes acknowledged from this version on are still present.
@@ -53,8 +53,8 @@ impl Row {
 
     /// The head, if the chain is serving.
     pub(crate) fn head(&self) -> Option<ServerId> {
-        let serving = self.chain.iter().find(|replica| replica.standing != ReplicaState::Leaving);
-        serving.filter(|_| self.equal).map(|replica| replica.server)
+        let serving = self.chain.iter().find(|replica| replica.state != ReplicaState::Leaving);
+        serving.filter(|_| self.in_sync).map(|replica| replica.server)
     }
 
     /// Whether the server receives updates of this row.
@@ -66,10 +66,10 @@ impl Row {
 
     /// Whether the server has the group's data, and no other running member has.
     pub(super) fn depends_on(&self, server: ServerId, servers: &Servers) -> bool {
-        let has = |replica: &Replica| replica.standing <= ReplicaState::Stale;
-        self.replica(server).is_some_and(has)
+        let has_data = |replica: &Replica| replica.state <= ReplicaState::Stale;
+        self.replica(server).is_some_and(has_data)
             && !self.chain.iter().any(|replica| {
-                replica.server != server && has(replica) && is_up(servers, replica.server)
+                replica.server != server && has_data(replica) && is_up(servers, replica.server)
             })
     }
 
@@ -82,8 +82,8 @@ impl Row {
     fn bump_version(&mut self, group: usize, servers: &Servers, changed: u64) {
         self.version.0 += 1;
         self.changed = changed;
-        self.equal = false;
-        if !self.chain.iter().any(|replica| replica.standing == ReplicaState::Serving) {
+        self.in_sync = false;
+        if !self.chain.iter().any(|replica| replica.state == ReplicaState::Serving) {
             self.intact = self.version;
         }
         // The resync makes any order valid. Heads rotate over the servers by group.
@@ -91,11 +91,11 @@ impl Row {
         let rotation =
             |server: ServerId| (server.0 % count + count * 2 - 1 - group as u64 % count) % count;
         self.chain.sort_by_key(|replica| {
-            let leaves = replica.standing == ReplicaState::Leaving;
+            let leaves = replica.state == ReplicaState::Leaving;
             (
                 leaves,
                 !is_up(servers, replica.server),
-                replica.standing,
+                replica.state,
                 rotation(replica.server),
                 replica.server,
             )
@@ -109,7 +109,7 @@ impl Row {
         };
         let replica = self.chain.remove(index);
         self.clean.remove(&server);
-        if replica.leaving || replica.standing == ReplicaState::Leaving {
+        if replica.leaving || replica.state == ReplicaState::Leaving {
             self.former.insert(server);
         } else if !self.spare.contains(&server) {
             self.spare.push(server);
@@ -119,7 +119,7 @@ impl Row {
     /// Whether an up-to-date member is running.
     fn has_up_to_date(&self, servers: &Servers) -> bool {
         let up_to_date = |replica: &Replica| {
-            replica.standing == ReplicaState::Serving && is_up(servers, replica.server)
+            replica.state == ReplicaState::Serving && is_up(servers, replica.server)
         };
         self.chain.iter().any(up_to_date)
     }
@@ -135,7 +135,7 @@ impl Row {
     fn prune(&mut self, servers: &Servers) {
         let enough = self.has_up_to_date(servers);
         self.remove_down_members(servers, |replica| {
-            enough || replica.standing >= ReplicaState::Syncing
+            enough || replica.state >= ReplicaState::Syncing
         });
     }
 
@@ -161,17 +161,17 @@ impl Row {
     }
 
     fn mark_in_sync(&mut self, changed: u64) {
-        self.equal = true;
+        self.in_sync = true;
         self.changed = changed;
         self.clean.clear();
         let departed: Vec<ServerId> = self
             .chain
-            .extract_if(.., |replica| replica.standing == ReplicaState::Leaving)
+            .extract_if(.., |replica| replica.state == ReplicaState::Leaving)
             .map(|replica| replica.server)
             .collect();
         self.former.extend(departed);
         for replica in &mut self.chain {
-            replica.standing = ReplicaState::Serving;
+            replica.state = ReplicaState::Serving;
         }
     }
 
@@ -199,7 +199,7 @@ impl Row {
         }
         match self.chain.iter_mut().find(|replica| replica.leaving) {
             Some(replica) => {
-                replica.standing = ReplicaState::Leaving;
+                replica.state = ReplicaState::Leaving;
                 true
             }
             None => false,
@@ -235,7 +235,7 @@ impl Map {
 
     /// Starts one departure in each in-sync chain that has enough other members.
     fn start_departures(&mut self) {
-        for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.equal) {
+        for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.in_sync) {
             if row.start_departure(self.replication) {
                 row.bump_version(group, &self.servers, self.version);
             }
@@ -257,19 +257,19 @@ impl Map {
             else {
                 continue;
             };
-            if replica.standing == ReplicaState::Leaving {
+            if replica.state == ReplicaState::Leaving {
                 // The other members were in sync when this departure began.
                 row.remove_member(server);
             } else if matches!(restart_state, RestartState::Lost | RestartState::Nothing)
                 && !is_new
-                && replica.standing == ReplicaState::Serving
+                && replica.state == ReplicaState::Serving
             {
-                replica.standing = ReplicaState::Stale;
+                replica.state = ReplicaState::Stale;
             }
             // Members that expired together with this server are up to date too, and will probably
             // return soon. Continuing alone would invalidate their copies, even of pages that are
             // damaged on this server. See `skip`.
-            row.remove_down_members(servers, |replica| replica.standing >= ReplicaState::Syncing);
+            row.remove_down_members(servers, |replica| replica.state >= ReplicaState::Syncing);
             row.bump_version(group, servers, version);
             if is_new {
                 row.clean.insert(server);
@@ -278,7 +278,7 @@ impl Map {
             }
             let all = |row: &Row| {
                 let clean = |replica: &Replica| {
-                    replica.standing == ReplicaState::Serving && row.clean.contains(&replica.server)
+                    replica.state == ReplicaState::Serving && row.clean.contains(&replica.server)
                 };
                 row.chain.iter().all(clean)
             };
@@ -301,9 +301,9 @@ impl Map {
             let Some(row) = self.rows.get_mut(index).filter(|row| row.version == *version) else {
                 continue;
             };
-            let heads = row.chain.first().is_some_and(|replica| replica.server == server);
+            let is_head = row.chain.first().is_some_and(|replica| replica.server == server);
             row.former.remove(&server);
-            if heads && !row.equal {
+            if is_head && !row.in_sync {
                 row.mark_in_sync(next);
                 if row.start_departure(replication) {
                     row.bump_version(index, &self.servers, next);
@@ -334,15 +334,16 @@ impl Map {
         for (group, version, joiner) in groups {
             let index = group.0 as usize;
             let Some(row) = self.rows.get_mut(index) else { continue };
-            let heads = row.chain.first().is_some_and(|replica| replica.server == server);
-            if !heads || row.version != *version || !row.equal || !is_up(&self.servers, *joiner) {
+            let is_head = row.chain.first().is_some_and(|replica| replica.server == server);
+            if !is_head || row.version != *version || !row.in_sync || !is_up(&self.servers, *joiner)
+            {
                 continue;
             }
             let Some(spare) = row.spare.iter().position(|spare| spare == joiner) else { continue };
             row.spare.remove(spare);
             row.former.remove(joiner);
             let state = ReplicaState::Syncing;
-            row.chain.push(Replica { server: *joiner, standing: state, leaving: false });
+            row.chain.push(Replica { server: *joiner, state, leaving: false });
             row.bump_version(index, &self.servers, next);
             self.version = next;
         }
@@ -350,8 +351,8 @@ impl Map {
     }
 
     /// Marks these incarnations as down, and removes them from their chains where possible.
-    pub(super) fn expire(&mut self, starts: &[(ServerId, Incarnation)]) -> u64 {
-        let expired: Vec<ServerId> = starts
+    pub(super) fn expire(&mut self, incarnations: &[(ServerId, Incarnation)]) -> u64 {
+        let expired: Vec<ServerId> = incarnations
             .iter()
             .filter(|(server, incarnation)| {
                 self.servers.get(server).is_some_and(|row| {
@@ -492,7 +493,7 @@ impl Map {
                 "groups can only be split in two, up to 2^24 groups".to_owned(),
             ));
         }
-        if self.rows.iter().any(|row| !row.equal) {
+        if self.rows.iter().any(|row| !row.in_sync) {
             let reason = "groups can only be split while all chains are in sync";
             return Err(MapError::NotYet(reason.to_owned()));
         }
@@ -511,11 +512,11 @@ impl Map {
     /// The next number of groups, if servers average fewer than `spread` replicas and a split is
     /// possible now.
     pub(crate) fn next_split(&self, spread: u64) -> Option<GroupBits> {
-        let has = |server: &&Server| server.incarnation.0 > 0 && !server.draining;
-        let servers = self.servers.values().filter(has).count() as u64;
+        let is_active = |server: &&Server| server.incarnation.0 > 0 && !server.draining;
+        let servers = self.servers.values().filter(is_active).count() as u64;
         let replicas = self.rows.len() as u64 * u64::from(self.replication);
         let more = GroupBits(self.bits + 1);
-        let splits = more <= GroupBits::MAX && self.rows.iter().all(|row| row.equal);
+        let splits = more <= GroupBits::MAX && self.rows.iter().all(|row| row.in_sync);
         (replicas < servers * spread && splits).then_some(more)
     }
 
@@ -526,17 +527,17 @@ impl Map {
             let (incarnation, address) = (server.incarnation, server.address.clone()?);
             Some(Member { server: id, incarnation, address, standing: state })
         };
-        let members = row.chain.iter().map(|replica| member(replica.server, replica.standing));
+        let members = row.chain.iter().map(|replica| member(replica.server, replica.state));
         let members = members.collect::<Option<Vec<_>>>()?;
         let waiting = row.spare.iter().find(|spare| is_up(&self.servers, **spare));
         Some(Chain {
             group: Group(group),
             version: row.version,
             members,
-            equal: row.equal,
+            equal: row.in_sync,
             intact: row.intact,
             joiner: waiting
-                .filter(|_| row.equal)
+                .filter(|_| row.in_sync)
                 .and_then(|server| member(*server, ReplicaState::Syncing)),
             spare: row.spare.clone(),
         })

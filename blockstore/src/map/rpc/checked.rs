@@ -48,7 +48,7 @@ pub(super) fn answer(x: Checked) -> pb::CheckedAnswer {
     let answer = match x.answer {
         Answer::Registered(incarnation) => Some(ReplyBody::Registered(incarnation.0)),
         Answer::Granted(granted) => Some(ReplyBody::Granted(codec::granted(&granted))),
-        Answer::News(news) => news.map(|news| ReplyBody::News(codec::news(&news))),
+        Answer::News(news) => news.map(|news| ReplyBody::News(codec::update(&news))),
         Answer::WrongMap(reason) => Some(ReplyBody::WrongMap(reason)),
     };
     pb::CheckedAnswer { stamp: x.stamp.map(identity::stamp), provisional: x.provisional, answer }
@@ -58,7 +58,7 @@ pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
     let answer = match x.answer {
         Some(ReplyBody::Registered(incarnation)) => Answer::Registered(Incarnation(incarnation)),
         Some(ReplyBody::Granted(x)) => Answer::Granted(codec::from_granted(x)?),
-        Some(ReplyBody::News(x)) => Answer::News(Some(codec::from_news(x)?)),
+        Some(ReplyBody::News(x)) => Answer::News(Some(codec::from_update(x)?)),
         Some(ReplyBody::WrongMap(reason)) => Answer::WrongMap(reason),
         None => Answer::News(None),
     };

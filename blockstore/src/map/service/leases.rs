@@ -76,8 +76,8 @@ impl LeaderState {
     }
 
     /// Denies these incarnations any further lease.
-    pub(super) fn revoke(&mut self, starts: &[(ServerId, Incarnation)]) {
-        for (server, incarnation) in starts {
+    pub(super) fn revoke(&mut self, incarnations: &[(ServerId, Incarnation)]) {
+        for (server, incarnation) in incarnations {
             self.lease_mut(*server, *incarnation, Time::ZERO).revoked = true;
             self.backlog.remove_head(*server);
         }
@@ -105,7 +105,7 @@ impl LeaderState {
         let lease = self.servers.get(&server).filter(|lease| lease.incarnation == row.incarnation);
         let left = lease.map_or(Duration::ZERO, |lease| lease.until.since(now));
         let chains = || map.rows.iter().filter(|group| group.replica(server).is_some());
-        let unequal = chains().filter(|group| !group.equal).count() as u32;
+        let unequal = chains().filter(|group| !group.in_sync).count() as u32;
         let missing = map.rows.iter().filter(|group| group.spare.contains(&server)).count() as u32;
         Some(ServerInfo {
             server,

@@ -44,7 +44,7 @@ pub(super) fn spawn(world: &World, map: &Arc<MapServer>) {
 
 /// The lease of an incarnation that the map has not expired.
 pub(super) struct ActiveLease {
-    pub(super) start: (ServerId, Incarnation),
+    pub(super) id: (ServerId, Incarnation),
     pub(super) until: Time,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
@@ -56,14 +56,14 @@ pub(super) struct ActiveLease {
 /// up-to-date member, and losing its disk would lose the data despite the other copies. While
 /// another lease is about to end, expiry is therefore delayed by half a lease.
 pub(super) fn to_expire(
-    leader: &[((ServerId, Incarnation), Time)],
+    leases: &[((ServerId, Incarnation), Time)],
     now: Time,
     lease: Duration,
 ) -> Vec<(ServerId, Incarnation)> {
     let about_to_end = |until: Time| now < until && until.since(now) < lease / 2;
     let delay =
-        if leader.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };
-    leader.iter().filter(|row| now >= row.1 + delay).map(|row| row.0).collect()
+        if leases.iter().any(|row| about_to_end(row.1)) { lease / 2 } else { Duration::ZERO };
+    leases.iter().filter(|row| now >= row.1 + delay).map(|row| row.0).collect()
 }
 
 /// The servers that this leader has seen down.
@@ -95,8 +95,8 @@ pub(super) fn due(
         };
         if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until }
     };
-    let leader: Vec<_> = active.iter().map(|entry| (entry.start, until(entry))).collect();
-    let expired = to_expire(&leader, now, lease);
+    let leases: Vec<_> = active.iter().map(|entry| (entry.id, until(entry))).collect();
+    let expired = to_expire(&leases, now, lease);
     if !expired.is_empty() {
         due.push(Command::Expire(expired));
     }
@@ -175,8 +175,8 @@ impl Backlog {
 /// Logs a command of the monitor.
 pub(super) fn log_command(command: &Command) {
     match command {
-        Command::Expire(starts) => {
-            for (server, _) in starts {
+        Command::Expire(incarnations) => {
+            for (server, _) in incarnations {
                 tracing::warn!(%server, "block server lease expired; removing the server from its chains");
             }
         }

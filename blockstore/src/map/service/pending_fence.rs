@@ -26,7 +26,7 @@ impl MapServer {
     ) -> Option<(Vec<(ServerId, Incarnation)>, Time)> {
         let (now, lease) = (self.world.clock.now(), self.config.lease);
         let mut leader = self.leader.lock();
-        let active = self.active();
+        let active = self.active_servers();
         let (mut rows, mut all) = (Vec::new(), true);
         for (server, incarnation) in active {
             let row = leader.lease_mut(server, incarnation, now + lease);

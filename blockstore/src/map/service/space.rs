@@ -65,20 +65,21 @@ impl MapServer {
         request: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
-        let room = {
+        let available = {
             let mut leader = self.leader.lock();
             let (now, lease) = (self.world.clock.now(), self.config.lease);
             leader.last_grant_request.insert(session, now);
             let reports =
-                self.active().into_iter().map(|(server, _)| leader.report_received(server));
+                self.active_servers().into_iter().map(|(server, _)| leader.report_received(server));
             // A write is committed before its session mentions it, so later reports include it.
             let oldest_report = reports.min().unwrap_or(Time::ZERO);
             leader.unreported.retain(|(until, _)| *until >= oldest_report + lease);
             let unreported = leader.unreported(request.spent, now, lease);
-            let room = self.with_map(|map| map.room(|id, server| leader.space(id, server)));
-            room.saturating_sub(unreported)
+            let available =
+                self.with_map(|map| map.available_space(|id, server| leader.space(id, server)));
+            available.saturating_sub(unreported)
         };
-        self.propose(&Command::Grant { session, ask: request, room }, deadline).await
+        self.propose(&Command::Grant { session, request, available }, deadline).await
     }
 
     /// Asks the servers that are polling for a heartbeat and waits for them. Returns whether any
@@ -95,7 +96,7 @@ impl MapServer {
         if asked.is_empty() {
             return Ok(false);
         }
-        self.reports_changed.send_modify(|reports_changed| *reports_changed += 1);
+        self.reports_changed.send_modify(|count| *count += 1);
         let all_reported = || {
             let leader = self.leader.lock();
             Ok(asked.iter().all(|server| leader.report_received(*server) > now).then_some(()))

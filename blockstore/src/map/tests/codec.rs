@@ -50,10 +50,12 @@ fn commands() -> impl Strategy<Value = Command> {
         (0..9_u64, prop::collection::btree_set((0..9_u64).prop_map(Fence), 0..4))
             .prop_map(|(below, but)| Command::PruneFences(FenceWatermark { below, but })),
         (0..9_u8).prop_map(|bits| Command::Split(GroupBits(bits))),
-        (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(|(session, least, more, room)| {
-            let ask = SpaceRequest { spent: 0, holds: more, least, most: least + more };
-            Command::Grant { session: Fence(session), ask, room }
-        }),
+        (0..9_u64, 0..99_u64, 0..999_u64, 0..9999_u64).prop_map(
+            |(session, least, more, available)| {
+                let request = SpaceRequest { spent: 0, holds: more, least, most: least + more };
+                Command::Grant { session: Fence(session), request, available }
+            }
+        ),
     ]
 }
 

@@ -110,8 +110,8 @@ fn unstamped_blocks_are_checked() {
 fn version_4_map_with_grants_is_formatted() {
     let mut unused = running();
     let mut used = running();
-    let ask = SpaceRequest { spent: 0, holds: 0, least: 1, most: 10 };
-    used.handle(Command::Grant { session: Fence(1), ask, room: 100 }).unwrap();
+    let request = SpaceRequest { spent: 0, holds: 0, least: 1, most: 10 };
+    used.handle(Command::Grant { session: Fence(1), request, available: 100 }).unwrap();
     for map in [&mut unused, &mut used] {
         map.handle_from(100, format()).unwrap();
     }
@@ -210,11 +210,10 @@ async fn foreign_directory_does_not_suspend_map() {
 async fn process_of_another_map_gets_no_lease() {
     let map = service(Arc::new(SoloLog::new()));
     register(&map, 1, None).await;
-    let heartbeat_message =
+    let report =
         super::service::heartbeat(1, 1, crate::protocol::link::KnownVersions::default(), 0);
     let claim = Claim { received: Some(FOREIGN), ..Claim::default() };
-    let error =
-        map.checked(claim, Call::Heartbeat(heartbeat_message), Time::NEVER).await.unwrap_err();
+    let error = map.checked(claim, Call::Heartbeat(report), Time::NEVER).await.unwrap_err();
     assert!(error.to_string().contains("start the server again"), "{error}");
     assert_eq!(map.status(Time::NEVER).await.unwrap().refusals, []);
 }

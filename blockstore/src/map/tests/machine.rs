@@ -44,7 +44,7 @@ pub(super) fn finish(map: &mut Map) {
 }
 
 fn equal(map: &Map) -> usize {
-    map.rows.iter().filter(|row| row.equal).count()
+    map.rows.iter().filter(|row| row.in_sync).count()
 }
 
 fn report(map: &mut Map, server: u64, incarnation: u64) -> Result<u64, MapError> {
@@ -228,9 +228,7 @@ fn empty_restarted_server_is_stale() {
     let nothing = Registration { past: RestartState::Nothing, ..registration(2, 2, false) };
     map.handle(Command::Register(nothing)).unwrap();
     assert!(
-        map.rows
-            .iter()
-            .all(|row| row.replica(ServerId(2)).unwrap().standing == ReplicaState::Stale)
+        map.rows.iter().all(|row| row.replica(ServerId(2)).unwrap().state == ReplicaState::Stale)
     );
 }
 
@@ -240,7 +238,7 @@ fn expired_server_rejoins_at_the_tail() {
     let (server, incarnation) = (ServerId(3), Incarnation(1));
     map.handle(Command::Expire(vec![(server, incarnation)])).unwrap();
     assert!(map.check_incarnation(server, incarnation).is_err());
-    assert!(map.rows.iter().all(|row| row.version == ChainVersion(5) && !row.equal));
+    assert!(map.rows.iter().all(|row| row.version == ChainVersion(5) && !row.in_sync));
     assert!(map.rows.iter().all(|row| row.replica(server).is_none() && row.spare == [server]));
     let again = map.handle(Command::Register(registration(3, 1, true)));
     assert_eq!(again, Err(MapError::Expired(server)));
@@ -258,10 +256,10 @@ fn expired_server_rejoins_at_the_tail() {
     let (server, incarnation) = (ServerId(1), Incarnation(1));
     map.handle(Command::Ready { server, incarnation, groups }).unwrap();
     assert_eq!(members(&map, 0), [1, 2, 3]);
-    assert!(!map.rows[0].equal && map.rows[0].version == ChainVersion(6));
-    assert_eq!(map.rows[0].chain[2].standing, ReplicaState::Syncing);
+    assert!(!map.rows[0].in_sync && map.rows[0].version == ChainVersion(6));
+    assert_eq!(map.rows[0].chain[2].state, ReplicaState::Syncing);
     report(&mut map, 1, 1).unwrap();
-    assert!(map.rows[0].equal && map.rows[0].chain[2].standing == ReplicaState::Serving);
+    assert!(map.rows[0].in_sync && map.rows[0].chain[2].state == ReplicaState::Serving);
     assert_eq!(map.rows[0].intact, ChainVersion(0), "nothing was lost");
 }
 

@@ -169,7 +169,7 @@ proptest! {
             for group in moves {
                 advance(&mut map, group);
                 // Every chain always has an up-to-date member.
-                let has = |replica: &super::super::machine::Replica| replica.standing == ReplicaState::Serving;
+                let has = |replica: &super::super::machine::Replica| replica.state == ReplicaState::Serving;
                 prop_assert!(map.rows.iter().all(|row| row.chain.iter().any(has)));
             }
             wanted = copies;

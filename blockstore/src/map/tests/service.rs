@@ -335,30 +335,30 @@ async fn grpc_client_reaches_the_leader() {
         (1, Arc::new(RemoteMap::new(&world, other, &address))),
     ];
     let client = MapClient::new(&world, peers);
-    let soon = || world.clock.now() + Duration::from_secs(5);
+    let deadline = || world.clock.now() + Duration::from_secs(5);
     for server in 1..=3 {
-        client.register(registration(server, 1, true), soon()).await.unwrap();
+        client.register(registration(server, 1, true), deadline()).await.unwrap();
     }
     let granted =
-        client.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap();
+        client.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), deadline()).await.unwrap();
     assert_eq!(granted.lease, LEASE);
     assert_eq!(
         granted.news,
-        map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), soon()).await.unwrap().news
+        map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), deadline()).await.unwrap().news
     );
-    let view = client.view(0, soon()).await.unwrap().unwrap();
-    assert_eq!(Some(view), map.chart(0, soon()).await.unwrap());
+    let view = client.view(0, deadline()).await.unwrap().unwrap();
+    assert_eq!(Some(view), map.chart(0, deadline()).await.unwrap());
     for server in 1..=3 {
         let known = KnownVersions { map: 4, fences: 1 };
-        client.heartbeat(heartbeat(server, 1, known, 0), soon()).await.unwrap();
+        client.heartbeat(heartbeat(server, 1, known, 0), deadline()).await.unwrap();
         let (server, incarnation) = (ServerId(server), Incarnation(1));
-        client.confirm_fences(server, incarnation, 1, soon()).await.unwrap();
+        client.confirm_fences(server, incarnation, 1, deadline()).await.unwrap();
     }
-    client.fence(Fence(9), soon()).await.unwrap();
+    client.fence(Fence(9), deadline()).await.unwrap();
     let ask = SpaceRequest { spent: 1, holds: 0, least: 2, most: 3 };
-    assert_eq!(client.reserve(Fence(10), ask, soon()).await, Ok(3));
-    assert_eq!(client.reserve(Fence(9), ask, soon()).await, Ok(0), "the session is fenced");
-    let servers = client.servers(soon()).await.unwrap();
+    assert_eq!(client.reserve(Fence(10), ask, deadline()).await, Ok(3));
+    assert_eq!(client.reserve(Fence(9), ask, deadline()).await, Ok(0), "the session is fenced");
+    let servers = client.servers(deadline()).await.unwrap();
     assert_eq!(servers.len(), 3);
     assert_eq!(servers[2].state, ServerState::Up);
     let nothing = world.clock.now() + Duration::from_millis(300);

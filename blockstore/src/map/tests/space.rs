@@ -14,14 +14,14 @@ use crate::{
     protocol::link::KnownVersions,
 };
 
-fn ask(least: u64, most: u64) -> SpaceRequest {
+fn request(least: u64, most: u64) -> SpaceRequest {
     SpaceRequest { spent: 0, holds: u64::MAX, least, most }
 }
 
 proptest! {
     #[test]
     fn grants_never_exceed_available_space(
-        room in 0..10_000_u64,
+        available in 0..10_000_u64,
         asks in prop::collection::vec((1..6_u64, 0..4000_u64, 0..4000_u64, any::<bool>()), 1..60),
     ) {
         let mut map = running();
@@ -29,22 +29,22 @@ proptest! {
             let session = Fence(session);
             let before = map.grants.get(&session).copied();
             if ends && !map.fences.contains(session) {
-                map.handle(Command::Grant { session, ask: ask(0, 0), room }).unwrap();
+                map.handle(Command::Grant { session, request: request(0, 0), available }).unwrap();
                 assert_eq!(map.grants.get(&session), None, "an empty request releases the grant");
                 continue;
             }
-            let ask = ask(least, least + more);
-            let share = map.handle(Command::Grant { session, ask, room }).unwrap();
-            assert!(share <= ask.most);
+            let request = request(least, least + more);
+            let share = map.handle(Command::Grant { session, request, available }).unwrap();
+            assert!(share <= request.most);
             if share < least {
                 assert_eq!(map.grants.get(&session).copied(), before, "the session keeps what it holds");
             } else {
                 assert_eq!(map.grants.get(&session).copied().unwrap_or(0), share);
             }
             let all: u64 = map.grants.values().sum();
-            assert!(all <= room, "{all} granted of {room}");
+            assert!(all <= available, "{all} granted of {available}");
             let others = all - map.grants.get(&session).copied().unwrap_or(0);
-            assert_eq!(share < least, least > room - others, "available space is granted");
+            assert_eq!(share < least, least > available - others, "available space is granted");
         }
     }
 }
@@ -52,9 +52,9 @@ proptest! {
 #[test]
 fn spent_space_leaves_the_grant() {
     let mut map = running();
-    let mut grant = |holds, least, room| {
-        let ask = SpaceRequest { spent: 0, holds, least, most: least };
-        map.handle(Command::Grant { session: Fence(1), ask, room })
+    let mut grant = |holds, least, available| {
+        let request = SpaceRequest { spent: 0, holds, least, most: least };
+        map.handle(Command::Grant { session: Fence(1), request, available })
     };
     assert_eq!(grant(0, 90, 100), Ok(90));
     // The session has written 80, which leaves 20 free.
@@ -68,8 +68,8 @@ fn fenced_session_loses_its_grant() {
     let mut map = running();
     let grant = |session, least| Command::Grant {
         session: Fence(session),
-        ask: ask(least, least),
-        room: 100,
+        request: request(least, least),
+        available: 100,
     };
     assert_eq!(map.handle(grant(1, 90)), Ok(90));
     assert_eq!(map.handle(grant(2, 20)), Ok(0), "ten are left");
@@ -84,15 +84,19 @@ fn first_full_server_limits_space() {
     let free = |bytes: [u64; 3]| {
         move |id: ServerId, _: &_| Space { total: 0, free: bytes[id.0 as usize - 1] }
     };
-    assert_eq!(map.room(free([500, 400, 900])), 400, "each has a copy of all");
+    assert_eq!(map.available_space(free([500, 400, 900])), 400, "each has a copy of all");
     map.replication = 1;
-    assert_eq!(map.room(free([500, 400, 900])), 1200, "each gets a third");
+    assert_eq!(map.available_space(free([500, 400, 900])), 1200, "each gets a third");
     map.servers.values_mut().next().unwrap().weight *= 2;
-    assert_eq!(map.room(free([500, 400, 900])), 1000, "the first gets a half");
+    assert_eq!(map.available_space(free([500, 400, 900])), 1000, "the first gets a half");
     map.servers.values_mut().next().unwrap().up = false;
-    assert_eq!(map.room(free([500, 400, 900])), 1000, "a server that is down comes back");
+    assert_eq!(
+        map.available_space(free([500, 400, 900])),
+        1000,
+        "a server that is down comes back"
+    );
     map.servers.values_mut().next().unwrap().draining = true;
-    assert_eq!(map.room(free([500, 400, 900])), 800, "a draining server takes nothing");
+    assert_eq!(map.available_space(free([500, 400, 900])), 800, "a draining server takes nothing");
 }
 
 #[tokio::test]
@@ -121,8 +125,8 @@ async fn new_leader_waits_for_space_reports() {
     let (_, map) = service::solo();
     service::register_three(&map).await;
     map.reset_leader_state();
-    let ask = ask(40, 40);
-    let mut grant = map.reserve(Fence(1), ask, Time::NEVER);
+    let request = request(40, 40);
+    let mut grant = map.reserve(Fence(1), request, Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     for server in [1, 2, 3].map(ServerId) {
         let (start, known) = (Incarnation(1), KnownVersions { map: u64::MAX, fences: 0 });
@@ -131,8 +135,8 @@ async fn new_leader_waits_for_space_reports() {
     }
     assert!(grant.as_mut().now_or_never().is_none(), "no server has reported its space");
     for server in 1..=3 {
-        let heartbeat_message = service::heartbeat(server, 1, KnownVersions::default(), 0);
-        map.heartbeat(heartbeat_message, Time::NEVER).await.unwrap();
+        let report = service::heartbeat(server, 1, KnownVersions::default(), 0);
+        map.heartbeat(report, Time::NEVER).await.unwrap();
     }
     assert_eq!(grant.await, Ok(40));
 }
@@ -146,7 +150,7 @@ async fn missing_report_uses_registered_space() {
         map.confirm(server, Incarnation(1), 0, Time::NEVER).await.unwrap();
     }
     let all = registration(1, 1, true).space.grantable();
-    let mut grant = map.reserve(Fence(1), ask(all, all), Time::NEVER);
+    let mut grant = map.reserve(Fence(1), request(all, all), Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     clock.advance(service::LEASE);
     assert_eq!(grant.await, Ok(all));
@@ -156,7 +160,7 @@ async fn missing_report_uses_registered_space() {
 async fn unrenewed_grant_expires() {
     let (clock, map) = service::solo();
     service::register_three(&map).await;
-    let reserve = |session, least| map.reserve(Fence(session), ask(least, least), Time::NEVER);
+    let reserve = |session, least| map.reserve(Fence(session), request(least, least), Time::NEVER);
     assert_eq!(reserve(1, 20).await, Ok(20));
     assert_eq!(reserve(2, 20).await, Ok(20));
     for _ in 0..7 {
@@ -173,8 +177,8 @@ async fn huge_spent_values_do_not_overflow() {
     let (_, map) = service::solo();
     service::register_three(&map).await;
     for session in [1, 2] {
-        let ask = SpaceRequest { spent: u64::MAX, holds: 0, least: 1, most: 1 };
-        assert_eq!(map.reserve(Fence(session), ask, Time::NEVER).await, Ok(0));
+        let request = SpaceRequest { spent: u64::MAX, holds: 0, least: 1, most: 1 };
+        assert_eq!(map.reserve(Fence(session), request, Time::NEVER).await, Ok(0));
     }
 }
 
@@ -186,7 +190,8 @@ async fn refusal_first_refreshes_space_reports() {
     let mut polls = [1, 2, 3].map(|id| map.news(ServerId(id), Incarnation(1), known, Time::NEVER));
     assert!(polls.iter_mut().all(|poll| poll.as_mut().now_or_never().is_none()));
     // The last reports say that 50 are free, and a session has written 45 since.
-    let mut grant = map.reserve(Fence(1), SpaceRequest { spent: 45, ..ask(40, 40) }, Time::NEVER);
+    let mut grant =
+        map.reserve(Fence(1), SpaceRequest { spent: 45, ..request(40, 40) }, Time::NEVER);
     assert!(grant.as_mut().now_or_never().is_none());
     clock.advance(Duration::from_millis(1));
     for (server, poll) in (1..).zip(polls) {

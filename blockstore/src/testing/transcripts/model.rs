@@ -127,9 +127,9 @@ impl Model {
     }
 
     fn show(&self) -> String {
-        let config = &self.map.rows[0];
+        let row = &self.map.rows[0];
         let replica = |replica: &crate::map::machine::Replica| {
-            let mark = match (replica.standing, replica.leaving) {
+            let mark = match (replica.state, replica.leaving) {
                 (ReplicaState::Serving, false) => "",
                 (ReplicaState::Serving, true) => " (to leave)",
                 (ReplicaState::Stale, _) => " stale",
@@ -138,8 +138,8 @@ impl Model {
             };
             format!("{}{mark}", replica.server)
         };
-        let chain: Vec<String> = config.chain.iter().map(replica).collect();
-        let spare: Vec<String> = config
+        let chain: Vec<String> = row.chain.iter().map(replica).collect();
+        let spare: Vec<String> = row
             .spare
             .iter()
             .map(|id| {
@@ -147,14 +147,14 @@ impl Model {
                 format!("{id} {}", if up { "waiting" } else { "offline" })
             })
             .collect();
-        let equal = if config.equal { "in sync" } else { "needs resync" };
+        let status = if row.in_sync { "in sync" } else { "needs resync" };
         let outside =
             if spare.is_empty() { String::new() } else { format!("; {}", spare.join(", ")) };
         format!(
-            "chain {} [{}] {equal}, intact since {}{outside}",
-            config.version.0,
+            "chain {} [{}] {status}, intact since {}{outside}",
+            row.version.0,
             chain.join(", "),
-            config.intact.0
+            row.intact.0
         )
     }
 
@@ -267,13 +267,13 @@ impl Model {
         let config = head.chain().unwrap().clone();
         let version = config.version;
         for member in &config.members {
-            let server_model = self.servers.get(&member.server.0);
-            let heard = server_model.is_some_and(|server| {
+            let state = self.servers.get(&member.server.0);
+            let knows_version = state.is_some_and(|server| {
                 server.incarnation == member.incarnation.0
                     && server.machine.check_version(version).is_ok()
             });
             let up = self.map.check_incarnation(member.server, member.incarnation).is_ok();
-            if !heard || !up {
+            if !knows_version || !up {
                 return vec![format!("{} does not know version {}", member.server, version.0)];
             }
         }
@@ -293,10 +293,10 @@ impl Model {
             let name = |position: &usize| config.members[*position].server.to_string();
             let to: Vec<String> = transfer.to.iter().map(name).collect();
             let content = self.content(config.members[transfer.from[0]].server, &transfer);
-            let gone = if content.pages == 0 { "nothing since " } else { "" };
-            let gone = if transfer.version == BlockVersion::default() { "" } else { gone };
+            let prefix = if content.pages == 0 { "nothing since " } else { "" };
+            let prefix = if transfer.version == BlockVersion::default() { "" } else { prefix };
             output.push(format!(
-                "block {} becomes {gone}{} on {}",
+                "block {} becomes {prefix}{} on {}",
                 transfer.block.block,
                 at(transfer.version),
                 to.join(", ")
@@ -308,7 +308,7 @@ impl Model {
         if words.first() == Some(&"halfway") {
             return output;
         }
-        let seen: Vec<_> = authoritative
+        let records: Vec<_> = authoritative
             .iter()
             .flat_map(|position| {
                 self.servers[&config.members[*position].server.0].machine.dedup_records()
@@ -317,7 +317,7 @@ impl Model {
         let skipped = words.get(1).map(|word| number(Some(word)));
         for member in config.serving().filter(|member| skipped != Some(member.server.0)) {
             let server = self.servers.get_mut(&member.server.0).unwrap();
-            for (block, content) in server.machine.finish_resync(version, &seen).unwrap() {
+            for (block, content) in server.machine.finish_resync(version, &records).unwrap() {
                 server.install(block, &content);
             }
             server.disk = server.blocks.clone();
@@ -334,9 +334,9 @@ impl Model {
 
     /// The content of a block on the source of a transfer.
     fn content(&self, from: ServerId, transfer: &Transfer) -> BlockContent {
-        let server_model = self.servers[&from.0].blocks.contains_key(&transfer.block);
+        let exists = self.servers[&from.0].blocks.contains_key(&transfer.block);
         let version = transfer.version;
-        BlockContent { version, pages: u16::from(server_model), ..BlockContent::default() }
+        BlockContent { version, pages: u16::from(exists), ..BlockContent::default() }
     }
 
     fn deliver(&mut self, member: &Member, block: BlockId, content: BlockContent) {
@@ -353,13 +353,13 @@ impl Model {
             return vec!["no joiner".to_owned()];
         };
         let version = head.version();
-        let server_model = &self.servers[&joiner.server.0];
-        if server_model.machine.check_version(version).is_err()
-            || server_model.machine.phase() != Phase::Joining
+        let target = &self.servers[&joiner.server.0];
+        if target.machine.check_version(version).is_err()
+            || target.machine.phase() != Phase::Joining
         {
             return vec![format!("{} does not know that it is the joiner", joiner.server)];
         }
-        let inventories = [self.servers[&id].inventory(), server_model.inventory()];
+        let inventories = [self.servers[&id].inventory(), target.inventory()];
         let mut output = Vec::new();
         for transfer in plan(&[ReplicaState::Serving, ReplicaState::Syncing], &inventories) {
             let (block, version) = (transfer.block, transfer.version);
