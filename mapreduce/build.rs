@@ -1,12 +1,12 @@
-//! Compiles the service's protocol; no protoc is needed.
+//! Compiles the gRPC protocol with protox, so that the build does not need protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/mapreduce.proto");
     let files = protox::compile(["proto/mapreduce.proto"], ["proto"])?;
-    // A journal has the pieces of a job's input.
-    let kept = "#[derive(serde::Serialize, serde::Deserialize)]";
+    // The job journal stores the input pieces as JSON.
+    let serde_derives = "#[derive(serde::Serialize, serde::Deserialize)]";
     tonic_prost_build::configure()
-        .type_attribute("plumeria.mapreduce.Piece", kept)
+        .type_attribute("plumeria.mapreduce.Piece", serde_derives)
         .compile_fds(files)?;
     Ok(())
 }

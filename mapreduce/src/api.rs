@@ -1,8 +1,9 @@
-//! The interface that native jobs are written against: typed keys and values ([`Datum`], [`Key`]), functions
-//! ([`Mapper`], [`Reducer`], [`Combiner`], [`Partitioner`]), input and output formats, and a [`Job`] made of them.
+//! The interface for native jobs: typed keys and values ([`Datum`], [`Key`]), functions
+//! ([`Mapper`], [`Reducer`], [`Combiner`], [`Partitioner`]), input and output formats, and the
+//! [`Job`] that combines them.
 //!
-//! A function gets its keys and values as it declared them, and what it emits is checked by the compiler. Below this
-//! interface everything is bytes ([`crate::builtin`]); which job runs where is not known here.
+//! The compiler checks the types that each function receives and emits. Workers see only the byte
+//! interface in [`raw`].
 
 mod datum;
 mod format;

@@ -1,5 +1,4 @@
-//! The native jobs that come with Plumeria, written against the typed interface of [`crate::api`], and what tasks see
-//! of any native job: functions on bytes. Which jobs are submitted is not known here.
+//! The native jobs that ship with Plumeria, written against [`crate::api`].
 
 mod distinct;
 mod frequency;
@@ -14,7 +13,7 @@ mod wordcount;
 use crate::api::JobRegistry;
 
 impl JobRegistry {
-    /// Those that come with Plumeria: `wordcount`, `grep`, `index`, `sort`, `urls`, `links`, `vectors`.
+    /// The built-in jobs: `wordcount`, `grep`, `index`, `sort`, `urls`, `links` and `vectors`.
     #[must_use]
     pub fn builtin() -> Self {
         Self::default()

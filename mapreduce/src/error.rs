@@ -1,92 +1,96 @@
-//! What can go wrong with a job, in sentences for whoever submitted it.
+//! The crate's error type. The messages are written for the user who submitted the job.
 
-/// A job could not be run.
+/// An error in submitting or running a job.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The output directory is there already.
-    #[error("the output directory {0} exists already: choose another, or remove it first")]
+    /// The output directory already exists.
+    #[error("the output directory {0} already exists; choose another or remove it first")]
     OutputExists(String),
-    /// The output directory is gone while the job runs.
-    #[error("the output directory {output} was removed or moved while the job ran: {reason}")]
+    /// The output directory disappeared while the job was running.
+    #[error(
+        "the output directory {output} was removed or moved while the job was running: {reason}"
+    )]
     OutputGone {
-        /// Which.
+        /// Path of the output directory.
         output: String,
-        /// What failed then.
+        /// The failure that followed.
         reason: String,
     },
     /// An input is missing.
     #[error("the input {0} does not exist")]
     NoInput(String),
-    /// A pattern of inputs matches nothing.
+    /// An input pattern matches no file.
     #[error("no input matches {0}")]
     NoMatch(String),
-    /// An input that cannot be read as it should be.
-    #[error("the input {path}: {reason}")]
+    /// An input is unreadable or malformed.
+    #[error("cannot read the input {path}: {reason}")]
     Input {
-        /// Which.
+        /// Path of the input.
         path: String,
-        /// What is wrong.
+        /// Description of the problem.
         reason: String,
     },
-    /// A specification that makes no sense.
+    /// The job spec is invalid, or the job failed for a reason that has no other variant.
     #[error("{0}")]
     Spec(String),
     /// No worker could be reached.
     #[error(
-        "no worker answers ({0}): start workers (plumeria worker), or check their addresses in the configuration"
+        "no worker is reachable ({0}); start workers with `plumeria worker`, or check their \
+         addresses in the configuration"
     )]
     NoWorkers(String),
-    /// The workers of a job's own process have left, because functions never returned.
+    /// The in-process workers stopped because too many of the job's functions hung.
     #[error(
-        "functions of the job never return, and hold the memory of its process, which therefore ends; the latest: {0}"
+        "the job's functions never return and still hold their memory, so this process is \
+         exiting; last failure: {0}"
     )]
     Clogged(String),
-    /// A task failed too often.
-    #[error("{task} failed {attempts} times, the last time: {reason}")]
+    /// A task reached its limit of failed attempts.
+    #[error("{task} failed {attempts} times; last error: {reason}")]
     Task {
-        /// Which.
+        /// Name of the task, such as `map 3`.
         task: String,
-        /// How often.
+        /// Number of failed attempts.
         attempts: u32,
-        /// What was said.
+        /// Error message of the last attempt.
         reason: String,
     },
-    /// A worker answered nonsense or not at all.
+    /// A worker was unreachable or sent an invalid reply.
     #[error("worker {place}: {reason}")]
     Worker {
-        /// Where.
+        /// Address of the worker.
         place: String,
-        /// What was said.
+        /// Description of the failure.
         reason: String,
     },
     /// The file system failed.
     #[error("{what}: {error}")]
     Files {
-        /// What was being done.
+        /// The operation that failed.
         what: String,
-        /// What it said.
+        /// The underlying error.
         #[source]
         error: fs::Error,
     },
     /// The local disk failed.
     #[error("{what}: {error}")]
     Disk {
-        /// What was being done.
+        /// The operation that failed.
         what: String,
-        /// What it said.
+        /// The underlying error.
         #[source]
         error: std::io::Error,
     },
     /// A function or program failed on a record.
-    #[error("the record at byte {offset} of {path} (number {number} of its split): {reason}")]
+    #[error("record {number} of the split, at byte {offset} of {path}: {reason}")]
     Record {
-        /// The file.
+        /// Path of the input file.
         path: String,
-        /// Where the record begins.
+        /// Byte offset of the record in the file.
         offset: u64,
-        /// Which record of its split it is.
+        /// Index of the record within its split.
         number: u64,
-        /// What went wrong.
+        /// Description of the failure.
         reason: String,
     },
     /// A function or program failed on a key group.
@@ -94,114 +98,121 @@ pub enum Error {
     Group {
         /// The key, if it is known.
         key: Option<String>,
-        /// Which group of its partition it is.
+        /// Index of the group within its partition.
         number: u64,
-        /// What went wrong.
+        /// Description of the failure.
         reason: String,
     },
     /// A program failed on a split.
     #[error("the split of {length} bytes at byte {offset} of {path}{}: {reason}", number.map_or(String::new(), |number| format!(", record {number}")))]
     Split {
-        /// The file.
+        /// Path of the input file.
         path: String,
-        /// Where the split begins.
+        /// Byte offset of the split in the file.
         offset: u64,
-        /// Its bytes.
+        /// Length of the split in bytes.
         length: u64,
-        /// The record of the split, if the program told how far it was.
+        /// Index of the failing record within the split, if the program reported its progress.
         number: Option<u64>,
-        /// What went wrong.
+        /// Description of the failure.
         reason: String,
     },
     /// A program of a streaming job failed.
-    #[error("{program} ended with {end}{said}")]
+    #[error("{program} failed with {end}{said}")]
     Program {
-        /// Its command line.
+        /// The program's command line.
         program: String,
-        /// How it ended.
+        /// The exit code, signal or timeout.
         end: String,
-        /// Its last lines of standard error, each on a line of its own.
+        /// The last lines of standard error, formatted as a suffix of the message.
         said: String,
     },
-    /// A program of a streaming job cannot be run.
-    #[error("{program} cannot be run: {reason}")]
+    /// A program of a streaming job could not be started.
+    #[error("cannot run {program}: {reason}")]
     Start {
-        /// Its command line.
+        /// The program's command line.
         program: String,
-        /// Why.
+        /// Description of the failure.
         reason: String,
     },
-    /// No worker knows the native job.
-    #[error("there is no job {name:?} here, but {known}: a job's own workers know it")]
+    /// The native job is not registered on the worker.
+    #[error(
+        "unknown job {name:?}; this worker has: {known}. A custom job needs workers started from \
+     its own binary"
+    )]
     NoProgram {
-        /// Which.
+        /// Name of the requested job.
         name: String,
-        /// Those that are known.
+        /// Comma-separated names of the registered jobs.
         known: String,
     },
-    /// Somebody ended the job.
+    /// A user killed the job.
     #[error("the job was killed")]
     Killed,
-    /// There is no such job.
-    #[error("no worker knows a job {0}: `plumeria mr ls` lists those that run")]
+    /// The job ID is unknown.
+    #[error("job {0} not found; `plumeria mr ls` lists the running jobs")]
     NoJob(String),
-    /// The attempt is not wanted any more.
-    #[error("the attempt was given up")]
+    /// The attempt was cancelled.
+    #[error("the attempt was cancelled")]
     Cancelled,
-    /// Another coordinator leads the job.
+    /// Another coordinator has taken over the job.
     #[error(
-        "another coordinator leads the job by now, because this one was taken for dead: `plumeria mr ls` shows how it goes on"
+        "this coordinator was presumed dead and another one took over the job; `plumeria mr \
+         ls` shows the job's progress"
     )]
     Deposed,
-    /// The registry did not let stand for election.
-    #[error("the election of the job's coordinator: {0}")]
+    /// The coordinator election failed in the registry.
+    #[error("coordinator election failed: {0}")]
     Election(String),
-    /// A journal that cannot be.
-    #[error("the journal of the job: {0}")]
+    /// The job journal is missing, unreadable or inconsistent.
+    #[error("job journal: {0}")]
     Journal(String),
-    /// One coordinator after the other was lost.
+    /// This many coordinators died in a row without finishing a task.
     #[error(
-        "{0} coordinators of the job were lost since it last came forward: it may be what ends them; look at the logs of the workers"
+        "{0} coordinators died without making progress, so the job may be crashing them; \
+         check the worker logs"
     )]
     Lost(usize),
-    /// A journal of another release, which this one cannot go on with.
+    /// The journal was written by a release that this one cannot resume.
     #[error(
-        "the journal of the job is another release's, and this worker leaves the job to workers of that one: {0}"
+        "the job journal was written by another release, so only workers of that release can \
+         resume the job: {0}"
     )]
     Release(String),
-    /// The same events led to something else.
+    /// Replaying the journal produced different effects than the original run.
     #[error(
-        "replaying the journal of the job diverges at entry {entry} ({event}): another version of this program has written it, or there is a bug; the job stops"
+        "job journal replay diverged at entry {entry} ({event}), so the job is stopping; the \
+         cause is a different program version or a bug"
     )]
     Diverged {
-        /// Which entry, counted from 1.
+        /// 1-based index of the entry.
         entry: u64,
-        /// What it was told there.
+        /// The event in that entry.
         event: String,
     },
-    /// A standby found what must not be.
-    #[error("the standby at {place}: {reason}")]
+    /// A standby reported a replay error.
+    #[error("standby {place}: {reason}")]
     Standby {
-        /// Where.
+        /// Address of the standby.
         place: String,
-        /// What.
+        /// The reported error.
         reason: String,
     },
-    /// What a job's own function reports.
+    /// An error returned by one of the job's own functions.
     #[error("{0}")]
     Job(String),
-    /// Bytes that are no map output.
-    #[error("damaged map output: {0}")]
+    /// Map output is corrupt or cannot be decoded.
+    #[error("corrupt map output: {0}")]
     Damaged(&'static str),
 }
 
 impl Error {
-    /// Whether it is of the framework, and not of a function of the job.
-    pub(crate) fn is_ours(&self) -> bool {
+    /// Whether the error comes from the framework rather than from the job's functions or records.
+    pub(crate) fn is_framework_error(&self) -> bool {
         !matches!(self, Self::Job(_) | Self::Damaged(_))
     }
 
-    /// The record of its split, or the key group of its partition, that an attempt failed on, if it is known.
+    /// The index of the record or key group on which an attempt failed, if known.
     pub(crate) fn record(&self) -> Option<u64> {
         match self {
             Self::Record { number, .. } | Self::Group { number, .. } => Some(*number),

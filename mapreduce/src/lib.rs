@@ -1,12 +1,23 @@
-//! The `mapreduce` room: jobs over files of the file system, as the MapReduce paper describes them.
+//! MapReduce on the Plumeria file system, following Dean and Ghemawat (OSDI'04).
 //!
-//! A job is cut in map tasks by pieces of its input and in reduce tasks by partitions of its keys. Workers run
-//! them: they read through the file-system library, keep map output on local disk, hand it to the reducers and
-//! write the result under temporary names that are renamed when whole. A coordinator, at first
-//! the process that submits the job, schedules by a pure machine and runs again what failed; it journals all that the
-//! machine is told, and a worker that replays the journal takes its place when it is lost.
+//! A job has one map task per input split and one reduce task per key partition. Workers read input
+//! through the `fs` library, keep map output on their local disks, serve it to the reducers, and
+//! write results to temporary files that are renamed on commit. The submitting process is the first
+//! coordinator. The coordinator drives a pure scheduler and journals every event, so a standby
+//! worker can replay the journal and take over.
 //!
-//! It knows no locks' internals, no Raft, no FUSE and nothing of how blocks are kept.
+//! Each layer imports only from the layers listed before it:
+//!
+//! 1. `data`: file access, input splits, shuffle formats and counters.
+//! 2. `api`: the typed interface for job authors.
+//! 3. `protocol`: job specs, status reports, worker RPCs, the election and the job history.
+//! 4. `worker`: runs task attempts.
+//! 5. `coordinator`: scheduling, the journal, output commit and failover.
+//! 6. `builtin`: the jobs that ship with Plumeria.
+//! 7. `ui`: the status page.
+//!
+//! All layers may use `error`, `bug` and the generated `proto`. `assembly` wires workers and
+//! coordinators together.
 
 mod api;
 pub mod bug;
@@ -20,7 +31,7 @@ mod protocol;
 mod ui;
 mod worker;
 
-/// The generated language of the wire.
+/// Generated gRPC types.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -31,7 +42,7 @@ mod worker;
     clippy::allow_attributes_without_reason,
     clippy::needless_pass_by_value,
     clippy::too_many_lines,
-    reason = "generated code is not held to the house rules"
+    reason = "generated code"
 )]
 mod proto {
     tonic::include_proto!("plumeria.mapreduce");

@@ -1,5 +1,4 @@
-//! The files of this machine as a job's files: for `--local`, and for tests. Paths are absolute host paths. What a
-//! job does with them is not known here.
+//! Runs jobs with in-process workers, for `--local` and for tests.
 
 use std::{
     collections::BTreeMap,
@@ -23,11 +22,11 @@ use crate::{
     worker::{Config, Worker},
 };
 
-/// Memory of one of their attempts.
-const MEMORY: u64 = 256 << 20;
+/// Memory per attempt of an in-process worker.
+const ATTEMPT_MEMORY: u64 = 256 << 20;
 
-/// Runs a job on the files of this machine, with so many workers of this process; `scratch` is a directory for map output, to
-/// be removed afterwards.
+/// Runs a job on local files with `workers` in-process workers. Map output goes to the directory
+/// `scratch`, which the caller removes afterwards.
 ///
 /// # Errors
 /// As for [`crate::run`].
@@ -44,30 +43,33 @@ pub async fn run_local(
     };
     let programs = submission.programs.clone();
     let workers = start_local_workers(world, &cluster, (scratch, workers), programs).await?;
-    let places: Vec<_> = workers.iter().map(|worker| worker.place().clone()).collect();
-    let done = job::run(world, &cluster, &places, submission, watch).await;
-    check_local_workers(done, &workers, watch)
+    let addresses: Vec<_> = workers.iter().map(|worker| worker.place().clone()).collect();
+    let result = job::run(world, &cluster, &addresses, submission, watch).await;
+    check_local_workers(result, &workers, watch)
 }
 
-/// What became of a job with workers of this process: whether they have left because its functions never returned.
+/// Passes on the result of a job that ran on in-process workers, but reports [`Error::Clogged`] if
+/// the workers stopped because the job's functions hung.
 ///
 /// # Errors
-/// Those of the job.
+/// If the job failed.
 pub fn check_local_workers(
-    done: Result<Summary, Error>,
-    crew: &[Arc<Worker>],
+    result: Result<Summary, Error>,
+    workers: &[Arc<Worker>],
     watch: &Watch,
 ) -> Result<Summary, Error> {
-    match done {
-        Err(Error::NoWorkers(_)) if crew.iter().any(|worker| worker.is_clogged()) => {
+    match result {
+        Err(Error::NoWorkers(_))
+            if workers.iter().any(|worker| worker.has_too_many_hung_threads()) =>
+        {
             let latest = watch.page.borrow().failures.last().map(|failure| failure.reason.clone());
             Err(Error::Clogged(latest.unwrap_or_default()))
         }
-        done => done,
+        result => result,
     }
 }
 
-/// Workers of this process, `count` of them, whose directories are below `scratch`.
+/// Starts `count` in-process workers, each with a directory under `scratch`.
 ///
 /// # Errors
 /// As for [`Worker::open`].
@@ -84,7 +86,7 @@ pub async fn start_local_workers(
             dir: scratch.join(&name),
             place: WorkerAddress(name),
             slots: 1,
-            memory: MEMORY,
+            memory: ATTEMPT_MEMORY,
             programs: programs.clone(),
         };
         workers.push(Worker::open(world, cluster, config).await?);
@@ -92,15 +94,15 @@ pub async fn start_local_workers(
     Ok(workers)
 }
 
-/// Paths by the numbers that stand for their inodes.
+/// Assigns pseudo inode numbers to paths, and tracks the files that are open for writing.
 #[derive(Default)]
-struct Names {
+struct InodeTable {
     by_number: BTreeMap<u64, PathBuf>,
     by_path: BTreeMap<PathBuf, u64>,
     writing: BTreeMap<u64, Arc<dyn File>>,
 }
 
-impl Names {
+impl InodeTable {
     fn number(&mut self, path: &Path) -> InodeNo {
         if let Some(number) = self.by_path.get(path) {
             return InodeNo(*number);
@@ -116,23 +118,23 @@ impl Names {
     }
 }
 
-/// Files of this machine.
+/// The local file system.
 pub struct LocalFiles {
     world: World,
-    names: Arc<Mutex<Names>>,
+    names: Arc<Mutex<InodeTable>>,
 }
 
 impl LocalFiles {
-    /// All files that this process can reach.
+    /// Gives access to all files that this process can reach.
     #[must_use]
     pub fn new(world: &World) -> Self {
         Self { world: world.clone(), names: Arc::default() }
     }
 
-    /// Runs `work` where it may block.
+    /// Runs `work` on a blocking thread.
     async fn on_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&dyn Disk, &Mutex<Names>) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&dyn Disk, &Mutex<InodeTable>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, fs::Error> {
         let (disk, names) = (self.world.disk.clone(), self.names.clone());
         self.world
@@ -154,7 +156,7 @@ fn error(error: &io::Error) -> fs::Error {
     }
 }
 
-fn stat(names: &Mutex<Names>, path: &Path, look: Look) -> Stat {
+fn stat(names: &Mutex<InodeTable>, path: &Path, look: Look) -> Stat {
     let kind = match look.what {
         What::File => Kind::File,
         What::Directory => Kind::Directory,
@@ -179,19 +181,19 @@ impl Files for LocalFiles {
         self.on_disk(move |disk, names| {
             use std::os::unix::ffi::OsStrExt as _;
             let directory = names.lock().path(directory)?;
-            let mut lines = Vec::new();
+            let mut entries = Vec::new();
             for path in disk.list(&directory)? {
                 let stat = match disk.look(&path) {
                     Ok(look) => stat(names, &path, look),
-                    // The kernel has followed all other links.
+                    // The kernel follows valid links, so this entry is a broken link.
                     Err(_) => {
                         Stat { ino: names.lock().number(&path), kind: Kind::Symlink, size: 0 }
                     }
                 };
                 let name = path.file_name().map(|name| Bytes::copy_from_slice(name.as_bytes()));
-                lines.push(DirEntry { name: name.unwrap_or_default(), stat });
+                entries.push(DirEntry { name: name.unwrap_or_default(), stat });
             }
-            Ok(lines)
+            Ok(entries)
         })
         .await
     }
@@ -260,7 +262,8 @@ impl Files for LocalFiles {
         self.on_disk(move |disk, _| disk.remove_all(&path)).await
     }
 
-    /// Names outlive the process by themselves, and nobody goes on with such a job after a power cut.
+    /// Namespace changes survive a process crash, and local jobs are not resumed after a power
+    /// loss.
     async fn settle(&self) -> Result<(), fs::Error> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A worker: runs the attempts that coordinators give it, keeps map output, hands it out, and tells anybody which jobs
-//! it works for. Which job needs what, and when, is the coordinators' business.
+//! The worker: runs task attempts for coordinators, stores and serves map output, and answers job
+//! queries.
 
 mod abandoned;
 pub(crate) mod monitor;
@@ -39,58 +39,62 @@ use crate::{
         spec::{JobSpec, Program},
     },
     worker::{
-        abandoned::Left,
+        abandoned::UserThreads,
         slots::{Slot, Slots},
         store::{JobStore, Store},
-        task::{Bench, MapWork, ReduceWork, reduce::Failed},
+        task::{MapWork, ReduceWork, TaskContext, reduce::Failed},
     },
 };
 
-/// The most bytes that one fetch answers.
-const FETCH_LIMIT: u64 = 8 << 20;
-/// The most bytes of a job's own account of itself that are kept.
-const VIEW_LIMIT: usize = 1 << 20;
+/// Maximum size of one fetch reply.
+const MAX_FETCH_BYTES: u64 = 8 << 20;
+/// Maximum size of a job status that the worker caches.
+const MAX_STATUS_BYTES: usize = 1 << 20;
 
-/// How long a kill waits for its note in the job's output.
-const NOTE: Duration = Duration::from_secs(1);
+/// How long a kill request waits for the kill marker to be written.
+const KILL_MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a worker works.
+/// The configuration of a worker.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where others reach it.
+    /// The address at which coordinators and other workers reach this worker.
     pub place: WorkerAddress,
-    /// A directory of its own for map output; what is in it of an earlier worker is removed.
+    /// A private directory for map output. Files left by an earlier worker are removed.
     pub dir: PathBuf,
-    /// Attempts at once.
+    /// Maximum number of concurrent attempts.
     pub slots: u32,
-    /// Memory of one attempt for its table or its fetched parts; beyond it, the local disk is used.
+    /// Memory per attempt for sort buffers or fetched map output. Further data spills to disk.
     pub memory: u64,
-    /// The native jobs that it can run.
+    /// The native jobs that the worker can run.
     pub programs: JobRegistry,
 }
 
-/// A worker. It serves its own process through [`crate::Peers`], others once [`crate::server`] is on a listener.
+/// A MapReduce worker. In-process callers reach it through [`crate::Peers`], and remote callers
+/// through [`crate::server`].
 pub struct Worker {
     world: World,
     cluster: Cluster,
     standbys: Arc<Standbys>,
+    /// Map outputs and other per-job state on the local disk.
     store: Arc<Store>,
     history: History,
     config: Config,
     slots: Slots,
-    damage: Arc<Notify>,
-    left: Arc<Left>,
-    /// Its process is about to end.
+    /// Notified when a user function crashes with a signal.
+    crashed: Arc<Notify>,
+    threads: Arc<UserThreads>,
+    /// Set when the worker is shutting down.
     leaving: watch::Sender<bool>,
-    /// Different each time that it starts: what it had before is gone.
+    /// Random per start, so coordinators can detect a restart and the loss of map output.
     incarnation: u64,
 }
 
 impl Worker {
-    /// A worker that reads and writes through the files of `cluster` and is known to its peers as `config.place`.
+    /// Starts a worker that uses the file system of `cluster`, and registers it with the cluster's
+    /// peers as `config.place`.
     ///
     /// # Errors
-    /// If its directory cannot be used.
+    /// If `config.dir` cannot be prepared.
     pub async fn open(
         world: &World,
         cluster: &Cluster,
@@ -100,7 +104,7 @@ impl Worker {
         let store = Arc::new(world.blocking(move || Store::open(&disk, &dir)).await?);
         let place = config.place.clone();
         let slots = Slots::new(world, config.slots.max(1));
-        let left = Left::new(world, config.slots);
+        let threads = UserThreads::new(world, config.slots);
         let worker = Arc::new(Self {
             world: world.clone(),
             standbys: Standbys::new(world, cluster, &place.0),
@@ -109,8 +113,8 @@ impl Worker {
             store,
             config,
             slots,
-            damage: Arc::default(),
-            left,
+            crashed: Arc::default(),
+            threads,
             leaving: watch::Sender::default(),
             incarnation: world.dice.roll(),
         });
@@ -118,47 +122,49 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Where others reach it.
+    /// The worker's address.
     #[must_use]
     pub fn place(&self) -> &WorkerAddress {
         &self.config.place
     }
 
-    /// Ready when a function of a job did what ends a process: by a wild pointer, an abort, a recursion without end. What became
-    /// of the record is told to the job's coordinator (MapReduce, OSDI'04, section 4.6); then the worker should [leave]
-    /// and its process end, because nobody knows what became of its memory.
-    ///
-    /// [leave]: Self::leave
+    /// Completes when a user function crashes with a signal, for example from an invalid pointer,
+    /// an abort or a stack overflow. The failing record is reported to the coordinator (MapReduce,
+    /// OSDI'04, section 4.6). The caller should then call [`Self::leave`] and exit, because the
+    /// process memory may be corrupt.
     pub fn wait_for_crash(&self) -> impl Future<Output = ()> + Send + use<> {
-        let damage = self.damage.clone();
-        async move { damage.notified().await }
+        let crashed = self.crashed.clone();
+        async move { crashed.notified().await }
     }
 
-    /// Ready when its process should end for the functions of jobs that never returned (`mapreduce.task.timeout`): their threads
-    /// cannot be ended, and keep their memory. That is when there are more than four and than it has slots, or any while no
-    /// job has needed this worker for half a minute. It should [leave] then.
-    ///
-    /// [leave]: Self::leave
+    /// Completes when the process should exit to reclaim the threads and memory of user functions
+    /// that exceeded `mapreduce.task.timeout`. That is the case when their number exceeds both four
+    /// and the slot count, or when any exist and the worker has been idle for 30 seconds. The
+    /// caller should then call [`Self::leave`].
     pub fn wait_for_hung_threads(&self) -> impl Future<Output = ()> + Send + use<> {
-        abandoned::clogged(self.world.clone(), self.left.clone(), self.store.clone())
+        abandoned::wait_for_hung_threads(
+            self.world.clone(),
+            self.threads.clone(),
+            self.store.clone(),
+        )
     }
 
-    /// Whether it has left, or is about to, for that reason.
-    pub(crate) fn is_clogged(&self) -> bool {
-        self.left.are_too_many()
+    /// Whether the worker has stopped, or will stop, because of hung user functions.
+    pub(crate) fn has_too_many_hung_threads(&self) -> bool {
+        self.threads.are_too_many()
     }
 
-    /// Takes no more attempts and gives up those that run, because its process is about to end. The coordinators are told, and
-    /// blame no task for it.
+    /// Rejects new attempts and aborts running ones, in preparation for process exit. Coordinators
+    /// do not count the aborted attempts against their tasks.
     pub fn leave(&self) {
         self.leaving.send_replace(true);
     }
 
-    /// Does the work of an attempt; `None` if the worker leaves before it is done. One that is done by then counts: it may be
-    /// the reason.
-    async fn unless_left<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs an attempt, or returns `None` if the worker shuts down first. A result that is already
+    /// available wins, because the attempt may have caused the shutdown.
+    async fn run_unless_leaving<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut leaving = self.leaving.subscribe();
-        if self.left.are_too_many() {
+        if self.threads.are_too_many() {
             self.leave();
         }
         if *leaving.borrow() {
@@ -171,13 +177,13 @@ impl Worker {
         }
     }
 
-    /// What an attempt needs.
-    fn bench(
+    /// Validates a request and builds the context of its attempt.
+    fn task_context(
         &self,
         (job, term): (u64, u64),
         spec: &[u8],
         attempt: (bool, u32, u32),
-    ) -> Result<Bench, Error> {
+    ) -> Result<TaskContext, Error> {
         let spec = JobSpec::decode(spec)?;
         spec.check()?;
         let native = match &spec.program {
@@ -187,36 +193,36 @@ impl Worker {
             }
         };
         let store = self.admit(job, term)?;
-        let gauge = store.begin(attempt);
-        Ok(Bench {
+        let monitor = store.begin(attempt);
+        Ok(TaskContext {
             world: self.world.clone(),
-            files: user::of(&self.cluster.files, &spec.user),
+            files: user::for_user(&self.cluster.files, &spec.user),
             store: self.store.clone(),
             job: store,
             peers: self.cluster.peers.clone(),
             native,
             spec: Arc::new(spec),
-            number: job,
+            job_id: job,
             memory: self.config.memory,
-            gauge,
-            damage: self.damage.clone(),
-            left: self.left.clone(),
+            monitor,
+            crashed: self.crashed.clone(),
+            threads: self.threads.clone(),
         })
     }
 
-    /// A slot, when the job's turn has come.
-    async fn slot(&self, bench: &Bench) -> Result<Slot, Error> {
+    /// Waits for a slot, or for the attempt to be cancelled.
+    async fn slot(&self, ctx: &TaskContext) -> Result<Slot, Error> {
         tokio::select! {
             biased;
-            () = bench.gauge.cancelled() => Err(Error::Cancelled),
-            slot = self.slots.take(bench.number, bench.spec.weight) => {
-                bench.gauge.take_slot();
+            () = ctx.monitor.cancelled() => Err(Error::Cancelled),
+            slot = self.slots.take(ctx.job_id, ctx.spec.weight) => {
+                ctx.monitor.take_slot();
                 Ok(slot)
             }
         }
     }
 
-    /// The job's part, for a coordinator that is not older than another that was heard of.
+    /// Returns the job's local state, unless a newer coordinator has deposed `term`.
     fn admit(&self, job: u64, term: u64) -> Result<Arc<JobStore>, Error> {
         let store = self.store.job(job);
         if store.admit(term) { Ok(store) } else { Err(Error::Deposed) }
@@ -224,8 +230,8 @@ impl Worker {
 
     async fn run_map(&self, request: MapRequest) -> Result<MapReply, Error> {
         let attempt = (false, request.map, request.attempt);
-        let bench = self.bench((request.job, request.term), &request.spec, attempt)?;
-        let _slot = self.slot(&bench).await?;
+        let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
+        let _slot = self.slot(&ctx).await?;
         let work = MapWork {
             map: request.map,
             attempt: request.attempt,
@@ -233,25 +239,25 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let done = task::map::run(&bench, work).await?;
+        let done = task::map::run(&ctx, work).await?;
         let counters = Some((&done.counters).into());
         Ok(MapReply { sizes: done.sizes, counters, ..MapReply::default() })
     }
 
     async fn run_reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Failed> {
         let attempt = (true, request.reduce, request.attempt);
-        let bench = self.bench((request.job, request.term), &request.spec, attempt)?;
-        // One that waits for maps takes no slot from them.
-        let at_once = if request.complete { Some(self.slot(&bench).await?) } else { None };
-        bench.gauge.feed(request.sources, request.complete);
+        let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
+        // A reduce that is waiting for maps must not take a slot from them.
+        let early_slot = if request.complete { Some(self.slot(&ctx).await?) } else { None };
+        ctx.monitor.feed(request.sources, request.complete);
         let slot = async {
-            if let Some(slot) = at_once {
+            if let Some(slot) = early_slot {
                 return Ok(slot);
             }
-            bench.gauge.complete().await;
-            self.slot(&bench).await.map_err(Failed::from)
+            ctx.monitor.complete().await;
+            self.slot(&ctx).await.map_err(Failed::from)
         };
-        let fetching = task::reduce::fetch(&bench, request.reduce);
+        let fetching = task::reduce::fetch(&ctx, request.reduce);
         let (parts, _slot) = futures_util::future::try_join(fetching, slot).await?;
         let work = ReduceWork {
             reduce: request.reduce,
@@ -259,22 +265,22 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let counters = task::reduce::run(&bench, work, parts).await?;
+        let counters = task::reduce::run(&ctx, work, parts).await?;
         Ok(ReduceReply { counters: Some((&counters).into()), ..ReduceReply::default() })
     }
 
-    /// Keeps what an attempt that has ended said, where it outlives this worker.
-    async fn keep_log(&self, (job, term): (u64, u64), task: Task, attempt: u32) {
-        // Nobody but its own process knows a job without an election.
+    /// Copies the log of a finished attempt to the job history.
+    async fn save_log(&self, (job, term): (u64, u64), task: Task, attempt: u32) {
+        // A job without an election is private to its process and has no history.
         if Term(term) == Term::default() {
             return;
         }
         let (store, label) = (self.store.clone(), task.label(attempt));
         let name = label.clone();
         let Some(text) = self.world.blocking(move || store.log(job, &name)).await else { return };
-        let kept = self.history.keep_log((job, &label), &self.config.place.0, &text).await;
+        let kept = self.history.save_log((job, &label), &self.config.place.0, &text).await;
         if let Err(error) = kept {
-            tracing::warn!(%error, label, "the log of an attempt is not kept");
+            tracing::warn!(%error, label, "cannot save the attempt's log to the job history");
         }
     }
 }
@@ -287,11 +293,12 @@ impl Service for Worker {
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, Error> {
-        let of = ((request.job, request.term), Task::Map(request.map), request.attempt);
-        let Some(done) = self.unless_left(self.run_map(request)).await else {
+        let (job, task, attempt) =
+            ((request.job, request.term), Task::Map(request.map), request.attempt);
+        let Some(done) = self.run_unless_leaving(self.run_map(request)).await else {
             return Ok(MapReply { left: true, ..MapReply::default() });
         };
-        self.keep_log(of.0, of.1, of.2).await;
+        self.save_log(job, task, attempt).await;
         Ok(done.unwrap_or_else(|error| MapReply {
             failed: error.to_string(),
             record: error.record().map_or(0, |record| record + 1),
@@ -300,11 +307,12 @@ impl Service for Worker {
     }
 
     async fn reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Error> {
-        let of = ((request.job, request.term), Task::Reduce(request.reduce), request.attempt);
-        let Some(done) = self.unless_left(self.run_reduce(request)).await else {
+        let (job, task, attempt) =
+            ((request.job, request.term), Task::Reduce(request.reduce), request.attempt);
+        let Some(done) = self.run_unless_leaving(self.run_reduce(request)).await else {
             return Ok(ReduceReply { left: true, ..ReduceReply::default() });
         };
-        self.keep_log(of.0, of.1, of.2).await;
+        self.save_log(job, task, attempt).await;
         Ok(match done {
             Ok(reply) => reply,
             Err(Failed::Lost(lost)) => {
@@ -320,16 +328,17 @@ impl Service for Worker {
 
     async fn cancel(&self, request: CancelRequest) -> Result<(), Error> {
         let attempt = (request.reduce, request.number, request.attempt);
-        if let Some(gauge) = self.admit(request.job, request.term)?.gauge(attempt) {
-            gauge.cancel();
+        if let Some(monitor) = self.admit(request.job, request.term)?.monitor(attempt) {
+            monitor.cancel();
         }
         Ok(())
     }
 
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         let attempt = (true, request.reduce, request.attempt);
-        let gauge = self.admit(request.job, request.term)?.gauge(attempt);
-        let taken = gauge.inspect(|gauge| gauge.feed(request.sources, request.complete)).is_some();
+        let monitor = self.admit(request.job, request.term)?.monitor(attempt);
+        let taken =
+            monitor.inspect(|monitor| monitor.feed(request.sources, request.complete)).is_some();
         Ok(FeedReply { taken })
     }
 
@@ -337,9 +346,9 @@ impl Service for Worker {
         let found = self.store.job(request.job).get(request.map, request.attempt);
         let output = found.ok_or_else(|| Error::Worker {
             place: self.config.place.0.clone(),
-            reason: format!("it has no output of map {}", request.map),
+            reason: format!("no stored output for map {}", request.map),
         })?;
-        let length = request.length.min(FETCH_LIMIT);
+        let length = request.length.min(MAX_FETCH_BYTES);
         let total = output.index.get(request.partition as usize).map_or(0, |(_, length)| *length);
         let read =
             self.world.blocking(move || output.read(request.partition, request.offset, length));
@@ -352,8 +361,8 @@ impl Service for Worker {
         if !store.admit(term) {
             return Ok(PingReply { term: store.term(), ..PingReply::default() });
         }
-        if !view.is_empty() && view.len() <= VIEW_LIMIT {
-            store.show(view);
+        if !view.is_empty() && view.len() <= MAX_STATUS_BYTES {
+            store.set_status(view);
         }
         let followed = standby.map(|standby| {
             let followed = self.standbys.follow(job, Term(term), &standby);
@@ -377,7 +386,7 @@ impl Service for Worker {
         if !over {
             return Ok(JobsReply { jobs: self.store.rows() });
         }
-        let failed = |error| Error::files("reading the jobs that are over", error);
+        let failed = |error| Error::files("reading the job history", error);
         Ok(JobsReply { jobs: self.history.rows().await.map_err(failed)? })
     }
 
@@ -385,12 +394,17 @@ impl Service for Worker {
         let known = self.store.rows().into_iter().find(|row| row.job == job).map(JobInfo::from);
         if let (Some(known), Some(_)) = (known, &self.cluster.ballots) {
             let output = &known.view.output;
-            // Whoever goes on with the job when all are lost that hear of it here finds it there.
-            let noted = output::condemn(self.cluster.files.as_ref(), output, job);
-            match self.world.until(self.world.clock.now() + NOTE, noted).await {
+            // The marker preserves the kill request if this worker and the coordinator both die.
+            let written = output::write_kill_marker(self.cluster.files.as_ref(), output, job);
+            match self.world.until(self.world.clock.now() + KILL_MARKER_TIMEOUT, written).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, job, "it is not noted that the job ends"),
-                Err(_) => tracing::warn!(job, "it is not noted in time that the job ends"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, job, "cannot write the kill marker; the job may resume after a failover")
+                }
+                Err(_) => tracing::warn!(
+                    job,
+                    "timed out writing the kill marker; the job may resume after a failover"
+                ),
             }
         }
         Ok(self.store.kill(job))
@@ -398,7 +412,7 @@ impl Service for Worker {
 
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error> {
         if kept {
-            let failed = |error| Error::files("reading the logs that are kept", error);
+            let failed = |error| Error::files("reading the saved logs", error);
             return Ok(LogsReply { logs: self.history.logs(job).await.map_err(failed)? });
         }
         let store = self.store.clone();
@@ -429,7 +443,7 @@ mod tests {
     const JOB: u64 = 7;
     const MAPS: u32 = 40;
 
-    /// A worker with a slot and 1 MiB of memory, and 40 outputs of maps that are 20 KiB each.
+    /// A worker with one slot, 1 MiB of memory, and 40 map outputs of 20 KiB each.
     async fn worker(dir: &std::path::Path) -> (World, Arc<Worker>, Vec<Source>) {
         let world = World::real();
         let files = Arc::new(LocalFiles::new(&world));
@@ -456,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_reduce_that_waits_for_a_slot_keeps_to_its_part_of_the_memory() {
+    async fn waiting_reduce_limits_its_memory() {
         let dir = tempfile::tempdir().unwrap();
         let (scratch, output) = (dir.path().join("scratch"), dir.path().join("part"));
         let (world, worker, sources) = worker(&scratch).await;
@@ -478,9 +492,10 @@ mod tests {
             while !worker.feed(feed.clone()).await.unwrap().taken {
                 world.clock.sleep(Duration::from_millis(5)).await;
             }
-            // 800 KiB would fit into the memory, but not into a quarter of it.
+            // 800 KiB fits in the attempt's memory, but not in the quarter that a waiting reduce
+            // gets.
             while files(&scratch) < MAPS as usize + 2 {
-                assert!(world.clock.now() < deadline, "all of it is in memory");
+                assert!(world.clock.now() < deadline, "the reduce did not spill");
                 world.clock.sleep(Duration::from_millis(5)).await;
             }
             drop(taken);

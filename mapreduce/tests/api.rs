@@ -1,6 +1,6 @@
-//! Jobs written against the typed interface, run by real workers on files of this machine.
+//! Tests of the typed job API, with in-process workers and local files.
 #![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "tests look at the files themselves")]
+#![expect(clippy::disallowed_methods, reason = "the tests inspect files directly")]
 
 use mapreduce::{
     Emitter, Error, Fixed, IdentityReducer, InputFormat, Job, JobRegistry, JobSpec, KeyValueLines,
@@ -17,22 +17,22 @@ use std::{
 
 use world::World;
 
-/// Runs `make` on `input` (name, content); tells what it counted and its parts.
+/// Runs the job from `make` on `input` (name, content). Returns the summary and the output parts.
 fn run(
     make: impl Fn(&[String]) -> Result<Job, Error> + Send + Sync + 'static,
     input: &[(&str, &[u8])],
     change: impl FnOnce(&mut JobSpec),
 ) -> Result<(Summary, Vec<String>), Error> {
     let dir = tempfile::tempdir().unwrap();
-    let place = |name: &str| dir.path().join(name).display().to_string();
-    std::fs::create_dir(place("in")).unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    std::fs::create_dir(path("in")).unwrap();
     for (name, content) in input {
-        std::fs::write(place(&format!("in/{name}")), content).unwrap();
+        std::fs::write(path(&format!("in/{name}")), content).unwrap();
     }
     let mut spec = JobSpec {
         program: Program::Native { name: "mine".to_owned(), arguments: vec!["7".to_owned()] },
-        inputs: vec![place("in")],
-        output: place("out"),
+        inputs: vec![path("in")],
+        output: path("out"),
         reduces: 2,
         ..JobSpec::default()
     };
@@ -44,11 +44,11 @@ fn run(
     let summary = runtime.block_on(async {
         run_local(&World::real(), (&scratch, 2), submission, &Watch::default()).await
     })?;
-    let part = |number| std::fs::read_to_string(place(&format!("out/part-{number:05}"))).ok();
+    let part = |number| std::fs::read_to_string(path(&format!("out/part-{number:05}"))).ok();
     Ok((summary, (0..).map_while(part).collect()))
 }
 
-/// Lines of a place, a tab and a temperature.
+/// Maps lines of the form place, tab, temperature.
 #[derive(Clone)]
 struct Temperatures;
 
@@ -65,12 +65,13 @@ impl Mapper for Temperatures {
         let text =
             |bytes| std::str::from_utf8(bytes).map_err(|error| Error::Job(error.to_string()));
         let (place, number) = (text(record.data.0)?, text(record.data.1)?);
-        let number = number.parse().map_err(|_| Error::Job(format!("{number:?} is no number")))?;
+        let number =
+            number.parse().map_err(|_| Error::Job(format!("{number:?} is not a number")))?;
         out.emit((place, number), ())
     }
 }
 
-/// Places with an even number of letters come first.
+/// Partitions places by the length of their name.
 struct ByLength;
 
 impl Partitioner<(Text, i64)> for ByLength {
@@ -87,25 +88,25 @@ fn temperatures(arguments: &[String]) -> Result<Job, Error> {
 const MEASURED: &[u8] = b"ab\t5\nabc\t-3\nab\t-20\nabc\t0\nab\t10\n";
 
 #[test]
-fn pairs_are_keys_that_sort_by_both_halves_and_a_partitioner_spreads_them() {
+fn pair_keys_sort_and_partition() {
     let (_, parts) = run(temperatures, &[("a", MEASURED)], |_| {}).unwrap();
     assert_eq!(parts, ["ab\t-20\nab\t5\nab\t10\n", "abc\t-3\nabc\t0\n"]);
 }
 
 #[test]
-fn a_job_error_names_the_record_and_skipping_leaves_it_out() {
+fn bad_record_is_reported_or_skipped() {
     let input = [("a", &b"ab\t5\nab\twarm\n"[..])];
     let error = run(temperatures, &input, |_| {}).unwrap_err().to_string();
-    assert!(error.contains("\"warm\" is no number") && error.contains("byte 5"), "{error}");
+    assert!(error.contains("\"warm\" is not a number") && error.contains("byte 5"), "{error}");
     let (summary, parts) = run(temperatures, &input, |spec| spec.skip = 1).unwrap();
     assert_eq!((parts.concat().as_str(), summary.failures), ("ab\t5\n", 2));
 }
 
-/// The line itself; but some lines strike the function.
+/// Emits each line, but crashes on the lines `abort` and `recursion`.
 #[derive(Clone)]
-struct Struck;
+struct Crashing;
 
-impl Mapper for Struck {
+impl Mapper for Crashing {
     type Input = TextLines;
     type Key = Text;
     type Value = ();
@@ -115,7 +116,7 @@ impl Mapper for Struck {
         record: &Record<'_, TextLines>,
         out: &mut Emitter<'_, Text, ()>,
     ) -> Result<(), Error> {
-        #[expect(unconditional_recursion, reason = "this is how a stack ends")]
+        #[expect(unconditional_recursion, reason = "overflows the stack on purpose")]
         fn deeper(depth: u64) -> u64 {
             std::hint::black_box(deeper(std::hint::black_box(depth + 1))) + 1
         }
@@ -128,9 +129,9 @@ impl Mapper for Struck {
 }
 
 #[test]
-fn a_record_that_strikes_the_function_by_a_signal_is_named_and_left_out() {
-    let make = |_: &[String]| Ok(Job::builder(Struck, IdentityReducer::default()).into());
-    // More than the queues to the function take: whoever fills them must not wait for it.
+fn crashing_record_is_reported_or_skipped() {
+    let make = |_: &[String]| Ok(Job::builder(Crashing, IdentityReducer::default()).into());
+    // More input than the queues hold, so the reader must not wait for the crashed function.
     let rest = "line\n".repeat(4 << 20);
     for (what, signal) in [("abort", "SIGABRT"), ("recursion", "SIGSEGV")] {
         let text = format!("line\n{what}\n{rest}");
@@ -146,11 +147,11 @@ fn a_record_that_strikes_the_function_by_a_signal_is_named_and_left_out() {
     }
 }
 
-/// Passes lines on, and never returns from some: as mapper, combiner and reducer.
+/// An identity function that hangs on the line `endless` in the named stage.
 #[derive(Clone)]
-struct Endless(&'static str);
+struct Hanging(&'static str);
 
-impl Endless {
+impl Hanging {
     fn at(&self, function: &str, line: &str) {
         if self.0 == function && line == "endless" {
             loop {
@@ -160,7 +161,7 @@ impl Endless {
     }
 }
 
-impl Mapper for Endless {
+impl Mapper for Hanging {
     type Input = TextLines;
     type Key = Text;
     type Value = ();
@@ -175,11 +176,11 @@ impl Mapper for Endless {
     }
 }
 
-/// The same for a reducer or combiner.
+/// The reducer or combiner counterpart of [`Hanging`].
 #[derive(Clone)]
-struct Passes(Endless, &'static str);
+struct HangingReducer(Hanging, &'static str);
 
-impl Reducer for Passes {
+impl Reducer for HangingReducer {
     type Key = Text;
     type Value = ();
     type OutKey = Text;
@@ -197,8 +198,8 @@ impl Reducer for Passes {
 }
 
 #[test]
-fn a_function_that_never_returns_fails_its_attempt_and_its_record_or_key_is_left_out() {
-    // More than the queues to the function take: whoever fills them must not wait for it.
+fn hung_function_times_out_and_is_skipped() {
+    // More input than the queues hold, so the reader must not wait for the hung function.
     let long = "x".repeat(4 << 20);
     let text = format!("first\nendless\n{}", format!("{long}\n").repeat(8));
     let input = [("a", text.as_bytes())];
@@ -206,9 +207,11 @@ fn a_function_that_never_returns_fails_its_attempt_and_its_record_or_key_is_left
         [("map", "byte 6 of "), ("combine", "the split of "), ("reduce", "the key endless: ")]
     {
         let make = move |_: &[String]| {
-            let (combine, reduce) =
-                (Passes(Endless(function), "combine"), Passes(Endless(function), "reduce"));
-            Ok(Job::builder(Endless(function), reduce).combine(combine).into())
+            let (combine, reduce) = (
+                HangingReducer(Hanging(function), "combine"),
+                HangingReducer(Hanging(function), "reduce"),
+            );
+            Ok(Job::builder(Hanging(function), reduce).combine(combine).into())
         };
         let change = |(skip, attempts)| {
             move |spec: &mut JobSpec| {
@@ -231,11 +234,11 @@ fn a_function_that_never_returns_fails_its_attempt_and_its_record_or_key_is_left
     }
 }
 
-/// Fails on the key `endless` the first time, and never returns from it afterwards.
+/// Fails on the key `endless` the first time, and hangs on it afterwards.
 #[derive(Clone, Default)]
-struct Worsens(Arc<AtomicBool>);
+struct FailsThenHangs(Arc<AtomicBool>);
 
-impl Reducer for Worsens {
+impl Reducer for FailsThenHangs {
     type Key = Text;
     type Value = ();
     type OutKey = Text;
@@ -248,17 +251,17 @@ impl Reducer for Worsens {
         out: &mut Emitter<'_, Text, ()>,
     ) -> Result<(), Error> {
         if key == "endless" && !self.0.swap(true, Ordering::Relaxed) {
-            return Err(Error::Job("no luck".to_owned()));
+            return Err(Error::Job("first failure".to_owned()));
         }
-        Passes(Endless("reduce"), "reduce").reduce(key, values, out)
+        HangingReducer(Hanging("reduce"), "reduce").reduce(key, values, out)
     }
 }
 
-/// The second attempt hangs for so long that it gets a backup, which is not told to leave anything out.
+/// The second attempt hangs long enough to get a backup, which starts without a skip list.
 #[test]
-fn a_backup_does_not_run_into_a_key_that_is_left_out_by_now() {
-    let reducer = Worsens::default();
-    let make = move |_: &[String]| Ok(Job::builder(Endless("reduce"), reducer.clone()).into());
+fn backup_is_cancelled_when_key_is_skipped() {
+    let reducer = FailsThenHangs::default();
+    let make = move |_: &[String]| Ok(Job::builder(Hanging("reduce"), reducer.clone()).into());
     let change = |spec: &mut JobSpec| {
         (spec.timeout, spec.skip_groups) = (Duration::from_secs(3), 1);
     };
@@ -266,25 +269,25 @@ fn a_backup_does_not_run_into_a_key_that_is_left_out_by_now() {
     assert_eq!((parts.concat().as_str(), summary.failures), ("first\n", 2));
 }
 
-struct Wrong;
+struct OutOfRange;
 
-impl Partitioner<(Text, i64)> for Wrong {
+impl Partitioner<(Text, i64)> for OutOfRange {
     fn partition(&self, _: (&str, i64), partitions: u32) -> u32 {
         partitions
     }
 }
 
 #[test]
-fn a_partition_that_there_is_not_is_an_error_and_no_damage() {
+fn out_of_range_partition_is_an_error() {
     let make = |_: &[String]| {
-        Ok(Job::builder(Temperatures, IdentityReducer::default()).partition(Wrong).into())
+        Ok(Job::builder(Temperatures, IdentityReducer::default()).partition(OutOfRange).into())
     };
     let error = run(make, &[("a", MEASURED)], |_| {}).unwrap_err().to_string();
     assert!(error.contains("chose partition 2"), "{error}");
 }
 
 #[test]
-fn the_parts_of_a_job_in_total_order_are_one_sorted_whole() {
+fn total_order_sorts_across_parts() {
     let make = |_: &[String]| {
         Ok(Job::builder(Temperatures, IdentityReducer::default()).total_order().into())
     };
@@ -298,16 +301,16 @@ fn the_parts_of_a_job_in_total_order_are_one_sorted_whole() {
     let numbers: Vec<i64> = parts.concat().lines().map(|line| line[2..].parse().unwrap()).collect();
     assert_eq!(numbers.len(), 4000);
     assert!(numbers.is_sorted());
-    assert!(parts.iter().all(|part| part.lines().count() > 500), "the ranges are even");
+    assert!(parts.iter().all(|part| part.lines().count() > 500), "the ranges are uneven");
 }
 
-/// Counts records in its state, and emits what its input format gave it.
+/// Emits each record as formatted by the given function, with a running count.
 #[derive(Clone)]
-struct Shown<I>(fn(&mut String, &Record<'_, I>), u64)
+struct Formatter<I>(fn(&mut String, &Record<'_, I>), u64)
 where
     I: InputFormat;
 
-impl<I: InputFormat> Mapper for Shown<I> {
+impl<I: InputFormat> Mapper for Formatter<I> {
     type Input = I;
     type Key = Text;
     type Value = u64;
@@ -329,14 +332,14 @@ impl<I: InputFormat> Mapper for Shown<I> {
     }
 }
 
-/// Runs a map-only job of [`Shown`].
-fn shown<I: InputFormat + Clone>(
+/// Runs a map-only job of [`Formatter`].
+fn run_formatter<I: InputFormat + Clone>(
     show: fn(&mut String, &Record<'_, I>),
     content: &[u8],
     format: OutputFormat,
 ) -> Result<String, Error> {
     let make = move |_: &[String]| {
-        Ok(Job::builder(Shown(show, 0), IdentityReducer::default()).output(format).into())
+        Ok(Job::builder(Formatter(show, 0), IdentityReducer::default()).output(format).into())
     };
     let rule = make(&[]).map(|job: Job| job.record_format())?;
     let change = |spec: &mut JobSpec| {
@@ -352,30 +355,34 @@ fn shown<I: InputFormat + Clone>(
 }
 
 #[test]
-fn a_mapper_sees_what_its_input_format_makes_of_a_record() {
-    let fixed = shown::<Fixed<3>>(
+fn input_formats_parse_records() {
+    let fixed = run_formatter::<Fixed<3>>(
         |text, record| text.extend(record.data.iter().map(|byte| char::from(*byte + 1))),
         b"abcdef",
         OutputFormat::LINES,
     );
     assert_eq!(fixed.unwrap(), "bcd\t1\nefg\t2\nend\t2\n");
-    let whole = shown::<WholeFile>(
+    let whole = run_formatter::<WholeFile>(
         |text, record| text.push_str(&record.data.len().to_string()),
         b"a\nb\n",
         OutputFormat::NUL_SEPARATED,
     );
     assert_eq!(whole.unwrap(), "4\t1\0end\t1\0");
-    let lines = shown::<TextLines>(
+    let lines = run_formatter::<TextLines>(
         |text, record| text.push_str(record.data),
         "\u{e4}\n".as_bytes(),
         OutputFormat::RECORDS,
     );
     assert_eq!(lines.unwrap(), "\u{e4}1end1");
-    let bad = shown::<TextLines>(|_, _| {}, b"fine\n\xff\n", OutputFormat::LINES).unwrap_err();
-    assert!(bad.to_string().contains("no UTF-8") && bad.to_string().contains("byte 5"), "{bad}");
+    let bad =
+        run_formatter::<TextLines>(|_, _| {}, b"fine\n\xff\n", OutputFormat::LINES).unwrap_err();
+    assert!(
+        bad.to_string().contains("not valid UTF-8") && bad.to_string().contains("byte 5"),
+        "{bad}"
+    );
 }
 
-/// The largest number of each key; as combiner too.
+/// Emits the maximum value of each key. Also serves as a combiner.
 #[derive(Clone)]
 struct Largest;
 
@@ -400,8 +407,8 @@ impl Reducer for Largest {
 }
 
 #[test]
-fn a_combiner_makes_fewer_records_of_the_same_result() {
-    let mapper = || Shown::<TextLines>(|text, record| text.push_str(record.data), 0);
+fn combiner_reduces_record_count() {
+    let mapper = || Formatter::<TextLines>(|text, record| text.push_str(record.data), 0);
     let plain = move |_: &[String]| Ok(Job::builder(mapper(), Largest).into());
     let combined = move |_: &[String]| Ok(Job::builder(mapper(), Largest).combine(Largest).into());
     let input = [("a", "x\ny\n".repeat(500).into_bytes())];
@@ -416,11 +423,11 @@ fn a_combiner_makes_fewer_records_of_the_same_result() {
     assert_eq!((reduced(&all), reduced(&few)), (1001, 3));
 }
 
-/// Emits nothing, and fails on one word, panics on another and aborts on a third.
+/// Emits nothing. Fails on `bad`, panics on `worse` and aborts on `worst`.
 #[derive(Clone)]
-struct Picky;
+struct FailingReducer;
 
-impl Reducer for Picky {
+impl Reducer for FailingReducer {
     type Key = Text;
     type Value = u64;
     type OutKey = Text;
@@ -432,38 +439,38 @@ impl Reducer for Picky {
         _: &mut Values<'_, u64>,
         _: &mut Emitter<'_, Text, u64>,
     ) -> Result<(), Error> {
-        assert_ne!(key, "worse", "it cannot be");
+        assert_ne!(key, "worse", "reducer panic");
         if key == "worst" {
             std::process::abort();
         }
-        if key == "bad" { Err(Error::Job("it is bad".to_owned())) } else { Ok(()) }
+        if key == "bad" { Err(Error::Job("reducer error".to_owned())) } else { Ok(()) }
     }
 }
 
 const BAD_KEYS: [(&str, &str); 3] =
-    [("bad", "it is bad"), ("worse", "it cannot be"), ("worst", "SIGABRT")];
+    [("bad", "reducer error"), ("worse", "reducer panic"), ("worst", "SIGABRT")];
 
-fn picky(_: &[String]) -> Result<Job, Error> {
-    let lines = Shown::<TextLines>(|text, record| text.push_str(record.data), 0);
-    Ok(Job::builder(lines, Picky).into())
+fn failing_job(_: &[String]) -> Result<Job, Error> {
+    let lines = Formatter::<TextLines>(|text, record| text.push_str(record.data), 0);
+    Ok(Job::builder(lines, FailingReducer).into())
 }
 
 #[test]
-fn a_reduce_that_fails_names_the_key() {
+fn failed_reduce_reports_the_key() {
     for (word, reason) in BAD_KEYS {
         let input = format!("good\n{word}\n");
-        let error = run(picky, &[("a", input.as_bytes())], |_| {}).unwrap_err().to_string();
+        let error = run(failing_job, &[("a", input.as_bytes())], |_| {}).unwrap_err().to_string();
         assert!(error.contains(&format!("the key {word}: ")) && error.contains(reason), "{error}");
     }
 }
 
 #[test]
-fn keys_on_which_two_reduces_failed_are_left_out_and_named_if_the_job_allows() {
+fn bad_keys_are_skipped_if_allowed() {
     // The mapper adds `end`.
     let input = "bad\ngood\nworse\nbad\nworst\nzebra\n";
     let change =
         |skip_groups| move |spec: &mut JobSpec| (spec.skip_groups, spec.reduces) = (skip_groups, 1);
-    let (summary, _) = run(picky, &[("a", input.as_bytes())], change(3)).unwrap();
+    let (summary, _) = run(failing_job, &[("a", input.as_bytes())], change(3)).unwrap();
     let counted = ["Reduce skipped groups", "Reduce skipped records", "Reduce input groups"];
     assert_eq!(counted.map(|name| summary.counters.framework(name)), [3, 4, 3]);
     assert_eq!(summary.failures, 6);
@@ -474,12 +481,12 @@ fn keys_on_which_two_reduces_failed_are_left_out_and_named_if_the_job_allows() {
         let named = skip.reason.contains(&format!("the key {word}: "));
         assert!(named && skip.reason.contains(reason), "{skip:?}");
     }
-    let error = run(picky, &[("a", input.as_bytes())], change(2)).unwrap_err().to_string();
+    let error = run(failing_job, &[("a", input.as_bytes())], change(2)).unwrap_err().to_string();
     assert!(error.contains("reduce 0 failed 4 times"), "{error}");
 }
 
 #[test]
-fn a_job_that_the_workers_do_not_know_is_named_with_those_that_they_do() {
+fn unknown_job_lists_registered_jobs() {
     let change = |spec: &mut JobSpec| {
         spec.program = Program::Native { name: "yours".to_owned(), arguments: Vec::new() };
     };

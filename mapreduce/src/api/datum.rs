@@ -1,36 +1,37 @@
-//! How typed keys and values lie in bytes between maps and reduces, and how they are shown in lines of output. Which
-//! job they belong to is not known here.
+//! Encodings of keys and values: binary for the shuffle, and text for the job's output.
 
 use crate::error::Error;
 
-/// A type that keys or values may have.
+/// A key or value type.
 ///
-/// Functions see it as [`Datum::Ref`], which may borrow from the record: nothing is allocated for each of them.
+/// Functions receive a [`Datum::Ref`], which may borrow from the record, so decoding does not
+/// allocate.
 pub trait Datum: Clone + Send + Sync + 'static {
-    /// What functions get and give.
+    /// The form in which functions receive and emit the value.
     type Ref<'a>: Copy;
 
-    /// Appends its bytes.
+    /// Appends the binary encoding of `value`.
     ///
     /// # Errors
-    /// [`Error::Job`] if this value has none.
+    /// [`Error::Job`] if the value cannot be encoded.
     fn write(value: Self::Ref<'_>, out: &mut Vec<u8>) -> Result<(), Error>;
 
-    /// What [`Datum::write`] wrote.
+    /// Decodes the output of [`Datum::write`].
     ///
     /// # Errors
-    /// [`Error::Damaged`] if that was something else.
+    /// [`Error::Damaged`] if `bytes` is not a valid encoding.
     fn read(bytes: &[u8]) -> Result<Self::Ref<'_>, Error>;
 
-    /// The value, if it is a `u64`, which need not be written to be added up.
+    /// Returns the value if the type is `u64`, so that the sum combiner can skip the encoding.
     fn number(_: Self::Ref<'_>) -> Option<u64> {
         None
     }
 
-    /// Appends it as text for people.
+    /// Appends `value` as human-readable text.
     fn show(value: Self::Ref<'_>, out: &mut Vec<u8>);
 
-    /// Its bytes; a type that has them already gives those instead of filling `scratch`.
+    /// Returns the binary encoding. Byte and string types return their own bytes and leave
+    /// `scratch` unused.
     ///
     /// # Errors
     /// As for [`Datum::write`].
@@ -43,7 +44,7 @@ pub trait Datum: Clone + Send + Sync + 'static {
         Ok(scratch)
     }
 
-    /// Its text, likewise.
+    /// Returns the text form, using `scratch` like [`Datum::encoded`].
     fn shown<'v: 's, 's>(value: Self::Ref<'v>, scratch: &'s mut Vec<u8>) -> &'s [u8] {
         scratch.clear();
         Self::show(value, scratch);
@@ -51,52 +52,53 @@ pub trait Datum: Clone + Send + Sync + 'static {
     }
 }
 
-/// A type whose bytes are ordered as its values are, so that keys can be sorted without being read.
+/// A type whose encodings sort in the same order as its values, so keys sort without decoding.
 pub trait Key: Datum {}
 
-/// A key that tells where it ends, so that another may follow it: the first half of a pair.
+/// A key with a self-delimiting encoding, which can be the first element of a pair.
 pub trait Delimited: Key {
-    /// Appends its bytes and their end.
+    /// Appends the encoding and its terminator.
     ///
     /// # Errors
-    /// [`Error::Job`] if the value holds the end itself.
+    /// [`Error::Job`] if the value contains the terminator.
     fn write_delimited(value: Self::Ref<'_>, out: &mut Vec<u8>) -> Result<(), Error>;
 
-    /// Its bytes, and those behind its end.
+    /// Splits `bytes` into the encoded value and the bytes after its terminator.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if there is no end.
+    /// [`Error::Damaged`] if the terminator is missing.
     fn split(bytes: &[u8]) -> Result<(&[u8], &[u8]), Error>;
 }
 
-/// Bytes of any kind.
+/// Arbitrary bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Raw;
 
-/// UTF-8.
+/// UTF-8 text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Text;
 
-/// Ends the bytes of a first half.
-const END: u8 = 0;
+/// Terminates the first element of a pair.
+const TERMINATOR: u8 = 0;
 
 fn delimit(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-    if memchr::memchr(END, bytes).is_some() {
+    if memchr::memchr(TERMINATOR, bytes).is_some() {
         let shown = String::from_utf8_lossy(bytes).into_owned();
-        let why = format!("the first half of a pair has a NUL byte: {shown:?}");
-        return Err(Error::Job(why));
+        let message = format!("the first element of a pair contains a NUL byte: {shown:?}");
+        return Err(Error::Job(message));
     }
     out.extend_from_slice(bytes);
-    out.push(END);
+    out.push(TERMINATOR);
     Ok(())
 }
 
 fn split_at_end(bytes: &[u8]) -> Result<(&[u8], &[u8]), Error> {
-    let end = memchr::memchr(END, bytes).ok_or(Error::Damaged("a pair without its first half"))?;
+    let end = memchr::memchr(TERMINATOR, bytes)
+        .ok_or(Error::Damaged("unterminated first element of a pair"))?;
     Ok((&bytes[..end], &bytes[end + 1..]))
 }
 
-/// Types that are their own bytes.
+/// Implements the traits for types that are encoded as their own bytes.
 macro_rules! bytes {
     ($name:ty, $seen:ty, $read:expr, $bytes:expr) => {
         impl Datum for $name {
@@ -145,11 +147,12 @@ bytes!(Raw, [u8], Ok, std::convert::identity);
 bytes!(
     Text,
     str,
-    |bytes| std::str::from_utf8(bytes).map_err(|_| Error::Damaged("a text that is no UTF-8")),
+    |bytes| std::str::from_utf8(bytes).map_err(|_| Error::Damaged("invalid UTF-8 in a text value")),
     str::as_bytes
 );
 
-/// Numbers: big endian, those with a sign moved up so that their bytes are ordered too.
+/// Implements the traits for integers. The encoding is big-endian with the sign bit flipped, so
+/// byte order equals numeric order.
 macro_rules! numbers {
     ($($name:ty, $plain:ty, $top:expr, $number:expr;)*) => {$(
         impl Datum for $name {
@@ -165,7 +168,7 @@ macro_rules! numbers {
             }
 
             fn read(bytes: &[u8]) -> Result<$name, Error> {
-                let bytes = bytes.try_into().map_err(|_| Error::Damaged("a number of another size"))?;
+                let bytes = bytes.try_into().map_err(|_| Error::Damaged("integer has the wrong length"))?;
                 Ok((<$plain>::from_be_bytes(bytes) ^ $top) as $name)
             }
 
@@ -196,7 +199,7 @@ macro_rules! numbers {
             }
 
             fn split(bytes: &[u8]) -> Result<(&[u8], &[u8]), Error> {
-                bytes.split_at_checked(size_of::<$name>()).ok_or(Error::Damaged("half a number"))
+                bytes.split_at_checked(size_of::<$name>()).ok_or(Error::Damaged("truncated integer"))
             }
         }
     )*};
@@ -209,7 +212,7 @@ numbers! {
     i64, u64, 1 << 63, |_| None;
 }
 
-/// Nothing: for values that are not needed. A line of output then has no tab.
+/// The empty value, for jobs that need only keys. Output lines then have no tab.
 impl Datum for () {
     type Ref<'a> = ();
 
@@ -226,8 +229,8 @@ impl Datum for () {
 
 impl Key for () {}
 
-/// A pair: sorted by the first half, then by the second; shown with a tab between them. A text in the first half may
-/// not hold a NUL byte.
+/// Pairs sort by the first element, then by the second, and are printed with a tab in between. The
+/// first element must not contain a NUL byte if it is text or bytes.
 impl<A: Delimited, B: Datum> Datum for (A, B) {
     type Ref<'a> = (A::Ref<'a>, B::Ref<'a>);
 
@@ -264,7 +267,7 @@ mod tests {
         String::from_utf8(D::shown(value, &mut Vec::new()).to_vec()).unwrap()
     }
 
-    /// The bytes of two keys are ordered as the keys, and each is read back.
+    /// Asserts that the encodings of two keys compare like the keys.
     fn check<'a, K: Key>(one: K::Ref<'a>, other: K::Ref<'a>)
     where
         K::Ref<'a>: Ord + std::fmt::Debug,
@@ -274,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_are_ordered_as_their_bytes(
+        fn encoding_preserves_key_order(
             a in any::<i64>(), b in any::<i64>(),
             one in prop::collection::vec(1_u8..4, 0..5), other in prop::collection::vec(1_u8..4, 0..5),
         ) {
@@ -289,7 +292,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(number in any::<i64>(), text in "[^\0]{0,8}", end in any::<Vec<u8>>()) {
+        fn encoding_round_trips(number in any::<i64>(), text in "[^\0]{0,8}", end in any::<Vec<u8>>()) {
             prop_assert_eq!(i64::read(&bytes::<i64>(number)).unwrap(), number);
             prop_assert_eq!(i32::read(&bytes::<i32>(number as i32)).unwrap(), number as i32);
             let pair = bytes::<(Text, (i64, Raw))>((&text, (number, &end)));
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_refused_not_believed() {
+    fn invalid_encodings_are_rejected() {
         assert!(u64::read(b"1234567").is_err());
         assert!(Text::read(b"\xff").is_err());
         assert!(<(Text, u64)>::read(b"no end").is_err());

@@ -1,24 +1,25 @@
-//! Input formats: what a record is and how a mapper sees it. Output formats: what stands between the keys, values and
-//! records of the output. What is done with the records is not known here.
+//! Input formats define records and their type in the mapper. Output formats define the separators
+//! in the job's output.
 
 use crate::{data::input::record::RecordFormat, error::Error};
 
-/// How the input is cut into records, and what a mapper gets of each.
+/// Defines how the input is divided into records, and the type that the mapper receives.
 pub trait InputFormat: 'static {
-    /// What a mapper gets.
+    /// The record type that the mapper receives.
     type Ref<'a>: Copy;
 
-    /// How the input is cut; none: as the job is submitted, else into lines.
+    /// The record format. `None` uses the submitted format, which defaults to lines.
     fn rule() -> Option<RecordFormat>;
 
-    /// A record.
+    /// Parses a record.
     ///
     /// # Errors
-    /// [`Error::Job`] if it is none: a bad record.
+    /// [`Error::Job`] if the record is malformed.
     fn read(bytes: &[u8]) -> Result<Self::Ref<'_>, Error>;
 }
 
-/// Lines (or what the job is submitted with), without their ends, as bytes.
+/// Records as bytes, without their terminators. Records are lines unless the job is submitted with
+/// another format.
 #[derive(Clone, Copy, Debug)]
 pub struct Lines;
 
@@ -34,7 +35,7 @@ impl InputFormat for Lines {
     }
 }
 
-/// Lines of UTF-8; others are bad records.
+/// UTF-8 lines. A line with invalid UTF-8 is a bad record.
 #[derive(Clone, Copy, Debug)]
 pub struct TextLines;
 
@@ -46,11 +47,11 @@ impl InputFormat for TextLines {
     }
 
     fn read(bytes: &[u8]) -> Result<&str, Error> {
-        std::str::from_utf8(bytes).map_err(|_| Error::Job("the line is no UTF-8".to_owned()))
+        std::str::from_utf8(bytes).map_err(|_| Error::Job("the line is not valid UTF-8".to_owned()))
     }
 }
 
-/// Lines of a key, a tab and a value; without a tab all of it is key.
+/// Lines of the form key, tab, value. A line without a tab is a key with an empty value.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyValueLines;
 
@@ -79,7 +80,7 @@ impl<const N: usize> InputFormat for Fixed<N> {
     }
 
     fn read(bytes: &[u8]) -> Result<&[u8; N], Error> {
-        let short = |_| Error::Job(format!("a record of {} bytes instead of {N}", bytes.len()));
+        let short = |_| Error::Job(format!("the record has {} bytes instead of {N}", bytes.len()));
         bytes.try_into().map_err(short)
     }
 }
@@ -100,24 +101,24 @@ impl InputFormat for WholeFile {
     }
 }
 
-/// What stands in the output besides keys and values.
+/// The separators written between the keys, values and records of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputFormat {
-    /// Between key and value; nothing if the value is empty.
+    /// Written between key and value, unless the value is empty.
     pub separator: &'static [u8],
-    /// Behind each record.
+    /// Written after each record.
     pub end: &'static [u8],
 }
 
 impl OutputFormat {
     /// Lines: key, tab, value.
     pub const LINES: Self = Self { separator: b"\t", end: b"\n" };
-    /// Keys and values as they are, one behind the other.
+    /// Keys and values concatenated without separators.
     pub const RECORDS: Self = Self { separator: b"", end: b"" };
-    /// As lines, but with a NUL byte at the end, for `xargs -0` and the like.
+    /// Like [`Self::LINES`], but NUL-terminated, for tools such as `xargs -0`.
     pub const NUL_SEPARATED: Self = Self { separator: b"\t", end: b"\0" };
 
-    /// The parts of a record.
+    /// The byte strings that make up one output record.
     pub(crate) fn record<'a>(&self, key: &'a [u8], value: &'a [u8]) -> [&'a [u8]; 4] {
         let separator = if value.is_empty() { b"" } else { self.separator };
         [key, separator, value, self.end]

@@ -1,4 +1,4 @@
-//! The functions of a native job, and what they are given. How they are called is in `job`.
+//! The function traits of a native job, and the types passed to the functions.
 
 use std::marker::PhantomData;
 
@@ -11,59 +11,59 @@ use crate::error::Error;
 
 /// One record of the input.
 pub struct Record<'a, I: InputFormat> {
-    /// The file it is from.
+    /// Path of the input file.
     pub path: &'a str,
-    /// Where it begins there, in bytes (of the decompressed file).
+    /// Byte offset of the record in the (decompressed) file.
     pub offset: u64,
-    /// What the input format makes of it.
+    /// The record as parsed by the input format.
     pub data: I::Ref<'a>,
     pub(super) named_from: usize,
 }
 
 impl<'a, I: InputFormat> Record<'a, I> {
-    /// What the file is called from the directory that all inputs are in: different for each, and the same wherever the
-    /// input lies.
+    /// The file's path relative to the common parent directory of all inputs. The name is unique
+    /// within the job and does not depend on where the input is stored.
     #[must_use]
     pub fn name(&self) -> &'a str {
         self.path.get(self.named_from..).unwrap_or(self.path)
     }
 }
 
-/// Room for the bytes of one key and one value.
+/// Reusable buffers for encoding one key and one value.
 #[derive(Clone, Debug, Default)]
 pub struct Scratch {
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
-/// Where functions put what they make.
+/// Receives the records and counter updates that a function produces.
 pub struct Emitter<'a, K, V> {
     out: &'a mut dyn RawOutput,
     scratch: &'a mut Scratch,
-    /// For people, not for reduces.
-    shown: bool,
-    kinds: PhantomData<fn() -> (K, V)>,
+    /// Emit text for the job's output instead of the binary encoding for the shuffle.
+    as_text: bool,
+    types: PhantomData<fn() -> (K, V)>,
 }
 
 impl<'a, K: Datum, V: Datum> Emitter<'a, K, V> {
-    pub(crate) fn new(out: &'a mut dyn RawOutput, scratch: &'a mut Scratch, shown: bool) -> Self {
-        Self { out, scratch, shown, kinds: PhantomData }
+    pub(crate) fn new(out: &'a mut dyn RawOutput, scratch: &'a mut Scratch, as_text: bool) -> Self {
+        Self { out, scratch, as_text, types: PhantomData }
     }
 
-    /// Gives a record on.
+    /// Emits a record.
     ///
     /// # Errors
-    /// If it cannot be kept, or the attempt is over: to be passed on.
+    /// If the record cannot be stored or the attempt was cancelled. Return the error to the caller.
     #[inline]
     pub fn emit(&mut self, key: K::Ref<'_>, value: V::Ref<'_>) -> Result<(), Error> {
-        let Scratch { key: key_room, value: value_room } = &mut *self.scratch;
-        if self.shown {
-            return self.out.emit(K::shown(key, key_room), V::shown(value, value_room));
+        let Scratch { key: key_buffer, value: value_buffer } = &mut *self.scratch;
+        if self.as_text {
+            return self.out.emit(K::shown(key, key_buffer), V::shown(value, value_buffer));
         }
-        let key = K::encoded(key, key_room)?;
+        let key = K::encoded(key, key_buffer)?;
         match V::number(value) {
             Some(number) => self.out.emit_number(key, number),
-            None => self.out.emit(key, V::encoded(value, value_room)?),
+            None => self.out.emit(key, V::encoded(value, value_buffer)?),
         }
     }
 
@@ -73,16 +73,16 @@ impl<'a, K: Datum, V: Datum> Emitter<'a, K, V> {
     }
 }
 
-/// Values one after the other, as bytes.
+/// A stream of encoded values.
 pub trait NextValue {
-    /// The next one.
+    /// Returns the next value, or `None` at the end.
     ///
     /// # Errors
     /// If the sorted records cannot be read.
     fn next_value(&mut self) -> Result<Option<&[u8]>, Error>;
 }
 
-/// The values of one key, one after the other; only the present one is in memory.
+/// Streams the values of one key. Only the current value is held in memory.
 pub struct Values<'a, V> {
     raw: &'a mut dyn NextValue,
     kind: PhantomData<fn() -> V>,
@@ -93,37 +93,37 @@ impl<'a, V: Datum> Values<'a, V> {
         Self { raw, kind: PhantomData }
     }
 
-    /// The next value.
+    /// Returns the next value, or `None` after the last value of the key.
     ///
     /// # Errors
-    /// If the sorted records cannot be read: to be passed on.
-    #[expect(clippy::should_implement_trait, reason = "a value lives only until the next one")]
+    /// If the sorted records cannot be read. Return the error to the caller.
+    #[expect(clippy::should_implement_trait, reason = "each value borrows from `self`")]
     pub fn next(&mut self) -> Result<Option<V::Ref<'_>>, Error> {
         self.raw.next_value()?.map(V::read).transpose()
     }
 }
 
-/// The map function, with what it keeps between the records of one task: each task begins with a clone.
+/// The map function. Each attempt starts with a fresh clone, which may keep state across records.
 pub trait Mapper: Send {
-    /// What it reads.
+    /// The input format.
     type Input: InputFormat;
-    /// The key of what it emits.
+    /// The emitted key type.
     type Key: Key;
-    /// The value.
+    /// The emitted value type.
     type Value: Datum;
 
-    /// Takes a record.
+    /// Maps one record.
     ///
     /// # Errors
-    /// [`Error::Job`] if it cannot be mapped: the attempt fails, and the record is skipped if it does so twice
-    /// and the job allows.
+    /// [`Error::Job`] fails the attempt. If the job allows skipping, a record that fails twice is
+    /// skipped.
     fn map(
         &mut self,
         record: &Record<'_, Self::Input>,
         out: &mut Emitter<'_, Self::Key, Self::Value>,
     ) -> Result<(), Error>;
 
-    /// The split is at its end.
+    /// Called after the last record of the split.
     ///
     /// # Errors
     /// As for [`Mapper::map`].
@@ -133,21 +133,21 @@ pub trait Mapper: Send {
     }
 }
 
-/// The reduce function, with what it keeps between the keys of one partition: each task begins with a clone.
+/// The reduce function. Each attempt starts with a fresh clone, which may keep state across keys.
 pub trait Reducer: Send {
-    /// The key of what it takes.
+    /// The input key type.
     type Key: Key;
-    /// The values of what it takes.
+    /// The input value type.
     type Value: Datum;
-    /// The key of what it emits.
+    /// The emitted key type.
     type OutKey: Datum;
-    /// The value.
+    /// The emitted value type.
     type OutValue: Datum;
 
-    /// Takes all values of a key; keys come in their order.
+    /// Reduces all values of one key. Keys arrive in sorted order.
     ///
     /// # Errors
-    /// [`Error::Job`] if they cannot be reduced: the attempt fails.
+    /// [`Error::Job`] fails the attempt.
     fn reduce(
         &mut self,
         key: <Self::Key as Datum>::Ref<'_>,
@@ -155,7 +155,7 @@ pub trait Reducer: Send {
         out: &mut Emitter<'_, Self::OutKey, Self::OutValue>,
     ) -> Result<(), Error>;
 
-    /// The partition is at its end.
+    /// Called after the last key of the partition.
     ///
     /// # Errors
     /// As for [`Reducer::reduce`].
@@ -165,8 +165,8 @@ pub trait Reducer: Send {
     }
 }
 
-/// A reducer that makes of the values of a key fewer ones of the same key, before they leave the map's worker. It may
-/// run any number of times on any part of them, and may emit nothing but the key that it was given.
+/// A reducer that pre-aggregates map output on the map's worker. A combiner may run any number of
+/// times on any subset of a key's values, and must emit only the key that it received.
 pub trait Combiner:
     Reducer<OutKey = <Self as Reducer>::Key, OutValue = <Self as Reducer>::Value>
 {
@@ -179,6 +179,6 @@ impl<R> Combiner for R where
 
 /// Chooses the partition of a key.
 pub trait Partitioner<K: Key>: Send + Sync {
-    /// The partition, below `partitions`; always the same for the same key.
+    /// Returns a partition below `partitions`. The result must depend only on the arguments.
     fn partition(&self, key: K::Ref<'_>, partitions: u32) -> u32;
 }

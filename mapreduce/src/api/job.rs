@@ -1,5 +1,5 @@
-//! A job made of typed functions, and how these are called with bytes. Which workers know it is in [`JobRegistry`]; what
-//! it is run on is not known here.
+//! Builds a [`Job`] from typed functions, adapts the functions to the byte interface, and registers
+//! jobs by name in a [`JobRegistry`].
 
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 
@@ -19,63 +19,65 @@ use crate::{
     error::Error,
 };
 
-type MakeMapper = Arc<dyn Fn(bool) -> Box<dyn RawMapper> + Send + Sync>;
-type MakeReducer = Arc<dyn Fn() -> Box<dyn RawReducer> + Send + Sync>;
+type MapperFactory = Arc<dyn Fn(bool) -> Box<dyn RawMapper> + Send + Sync>;
+type ReducerFactory = Arc<dyn Fn() -> Box<dyn RawReducer> + Send + Sync>;
 
-/// How the output of maps is combined before it goes to the reduces.
+/// How map output is combined before the shuffle.
 #[derive(Clone)]
 pub(crate) enum Combine {
-    /// Not at all.
+    /// No combiner.
     No,
-    /// Values are `u64` and are added up: kept in a table, not sorted.
-    Sum(MakeReducer),
-    With(MakeReducer),
+    /// Sums `u64` values in a hash table instead of sorting the records.
+    Sum(ReducerFactory),
+    /// Runs a user-defined combiner.
+    With(ReducerFactory),
 }
 
 /// A native job: its functions and formats.
 #[derive(Clone)]
 pub struct Job {
-    /// Makes a mapper; `true`: its output is that of the job.
-    pub(crate) mapper: MakeMapper,
-    pub(crate) reducer: MakeReducer,
+    /// Creates a mapper. The argument is true if the mapper writes the job's final output.
+    pub(crate) mapper: MapperFactory,
+    pub(crate) reducer: ReducerFactory,
     pub(crate) combine: Combine,
     pub(crate) partition: Arc<dyn Partition>,
-    /// The partitions shall be ranges of keys, so that the parts of the output are in total order.
+    /// Partition by key range, so that the concatenated output parts are sorted.
     pub(crate) total_order: bool,
     pub(crate) format: OutputFormat,
     pub(crate) rule: Option<RecordFormat>,
 }
 
-/// A job whose keys are `K` and whose values are `V` between maps and reduces.
+/// Configures a job whose intermediate keys are `K` and values are `V`. Convert the builder into a
+/// [`Job`] with `into`.
 pub struct JobBuilder<K, V> {
     job: Job,
-    kinds: PhantomData<fn() -> (K, V)>,
+    types: PhantomData<fn() -> (K, V)>,
 }
 
 impl Job {
-    /// Maps with clones of `mapper`, reduces with clones of `reducer`.
+    /// Starts building a job. Each attempt uses a clone of `mapper` or `reducer`.
     pub fn builder<M, R>(mapper: M, reducer: R) -> JobBuilder<M::Key, M::Value>
     where
         M: Mapper + Clone + Sync + 'static,
         R: Reducer<Key = M::Key, Value = M::Value> + Clone + Sync + 'static,
     {
-        let make_mapper = move |shown| -> Box<dyn RawMapper> {
+        let make_mapper = move |as_text| -> Box<dyn RawMapper> {
             let (function, scratch) = (mapper.clone(), Scratch::default());
-            Box::new(Called { function, scratch, shown })
+            Box::new(Adapter { function, scratch, as_text })
         };
         let job = Self {
             mapper: Arc::new(make_mapper),
-            reducer: called(reducer, true),
+            reducer: reducer_factory(reducer, true),
             combine: Combine::No,
             partition: Arc::new(order::Partitioner::Hash),
             total_order: false,
             format: OutputFormat::LINES,
             rule: M::Input::rule(),
         };
-        JobBuilder { job, kinds: PhantomData }
+        JobBuilder { job, types: PhantomData }
     }
 
-    /// How its input is cut, if that is not for the submitter to say.
+    /// The record format that the job requires, or `None` if the submitter chooses it.
     #[must_use]
     pub fn record_format(&self) -> Option<RecordFormat> {
         self.rule.clone()
@@ -83,32 +85,32 @@ impl Job {
 }
 
 impl<K: Key, V: Datum> JobBuilder<K, V> {
-    /// Combines with clones of `combiner`.
+    /// Sets the combiner.
     #[must_use]
     pub fn combine<C>(mut self, combiner: C) -> Self
     where
         C: Combiner<Key = K, Value = V> + Clone + Sync + 'static,
     {
-        self.job.combine = Combine::With(called(combiner, false));
+        self.job.combine = Combine::With(reducer_factory(combiner, false));
         self
     }
 
-    /// Spreads keys by `partitioner` instead of by a hash of them.
+    /// Replaces the default hash partitioner.
     #[must_use]
     pub fn partition(mut self, partitioner: impl Partitioner<K> + 'static) -> Self {
-        self.job.partition = Arc::new(Spread { partitioner, kind: PhantomData });
+        self.job.partition = Arc::new(PartitionerAdapter { partitioner, kind: PhantomData });
         self
     }
 
-    /// Has the parts of the output, one after the other, in the order of the keys: ranges of keys are chosen from a
-    /// sample of the input.
+    /// Makes the concatenated output parts sorted by key. The key ranges are chosen from a sample
+    /// of the input.
     #[must_use]
     pub fn total_order(mut self) -> Self {
         self.job.total_order = true;
         self
     }
 
-    /// How the output is written; lines if nothing is said.
+    /// Sets the output format. The default is [`OutputFormat::LINES`].
     #[must_use]
     pub fn output(mut self, format: OutputFormat) -> Self {
         self.job.format = format;
@@ -117,10 +119,10 @@ impl<K: Key, V: Datum> JobBuilder<K, V> {
 }
 
 impl<K: Key> JobBuilder<K, u64> {
-    /// Combines by adding up.
+    /// Sets a combiner that sums the values of each key.
     #[must_use]
     pub fn sum(mut self) -> Self {
-        self.job.combine = Combine::Sum(called(SumReducer::<K>::default(), false));
+        self.job.combine = Combine::Sum(reducer_factory(SumReducer::<K>::default(), false));
         self
     }
 }
@@ -131,7 +133,7 @@ impl<K, V> From<JobBuilder<K, V>> for Job {
     }
 }
 
-/// Functions that know their types and nothing else.
+/// Declares reducers that have type parameters but no state.
 macro_rules! stateless {
     ($($(#[$doc:meta])* $name:ident<$($kind:ident),+>;)+) => {$(
         $(#[$doc])*
@@ -147,9 +149,9 @@ macro_rules! stateless {
 }
 
 stateless! {
-    /// Adds up the numbers of each key.
+    /// Emits the sum of each key's values.
     SumReducer<K>;
-    /// Every key and value as they came, in the order of the keys.
+    /// Emits every record unchanged, in key order.
     IdentityReducer<K, V>;
 }
 
@@ -192,74 +194,75 @@ impl<K: Key, V: Datum> Reducer for IdentityReducer<K, V> {
     }
 }
 
-/// A typed function, called with bytes.
-struct Called<F> {
+/// Adapts a typed mapper or reducer to the byte interface.
+struct Adapter<F> {
     function: F,
     scratch: Scratch,
-    /// What it emits is for people.
-    shown: bool,
+    /// Emit text for the job's output instead of the binary encoding.
+    as_text: bool,
 }
 
-fn called<R>(reducer: R, shown: bool) -> MakeReducer
+fn reducer_factory<R>(reducer: R, as_text: bool) -> ReducerFactory
 where
     R: Reducer + Clone + Sync + 'static,
 {
     Arc::new(move || {
-        Box::new(Called { function: reducer.clone(), scratch: Scratch::default(), shown })
+        Box::new(Adapter { function: reducer.clone(), scratch: Scratch::default(), as_text })
     })
 }
 
-impl<M: Mapper> RawMapper for Called<M> {
+impl<M: Mapper> RawMapper for Adapter<M> {
     fn map(&mut self, record: &RawRecord<'_>, out: &mut dyn RawOutput) -> Result<(), Error> {
         let data = M::Input::read(record.bytes)?;
         let RawRecord { path, named_from, offset, .. } = *record;
         let record = Record { path, offset, data, named_from };
-        self.function.map(&record, &mut Emitter::new(out, &mut self.scratch, self.shown))
+        self.function.map(&record, &mut Emitter::new(out, &mut self.scratch, self.as_text))
     }
 
     fn finish(&mut self, out: &mut dyn RawOutput) -> Result<(), Error> {
-        self.function.finish(&mut Emitter::new(out, &mut self.scratch, self.shown))
+        self.function.finish(&mut Emitter::new(out, &mut self.scratch, self.as_text))
     }
 }
 
-impl<R: Reducer> RawReducer for Called<R> {
+impl<R: Reducer> RawReducer for Adapter<R> {
     fn reduce(
         &mut self,
         key: &[u8],
         values: &mut dyn NextValue,
         out: &mut dyn RawOutput,
     ) -> Result<(), Error> {
-        let out = &mut Emitter::new(out, &mut self.scratch, self.shown);
+        let out = &mut Emitter::new(out, &mut self.scratch, self.as_text);
         self.function.reduce(R::Key::read(key)?, &mut Values::new(values), out)
     }
 
     fn finish(&mut self, out: &mut dyn RawOutput) -> Result<(), Error> {
-        self.function.finish(&mut Emitter::new(out, &mut self.scratch, self.shown))
+        self.function.finish(&mut Emitter::new(out, &mut self.scratch, self.as_text))
     }
 }
 
-/// A typed partitioner, called with bytes.
-struct Spread<P, K> {
+/// Adapts a typed partitioner to the byte interface.
+struct PartitionerAdapter<P, K> {
     partitioner: P,
     kind: PhantomData<fn() -> K>,
 }
 
-impl<K: Key, P: Partitioner<K>> Partition for Spread<P, K> {
+impl<K: Key, P: Partitioner<K>> Partition for PartitionerAdapter<P, K> {
     fn of(&self, key: &[u8], partitions: u32) -> Result<u32, Error> {
         let chosen = self.partitioner.partition(K::read(key)?, partitions);
         if chosen < partitions {
             return Ok(chosen);
         }
         Err(Error::Job(format!(
-            "the partitioner chose partition {chosen}, and there are {partitions}, counted from 0"
+            "the partitioner chose partition {chosen}, but partition numbers must be below \
+             {partitions}"
         )))
     }
 }
 
-/// Makes a job of the arguments that it was submitted with.
+/// Builds a job from its submitted arguments.
 pub type JobFactory = Arc<dyn Fn(&[String]) -> Result<Job, Error> + Send + Sync>;
 
-/// The native jobs that a worker knows, by name. Cheap to clone.
+/// The native jobs that a worker can run, by name. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct JobRegistry {
     jobs: Arc<BTreeMap<String, JobFactory>>,
@@ -272,32 +275,33 @@ impl std::fmt::Debug for JobRegistry {
 }
 
 impl JobRegistry {
-    /// These and one more.
+    /// Returns a copy of the registry with the job `name` added.
     #[must_use]
     pub fn with(
         &self,
         name: &str,
-        make: impl Fn(&[String]) -> Result<Job, Error> + Send + Sync + 'static,
+        factory: impl Fn(&[String]) -> Result<Job, Error> + Send + Sync + 'static,
     ) -> Self {
         let mut jobs = self.jobs.as_ref().clone();
-        jobs.insert(name.to_owned(), Arc::new(make));
+        jobs.insert(name.to_owned(), Arc::new(factory));
         Self { jobs: Arc::new(jobs) }
     }
 
-    /// Their names.
+    /// The names of the registered jobs.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.jobs.keys().map(String::as_str)
     }
 
-    /// The job `name` with `arguments`.
+    /// Builds the job `name` from `arguments`.
     ///
     /// # Errors
-    /// [`Error::NoProgram`], or that the arguments make no sense.
+    /// [`Error::NoProgram`] if the job is not registered, or the factory's error for invalid
+    /// arguments.
     pub fn build(&self, name: &str, arguments: &[String]) -> Result<Job, Error> {
         let known = || self.names().collect::<Vec<_>>().join(", ");
-        let make = self.jobs.get(name);
-        let make =
-            make.ok_or_else(|| Error::NoProgram { name: name.to_owned(), known: known() })?;
-        make(arguments)
+        let factory = self.jobs.get(name);
+        let factory =
+            factory.ok_or_else(|| Error::NoProgram { name: name.to_owned(), known: known() })?;
+        factory(arguments)
     }
 }

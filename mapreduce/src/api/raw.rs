@@ -1,5 +1,4 @@
-//! Functions of native jobs as the tasks call them: keys and values are bytes. What types they stand for is known to
-//! `api` alone.
+//! The byte interface through which workers call the functions of a native job.
 
 use super::NextValue;
 use crate::error::Error;
@@ -7,22 +6,22 @@ use crate::error::Error;
 /// One record of the input.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RawRecord<'a> {
-    /// The file it is from.
+    /// Path of the input file.
     pub(crate) path: &'a str,
-    /// Where its name begins in the path, from the directory that all inputs are in.
+    /// Offset in `path` of the part that is relative to the common parent of all inputs.
     pub(crate) named_from: usize,
-    /// Where it begins there, in bytes (of the decompressed file).
+    /// Byte offset of the record in the (decompressed) file.
     pub(crate) offset: u64,
-    /// The record, without its end of line.
+    /// The record without its terminator.
     pub(crate) bytes: &'a [u8],
 }
 
-/// Where mappers, combiners and reducers put what they make.
+/// Receives the output of mappers, combiners and reducers.
 pub(crate) trait RawOutput {
-    /// Gives a record on.
+    /// Emits a record.
     fn emit(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error>;
 
-    /// The same with a number as value: where numbers are added up, it is not written before.
+    /// Emits a record with an integer value, which the sum combiner takes without encoding.
     fn emit_number(&mut self, key: &[u8], value: u64) -> Result<(), Error> {
         self.emit(key, &value.to_be_bytes())
     }
@@ -31,18 +30,18 @@ pub(crate) trait RawOutput {
     fn count(&mut self, group: &str, name: &str, amount: u64);
 }
 
-/// A mapper.
+/// A mapper that works on bytes.
 pub(crate) trait RawMapper: Send {
-    /// Takes a record.
+    /// Maps one record.
     fn map(&mut self, record: &RawRecord<'_>, out: &mut dyn RawOutput) -> Result<(), Error>;
 
-    /// The split is at its end.
+    /// Called after the last record of the split.
     fn finish(&mut self, out: &mut dyn RawOutput) -> Result<(), Error>;
 }
 
-/// A reducer or combiner.
+/// A reducer or combiner that works on bytes.
 pub(crate) trait RawReducer: Send {
-    /// Takes all values of a key.
+    /// Reduces all values of one key.
     fn reduce(
         &mut self,
         key: &[u8],
@@ -50,11 +49,11 @@ pub(crate) trait RawReducer: Send {
         out: &mut dyn RawOutput,
     ) -> Result<(), Error>;
 
-    /// The records are at their end.
+    /// Called after the last key.
     fn finish(&mut self, out: &mut dyn RawOutput) -> Result<(), Error>;
 }
 
-/// A `u64` as it lies in the values of jobs that add up.
+/// Decodes a `u64` value for the sum combiner.
 pub(crate) fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }

@@ -1,17 +1,16 @@
-//! The different values of each key: one each for the combiner, all in one line for the reducer. Whether they are names
-//! of files or of pages is not known here.
+//! A reducer and combiner that removes duplicate values of each key.
 
 use crate::{
     api::{Emitter, Raw, Reducer, Values},
     error::Error,
 };
 
-/// The different values, sorted.
+/// Returns the distinct values, sorted.
 fn distinct(values: &mut Values<'_, Raw>) -> Result<Vec<Vec<u8>>, Error> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     let mut sorted = 0;
     while let Some(value) = values.next()? {
-        // Most repetitions follow each other.
+        // Most duplicates are adjacent.
         if names.last().is_some_and(|last| last == value) {
             continue;
         }
@@ -27,12 +26,12 @@ fn distinct(values: &mut Values<'_, Raw>) -> Result<Vec<Vec<u8>>, Error> {
     Ok(names)
 }
 
-/// What is made of the different values of a key.
+/// How the distinct values of a key are emitted.
 #[derive(Clone)]
 pub(super) enum Distinct {
-    /// Each of them is emitted once.
+    /// One record per value.
     Once,
-    /// All of them in one line, with blanks between them.
+    /// One record with all values, separated by spaces.
     Listed,
 }
 

@@ -1,5 +1,4 @@
-//! How often each thing that is found in the lines of the input occurs: lines `thing TAB number`. What is looked for is
-//! not known here.
+//! A generic counting job. The output has one line `token TAB count` per distinct token.
 
 use std::marker::PhantomData;
 
@@ -8,21 +7,21 @@ use crate::{
     error::Error,
 };
 
-/// What is counted.
-pub(super) trait Things: 'static {
-    /// The group of its counters, and the counter of all things found.
+/// Extracts the tokens to count from a line.
+pub(super) trait Tokenizer: 'static {
+    /// Group and name of the counter of tokens found.
     const FOUND: (&'static str, &'static str);
-    /// The counter of lines without any, if that is told.
+    /// Name of the counter of lines without a token, if the job has one.
     const NONE: Option<&'static str>;
 
-    /// Calls `take` with each thing in a line.
+    /// Calls `take` with each token in `line`.
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error>;
 }
 
 struct Map<T> {
     found: u64,
-    without: u64,
-    things: PhantomData<fn() -> T>,
+    unmatched: u64,
+    tokenizer: PhantomData<fn() -> T>,
 }
 
 impl<T> Clone for Map<T> {
@@ -31,7 +30,7 @@ impl<T> Clone for Map<T> {
     }
 }
 
-impl<T: Things> Mapper for Map<T> {
+impl<T: Tokenizer> Mapper for Map<T> {
     type Input = Lines;
     type Key = Raw;
     type Value = u64;
@@ -42,26 +41,26 @@ impl<T: Things> Mapper for Map<T> {
         out: &mut Emitter<'_, Raw, u64>,
     ) -> Result<(), Error> {
         let before = self.found;
-        T::find(record.data, |thing| {
+        T::find(record.data, |token| {
             self.found += 1;
-            out.emit(thing, 1)
+            out.emit(token, 1)
         })?;
-        self.without += u64::from(self.found == before);
+        self.unmatched += u64::from(self.found == before);
         Ok(())
     }
 
     fn finish(&mut self, out: &mut Emitter<'_, Raw, u64>) -> Result<(), Error> {
         let (group, found) = T::FOUND;
         out.count(group, found, self.found);
-        if let Some(without) = T::NONE {
-            out.count(group, without, self.without);
+        if let Some(unmatched) = T::NONE {
+            out.count(group, unmatched, self.unmatched);
         }
         Ok(())
     }
 }
 
-/// The job that counts them; it takes no arguments.
-pub(super) fn job<T: Things>(_: &[String]) -> Result<Job, Error> {
-    let map = Map::<T> { found: 0, without: 0, things: PhantomData };
+/// Builds the job, which takes no arguments.
+pub(super) fn job<T: Tokenizer>(_: &[String]) -> Result<Job, Error> {
+    let map = Map::<T> { found: 0, unmatched: 0, tokenizer: PhantomData };
     Ok(Job::builder(map, SumReducer::default()).sum().into())
 }

@@ -1,5 +1,5 @@
-//! Distributed grep: the lines that contain a string, in the order of the input where there are no reduces. The
-//! pattern is plain bytes, as of `grep -F`.
+//! Distributed grep: emits the lines that contain a fixed string, like `grep -F`. With zero reduces
+//! the output keeps the input order.
 
 use memchr::memmem::Finder;
 

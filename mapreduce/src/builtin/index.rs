@@ -1,20 +1,21 @@
-//! The inverted index: for each word the files that it is in, sorted, separated by blanks.
+//! Inverted index: for each word, the sorted, space-separated names of the files that contain it.
 
 use super::{distinct::Distinct, wordcount::words};
 use crate::{
     api::{Emitter, Job, Lines, Mapper, Raw, Record},
-    data::shuffle::count_table::Tally,
+    data::shuffle::count_table::CountTable,
     error::Error,
 };
 
-/// Bytes of the words that are remembered of a file; whoever sorts finds those that are told again.
-const SEEN: usize = 16 << 20;
+/// Memory limit for the words seen in the current file. The combiner and reducer remove the
+/// duplicates that are emitted after a reset.
+const MAX_SEEN_BYTES: usize = 16 << 20;
 
-/// Tells each word of a file once, so that there is less to be sorted.
+/// Emits each word once per file, which leaves less data to sort.
 #[derive(Clone, Default)]
 struct Map {
     file: String,
-    seen: Tally,
+    seen: CountTable,
 }
 
 impl Mapper for Map {
@@ -27,9 +28,9 @@ impl Mapper for Map {
         record: &Record<'_, Lines>,
         out: &mut Emitter<'_, Raw, Raw>,
     ) -> Result<(), Error> {
-        if record.path != self.file || self.seen.bytes() > SEEN {
+        if record.path != self.file || self.seen.bytes() > MAX_SEEN_BYTES {
             self.file.replace_range(.., record.path);
-            self.seen = Tally::default();
+            self.seen = CountTable::default();
         }
         let name = record.name().as_bytes();
         words(

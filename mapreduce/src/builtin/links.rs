@@ -1,5 +1,5 @@
-//! The reverse web-link graph (MapReduce, OSDI'04, section 2.3): for each target of a link the pages that link to it.
-//! Pages are files of HTML; a link is what stands in a `href` of quotes, on one line.
+//! Reverse web-link graph (MapReduce, OSDI'04, section 2.3): for each link target, the pages that
+//! link to it. Pages are HTML files. A link is a quoted `href` value on a single line.
 
 use memchr::memmem::Finder;
 
@@ -15,7 +15,7 @@ struct Map {
     links: u64,
 }
 
-/// What follows `href`, blanks and `=`: the target between quotes, without its fragment.
+/// Parses the text after `href` and returns the quoted target without its fragment.
 fn target(text: &[u8]) -> Option<&[u8]> {
     let text = text.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start();
     let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
@@ -59,7 +59,7 @@ mod tests {
     use super::target;
 
     #[test]
-    fn a_target_is_what_stands_between_quotes_without_its_fragment() {
+    fn target_is_quoted_and_has_no_fragment() {
         for (text, expected) in [
             ("=\"http://a/b\">", Some("http://a/b")),
             (" = '/c#part' x", Some("/c")),

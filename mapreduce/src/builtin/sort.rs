@@ -1,5 +1,4 @@
-//! The sort: records in the order of a part of their bytes, the whole output in total order. Records are lines, or of
-//! fixed length.
+//! Total-order sort of lines or fixed-length records by a key prefix.
 
 use crate::{
     api::{Emitter, IdentityReducer, Job, Lines, Mapper, OutputFormat, Raw, Record},
@@ -8,7 +7,7 @@ use crate::{
 
 #[derive(Clone)]
 struct Map {
-    /// Bytes of the key; the rest of the record is the value.
+    /// Key length in bytes. The rest of the record is the value.
     key: usize,
 }
 
@@ -27,16 +26,16 @@ impl Mapper for Map {
     }
 }
 
-/// Arguments: bytes of the key, and whether records end with a newline of their own (`lines` or `fixed`).
+/// Arguments: the key length in bytes, and the record kind (`lines` or `fixed`).
 pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     let key = match arguments {
         [] => Some(usize::MAX),
         [bytes, ..] => bytes.parse().ok().filter(|bytes| *bytes > 0),
     };
     let key =
-        key.ok_or_else(|| Error::Spec("the length of the sort key is no number".to_owned()))?;
+        key.ok_or_else(|| Error::Spec("the sort key length must be a positive number".to_owned()))?;
     let is_fixed = arguments.get(1).is_some_and(|kind| kind == "fixed");
-    // Key and rest are put together again as they were.
+    // Key and value are concatenated to restore the original record.
     let end: &[u8] = if is_fixed { b"" } else { b"\n" };
     let format = OutputFormat { end, ..OutputFormat::RECORDS };
     Ok(Job::builder(Map { key }, IdentityReducer::default()).total_order().output(format).into())

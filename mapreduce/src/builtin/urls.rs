@@ -1,7 +1,7 @@
-//! URL access counts (MapReduce, OSDI'04, section 2.3): how often each URL was asked for, from logs of web servers in the
-//! Common Log Format or one that begins as it.
+//! URL access counts (MapReduce, OSDI'04, section 2.3), from web server logs whose lines start like
+//! the Common Log Format.
 
-use super::frequency::Things;
+use super::frequency::Tokenizer;
 use crate::error::Error;
 
 /// The URL of `... "METHOD URL PROTOCOL" ...`.
@@ -13,10 +13,10 @@ fn url(line: &[u8]) -> Option<&[u8]> {
     Some(url).filter(|url| !url.is_empty())
 }
 
-/// The URLs of requests.
+/// Extracts the request URL from a log line.
 pub(super) enum Urls {}
 
-impl Things for Urls {
+impl Tokenizer for Urls {
     const FOUND: (&'static str, &'static str) = ("urls", "requests");
     const NONE: Option<&'static str> = Some("other lines");
 
@@ -30,7 +30,7 @@ mod tests {
     use super::url;
 
     #[test]
-    fn the_url_is_the_second_word_between_the_first_quotes() {
+    fn url_is_second_word_of_request() {
         let line =
             br#"10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] "GET /a?b=1 HTTP/1.0" 200 23 "/ref""#;
         assert_eq!(url(line), Some(&b"/a?b=1"[..]));

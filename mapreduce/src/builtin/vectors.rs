@@ -1,5 +1,5 @@
-//! Term vectors (MapReduce, OSDI'04, section 2.3): for each host the most frequent words of its documents, with their
-//! counts. A document is a line of URL, tab, text.
+//! Term vectors (MapReduce, OSDI'04, section 2.3): the most frequent words of each host's
+//! documents, with counts. A document is a line of the form URL, tab, text.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -10,8 +10,8 @@ use crate::{
     error::Error,
 };
 
-/// Terms of a vector if nothing else is said.
-const TERMS: usize = 10;
+/// Default number of terms per vector.
+const DEFAULT_TERMS: usize = 10;
 
 /// Host and word.
 type HostWord = (Raw, Raw);
@@ -50,7 +50,7 @@ impl Mapper for Map {
     }
 }
 
-/// All words of a host come to one reduce, one after the other: the paper's `hash(Hostname(urlkey)) mod R`.
+/// Sends all words of a host to one reduce, like the paper's `hash(Hostname(urlkey)) mod R`.
 struct ByHost;
 
 impl Partitioner<HostWord> for ByHost {
@@ -59,12 +59,12 @@ impl Partitioner<HostWord> for ByHost {
     }
 }
 
-/// Keeps the most frequent words of the host under way.
+/// Keeps the most frequent words of the current host.
 #[derive(Clone)]
 struct Vector {
     terms: usize,
     host: Option<Vec<u8>>,
-    /// The least frequent on top; of equals the one that comes last by its bytes.
+    /// The top is the least frequent word; on a tie, the last in byte order.
     best: BinaryHeap<(Reverse<u64>, Vec<u8>)>,
 }
 
@@ -118,10 +118,11 @@ impl Reducer for Vector {
 /// Argument: the number of terms.
 pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     let terms = match arguments {
-        [] => Some(TERMS),
+        [] => Some(DEFAULT_TERMS),
         [terms, ..] => terms.parse().ok().filter(|terms| *terms > 0),
     };
-    let terms = terms.ok_or_else(|| Error::Spec("the number of terms is none".to_owned()))?;
+    let terms = terms
+        .ok_or_else(|| Error::Spec("the number of terms must be a positive number".to_owned()))?;
     let vector = Vector { terms, host: None, best: BinaryHeap::new() };
     Ok(Job::builder(Map::default(), vector).sum().partition(ByHost).into())
 }
@@ -131,7 +132,7 @@ mod tests {
     use super::host;
 
     #[test]
-    fn a_host_ends_before_port_path_and_query() {
+    fn host_excludes_port_path_and_query() {
         for (url, expected) in [
             ("http://a.org/x", "a.org"),
             ("https://b.org:8080/x", "b.org"),

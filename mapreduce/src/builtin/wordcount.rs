@@ -1,31 +1,34 @@
-//! The word count: lines `word TAB count`. A word is a run of bytes that are no blanks, as `LC_ALL=C` sees them.
+//! Word count, with output lines `word TAB count`. Words are separated by whitespace as defined by
+//! the C locale.
 
-use super::frequency::Things;
+use super::frequency::Tokenizer;
 use crate::error::Error;
 
-/// Bytes that are looked at together: as many as a number has bits.
+/// Bytes scanned at once: one per bit of a `u64` mask.
 const BLOCK: usize = 64;
 
-/// Which of eight bytes are blanks (space, tab, newline, vertical tab, form feed, carriage return), one bit for each. Whether
-/// a byte ends a word cannot be guessed, and a wrong guess takes the processor longer than this.
-fn eight_blanks(bytes: u64) -> u64 {
+/// Returns one bit per byte, set for whitespace (space, tab, newline, vertical tab, form feed,
+/// carriage return). The code is branch-free because word ends are unpredictable, and a branch
+/// misprediction costs more than this arithmetic.
+fn whitespace_mask8(bytes: u64) -> u64 {
     const ONES: u64 = u64::MAX / 255;
     const TOPS: u64 = ONES << 7;
     let low = bytes & !TOPS;
-    // The top bit of each byte says whether it is at least so much.
+    // Sets the top bit of each byte that is at least `least`.
     let from = |least: u64| low + ONES * (0x80 - least);
     let is_blank = (from(b' '.into()) & !from(33)) | (from(9) & !from(14));
-    // Those whose own top bit is set are no ASCII. The multiplication moves the eight top bits side by side.
+    // Bytes with their top bit set are not ASCII. The multiplication gathers the eight top bits
+    // into one byte.
     let tops = (is_blank & !bytes & TOPS) >> 7;
     tops.wrapping_mul(0x0102_0408_1020_4080) >> 56
 }
 
-/// The same of up to 64 bytes.
-fn blanks(block: &[u8]) -> u64 {
+/// Returns the whitespace mask of up to 64 bytes.
+fn whitespace_mask(block: &[u8]) -> u64 {
     let (eights, rest) = block.as_chunks::<8>();
     let mut all = 0;
     for (number, eight) in eights.iter().enumerate() {
-        all |= eight_blanks(u64::from_le_bytes(*eight)) << (number * 8);
+        all |= whitespace_mask8(u64::from_le_bytes(*eight)) << (number * 8);
     }
     if rest.is_empty() {
         return all;
@@ -34,14 +37,14 @@ fn blanks(block: &[u8]) -> u64 {
         Some(last) => u64::from_le_bytes(*last) >> ((8 - rest.len()) * 8),
         None => rest.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte)),
     };
-    all | eight_blanks(last) << (eights.len() * 8)
+    all | whitespace_mask8(last) << (eights.len() * 8)
 }
 
 /// Calls `take` with every word of a line.
 pub(super) fn words<E>(line: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
     let mut begin = 0;
     for (number, block) in line.chunks(BLOCK).enumerate() {
-        let mut ends = blanks(block);
+        let mut ends = whitespace_mask(block);
         while ends != 0 {
             let end = number * BLOCK + ends.trailing_zeros() as usize;
             if end > begin {
@@ -54,10 +57,10 @@ pub(super) fn words<E>(line: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>
     if begin < line.len() { take(&line[begin..]) } else { Ok(()) }
 }
 
-/// The words of lines.
+/// Extracts the words of a line.
 pub(super) enum Words {}
 
-impl Things for Words {
+impl Tokenizer for Words {
     const FOUND: (&'static str, &'static str) = ("wordcount", "words");
     const NONE: Option<&'static str> = None;
 
@@ -74,7 +77,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn words_are_found_wherever_they_end(
+        fn words_match_naive_split(
             line in prop::collection::vec(prop::sample::select(b"abc  \t\n\x0b\x0c\r\x08\x0e\x1f!\x89\xa0\xff\0".to_vec()), 0..300),
         ) {
             let mut found = Vec::new();
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_runs_of_what_is_not_blank() {
+    fn words_are_split_at_whitespace() {
         let mut found = Vec::new();
         words(b" a\tbc \xff\x0b\x0cd\r", |word| {
             found.push(word.to_vec());

@@ -1,10 +1,10 @@
-//! The coordinator of a job is replaced when it is lost. What happens to it is journalled in the file system
-//! ([`journal`]); standbys, which are workers, replay the journal while it grows ([`standby`]); who leads is decided by
-//! an election (`Election`). A job that has lost its coordinator and all standbys is found by a worker ([`orphans`]); who leads
-//! then looks first whether the job can go on ([`verdict`]). It is the primary and backup of VM-FT (Scales et al., 2010) for a pure machine: the same
-//! events give the same state, and nothing is done before the event that caused it is durable.
+//! Coordinator failover, in the primary-backup style of VM-FT (Scales et al., 2010). The job's
+//! state machine is deterministic, and no effect is executed before its event is durable.
 //!
-//! What a job does is not known here; the machine that is replayed is `job::machine`.
+//! Workers that act as standbys replay the journal as it grows ([`standby`], [`replay`]), and an
+//! election picks the successor of a dead coordinator. Workers also adopt jobs that have lost the
+//! coordinator and all standbys ([`orphans`]). A new leader first checks whether the job can
+//! continue ([`takeover`]).
 
 mod orphans;
 mod replay;

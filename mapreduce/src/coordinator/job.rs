@@ -1,8 +1,8 @@
-//! A job from its submission to `_SUCCESS`: plans, tells its machine what happens and does what it says through the
-//! workers, and puts the output in its place. How a task does its work is not known here.
+//! Runs a job from submission to `_SUCCESS`: plans the splits, drives the state machine, and
+//! commits the output.
 //!
-//! With an election ([`Cluster::ballots`]) all that the machine is told is journalled, and a standby goes on where a
-//! lost coordinator was ([`resume`]).
+//! With an election ([`Cluster::ballots`]), every event is journaled, and a standby can [`resume`]
+//! the job after its coordinator dies.
 
 mod attempt;
 mod cleanup;
@@ -19,7 +19,7 @@ use world::World;
 
 use super::{
     journal::{Begin, Entry, Journal},
-    locality::Machines,
+    locality::HostList,
     machine::Machine,
     output, sample,
     scheduler::Event,
@@ -32,7 +32,7 @@ use crate::{
             Files,
             user::{self, READ},
         },
-        input::plan::{self, Choice, Cutting, Split},
+        input::plan::{self, InputOptions, Split, SplitOptions},
     },
     error::Error,
     protocol::{
@@ -42,92 +42,94 @@ use crate::{
         spec::{JobSpec, Program},
     },
 };
-pub(crate) use cleanup::dismiss;
-use driver::Job;
+pub(crate) use cleanup::notify_workers_of_end;
+use driver::JobDriver;
 
-/// A file that is put into the file system for the time of the job.
+/// A file that is copied into the file system for the duration of the job.
 #[derive(Clone, Debug)]
 pub struct Upload {
-    /// Its name in the job's temporary directory.
+    /// File name in the job's temporary directory.
     pub name: String,
-    /// What is in it.
+    /// The file's contents.
     pub bytes: Bytes,
 }
 
-/// A job as it is submitted.
+/// Everything needed to submit a job.
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// What it is.
+    /// The job spec.
     pub spec: JobSpec,
-    /// What its tasks need besides.
+    /// Files that the tasks need.
     pub uploads: Vec<Upload>,
-    /// The native jobs that are known.
+    /// The native jobs that the spec may refer to.
     pub programs: JobRegistry,
 }
 
-/// What coordinators and workers reach. Cheap to clone.
+/// The services that coordinators and workers use. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     /// The file system.
     pub files: Arc<dyn Files>,
-    /// The workers that can be reached from here.
+    /// Connections to the workers.
     pub peers: Peers,
-    /// Where the coordinators of jobs are elected; none: a job ends with the process that submitted it.
+    /// The coordinator election. Without one, a job dies with the process that submitted it.
     pub ballots: Option<Arc<dyn Election>>,
 }
 
-/// Who works for a job.
+/// The workers of a job.
 #[derive(Clone)]
 pub struct WorkerSet {
-    /// The job's number.
+    /// The job ID.
     pub job: u64,
-    /// How its workers are reached.
+    /// Connections to the workers.
     pub peers: Peers,
-    /// Where they are.
+    /// Addresses of the workers.
     pub workers: Vec<WorkerAddress>,
 }
 
-/// Who watches a job.
+/// Channels on which a running job publishes its state.
 #[derive(Clone, Default)]
 pub struct Watch {
-    /// How far it is, for a line.
+    /// The progress summary, for a progress bar.
     pub progress: watch::Sender<Progress>,
-    /// More of it, for a page.
+    /// The full status, for the status page.
     pub page: watch::Sender<JobStatus>,
-    /// Who can be asked for more still, once it has begun.
+    /// The job's ID and workers, for fetching logs or killing the job. Set once the job has
+    /// started.
     pub crew: watch::Sender<Option<WorkerSet>>,
 }
 
-/// Where a job's description says that an [`Upload`] lies; the job gives it a place of its own below its output directory.
+/// The path to use for an [`Upload`] in a job spec. On submission, the path is rewritten to a
+/// job-specific directory under `output`.
 #[must_use]
 pub fn upload_path(output: &str, name: &str) -> String {
     output::upload_path(output, name)
 }
 
-/// What became of a job that is done.
+/// The result of a successful job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
-    /// What was counted.
+    /// The final counters.
     pub counters: Counters,
-    /// Map tasks.
+    /// Number of map tasks.
     pub maps: u32,
-    /// Reduce tasks.
+    /// Number of reduce tasks.
     pub reduces: u32,
-    /// Attempts that failed and were made again.
+    /// Number of failed attempts.
     pub failures: u32,
-    /// Backup attempts, and those of them that were first.
+    /// Number of backup attempts started, and number that finished first.
     pub backups: (u32, u32),
-    /// Records and key groups that were left out.
+    /// The skipped records and key groups.
     pub skips: Vec<Skip>,
-    /// From submission to `_SUCCESS`.
+    /// Time from submission to `_SUCCESS`.
     pub elapsed: Duration,
 }
 
-/// Runs a job with the workers at `workers` and tells how far it is through `watch`.
+/// Runs a job on `workers` and publishes its progress through `watch`.
 ///
 /// # Errors
-/// What was wrong with the job, its input or its output, or why a task failed for good: the output directory is then
-/// removed again. [`Error::Deposed`] if another coordinator leads the job by now: it goes on.
+/// If the spec, input or output is invalid, or a task fails too often. The output directory is then
+/// removed. [`Error::Deposed`] means that the job continues under another coordinator.
 pub async fn run(
     world: &World,
     cluster: &Cluster,
@@ -136,38 +138,38 @@ pub async fn run(
     watch: &Watch,
 ) -> Result<Summary, Error> {
     watch.progress.send_replace(Progress::default());
-    let began = world.clock.now();
+    let started = world.clock.now();
     let Submission { mut spec, uploads, programs } = submission;
     spec.check()?;
     if workers.is_empty() {
         return Err(Error::NoWorkers("none is configured".to_owned()));
     }
-    let files = user::of(&cluster.files, &spec.user);
-    let failed = |error| Error::files(format!("looking at the output {}", spec.output), error);
+    let files = user::for_user(&cluster.files, &spec.user);
+    let failed = |error| Error::files(format!("checking the output {}", spec.output), error);
     if files.stat(&spec.output).await.map_err(failed)?.is_some() {
         return Err(Error::OutputExists(spec.output));
     }
     let mut splits = plan(files.as_ref(), &mut spec, (&programs, workers.len())).await?;
-    Machines::of(workers).find(files.as_ref(), &mut splits).await?;
+    HostList::of(workers).find(files.as_ref(), &mut splits).await?;
     let id = world.dice.roll();
-    output::place_uploads(&mut spec, id);
+    output::rewrite_upload_paths(&mut spec, id);
     let crew = WorkerSet { job: id, peers: cluster.peers.clone(), workers: workers.to_vec() };
     watch.crew.send_replace(Some(crew));
     let candidacy = match &cluster.ballots {
-        Some(ballots) => {
-            Some(ballots.stand(id, &format!("job {}", spec.name), &spec.output).await?)
+        Some(election) => {
+            Some(election.stand(id, &format!("job {}", spec.name), &spec.output).await?)
         }
         None => None,
     };
     let term = candidacy.as_ref().map(|candidacy| candidacy.term()).unwrap_or_default();
-    let places = workers.iter().map(|place| place.0.clone()).collect();
+    let addresses = workers.iter().map(|place| place.0.clone()).collect();
     let output = spec.output.clone();
-    let begin = Begin::new(id, spec.encode(), splits, places);
+    let begin = Begin::new(id, spec.encode(), splits, addresses);
     let machine = Machine::new(&spec, &begin.splits, &begin.workers);
-    let mut job = Job::new(world, cluster, (spec, begin), machine, term);
-    job.since = began;
-    let done = match begin_output(&mut job, uploads).await {
-        Ok(()) => lead(job, watch, Ok(Vec::new())).await,
+    let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
+    job.since = started;
+    let done = match prepare_output(&mut job, uploads).await {
+        Ok(()) => run_to_completion(job, watch, Ok(Vec::new())).await,
         Err(error) => Err(error),
     };
     if let Some(candidacy) = candidacy {
@@ -176,21 +178,21 @@ pub async fn run(
     done
 }
 
-/// Leads no more. If something of the job is left, somebody else has to see to it: another candidate, or whoever finds that
-/// it has none.
+/// Ends a coordinator's candidacy. If the job needs more work or cleanup, its election node stays,
+/// so that another candidate or an orphan scan picks the job up.
 pub(crate) async fn step_down(
     cluster: &Cluster,
     candidacy: Box<dyn Candidacy>,
     (output, job): (&str, u64),
 ) {
-    if output::is_left(cluster.files.as_ref(), output, job).await {
+    if output::has_leftovers(cluster.files.as_ref(), output, job).await {
         candidacy.withdraw().await;
     } else {
         candidacy.resign().await;
     }
 }
 
-/// Goes on where a lost coordinator was: `machine` was told what that one journalled, up to there.
+/// Continues a job from a state machine that has replayed the journals up to the given position.
 pub(crate) async fn resume(
     world: &World,
     cluster: &Cluster,
@@ -198,82 +200,84 @@ pub(crate) async fn resume(
     (begin, machine, (after, length)): (Begin, Machine, (Term, u64)),
 ) -> Result<Summary, Error> {
     let spec = JobSpec::decode(&begin.spec)?;
-    let files = user::of(&cluster.files, &spec.user);
-    output::mark(files.as_ref(), &spec.output, begin.job).await?;
+    let files = user::for_user(&cluster.files, &spec.user);
+    output::ensure_marker(files.as_ref(), &spec.output, begin.job).await?;
     let first = Entry::Continued { after, length };
     let journal = Journal::create(&files, &spec.output, term, &first).await?;
-    let mut job = Job::new(world, cluster, (spec, begin), machine, term);
-    job.journal = Some(journal.shown_in(&job.state.recent));
-    let first = job.hire().await.map(|()| vec![Event::Resumed]);
-    lead(job, &Watch::default(), first).await
+    let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
+    job.journal = Some(journal.publish_to(&job.state.recent));
+    let first = job.connect_workers().await.map(|()| vec![Event::Resumed]);
+    run_to_completion(job, &Watch::default(), first).await
 }
 
-/// Has a standby stand by, then makes the output directory and the journal of a new job: nothing is seen of a job
-/// that nobody would go on with.
-async fn begin_output(job: &mut Job, uploads: Vec<Upload>) -> Result<(), Error> {
-    let files = user::of(&job.cluster.files, &job.spec.user);
+/// Recruits a standby, then creates the output directory and journal. In this order, a job only
+/// becomes visible once a standby can resume it.
+async fn prepare_output(job: &mut JobDriver, uploads: Vec<Upload>) -> Result<(), Error> {
+    let files = user::for_user(&job.cluster.files, &job.spec.user);
     let output = job.spec.output.clone();
-    let aside = output::aside(&output, job.id);
-    let begun = async {
-        job.hire().await?;
+    let staging = output::staging(&output, job.id);
+    let prepared = async {
+        job.connect_workers().await?;
         output::prepare(files.as_ref(), &output, job.id, uploads).await?;
-        if job.is_journalled() {
+        if job.is_journaled() {
             let first = job.first_entry();
-            let journal = Journal::create(&files, &aside, job.term, &first).await?;
-            job.journal = Some(journal.moved_to(&output).shown_in(&job.state.recent));
+            let journal = Journal::create(&files, &staging, job.term, &first).await?;
+            job.journal = Some(journal.moved_to(&output).publish_to(&job.state.recent));
         }
-        output::place(files.as_ref(), &aside, &output).await
+        output::publish(files.as_ref(), &staging, &output).await
     };
-    let begun = begun.await;
-    if begun.is_err() {
+    let prepared = prepared.await;
+    if prepared.is_err() {
         job.stop();
-        match output::forget(files.as_ref(), &output, job.id).await {
+        match output::remove_staging(files.as_ref(), &output, job.id).await {
             Ok(()) => job.end().await,
-            // A standby removes it.
-            Err(error) => tracing::warn!(%error, aside, "what was prepared for a job is left"),
+            // A standby will remove the directory.
+            Err(error) => {
+                tracing::warn!(%error, staging, "cannot remove the job's staging directory")
+            }
         }
     }
-    begun
+    prepared
 }
 
-/// Drives a job to its end, from its `first` events, if it came so far.
-async fn lead(
-    mut job: Job,
+/// Drives a job to completion and cleans up. `first` holds the initial events or a startup error.
+async fn run_to_completion(
+    mut job: JobDriver,
     watch: &Watch,
     first: Result<Vec<Event>, Error>,
 ) -> Result<Summary, Error> {
-    let led = async {
+    let driven = async {
         job.drive(watch, first?).await?;
         job.finish(watch).await
     };
-    let finished = match led.await {
+    let finished = match driven.await {
         Err(error) => {
             let (files, output) = (job.cluster.files.as_ref(), &job.spec.output);
-            Err(output::named(files, (output, job.id), error).await)
+            Err(output::explain_failure(files, (output, job.id), error).await)
         }
         done => done,
     };
     let last = if finished.is_ok() { Phase::Done } else { Phase::Failed };
     job.state.reason = finished.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    job.show(last, watch);
+    job.publish_status(last, watch);
     job.stop();
-    // All that is there is another coordinator's business.
+    // The job's files now belong to another coordinator.
     if matches!(finished, Err(Error::Deposed)) {
         return finished;
     }
-    // As long as the journal is there, somebody sees to it.
-    job.remember().await;
+    // Save the history before the journal is removed, because until then a standby can take over.
+    job.save_history().await;
     let (files, output) = (job.cluster.files.as_ref(), &job.spec.output);
     let removed = match &finished {
-        Ok(_) => output::tidy(files, output, job.id).await,
-        // So that the job can be submitted again.
+        Ok(_) => output::clean_up(files, output, job.id).await,
+        // Remove the output so that the job can be submitted again.
         Err(_) => output::discard(files, output, job.id).await,
     };
     if let Err(error) = &removed {
-        tracing::warn!(%error, "something of a job that is over stays behind");
+        tracing::warn!(%error, "cannot clean up after the job");
     }
-    // One that can remove nothing has lost its session, and is replaced by a standby, which can.
-    if removed.is_ok() || !job.is_journalled() {
+    // A failed cleanup means that the session is lost. Keep the standbys, so one can clean up.
+    if removed.is_ok() || !job.is_journaled() {
         job.end().await;
     }
     if let Some(journal) = job.journal.take() {
@@ -282,28 +286,30 @@ async fn lead(
     finished
 }
 
-/// What is read by which map; ranges of keys, if the job wants them, are put into its description.
+/// Plans the splits, and adds sampled key ranges to `spec` if the job needs a total order.
 async fn plan(
     files: &dyn Files,
     spec: &mut JobSpec,
     (programs, workers): (&JobRegistry, usize),
 ) -> Result<Vec<Split>, Error> {
-    let choice = Choice { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
-    let input = plan::input_files(files, &spec.inputs, choice).await?;
+    let options =
+        InputOptions { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
+    let input = plan::input_files(files, &spec.inputs, options).await?;
     for file in &input {
-        let failed = |error| Error::files(format!("looking at the input {}", file.path), error);
+        let failed = |error| Error::files(format!("checking the input {}", file.path), error);
         if !files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
-            let reason = format!("user {} may not read it", spec.user.uid);
+            let reason = format!("user {} does not have read permission", spec.user.uid);
             return Err(Error::Input { path: file.path.clone(), reason });
         }
     }
     spec.named_from = plan::named_from(&spec.inputs, &input);
     let target = match spec.together {
-        true => plan::spread(&input, workers, spec.split_bytes),
+        true => plan::choose_split_size(&input, workers, spec.split_bytes),
         false => spec.split_bytes,
     };
-    let cutting = Cutting { target, rule: spec.records.clone(), together: spec.together };
-    let splits = plan::splits(&input, &cutting);
+    let split_options =
+        SplitOptions { target, rule: spec.records.clone(), together: spec.together };
+    let splits = plan::splits(&input, &split_options);
     if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
         let job = programs.build(name, arguments)?;
         spec.shuffle = sample::ranges(files, &job, spec, &splits).await?;

@@ -1,9 +1,12 @@
-//! The journal of a job: what its coordinator was told, in order, with a digest of what that led to. One file for each
-//! coordinator, in a directory of the job's output; each file names the one before it and how much of that counts.
-//! What the events mean is not known here.
+//! The job journal: the events that the coordinator applied, in order, each with a digest of the
+//! resulting effects.
 //!
-//! An entry is a head of eight bytes (length and CRC-32C, little endian) and JSON. What is cut off or damaged at the
-//! end of a file was never acted upon: reading ends there.
+//! Each coordinator writes its own file in the job's output directory. A successor's file starts by
+//! naming the previous file and its valid length.
+//!
+//! An entry is an 8-byte header (length and CRC-32C, little-endian) followed by JSON. A torn or
+//! corrupt entry at the end of a file was never acted on, so reading stops there. The JSON uses the
+//! Rust names of fields and variants, which are therefore part of the format.
 
 use std::sync::Arc;
 
@@ -20,25 +23,25 @@ use crate::{
     protocol::election::Term,
 };
 
-/// The format of the entries, and what the machine makes of them: whoever changes either raises it.
+/// The journal version. Increase it when the entry format or the state machine's behaviour changes.
 const VERSION: u32 = 5;
-/// The oldest that is read. Its entries may lead this machine elsewhere; then it is not gone on with.
-const OLDEST: u32 = 3;
-const HEAD: usize = 8;
-/// Longer entries are not believed.
-const ENTRY_LIMIT: usize = 1 << 30;
-/// What is read at once.
-const READ: u64 = 1 << 20;
-/// Bytes that are kept for standbys.
-const RECENT: usize = 8 << 20;
+/// The oldest readable version. Such a job is resumed only if its replay matches the digests.
+const MIN_VERSION: u32 = 3;
+const HEADER_BYTES: usize = 8;
+/// Maximum entry size. A larger length in a header means corruption.
+const MAX_ENTRY_BYTES: usize = 1 << 30;
+/// Size of one read, and the most bytes sent to a standby at once.
+const READ_BYTES: u64 = 1 << 20;
+/// Journal bytes kept in memory for standbys.
+const MAX_RECENT_BYTES: usize = 8 << 20;
 
-/// What a job is: the first entry of its first journal. All that was decided without the scheduler is in it: numbers
-/// from dice, which files were found, how they were cut, which ranges were sampled.
+/// The first entry of a job's first journal. Holds every decision made outside the scheduler: the
+/// random job ID, the input files and splits, and the sampled key ranges.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Begin {
     pub(crate) version: u32,
     pub(crate) job: u64,
-    /// The description, as workers get it.
+    /// The encoded job spec, as sent to workers.
     pub(crate) spec: Vec<u8>,
     pub(crate) splits: Vec<Split>,
     pub(crate) workers: Vec<String>,
@@ -49,83 +52,84 @@ impl Begin {
         Self { version: VERSION, job, spec, splits, workers }
     }
 
-    /// Refuses what another release has written and this one does not read.
+    /// Rejects a journal whose version this release cannot read.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if (OLDEST..=VERSION).contains(&self.version) {
+        if (MIN_VERSION..=VERSION).contains(&self.version) {
             return Ok(());
         }
-        let known = format!("{OLDEST} to {VERSION} are read here");
-        Err(Error::Release(format!("it has version {}; {known}", self.version)))
+        let supported = format!("this release reads {MIN_VERSION} to {VERSION}");
+        Err(Error::Release(format!("the journal has version {}; {supported}", self.version)))
     }
 
-    /// Whether the same events must lead this machine to the same state.
+    /// Whether the journal has the current version, in which case replay must match exactly.
     pub(crate) fn is_of_this_release(&self) -> bool {
         self.version == VERSION
     }
 }
 
-/// One entry.
+/// A journal entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Entry {
-    /// The job begins.
+    /// The job started.
     Begin(Box<Begin>),
-    /// Another coordinator goes on behind the first `length` bytes of the journal of `after`.
+    /// A new coordinator continues after the first `length` bytes of the journal of term `after`.
     Continued { after: Term, length: u64 },
-    /// The coordinator was told something.
-    Told {
-        /// Nanoseconds of the job's own time.
+    /// An event was applied to the state machine.
+    #[serde(rename = "Told")]
+    Applied {
+        /// Job time in nanoseconds.
         at: u64,
         event: Event,
-        /// Of an attempt that is done.
+        /// The counters of a finished attempt.
         counters: Option<Counters>,
-        /// Of the effects.
+        /// Digest of all effects so far.
         digest: u32,
     },
 }
 
 impl Entry {
-    /// Appends its bytes.
+    /// Appends the encoded entry to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let text = serde_json::to_vec(self)
-            .map_err(|error| Error::Journal(format!("an entry cannot be written: {error}")))?;
+            .map_err(|error| Error::Journal(format!("cannot encode an entry: {error}")))?;
         out.extend_from_slice(&(text.len() as u32).to_le_bytes());
         out.extend_from_slice(&crc_fast::crc32_iscsi(&text).to_le_bytes());
         out.extend_from_slice(&text);
         Ok(())
     }
 
-    /// The entry at the begin of `bytes` and its length; `None` if there is no whole one.
+    /// Decodes the first entry and its length, or returns `None` if it is incomplete or corrupt.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, Error> {
-        let Some((head, rest)) = bytes.split_at_checked(HEAD) else { return Ok(None) };
-        let (length, crc) = head.split_at(4);
+        let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Ok(None) };
+        let (length, crc) = header.split_at(4);
         let word = |bytes: &[u8]| bytes.try_into().map_or(0, u32::from_le_bytes);
         let length = word(length) as usize;
-        if length == 0 || length > ENTRY_LIMIT {
+        if length == 0 || length > MAX_ENTRY_BYTES {
             return Ok(None);
         }
         let Some(text) = rest.get(..length) else { return Ok(None) };
         if crc_fast::crc32_iscsi(text) != word(crc) && !bug::is_enabled(Bug::DamagedEntryTaken) {
             return Ok(None);
         }
-        // Its checksum is right, so another program version has written it.
+        // The checksum is valid, so an unknown entry comes from another release.
         let entry = serde_json::from_slice(text)
-            .map_err(|error| Error::Release(format!("it has an unknown entry: {error}")))?;
-        Ok(Some((entry, HEAD + length)))
+            .map_err(|error| Error::Release(format!("unknown entry: {error}")))?;
+        Ok(Some((entry, HEADER_BYTES + length)))
     }
 }
 
-/// Where the journals of a job lie.
+/// The directory of a job's journals.
 pub(crate) fn directory(output: &str) -> String {
     format!("{output}/_journal")
 }
 
-/// The journal of one coordinator.
+/// The path of one coordinator's journal.
 pub(crate) fn path(output: &str, term: Term) -> String {
     format!("{}/{:020}", directory(output), term.0)
 }
 
-/// The coordinators before `term` that have a journal, with the bytes of it, the latest last; `None` if the job has no place
-/// for journals.
+/// The term and size of each journal before `term`, oldest first. `None` if the journal directory
+/// does not exist.
 pub(crate) async fn terms(
     files: &dyn Files,
     output: &str,
@@ -137,24 +141,25 @@ pub(crate) async fn terms(
         return Ok(None);
     };
     let mut terms = Vec::new();
-    for line in files.list(stat.ino).await.map_err(failed)? {
-        let number = std::str::from_utf8(&line.name).ok().and_then(|name| name.parse().ok());
-        terms.extend(number.map(|number| (Term(number), line.stat.size)));
+    for entry in files.list(stat.ino).await.map_err(failed)? {
+        let number = std::str::from_utf8(&entry.name).ok().and_then(|name| name.parse().ok());
+        terms.extend(number.map(|number| (Term(number), entry.stat.size)));
     }
     terms.retain(|(before, _)| *before < term);
     terms.sort_unstable();
     Ok(Some(terms))
 }
 
-/// Makes an empty journal: by it a coordinator is counted that is lost before it has said anything.
+/// Creates an empty journal, so that a coordinator is counted even if it dies before its first
+/// entry.
 pub(crate) async fn claim(files: &dyn Files, output: &str, term: Term) -> Result<(), Error> {
     let path = path(output, term);
-    let failed = |error| Error::files(format!("making the journal {path}"), error);
+    let failed = |error| Error::files(format!("creating the journal {path}"), error);
     let ino = files.create(&path).await.map_err(failed)?;
     files.finish(ino).await.map_err(failed)
 }
 
-/// Takes it away again, from a coordinator that leaves the job to others.
+/// Removes the empty journal of a coordinator that leaves the job to other workers.
 pub(crate) async fn unclaim(files: &dyn Files, output: &str, term: Term) -> Result<(), Error> {
     let path = path(output, term);
     match files.remove(&path).await {
@@ -163,68 +168,70 @@ pub(crate) async fn unclaim(files: &dyn Files, output: &str, term: Term) -> Resu
     }
 }
 
-/// The end of a journal, for standbys. Did they read the file, each of their locks would hold the writer up, and that of a
-/// frozen one for as long as its lease.
+/// The tail of the journal in memory, as start offset and bytes, for sending to standbys. A standby
+/// that read the file would take the lock from the writer, and a frozen standby would stall the
+/// writer for a whole lease.
 #[derive(Default)]
-pub(crate) struct Recent(Mutex<(u64, Vec<u8>)>);
+pub(crate) struct RecentEntries(Mutex<(u64, Vec<u8>)>);
 
-impl Recent {
+impl RecentEntries {
     fn add(&self, at: u64, bytes: &[u8]) {
         let mut recent = self.0.lock();
-        let (from, kept) = &mut *recent;
-        if *from + kept.len() as u64 != at {
-            kept.clear();
+        let (from, buffer) = &mut *recent;
+        if *from + buffer.len() as u64 != at {
+            buffer.clear();
         }
-        if kept.is_empty() {
+        if buffer.is_empty() {
             *from = at;
         }
-        kept.extend_from_slice(bytes);
-        if kept.len() > RECENT {
-            let old = kept.len() - RECENT / 2;
-            kept.drain(..old);
+        buffer.extend_from_slice(bytes);
+        if buffer.len() > MAX_RECENT_BYTES {
+            let old = buffer.len() - MAX_RECENT_BYTES / 2;
+            buffer.drain(..old);
             *from += old as u64;
         }
     }
 
-    /// What a standby is sent that has taken `has` bytes of a journal of which `length` are durable, and how far it
-    /// follows then. Without bytes it reads the file.
-    pub(crate) fn behind(&self, has: u64, length: u64) -> (Vec<u8>, u64) {
-        match self.since(has) {
+    /// The bytes to send to a standby that has replayed `replayed` of `length` durable bytes, and the
+    /// offset to replay to. If no bytes are returned, the standby reads the file.
+    pub(crate) fn entries_for(&self, replayed: u64, length: u64) -> (Vec<u8>, u64) {
+        match self.since(replayed) {
             Some(entries) if !entries.is_empty() => {
-                let follows = has + entries.len() as u64;
+                let follows = replayed + entries.len() as u64;
                 (entries, follows)
             }
             _ => (Vec::new(), length),
         }
     }
 
-    /// What is behind `offset`, where an entry begins, as much as may be sent at once; `None` if it is too long ago, or if not
-    /// even the first entry may be sent.
+    /// Up to [`READ_BYTES`] bytes from the entry boundary `offset`. `None` if those bytes are no longer
+    /// in memory or the first entry is too large to send.
     fn since(&self, offset: u64) -> Option<Vec<u8>> {
         let recent = self.0.lock();
         let begin = offset.checked_sub(recent.0)? as usize;
         let rest = recent.1.get(begin..)?;
-        let first =
-            rest.first_chunk().map_or(0, |length| HEAD + u32::from_le_bytes(*length) as usize);
-        (first <= READ as usize).then(|| rest[..rest.len().min(READ as usize)].to_vec())
+        let first = rest
+            .first_chunk()
+            .map_or(0, |length| HEADER_BYTES + u32::from_le_bytes(*length) as usize);
+        (first <= READ_BYTES as usize).then(|| rest[..rest.len().min(READ_BYTES as usize)].to_vec())
     }
 }
 
-/// Writes the journal of this coordinator.
+/// Writes the current coordinator's journal.
 pub(crate) struct Journal {
     files: Arc<dyn Files>,
     path: String,
     ino: InodeNo,
     term: Term,
-    /// Entries that are not in the file yet.
-    waiting: Vec<u8>,
-    /// Bytes that are in the file, and durable.
+    /// Encoded entries that have not been written yet.
+    pending: Vec<u8>,
+    /// Durable length of the file.
     durable: u64,
-    recent: Arc<Recent>,
+    recent: Arc<RecentEntries>,
 }
 
 impl Journal {
-    /// A new journal whose first entry is `first`; durable when this returns.
+    /// Creates a journal and durably writes `first`.
     pub(crate) async fn create(
         files: &Arc<dyn Files>,
         output: &str,
@@ -232,7 +239,7 @@ impl Journal {
         first: &Entry,
     ) -> Result<Self, Error> {
         let path = path(output, term);
-        let failed = |error| Error::files(format!("making the journal {path}"), error);
+        let failed = |error| Error::files(format!("creating the journal {path}"), error);
         files.make_directories(&directory(output)).await.map_err(failed)?;
         let ino = files.create(&path).await.map_err(failed)?;
         let mut journal = Self {
@@ -240,7 +247,7 @@ impl Journal {
             path,
             ino,
             term,
-            waiting: Vec::new(),
+            pending: Vec::new(),
             durable: 0,
             recent: Arc::default(),
         };
@@ -249,31 +256,31 @@ impl Journal {
         Ok(journal)
     }
 
-    /// The directory that it is in is called `output` now.
+    /// Updates the path after the job's directory was renamed to `output`.
     pub(crate) fn moved_to(mut self, output: &str) -> Self {
         self.path = path(output, self.term);
         self
     }
 
-    /// Keeps its end in `recent` from now on.
-    pub(crate) fn shown_in(mut self, recent: &Arc<Recent>) -> Self {
+    /// Publishes the journal's tail in `recent` from now on.
+    pub(crate) fn publish_to(mut self, recent: &Arc<RecentEntries>) -> Self {
         let before = std::mem::take(&mut *self.recent.0.lock());
         *recent.0.lock() = before;
         self.recent = recent.clone();
         self
     }
 
-    /// Adds an entry to those that are committed next.
+    /// Buffers an entry for the next commit.
     pub(crate) fn append(&mut self, entry: &Entry) -> Result<(), Error> {
-        entry.encode(&mut self.waiting)
+        entry.encode(&mut self.pending)
     }
 
-    /// On return all entries are durable.
+    /// Makes all buffered entries durable.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        if self.waiting.is_empty() {
+        if self.pending.is_empty() {
             return Ok(());
         }
-        let bytes = Bytes::from(std::mem::take(&mut self.waiting));
+        let bytes = Bytes::from(std::mem::take(&mut self.pending));
         let length = bytes.len() as u64;
         let written = self.files.write(self.ino, self.durable, bytes.clone()).await;
         let written = match written {
@@ -287,58 +294,58 @@ impl Journal {
         Ok(())
     }
 
-    /// Bytes that standbys can read.
+    /// Durable length in bytes, up to which standbys may replay.
     pub(crate) fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// Bytes that wait for the next commit.
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting.len()
+    /// Bytes buffered for the next commit.
+    pub(crate) fn pending(&self) -> usize {
+        self.pending.len()
     }
 
-    /// Nothing will be written any more.
+    /// Closes the file.
     pub(crate) async fn close(self) {
         if let Err(error) = self.files.finish(self.ino).await {
-            tracing::debug!(%error, path = self.path, "the journal is not closed well");
+            tracing::debug!(%error, path = self.path, "cannot close the job journal");
         }
     }
 }
 
-/// Reads a journal while it grows.
-pub(crate) struct Tail {
+/// Reads a journal incrementally as it grows.
+pub(crate) struct JournalReader {
     path: String,
-    /// Bytes of entries that were taken.
+    /// Length of the entries returned so far.
     taken: u64,
-    /// Bytes behind them that were read.
+    /// Bytes read beyond `taken`.
     rest: Vec<u8>,
 }
 
-impl Tail {
+impl JournalReader {
     pub(crate) fn new(path: String) -> Self {
         Self { path, taken: 0, rest: Vec::new() }
     }
 
-    /// Whether it has nothing to take entries from.
+    /// Whether no bytes are buffered.
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Bytes of the entries that were taken.
+    /// Length of the entries returned so far.
     pub(crate) fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// Takes bytes that came another way, if they go on where it is.
+    /// Buffers bytes that were received at offset `from`, unless they would leave a gap.
     pub(crate) fn fill(&mut self, from: u64, bytes: &[u8]) {
         let at = self.taken + self.rest.len() as u64;
-        let known = at.checked_sub(from).and_then(|known| usize::try_from(known).ok());
-        if let Some(new) = known.and_then(|known| bytes.get(known..)) {
+        let overlap = at.checked_sub(from).and_then(|overlap| usize::try_from(overlap).ok());
+        if let Some(new) = overlap.and_then(|overlap| bytes.get(overlap..)) {
             self.rest.extend_from_slice(new);
         }
     }
 
-    /// Takes the entries that lie whole below `length` bytes of the file.
+    /// Returns the new complete entries within the first `length` bytes of the file.
     pub(crate) async fn take(
         &mut self,
         files: &dyn Files,
@@ -349,12 +356,12 @@ impl Tail {
         let (mut ino, mut end) = (InodeNo(0), at);
         if at < length {
             let Some(stat) = files.stat(&self.path).await.map_err(failed)? else {
-                return Err(Error::Journal(format!("{} is not there", self.path)));
+                return Err(Error::Journal(format!("{} does not exist", self.path)));
             };
             (ino, end) = (stat.ino, length.min(stat.size));
         }
         while at < end {
-            let parts = files.read(ino, at, READ.min(end - at)).await.map_err(failed)?;
+            let parts = files.read(ino, at, READ_BYTES.min(end - at)).await.map_err(failed)?;
             let before = at;
             for part in parts {
                 at += part.len() as u64;
@@ -393,12 +400,12 @@ mod tests {
         vec![
             Entry::Begin(Box::new(Begin::new(9, b"{}".to_vec(), Vec::new(), vec!["w".to_owned()]))),
             Entry::Continued { after: Term(3), length: 99 },
-            Entry::Told { at: 5, event, counters: None, digest: 77 },
+            Entry::Applied { at: 5, event, counters: None, digest: 77 },
         ]
     }
 
     #[test]
-    fn entries_are_read_as_they_were_written_and_a_torn_end_is_none() {
+    fn entries_round_trip_and_torn_end_stops() {
         let mut bytes = Vec::new();
         let mut ends = Vec::new();
         for entry in entries() {
@@ -417,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_ends_a_journal_and_foreign_lengths_are_not_believed() {
+    fn corrupt_entry_ends_journal() {
         let mut bytes = Vec::new();
         entries()[1].encode(&mut bytes).unwrap();
         for at in 0..bytes.len() {

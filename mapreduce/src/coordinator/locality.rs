@@ -1,4 +1,4 @@
-//! Which machines keep how much of a split. How long a task waits for one of them is the scheduler's business.
+//! Finds how much of each split is stored on the hosts that run workers.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::{
     protocol::peers::WorkerAddress,
 };
 
-/// The machines that workers are on, in the order of their names: each has its place there as number.
-pub(crate) struct Machines(Vec<String>);
+/// The sorted host names of a job's workers. A host's index is its [`NodeNo`].
+pub(crate) struct HostList(Vec<String>);
 
-impl Machines {
+impl HostList {
     pub(crate) fn of(workers: &[WorkerAddress]) -> Self {
         let mut hosts: Vec<_> = workers.iter().map(WorkerAddress::host).collect();
         hosts.sort_unstable();
@@ -22,7 +22,7 @@ impl Machines {
         Self(hosts)
     }
 
-    /// The number of the machine that is called `host`; none if there is no choice.
+    /// The number of `host`, or `None` if it has no worker or the job has only one host.
     fn number(&self, host: &str) -> Option<NodeNo> {
         if self.0.len() < 2 {
             return None;
@@ -31,12 +31,12 @@ impl Machines {
         found.ok().map(|number| NodeNo(number as u32))
     }
 
-    /// The machine that a worker is on.
+    /// The host of a worker.
     pub(crate) fn at(&self, worker: &WorkerAddress) -> Option<NodeNo> {
         self.number(&worker.host())
     }
 
-    /// Notes for each split how much of it the machines keep.
+    /// Fills in [`Split::held`] for each split.
     pub(crate) async fn find(&self, files: &dyn Files, splits: &mut [Split]) -> Result<(), Error> {
         if self.0.len() < 2 {
             return Ok(());
@@ -45,7 +45,7 @@ impl Machines {
             let mut held: BTreeMap<NodeNo, u64> = BTreeMap::new();
             for piece in &split.pieces {
                 let failed =
-                    |error| Error::files(format!("looking where {} is", piece.path), error);
+                    |error| Error::files(format!("locating the blocks of {}", piece.path), error);
                 let hosts = files.hosts(InodeNo(piece.ino), piece.offset, piece.length);
                 for (host, bytes) in hosts.await.map_err(failed)? {
                     if let Some(node) = self.number(&host) {

@@ -1,6 +1,6 @@
-//! The state of a job as a pure machine: the scheduler, the counters of what counts, the latest failures. It is told
-//! events and says effects; told the same events again, somewhere else, it is in the same state, and its digest tells
-//! if it is not. Who tells it, and who acts, is not known here.
+//! The deterministic state machine of a job: the scheduler, the counters of accepted attempts, and
+//! recent failures. The same events always produce the same state and effects, which a running
+//! digest verifies during replay.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,61 +21,61 @@ use crate::{
     },
 };
 
-/// How long a job waits for its first worker, or for another when all are lost.
-const ALONE: Duration = Duration::from_secs(20);
-/// A worker may be silent for so long, however young the job is.
-const LEAST_SILENCE: Duration = Duration::from_secs(2);
-/// An attempt is not given a backup before it has run for so long.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a map waits for a worker that has its input.
-const DELAY: Duration = Duration::from_secs(1);
-/// Failures that are remembered for whoever looks, and lost workers.
-const FAILURES: usize = 20;
+/// How long a job waits without any live worker before it fails.
+const NO_WORKERS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Lower bound on the worker timeout, even for a job that has just started.
+const MIN_WORKER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum running time before an attempt can get a backup.
+const BACKUP_DELAY: Duration = Duration::from_secs(2);
+/// How long an idle worker waits before taking a map whose input is on another host.
+const LOCALITY_DELAY: Duration = Duration::from_secs(1);
+/// Number of recent failures, and of lost workers, kept for the status.
+const MAX_RECENT: usize = 20;
 
-/// Records and key groups that are left out and listed.
-const SKIPS: usize = 1000;
-/// Bytes of what is said of one.
-const SKIP_REASON: usize = 1000;
+/// Maximum number of skipped records and key groups listed in the status.
+const MAX_LISTED_SKIPS: usize = 1000;
+/// Maximum length of the reason for each, in characters.
+const MAX_SKIP_REASON_CHARS: usize = 1000;
 
-/// Bytes of a split, and how many of them each machine keeps.
-type Held = (u64, Vec<(NodeNo, u64)>);
+/// The size of a split, and how many of its bytes each host stores.
+type SplitLocality = (u64, Vec<(NodeNo, u64)>);
 
-/// The machine.
+/// The state machine of a job.
 pub(crate) struct Machine {
     pub(crate) scheduler: Scheduler,
     workers: Vec<String>,
-    held: Vec<Held>,
-    /// Of the attempt that counts, for each task.
+    held: Vec<SplitLocality>,
+    /// The counters of each task's accepted attempt.
     counters: BTreeMap<Task, Counters>,
-    /// All of them together.
+    /// The sum of `counters`.
     counted: Counters,
     failures: VecDeque<Failure>,
     lost: VecDeque<LostWorker>,
-    /// Records and key groups that are left out, by task and number, and why.
+    /// The reason for each skipped record or key group, by task and index.
     skips: BTreeMap<(Task, u64), String>,
-    /// Of all effects so far.
+    /// Digest of all effects so far.
     digest: u32,
-    /// The job's time when it was told something last.
+    /// Job time of the last event.
     at: Time,
 }
 
 impl Machine {
-    /// The machine of a job that begins.
+    /// Creates the initial state of a job.
     pub(crate) fn new(spec: &JobSpec, splits: &[Split], workers: &[String]) -> Self {
         let limits = Limits {
             attempts: (spec.attempts.0.max(1), spec.attempts.1.max(1)),
-            silence: spec.silence,
-            least_silence: LEAST_SILENCE,
-            alone: ALONE,
+            worker_timeout: spec.silence,
+            min_worker_timeout: MIN_WORKER_TIMEOUT,
+            no_workers_timeout: NO_WORKERS_TIMEOUT,
             skip: (spec.skip, spec.skip_groups),
             backups: spec.backups,
-            patience: PATIENCE,
-            delay: DELAY,
+            backup_delay: BACKUP_DELAY,
+            locality_delay: LOCALITY_DELAY,
             early_percent: spec.early_percent,
         };
-        let near = splits.iter().map(Split::near).collect();
+        let preferred_hosts = splits.iter().map(Split::preferred_hosts).collect();
         Self {
-            scheduler: Scheduler::new(near, spec.reduces, limits),
+            scheduler: Scheduler::new(preferred_hosts, spec.reduces, limits),
             workers: workers.to_vec(),
             held: splits.iter().map(|split| (split.bytes, split.held.clone())).collect(),
             counters: BTreeMap::new(),
@@ -88,7 +88,7 @@ impl Machine {
         }
     }
 
-    /// Takes an event and says what to do; `counters` are those of an attempt that is done.
+    /// Applies an event and returns its effects. `counters` accompanies a finished attempt.
     pub(crate) fn apply(
         &mut self,
         at: Time,
@@ -102,22 +102,22 @@ impl Machine {
             Event::Done { worker, .. } => self.scheduler.node(*worker),
             _ => None,
         };
-        let before = self.scheduler.tally().failures;
+        let before = self.scheduler.stats().failures;
         let effects = self.scheduler.handle(self.at, event);
-        // What was given up on purpose is no failure.
-        if self.scheduler.tally().failures > before
+        // Cancelled attempts do not count as failures.
+        if self.scheduler.stats().failures > before
             && let Some(failure) = failure
         {
-            remember(&mut self.failures, failure);
+            push_recent(&mut self.failures, failure);
         }
         for (worker, how, attempts) in self.scheduler.take_lost() {
             let attempt = |(task, attempt): (Task, u32)| format!("{task} attempt {attempt}");
             let attempts = attempts.into_iter().map(attempt).collect();
             let worker = self.place(worker);
-            remember(&mut self.lost, LostWorker { worker, how: how.to_owned(), attempts });
+            push_recent(&mut self.lost, LostWorker { worker, how: how.to_owned(), attempts });
         }
         if let Some((task, record, reason)) = bad
-            && self.skips.len() < SKIPS
+            && self.skips.len() < MAX_LISTED_SKIPS
             && self.scheduler.skips(task, record)
         {
             self.skips.insert((task, record), reason);
@@ -127,12 +127,14 @@ impl Machine {
             _ => None,
         });
         if let (Some(task), Some(mut counters)) = (accepted, counters) {
-            self.locate(task, ran_on, &mut counters);
+            self.count_locality(task, ran_on, &mut counters);
             self.count(task, counters);
         }
         if !effects.is_empty() {
-            let said = format!("{:08x} {effects:?}", self.digest);
-            self.digest = crc_fast::crc32_iscsi(said.as_bytes());
+            // The digest is journaled, so the `Debug` output of effects is part of the journal
+            // format.
+            let text = format!("{:08x} {effects:?}", self.digest);
+            self.digest = crc_fast::crc32_iscsi(text.as_bytes());
         }
         effects
     }
@@ -148,10 +150,10 @@ impl Machine {
         })
     }
 
-    /// Takes the counters of the attempt that counts.
+    /// Records the counters of an accepted attempt.
     fn count(&mut self, task: Task, counters: Counters) {
         if self.counters.contains_key(&task) {
-            // The output of a map was lost, and it ran again: it is not counted twice.
+            // A re-executed map replaces its earlier counters.
             self.counters.insert(task, counters);
             self.counted = Counters::default();
             self.counters.values().for_each(|more| self.counted.merge(more));
@@ -161,21 +163,21 @@ impl Machine {
         }
     }
 
-    /// Counts how many bytes of its input a map had on its own machine.
-    fn locate(&self, task: Task, ran_on: Option<NodeNo>, counters: &mut Counters) {
+    /// Adds the counters for a map's local and remote input bytes.
+    fn count_locality(&self, task: Task, ran_on: Option<NodeNo>, counters: &mut Counters) {
         let Task::Map(map) = task else { return };
         let Some((bytes, held)) = self.held.get(map as usize) else { return };
-        // It makes no difference, or nobody knows.
+        // The location is unknown or does not matter.
         if held.is_empty() {
             return;
         }
-        let here = held.iter().find(|(node, _)| Some(*node) == ran_on);
-        let here = here.map_or(0, |(_, here)| *here).min(*bytes);
-        counters.add(JOB, name::LOCAL_BYTES, here);
-        counters.add(JOB, name::REMOTE_BYTES, bytes - here);
+        let local = held.iter().find(|(node, _)| Some(*node) == ran_on);
+        let local = local.map_or(0, |(_, local)| *local).min(*bytes);
+        counters.add(JOB, name::LOCAL_BYTES, local);
+        counters.add(JOB, name::REMOTE_BYTES, bytes - local);
     }
 
-    /// The records and key groups that are left out.
+    /// The skipped records and key groups.
     pub(crate) fn skips(&self) -> Vec<Skip> {
         let skip = |((task, record), reason): (&(Task, u64), &String)| Skip {
             task: task.to_string(),
@@ -186,31 +188,31 @@ impl Machine {
         self.skips.iter().map(skip).collect()
     }
 
-    /// Where a worker is.
+    /// The address of a worker.
     pub(crate) fn place(&self, worker: WorkerNo) -> String {
         self.workers.get(worker.0 as usize).cloned().unwrap_or_default()
     }
 
-    /// The latest failures.
+    /// The most recent failures.
     pub(crate) fn failures(&self) -> impl Iterator<Item = &Failure> {
         self.failures.iter()
     }
 
-    /// The latest workers that were lost.
+    /// The most recently lost workers.
     pub(crate) fn lost(&self) -> impl Iterator<Item = &LostWorker> {
         self.lost.iter()
     }
 
-    /// The counters of attempts that count.
+    /// The summed counters of accepted attempts.
     pub(crate) fn counted(&self) -> &Counters {
         &self.counted
     }
 
-    /// All counters of attempts that count, and of where attempts began.
+    /// The counters of accepted attempts, plus the scheduler's locality counters.
     pub(crate) fn counters(&self) -> Counters {
         let mut all = self.counted.clone();
-        let tally = self.scheduler.tally();
-        for (name, amount) in [(name::LOCAL_MAPS, tally.local), (name::REMOTE_MAPS, tally.remote)] {
+        let stats = self.scheduler.stats();
+        for (name, amount) in [(name::LOCAL_MAPS, stats.local), (name::REMOTE_MAPS, stats.remote)] {
             if amount > 0 {
                 all.add(JOB, name, u64::from(amount));
             }
@@ -218,35 +220,35 @@ impl Machine {
         all
     }
 
-    /// Tasks that were done at least once.
+    /// Number of tasks that have finished at least once.
     pub(crate) fn done(&self) -> usize {
         self.counters.len()
     }
 
-    /// Stands for all effects so far, and their order.
+    /// A checksum of all effects so far, in order.
     pub(crate) fn digest(&self) -> u32 {
         self.digest
     }
 
-    /// The job's time when it was told something last.
+    /// Job time of the last event.
     pub(crate) fn at(&self) -> Time {
         self.at
     }
 }
 
-/// Keeps the latest.
-fn remember<T>(latest: &mut VecDeque<T>, one: T) {
-    if latest.len() == FAILURES {
+/// Appends `item` and drops the oldest beyond [`MAX_RECENT`].
+fn push_recent<T>(latest: &mut VecDeque<T>, item: T) {
+    if latest.len() == MAX_RECENT {
         latest.pop_front();
     }
-    latest.push_back(one);
+    latest.push_back(item);
 }
 
-/// The task and the record of its split, or key group of its partition, that an attempt failed on, and what it said.
+/// The task, record or group index, and error message of a failure on a specific record or group.
 fn bad_record(event: &Event) -> Option<(Task, u64, String)> {
     match event {
         Event::Failed { task, record: Some(record), reason, .. } => {
-            Some((*task, *record, reason.chars().take(SKIP_REASON).collect()))
+            Some((*task, *record, reason.chars().take(MAX_SKIP_REASON_CHARS).collect()))
         }
         _ => None,
     }
@@ -264,10 +266,10 @@ mod tests {
     };
 
     #[test]
-    fn local_bytes_are_those_of_the_attempt_that_counts_and_what_its_machine_keeps() {
-        let split = |bytes, node, here| Split {
+    fn locality_bytes_follow_accepted_attempt() {
+        let split = |bytes, node, local| Split {
             bytes,
-            held: vec![(NodeNo(node), here), (NodeNo(9), bytes)],
+            held: vec![(NodeNo(node), local), (NodeNo(9), bytes)],
             ..Split::default()
         };
         let splits = [split(100, 0, 80), split(50, 1, 50), Split { bytes: 7, ..Split::default() }];
@@ -287,12 +289,12 @@ mod tests {
             (of("Data-local bytes"), of("Remote bytes"))
         };
         assert_eq!(done(0, 0, 0), (80, 20));
-        // Again, by an attempt that does not count.
+        // A duplicate result is not counted.
         assert_eq!(done(0, 0, 0), (80, 20));
         assert_eq!(done(1, 1, 0), (130, 20));
-        // Nobody knows where it is.
+        // This split's location is unknown.
         assert_eq!(done(0, 2, 0), (130, 20));
-        // The output of the first is lost; it runs again where nothing of its input is.
+        // The first map's output is lost, and the map runs again on a host without its input.
         let lost = Event::Lost { worker: WorkerNo(0) };
         machine.apply(Time(3), lost, None);
         let done = Event::Done {
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_that_is_lost_is_listed_with_what_it_was_at() {
+    fn lost_worker_lists_its_attempts() {
         let workers = ["a".to_owned(), "b".to_owned()];
         let mut machine = Machine::new(&JobSpec::default(), &[Split::default()], &workers);
         for worker in [WorkerNo(1), WorkerNo(0)] {
@@ -321,14 +323,16 @@ mod tests {
         machine.apply(Time(2), Event::Lost { worker: WorkerNo(1) }, None);
         machine.apply(Time(3), Event::Left { worker: WorkerNo(0) }, None);
         let lost: Vec<_> = machine.lost().map(|one| (one.worker.clone(), one.reason())).collect();
-        let said = |worker: &str, reason: &str| (worker.to_owned(), reason.to_owned());
-        let expected =
-            [said("b", "was lost, at map 0 attempt 0"), said("a", "left, at map 0 attempt 1")];
+        let text = |worker: &str, reason: &str| (worker.to_owned(), reason.to_owned());
+        let expected = [
+            text("b", "was lost while running map 0 attempt 0"),
+            text("a", "left while running map 0 attempt 1"),
+        ];
         assert_eq!(lost, expected);
     }
 
     #[test]
-    fn a_record_on_which_two_attempts_failed_is_listed_and_no_other() {
+    fn record_is_skipped_after_two_failures() {
         let spec = JobSpec { skip: 5, ..JobSpec::default() };
         let mut machine = Machine::new(&spec, &[Split::default()], &["w".to_owned()]);
         let worker = WorkerNo(0);
@@ -353,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_accepted_is_counted_and_the_digest_tells_one_history_from_another() {
+    fn counts_accepted_attempts_and_digests() {
         let new = || Machine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
         let (mut one, mut other) = (new(), new());
         let worker = WorkerNo(0);
@@ -368,7 +372,7 @@ mod tests {
         counters.add("g", "n", 5);
         for machine in [&mut one, &mut other] {
             machine.apply(Time(1), joined.clone(), None);
-            // No such attempt was begun.
+            // This attempt was never started.
             machine.apply(Time(2), done(7), Some(counters.clone()));
             assert_eq!(machine.counters().get("g", "n"), 0);
         }

@@ -1,15 +1,16 @@
-//! The output directory of a job: what is in it while the job runs, and how it comes and goes. When that is done is not
-//! known here.
+//! The lifecycle of a job's output directory.
 //!
-//! It is prepared under another name, hidden and with the job's number in it, gets its own name in one step, and loses it in
-//! one step if the job fails: there is never half of it, and a successor of a lost coordinator knows whose it is. While
-//! the job runs there are `_temporary` with what attempts write, and `_journal`; readers see neither, for the names
-//! of hidden files begin so.
+//! The directory is prepared under a hidden staging name that contains the job ID, and is then
+//! renamed into place. If the job fails, the directory is renamed back before it is deleted. Users
+//! therefore never see a partly created or deleted directory, and a successor coordinator can tell
+//! which job owns it. While the job runs, the directory contains `_temporary` for attempt output
+//! and `_journal`. Other jobs ignore both as hidden names.
 //!
-//! Somebody may remove or move the directory of a job that runs, and begin another job in its place. So what is
-//! temporary lies below the job's number, and that is its mark: where it is not, nothing is made, named or removed. The
-//! journal goes before the mark, and both for good before anybody hears that the job is over: as long as they are
-//! there, a lost coordinator can be replaced.
+//! A user may remove or move the directory of a running job and start another job at the same path.
+//! Temporary files therefore live in a subdirectory named after the job ID, which serves as the
+//! ownership marker: without it, nothing is created, renamed or removed. Cleanup removes the
+//! journal before the marker, and makes both removals durable before the job is reported as over.
+//! While they exist, a standby can take over.
 
 use bytes::Bytes;
 
@@ -20,85 +21,93 @@ use crate::{
     protocol::spec::{JobSpec, Program},
 };
 
-/// Where attempts write before their output has its name.
+/// The directory for uncommitted attempt output.
 const TEMPORARY: &str = "_temporary";
 
-/// Where a description says that a file lies which is given along; its job puts its own number in.
+/// The placeholder path of an upload in a submitted spec, before the job has an ID.
 pub(super) fn upload_path(output: &str, name: &str) -> String {
     format!("{output}/{TEMPORARY}/files/{name}")
 }
 
-/// What tells that an output is whole.
+/// The file that marks an output as complete.
 fn success(output: &str) -> String {
     format!("{output}/_SUCCESS")
 }
 
-/// What only this job has in its output directory.
-fn own(output: &str, job: u64) -> String {
+/// The job's temporary directory, which marks the output directory as owned by the job.
+fn job_dir(output: &str, job: u64) -> String {
     format!("{output}/{TEMPORARY}/{job:016x}")
 }
 
-/// Where the files lie that are given along.
+/// The directory of the job's uploads.
 fn uploads(output: &str, job: u64) -> String {
-    format!("{}/files", own(output, job))
+    format!("{}/files", job_dir(output, job))
 }
 
-/// Whether the output directory is still the job's.
-pub(crate) async fn is_of(files: &dyn Files, output: &str, job: u64) -> Result<bool, fs::Error> {
-    match files.stat(&own(output, job)).await {
+/// Whether the output directory still belongs to the job.
+pub(crate) async fn is_owned_by(
+    files: &dyn Files,
+    output: &str,
+    job: u64,
+) -> Result<bool, fs::Error> {
+    match files.stat(&job_dir(output, job)).await {
         Ok(found) => Ok(found.is_some()),
-        // A file has its name.
+        // The output path is now a regular file.
         Err(fs::Error::NotDirectory) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Whether anything of the job may be left that somebody has to see to.
-pub(crate) async fn is_left(files: &dyn Files, output: &str, job: u64) -> bool {
-    let aside = files.stat(&aside(output, job)).await;
-    !matches!((is_of(files, output, job).await, aside), (Ok(false), Ok(None)))
+/// Whether the job may have files that still need cleanup or resumption.
+pub(crate) async fn has_leftovers(files: &dyn Files, output: &str, job: u64) -> bool {
+    let staging = files.stat(&staging(output, job)).await;
+    !matches!((is_owned_by(files, output, job).await, staging), (Ok(false), Ok(None)))
 }
 
-/// Whether the output is whole.
-pub(crate) async fn is_whole(files: &dyn Files, output: &str) -> Result<bool, fs::Error> {
+/// Whether the output is complete.
+pub(crate) async fn is_complete(files: &dyn Files, output: &str) -> Result<bool, fs::Error> {
     Ok(files.stat(&success(output)).await?.is_some())
 }
 
-/// Where it is noted that somebody wants the job to end.
-fn killed(output: &str, job: u64) -> String {
-    format!("{}/killed", own(output, job))
+/// The file that records a kill request.
+fn kill_marker(output: &str, job: u64) -> String {
+    format!("{}/killed", job_dir(output, job))
 }
 
-/// Notes that the job is to end, also if everybody who knows it is lost.
-pub(crate) async fn condemn(files: &dyn Files, output: &str, job: u64) -> Result<(), fs::Error> {
-    let note = killed(output, job);
-    if !is_of(files, output, job).await? || files.stat(&note).await?.is_some() {
+/// Durably records a kill request, so that it survives the loss of all of the job's processes.
+pub(crate) async fn write_kill_marker(
+    files: &dyn Files,
+    output: &str,
+    job: u64,
+) -> Result<(), fs::Error> {
+    let marker = kill_marker(output, job);
+    if !is_owned_by(files, output, job).await? || files.stat(&marker).await?.is_some() {
         return Ok(());
     }
-    let ino = files.create(&note).await?;
+    let ino = files.create(&marker).await?;
     files.finish(ino).await
 }
 
-/// Whether somebody wanted the job to end.
-pub(crate) async fn is_condemned(
+/// Whether a kill request has been recorded.
+pub(crate) async fn has_kill_marker(
     files: &dyn Files,
     output: &str,
     job: u64,
 ) -> Result<bool, fs::Error> {
-    Ok(files.stat(&killed(output, job)).await?.is_some())
+    Ok(files.stat(&kill_marker(output, job)).await?.is_some())
 }
 
-/// Marks the output directory of a job that an older release began, which knew no marks.
-pub(super) async fn mark(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
-    let failed = |error| Error::files(format!("going on in the output {output}"), error);
-    if is_of(files, output, job).await.map_err(failed)? {
+/// Creates the ownership marker for a job started by an older release, which had no markers.
+pub(super) async fn ensure_marker(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
+    let failed = |error| Error::files(format!("resuming the job in {output}"), error);
+    if is_owned_by(files, output, job).await.map_err(failed)? {
         return Ok(());
     }
-    files.make_directories(&own(output, job)).await.map_err(failed)
+    files.make_directories(&job_dir(output, job)).await.map_err(failed)
 }
 
-/// Has a description name what is given along where it will lie.
-pub(super) fn place_uploads(spec: &mut JobSpec, job: u64) {
+/// Replaces the placeholder upload paths in `spec` with the job's own.
+pub(super) fn rewrite_upload_paths(spec: &mut JobSpec, job: u64) {
     let Program::Streaming(program) = &mut spec.program else { return };
     for file in &mut program.files {
         if file.path == upload_path(&spec.output, &file.name) {
@@ -107,15 +116,15 @@ pub(super) fn place_uploads(spec: &mut JobSpec, job: u64) {
     }
 }
 
-/// Where an attempt writes.
+/// The temporary path of an attempt's output.
 pub(super) fn temporary(spec: &JobSpec, job: u64, task: Task, attempt: u32) -> String {
-    format!("{}/part-{:05}-{attempt}", own(&spec.output, job), number(task))
+    format!("{}/part-{:05}-{attempt}", job_dir(&spec.output, job), number(task))
 }
 
-/// What its output is called in the end.
+/// The final path of a task's output.
 pub(super) fn part(spec: &JobSpec, task: Task) -> String {
-    let ending = if spec.gzip { ".gz" } else { "" };
-    format!("{}/part-{:05}{ending}", spec.output, number(task))
+    let extension = if spec.gzip { ".gz" } else { "" };
+    format!("{}/part-{:05}{extension}", spec.output, number(task))
 }
 
 fn number(task: Task) -> u32 {
@@ -124,36 +133,36 @@ fn number(task: Task) -> u32 {
     }
 }
 
-/// Where the output of a job is before it has its name, and when it has lost it.
-pub(super) fn aside(output: &str, job: u64) -> String {
+/// The name of the output directory while it is being prepared or deleted.
+pub(super) fn staging(output: &str, job: u64) -> String {
     let (parent, _) = output.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
     format!("{parent}/_job-{job:016x}")
 }
 
-/// Makes, under another name, the output directory and what the tasks need in it.
+/// Creates the staging directory and writes the uploads into it.
 pub(super) async fn prepare(
     files: &dyn Files,
     output: &str,
     job: u64,
-    given: Vec<Upload>,
+    files_to_upload: Vec<Upload>,
 ) -> Result<(), Error> {
-    let aside = aside(output, job);
-    let failed = |error| Error::files(format!("preparing the output {output} in {aside}"), error);
-    let uploads = uploads(&aside, job);
+    let staging = staging(output, job);
+    let failed = |error| Error::files(format!("preparing the output {output} in {staging}"), error);
+    let uploads = uploads(&staging, job);
     files.make_directories(&uploads).await.map_err(failed)?;
-    for Upload { name, bytes } in given {
+    for Upload { name, bytes } in files_to_upload {
         upload(files, &format!("{uploads}/{name}"), bytes).await.map_err(failed)?;
     }
     Ok(())
 }
 
-/// Gives the output directory its name.
-pub(super) async fn place(files: &dyn Files, aside: &str, output: &str) -> Result<(), Error> {
-    let failed = |error| Error::files(format!("making the output {output}"), error);
+/// Renames the staging directory to the output path.
+pub(super) async fn publish(files: &dyn Files, staging: &str, output: &str) -> Result<(), Error> {
+    let failed = |error| Error::files(format!("creating the output {output}"), error);
     if files.stat(output).await.map_err(failed)?.is_some() {
         return Err(Error::OutputExists(output.to_owned()));
     }
-    match files.rename(aside, output).await {
+    match files.rename(staging, output).await {
         Err(fs::Error::NotEmpty) => Err(Error::OutputExists(output.to_owned())),
         renamed => renamed.map_err(failed),
     }
@@ -166,9 +175,9 @@ async fn upload(files: &dyn Files, path: &str, bytes: Bytes) -> Result<(), fs::E
     written.and(finished)
 }
 
-/// Gives the output of an attempt its name; nothing if it has it already, because a coordinator was lost after that.
-/// If the job is `lazy`, an empty output gets none and stays where temporary files go with all others.
-pub(super) async fn name(
+/// Renames an attempt's output to its final name. Succeeds if a previous coordinator has already
+/// done so. With `lazy`, an empty output stays in the temporary directory and is deleted with it.
+pub(super) async fn commit_part(
     files: &dyn Files,
     (from, to): (&str, &str),
     lazy: bool,
@@ -176,11 +185,11 @@ pub(super) async fn name(
     if lazy && files.stat(from).await?.is_some_and(|stat| stat.size == 0) {
         return Ok(());
     }
-    let (own, _) = from.rsplit_once('/').unwrap_or_default();
+    let (job_dir, _) = from.rsplit_once('/').unwrap_or_default();
     match files.rename(from, to).await {
-        // Where the mark is, nobody else gives names.
+        // While the marker exists, only this job can have created the target.
         Err(fs::Error::NotFound)
-            if files.stat(own).await?.is_some() && files.stat(to).await?.is_some() =>
+            if files.stat(job_dir).await?.is_some() && files.stat(to).await?.is_some() =>
         {
             Ok(())
         }
@@ -188,32 +197,38 @@ pub(super) async fn name(
     }
 }
 
-/// Tells the world that the output is whole; may be repeated.
+/// Creates `_SUCCESS`. Idempotent.
 pub(super) async fn succeed(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
     let failed = |error| Error::files(format!("finishing the output {output}"), error);
-    if !is_of(files, output, job).await.map_err(failed)? {
-        return Err(gone(files, output, "its parts are not there".to_owned()).await);
+    if !is_owned_by(files, output, job).await.map_err(failed)? {
+        return Err(output_gone(files, output, "the output parts are missing".to_owned()).await);
     }
     let ino = files.create(&success(output)).await.map_err(failed)?;
     files.finish(ino).await.map_err(failed)
 }
 
-/// Somebody has taken the output away.
-async fn gone(files: &dyn Files, output: &str, reason: String) -> Error {
+/// The error for an output directory that was removed or moved.
+async fn output_gone(files: &dyn Files, output: &str, reason: String) -> Error {
     let reason = match files.stat(output).await {
-        Ok(Some(_)) => format!("something else is there now, and stays as it is ({reason})"),
+        Ok(Some(_)) => {
+            format!("the path is now used by something else, which was left unchanged ({reason})")
+        }
         _ => reason,
     };
     Error::OutputGone { output: output.to_owned(), reason }
 }
 
-/// The error of a job that failed; if its output directory is not its own any more, that is why.
-pub(super) async fn named(files: &dyn Files, (output, job): (&str, u64), error: Error) -> Error {
+/// Replaces `error` with [`Error::OutputGone`] if the job no longer owns its output directory.
+pub(super) async fn explain_failure(
+    files: &dyn Files,
+    (output, job): (&str, u64),
+    error: Error,
+) -> Error {
     if matches!(error, Error::Deposed | Error::Killed | Error::OutputGone { .. }) {
         return error;
     }
-    match is_of(files, output, job).await {
-        Ok(false) => gone(files, output, error.to_string()).await,
+    match is_owned_by(files, output, job).await {
+        Ok(false) => output_gone(files, output, error.to_string()).await,
         _ => error,
     }
 }
@@ -225,39 +240,44 @@ async fn remove(files: &dyn Files, path: &str) -> Result<(), fs::Error> {
     }
 }
 
-/// Removes, for good, what nobody needs of a job that is over: its journal and what is temporary if its output is
-/// whole, and what of its output has no name. May be repeated.
-pub(crate) async fn tidy(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
-    let tidied = async {
-        if is_of(files, output, job).await? && is_whole(files, output).await? {
+/// Durably removes the staging directory and, if the output is complete, the journal and temporary
+/// files. Idempotent.
+pub(crate) async fn clean_up(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
+    let cleaned = async {
+        if is_owned_by(files, output, job).await? && is_complete(files, output).await? {
             remove(files, &journal::directory(output)).await?;
-            // In one step: a mark that goes before its directory would leave that behind.
-            files.rename(&format!("{output}/{TEMPORARY}"), &aside(output, job)).await?;
+            // Rename first: a crash during a recursive delete could remove the marker but not its
+            // parent.
+            files.rename(&format!("{output}/{TEMPORARY}"), &staging(output, job)).await?;
         }
-        forget(files, output, job).await
+        remove_staging(files, output, job).await
     };
-    tidied.await.map_err(|error| Error::files(format!("tidying up the output {output}"), error))
+    cleaned.await.map_err(|error| Error::files(format!("cleaning up the output {output}"), error))
 }
 
-/// Removes, for good, what of the output of a job has no name.
-pub(crate) async fn forget(files: &dyn Files, output: &str, job: u64) -> Result<(), fs::Error> {
-    remove(files, &aside(output, job)).await?;
+/// Durably removes the staging directory.
+pub(crate) async fn remove_staging(
+    files: &dyn Files,
+    output: &str,
+    job: u64,
+) -> Result<(), fs::Error> {
+    remove(files, &staging(output, job)).await?;
     files.settle().await
 }
 
-/// Removes, for good, the output of a job that failed or that nobody can go on with. One that has its `_SUCCESS` is
-/// whole, whatever is left of its journals, and stays. May be repeated.
+/// Durably removes the output of a failed job. An output with `_SUCCESS` is complete and is kept,
+/// whatever the state of its journals. Idempotent.
 pub(crate) async fn discard(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
     let moved = async {
-        if !is_of(files, output, job).await? || is_whole(files, output).await? {
+        if !is_owned_by(files, output, job).await? || is_complete(files, output).await? {
             return Ok(());
         }
-        match files.rename(output, &aside(output, job)).await {
+        match files.rename(output, &staging(output, job)).await {
             Err(fs::Error::NotFound) => Ok(()),
             renamed => renamed,
         }
     };
     let failed = |error| Error::files(format!("removing the output {output}"), error);
     moved.await.map_err(failed)?;
-    tidy(files, output, job).await
+    clean_up(files, output, job).await
 }

@@ -1,5 +1,5 @@
-//! Ranges of keys for a total order: keys are sampled from the begin of splits all over the input, and cut into as many
-//! ranges of equal count as there are partitions. What the job does is not known here.
+//! Chooses key ranges for a total-order sort. Keys are sampled from the start of splits across the
+//! input and divided into ranges of equal count, one per partition.
 
 use std::{
     io::Write as _,
@@ -20,8 +20,8 @@ use crate::{
         files::Files,
         input::{
             bzip2::Blocks,
-            plan::{Compressed, Split},
-            record::{Cutter, RecordFormat},
+            plan::{Compression, Split},
+            record::{RecordFormat, RecordParser},
         },
     },
     error::Error,
@@ -29,16 +29,16 @@ use crate::{
     protocol::spec::{JobSpec, Shuffle},
 };
 
-/// Splits that are looked into.
-const SPLITS: usize = 100;
-/// Bytes that are looked at in each.
-const BYTES: u64 = 64 << 10;
-/// The same for a file that can only be decompressed by whole blocks: one is surely in it.
-const BLOCK: u64 = 2 << 20;
-/// Splits that are looked into at once.
-const ABREAST: usize = 8;
+/// Maximum number of splits sampled.
+const MAX_SAMPLED_SPLITS: usize = 100;
+/// Bytes read from each sampled split.
+const SAMPLE_BYTES: u64 = 64 << 10;
+/// Bytes read from a bzip2 split: enough to contain a whole block.
+const BZIP2_SAMPLE_BYTES: u64 = 2 << 20;
+/// Number of splits sampled concurrently.
+const MAX_CONCURRENT_READS: usize = 8;
 
-/// Keeps the keys that a mapper emits.
+/// Collects the keys that a mapper emits.
 struct Keys(Vec<Vec<u8>>);
 
 impl RawOutput for Keys {
@@ -50,22 +50,22 @@ impl RawOutput for Keys {
     fn count(&mut self, _: &str, _: &str, _: u64) {}
 }
 
-/// Text from the begin of a piece.
-async fn begin(files: &dyn Files, piece: &Piece) -> Result<Vec<Bytes>, Error> {
-    let kind = Compressed::of(&piece.path);
-    let length = if kind == Compressed::Bzip2 { BLOCK } else { BYTES };
+/// Reads and decompresses the start of a piece.
+async fn read_prefix(files: &dyn Files, piece: &Piece) -> Result<Vec<Bytes>, Error> {
+    let kind = Compression::of(&piece.path);
+    let length = if kind == Compression::Bzip2 { BZIP2_SAMPLE_BYTES } else { SAMPLE_BYTES };
     let failed = |error| Error::files(format!("sampling {}", piece.path), error);
     let read = files.read(InodeNo(piece.ino), piece.offset, length.min(piece.length));
     let parts = read.await.map_err(failed)?;
     let plain = match kind {
-        Compressed::No => return Ok(parts),
-        // What is damaged is the business of the attempt that reads all of it.
-        Compressed::Gzip => {
+        Compression::No => return Ok(parts),
+        // Errors are ignored here and reported by the attempt that reads the piece.
+        Compression::Gzip => {
             let mut decoder = MultiGzDecoder::new(Vec::new());
             let _ = parts.iter().try_for_each(|part| decoder.write_all(part));
             std::mem::take(decoder.get_mut())
         }
-        Compressed::Bzip2 => {
+        Compression::Bzip2 => {
             let mut blocks = Blocks::new(piece.offset);
             let found = parts.iter().find_map(|part| blocks.feed(part).ok()?.into_iter().next());
             found.and_then(|block| block.unpack().ok()).unwrap_or_default()
@@ -74,7 +74,7 @@ async fn begin(files: &dyn Files, piece: &Piece) -> Result<Vec<Bytes>, Error> {
     Ok(vec![plain.into()])
 }
 
-/// The ranges for `job`; none if it has no use for them.
+/// The range partitioning for `job`, or `None` if the job does not need one.
 pub(crate) async fn ranges(
     files: &dyn Files,
     job: &Job,
@@ -85,24 +85,25 @@ pub(crate) async fn ranges(
         return Ok(None);
     }
     let mut keys = Keys(Vec::new());
-    let step = splits.len().div_ceil(SPLITS).max(1);
+    let step = splits.len().div_ceil(MAX_SAMPLED_SPLITS).max(1);
     let pieces = splits.iter().step_by(step).filter_map(|split| split.pieces.first());
-    let texts = pieces.map(|piece| async move { (piece, begin(files, piece).await) });
-    let mut texts = stream::iter(texts).buffered(ABREAST);
+    let texts = pieces.map(|piece| async move { (piece, read_prefix(files, piece).await) });
+    let mut texts = stream::iter(texts).buffered(MAX_CONCURRENT_READS);
     while let Some((piece, parts)) = texts.next().await {
         let parts = parts?;
         let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
-        let mut cutter = match (&spec.records, Compressed::of(&piece.path)) {
-            (RecordFormat::Whole, _) => Cutter::new(&RecordFormat::Whole, 0, 0),
-            (rule, Compressed::No) => Cutter::new(rule, piece.offset, piece.offset + length),
-            (rule, _) => Cutter::new(rule, piece.offset.min(1), u64::MAX),
+        let mut parser = match (&spec.records, Compression::of(&piece.path)) {
+            (RecordFormat::Whole, _) => RecordParser::new(&RecordFormat::Whole, 0, 0),
+            (rule, Compression::No) => RecordParser::new(rule, piece.offset, piece.offset + length),
+            (rule, _) => RecordParser::new(rule, piece.offset.min(1), u64::MAX),
         };
         let mut mapper = (job.mapper)(false);
         for part in parts {
-            cutter.feed(&part, &mut |cut| {
+            parser.feed(&part, &mut |parsed| {
                 let (path, named_from) = (piece.path.as_str(), spec.named_from);
-                let record = RawRecord { path, named_from, offset: cut.offset, bytes: cut.bytes };
-                // A bad record is the business of the attempt that maps it.
+                let record =
+                    RawRecord { path, named_from, offset: parsed.offset, bytes: parsed.bytes };
+                // A bad record is ignored here and reported by the attempt that maps it.
                 let mapped = catch_unwind(AssertUnwindSafe(|| mapper.map(&record, &mut keys)));
                 if mapped.is_err() {
                     mapper = (job.mapper)(false);
@@ -114,6 +115,6 @@ pub(crate) async fn ranges(
     let Keys(mut keys) = keys;
     keys.sort_unstable();
     let parts = spec.reduces as usize;
-    let begin = |part: usize| keys.get(keys.len() * part / parts).cloned();
-    Ok(Some(Shuffle::ranges((1..parts).filter_map(begin).collect())))
+    let boundary = |part: usize| keys.get(keys.len() * part / parts).cloned();
+    Ok(Some(Shuffle::ranges((1..parts).filter_map(boundary).collect())))
 }

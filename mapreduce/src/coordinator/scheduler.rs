@@ -1,14 +1,17 @@
-//! The scheduler of a job as a pure machine: which task runs where, and what runs again when an attempt
-//! fails, lags or is lost with its worker. Time is an argument; nothing is sent from here, and what a task does is
-//! not known.
+//! The job scheduler, a pure state machine. It decides which task runs where, and what runs again
+//! when an attempt fails, lags or is lost with its worker.
 //!
-//! The rules are the paper's (MapReduce, OSDI'04, sections 3.3 to 3.6 and 4.6): a map of a lost worker runs again even
-//! if it was done, for its output lay there, unless no reduce needs it any more; a reduce that was done stays
-//! done; whichever attempt of a task is done first counts, and the others are ignored. Backup attempts are made by
-//! LATE's rule (OSDI'08); reduces begin before all maps are done, but never in a map's stead; maps wait a little for a worker that has their input (delay scheduling, EuroSys'10).
+//! The rules follow MapReduce (OSDI'04, sections 3.3 to 3.6 and 4.6):
 //!
-//! Events can be kept and told again to another machine, which then is where this one was: a job's coordinator can be
-//! replaced. Attempts end with the coordinator that began them ([`Event::Resumed`]); what is done stays done.
+//! - A lost worker's maps run again even if they were done, unless all reduces are done.
+//! - A finished reduce stays finished.
+//! - The first attempt of a task to finish is accepted, and the others are ignored.
+//! - Backup attempts follow the LATE policy (OSDI'08).
+//! - Reduces may start before all maps are done, but never displace a map.
+//! - Maps wait briefly for a worker that has their input (delay scheduling, EuroSys'10).
+//!
+//! Replaying the events reproduces the state, which makes coordinator failover possible. Running
+//! attempts end with the coordinator that started them ([`Event::Resumed`]).
 
 mod backups;
 mod failures;
@@ -25,27 +28,28 @@ use std::{
 use serde::{Deserialize, Serialize};
 use world::Time;
 
-use failures::{Gone, Why};
+pub(crate) use failures::explain_give_up;
+use failures::{Departure, FailureInfo};
 pub(crate) use sizes::Sizes;
 use tasks::{State, Tasks};
 
-/// A silent worker is waited for as long as such a part of the job's time.
-const YOUTH: u32 = 4;
-/// Ticks come four times a second. If more time than this is between two of them, the coordinator itself stood still, and
-/// heard nobody in the rest of it.
-const ATTENTION: Duration = Duration::from_millis(750);
+/// The worker timeout is the job's age divided by this number, within the configured bounds.
+const JOB_AGE_DIVISOR: u32 = 4;
+/// Ticks arrive four times a second. A gap longer than this means that the coordinator itself was
+/// paused and could not receive heartbeats.
+const MAX_TICK_GAP: Duration = Duration::from_millis(750);
 
-/// A worker, by its place in the job's list.
+/// A worker, by its index in the job's worker list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct WorkerNo(pub(crate) u32);
 
-/// A node that holds input or runs workers.
+/// A host that stores input or runs workers, by its index in the job's sorted host list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct NodeNo(pub(crate) u32);
 
-/// A task.
+/// A map or reduce task. The names are part of the journal format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Task {
     Map(u32),
@@ -53,7 +57,7 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    /// An attempt as its directory and log are called: `m-00003-0`.
+    /// The name of an attempt's working directory and log, such as `m-00003-0`.
     pub(crate) fn label(self, attempt: u32) -> String {
         match self {
             Self::Map(number) => format!("m-{number:05}-{attempt}"),
@@ -71,22 +75,22 @@ impl std::fmt::Display for Task {
     }
 }
 
-/// What happened.
+/// An input to the scheduler. The variant and field names are part of the journal format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Event {
-    /// A worker answers and runs so many tasks at once; one that was started again has another incarnation, and nothing
-    /// of what it had.
+    /// A worker is available with `slots` slots. A new incarnation means that the worker restarted
+    /// and lost its state.
     Joined { worker: WorkerNo, incarnation: u64, slots: u32, node: Option<NodeNo> },
-    /// A sign of life.
+    /// A heartbeat.
     Heard { worker: WorkerNo },
-    /// Thousandths of an attempt that are done.
+    /// The progress of an attempt, from 0 to 1000.
     Progress { worker: WorkerNo, task: Task, attempt: u32, thousandths: u32 },
-    /// An attempt is done; a map with the bytes of each partition.
+    /// An attempt succeeded. For a map, `sizes` holds the partition sizes.
     Done { worker: WorkerNo, task: Task, attempt: u32, sizes: Sizes },
-    /// The output of an attempt has its name.
+    /// An attempt's output was renamed to its final name.
     Committed { task: Task, attempt: u32 },
-    /// An attempt failed; a reduce may name the attempts of maps whose output it could not get, a map the record of its
-    /// split, and a reduce the key group of its partition.
+    /// An attempt failed. `lost` lists the (map, attempt) outputs that a reduce could not fetch.
+    /// `record` is the index of the failing record or key group.
     Failed {
         worker: WorkerNo,
         task: Task,
@@ -95,26 +99,29 @@ pub(crate) enum Event {
         lost: Vec<(u32, u32)>,
         record: Option<u64>,
     },
-    /// A worker cannot be reached.
+    /// A worker is unreachable.
     Lost { worker: WorkerNo },
-    /// A worker takes no more, and what ran there was given up: its process ends.
+    /// A worker is shutting down and has aborted its attempts.
     Left { worker: WorkerNo },
     /// Time has passed.
     Tick,
-    /// Another coordinator leads the job: what the one before had begun has ended with it.
+    /// A new coordinator took over. The attempts of the previous coordinator are cancelled.
     Resumed,
 }
 
-/// What is to be done about it, in order.
+/// An action for the coordinator to execute, in order.
+///
+/// The journal digest covers the `Debug` output of effects. Renaming a variant or field, or
+/// rewording a `reason` that the scheduler creates, prevents other releases from resuming a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Run an attempt without some records or key groups.
+    /// Start an attempt that skips the records or key groups in `skip`.
     Start { worker: WorkerNo, task: Task, attempt: u32, skip: Vec<u64> },
-    /// An attempt counts: take its counters.
+    /// The attempt is the task's result, so its counters count.
     Accept { task: Task, attempt: u32 },
-    /// Give the output of an accepted attempt its name, then say so.
+    /// Rename an accepted attempt's output, then report [`Event::Committed`].
     Commit { task: Task, attempt: u32 },
-    /// An attempt is not wanted any more.
+    /// Cancel an attempt.
     Cancel { worker: WorkerNo, task: Task, attempt: u32 },
     /// All tasks are done.
     Finished,
@@ -122,111 +129,118 @@ pub(crate) enum Effect {
     GiveUp { task: Option<Task>, attempts: u32, reason: String },
 }
 
-/// The limits of a job.
+/// The scheduling parameters of a job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Attempts of one map that may fail, and of one reduce.
+    /// Maximum failed attempts per map task and per reduce task.
     pub(crate) attempts: (u32, u32),
-    /// A worker that was not heard of for so long is lost; a young job is less patient ([`Limits::patience_with`]).
-    pub(crate) silence: Duration,
-    /// But not for less.
-    pub(crate) least_silence: Duration,
-    /// Without any worker for so long, the job fails.
-    pub(crate) alone: Duration,
-    /// Records of one split that may be skipped, and key groups of one partition; 0: a bad one fails the job.
+    /// Upper bound on the worker timeout; see [`Limits::worker_timeout_at`].
+    pub(crate) worker_timeout: Duration,
+    /// Lower bound on the worker timeout.
+    pub(crate) min_worker_timeout: Duration,
+    /// The job fails after this long without any worker.
+    pub(crate) no_workers_timeout: Duration,
+    /// Maximum skipped records per split and key groups per partition. With 0, bad input fails the
+    /// job.
     pub(crate) skip: (u32, u32),
-    /// Whether backup attempts are made: of maps, and of reduces.
+    /// Whether maps and reduces get backup attempts.
     pub(crate) backups: (bool, bool),
-    /// An attempt is not given a backup before it has run for so long.
-    pub(crate) patience: Duration,
-    /// How long a map waits for a worker that has its input.
-    pub(crate) delay: Duration,
-    /// Reduces may begin when so many percent of the maps are done, and none is idle.
+    /// Minimum running time before an attempt can get a backup.
+    pub(crate) backup_delay: Duration,
+    /// How long an idle worker waits before taking a map whose input is on another host.
+    pub(crate) locality_delay: Duration,
+    /// Reduces may start once this percentage of maps is done and no map is idle.
     pub(crate) early_percent: u32,
 }
 
 impl Limits {
-    /// How long a silent worker is waited for, `now` in the job's own time: what it has done so far takes others little
-    /// time as long as the job is young, and everybody waits for its output.
-    pub(crate) fn patience_with(&self, now: Time) -> Duration {
-        (now.since(Time::ZERO) / YOUTH).max(self.least_silence).min(self.silence)
+    /// The worker timeout at job time `now`. A young job uses a shorter timeout, because little
+    /// work is lost and every reduce waits for the silent worker's output.
+    pub(crate) fn worker_timeout_at(&self, now: Time) -> Duration {
+        (now.since(Time::ZERO) / JOB_AGE_DIVISOR)
+            .max(self.min_worker_timeout)
+            .min(self.worker_timeout)
     }
 }
 
+/// A running attempt.
 #[derive(Clone, Copy, Debug)]
 struct Running {
     since: Time,
     thousandths: u32,
     backup: bool,
-    /// A reduce that waits for maps.
+    /// A reduce that is waiting for maps and holds no slot.
     waits: bool,
 }
 
+/// The scheduler's view of a live worker.
 #[derive(Debug)]
 struct Worker {
     incarnation: u64,
     slots: u32,
     node: Option<NodeNo>,
     running: BTreeMap<(Task, u32), Running>,
-    heard: Time,
-    /// Failures in a row: a worker that only fails is used last.
+    last_heard: Time,
+    /// Consecutive failures. Workers with fewer failures are preferred.
     failures: u32,
-    /// Since when it could do more.
+    /// When a slot last became free.
     idle_since: Time,
-    /// It has failed too often.
-    aside: bool,
-    /// How fast it was with maps and with reduces, in thousandths a second.
+    /// Excluded from scheduling after too many failures.
+    excluded: bool,
+    /// Recent map and reduce rates, in thousandths of a task per second.
     rates: (Option<f64>, Option<f64>),
 }
 
 impl Worker {
     fn is_free(&self) -> bool {
-        !self.aside && self.load() < self.slots as usize
+        !self.excluded && self.load() < self.slots as usize
     }
 }
 
-/// A worker that is no more, how that came, and the attempts that ran there.
+/// A lost worker, the cause, and the attempts that were running on it.
 pub(crate) type Lost = (WorkerNo, &'static str, Vec<(Task, u32)>);
 
-/// What was counted of the schedule.
+/// Scheduling statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct SchedulerStats {
     /// Attempts that failed or were lost.
     pub(crate) failures: u32,
-    /// Backup attempts.
+    /// Backup attempts started.
     pub(crate) backups: u32,
-    /// Backup attempts that were first.
+    /// Backup attempts that finished first.
     pub(crate) backups_won: u32,
-    /// Maps begun on a node that has their input.
+    /// Maps started on a host that has their input.
     pub(crate) local: u32,
-    /// Maps begun elsewhere although some node has it.
+    /// Maps started elsewhere although some host has their input.
     pub(crate) remote: u32,
 }
 
-/// The machine.
+/// The scheduling state of one job.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     limits: Limits,
     maps: Tasks,
     reduces: Tasks,
     workers: BTreeMap<WorkerNo, Worker>,
-    /// Those that could do more.
+    /// Workers with a free slot.
     free: BTreeSet<WorkerNo>,
     /// All maps are done.
     reducing: bool,
-    /// No worker has room for another reduce before that.
-    crowded: bool,
-    since_alone: Option<Time>,
-    ticked: Option<Time>,
-    tally: Tally,
-    /// What [`Scheduler::take_lost`] tells.
+    /// No worker has room for another early reduce.
+    reduces_saturated: bool,
+    /// Since when the job has had no worker.
+    no_workers_since: Option<Time>,
+    /// Time of the last tick.
+    last_tick: Option<Time>,
+    stats: SchedulerStats,
+    /// Lost workers not yet returned by [`Scheduler::take_lost`].
     lost: Vec<Lost>,
-    /// What was said last, once the job is over.
+    /// The final effect, once the job is over.
     over: Option<Effect>,
 }
 
 impl Scheduler {
-    /// For maps with the nodes that have their input, and `reduces` reduces.
+    /// Creates a scheduler. `hosts` lists, for each map, the hosts that have its input.
     pub(crate) fn new(hosts: Vec<Vec<NodeNo>>, reduces: u32, limits: Limits) -> Self {
         let reducing = hosts.is_empty();
         Self {
@@ -236,16 +250,16 @@ impl Scheduler {
             workers: BTreeMap::new(),
             free: BTreeSet::new(),
             reducing,
-            crowded: false,
-            since_alone: None,
-            ticked: None,
-            tally: Tally::default(),
+            reduces_saturated: false,
+            no_workers_since: None,
+            last_tick: None,
+            stats: SchedulerStats::default(),
             lost: Vec::new(),
             over: None,
         }
     }
 
-    /// Takes an event and says what to do.
+    /// Applies an event and returns its effects.
     pub(crate) fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         if let Some(over) = &self.over {
@@ -254,41 +268,41 @@ impl Scheduler {
         }
         match event {
             Event::Joined { worker, incarnation, slots, node } => {
-                let again = |known: &Worker| known.incarnation != incarnation;
-                if self.workers.get(&worker).is_some_and(again) {
-                    let why = Gone::Lost("was started again");
-                    self.lose(now, worker, why, &mut effects);
+                let restarted = |known: &Worker| known.incarnation != incarnation;
+                if self.workers.get(&worker).is_some_and(restarted) {
+                    let cause = Departure::Lost("was started again");
+                    self.lose(now, worker, cause, &mut effects);
                 }
                 self.join(now, worker, (incarnation, slots, node));
             }
-            Event::Heard { worker } => self.hear(now, worker),
+            Event::Heard { worker } => self.record_heartbeat(now, worker),
             Event::Progress { worker, task, attempt, thousandths } => {
-                self.hear(now, worker);
+                self.record_heartbeat(now, worker);
                 let known = self.workers.get_mut(&worker);
                 if let Some(running) = known.and_then(|w| w.running.get_mut(&(task, attempt))) {
                     running.thousandths = thousandths.min(1000).max(running.thousandths);
                 }
             }
             Event::Done { worker, task, attempt, sizes } => {
-                self.hear(now, worker);
+                self.record_heartbeat(now, worker);
                 self.done(now, worker, (task, attempt), sizes, &mut effects);
             }
             Event::Committed { task, attempt } => self.committed(task, attempt),
             Event::Failed { worker, task, attempt, reason, lost, record } => {
-                self.hear(now, worker);
+                self.record_heartbeat(now, worker);
                 self.lost_maps(&lost, &reason, &mut effects);
-                let why = Why { reason, record, lost: !lost.is_empty() };
-                self.failed(now, worker, (task, attempt), why, &mut effects);
+                let failure = FailureInfo { reason, record, lost: !lost.is_empty() };
+                self.failed(now, worker, (task, attempt), failure, &mut effects);
             }
             Event::Lost { worker } => {
-                self.lose(now, worker, Gone::Lost("was lost"), &mut effects);
+                self.lose(now, worker, Departure::Lost("was lost"), &mut effects);
             }
-            Event::Left { worker } => self.lose(now, worker, Gone::Left, &mut effects),
+            Event::Left { worker } => self.lose(now, worker, Departure::Left, &mut effects),
             Event::Tick => self.tick(now, &mut effects),
             Event::Resumed => self.resume(now, &mut effects),
         }
         if self.over.is_none() {
-            self.next(now, &mut effects);
+            self.assign(now, &mut effects);
         }
         effects
     }
@@ -300,32 +314,32 @@ impl Scheduler {
         }
     }
 
-    /// Whether attempts of this kind write a part of the output.
+    /// Whether the task writes a part of the job's output.
     fn writes(&self, task: Task) -> bool {
         matches!(task, Task::Reduce(_)) || self.reduces.len() == 0
     }
 
-    /// The job is over.
+    /// Ends the job with the effect `last`.
     fn end(&mut self, last: Effect, effects: &mut Vec<Effect>) {
         self.over = Some(last.clone());
         effects.push(last);
     }
 
-    /// Attempts are no more, and nobody is blamed for it; output that was accepted still gets its name, perhaps for the
-    /// second time.
+    /// Drops all running attempts without counting failures, and repeats the pending commits, which
+    /// may already have happened.
     fn resume(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let numbers: Vec<_> = self.workers.keys().copied().collect();
         for number in numbers {
             let Some(known) = self.workers.get_mut(&number) else { continue };
-            (known.heard, known.idle_since) = (now, now);
+            (known.last_heard, known.idle_since) = (now, now);
             for (task, attempt) in std::mem::take(&mut known.running).into_keys() {
                 let (tasks, which) = self.tasks(task);
                 tasks.end_attempt(which, number, attempt);
-                tasks.note_none(which);
+                tasks.idle_if_unassigned(which);
             }
-            self.note_free(number);
+            self.update_free(number);
         }
-        (self.since_alone, self.ticked, self.crowded) = (None, None, false);
+        (self.no_workers_since, self.last_tick, self.reduces_saturated) = (None, None, false);
         let kind = if self.reduces.len() == 0 { Task::Map } else { Task::Reduce };
         let (tasks, _) = self.tasks(kind(0));
         effects.extend(
@@ -346,19 +360,19 @@ impl Scheduler {
             slots: slots.max(1),
             node,
             running: BTreeMap::new(),
-            heard: now,
+            last_heard: now,
             failures: 0,
             idle_since: now,
-            aside: false,
+            excluded: false,
             rates: (None, None),
         };
-        self.crowded &= self.workers.contains_key(&worker);
-        self.workers.entry(worker).or_insert(fresh).heard = now;
-        self.note_free(worker);
+        self.reduces_saturated &= self.workers.contains_key(&worker);
+        self.workers.entry(worker).or_insert(fresh).last_heard = now;
+        self.update_free(worker);
     }
 
-    /// Keeps the set of free workers true.
-    fn note_free(&mut self, worker: WorkerNo) {
+    /// Updates the worker's membership in `free`.
+    fn update_free(&mut self, worker: WorkerNo) {
         if self.workers.get(&worker).is_some_and(Worker::is_free) {
             self.free.insert(worker);
         } else {
@@ -366,19 +380,19 @@ impl Scheduler {
         }
     }
 
-    fn hear(&mut self, now: Time, worker: WorkerNo) {
+    fn record_heartbeat(&mut self, now: Time, worker: WorkerNo) {
         if let Some(worker) = self.workers.get_mut(&worker) {
-            worker.heard = now;
+            worker.last_heard = now;
         }
     }
 
-    /// Takes an attempt off a worker; `None` if it was not running there (it was given up before).
+    /// Removes a running attempt from a worker. `None` if the attempt was already dropped.
     fn take(&mut self, now: Time, worker: WorkerNo, attempt: (Task, u32)) -> Option<Running> {
         let known = self.workers.get_mut(&worker)?;
         let running = known.running.remove(&attempt)?;
         known.idle_since = now;
-        self.crowded = false;
-        self.note_free(worker);
+        self.reduces_saturated = false;
+        self.update_free(worker);
         Some(running)
     }
 
@@ -396,19 +410,19 @@ impl Scheduler {
         }
         let writes = self.writes(task);
         let (tasks, number) = self.tasks(task);
-        // The output of a map on a lost worker cannot be had; a part that is written is in the file system,
-        // whoever wrote it.
+        // A lost worker's map output is unreachable, but an output part is in the file system and
+        // stays valid.
         if !tasks.is_open(number)
-            || !tasks.was_begun(number, attempt)
+            || !tasks.was_started(number, attempt)
             || (taken.is_none() && !writes)
         {
             return;
         }
         if let Some(running) = taken {
             let took = now.since(running.since);
-            tasks.note_duration(took);
-            self.tally.backups_won += u32::from(running.backup);
-            self.note_rate(worker, task, took);
+            tasks.record_duration(took);
+            self.stats.backups_won += u32::from(running.backup);
+            self.record_rate(worker, task, took);
         }
         let (tasks, number) = self.tasks(task);
         if writes {
@@ -429,7 +443,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends the other attempts of a task.
+    /// Cancels the other attempts of a task.
     fn cancel_others(&mut self, now: Time, task: Task, effects: &mut Vec<Effect>) {
         let (tasks, number) = self.tasks(task);
         for (worker, attempt) in tasks.take_runners(number) {
@@ -439,54 +453,56 @@ impl Scheduler {
         }
     }
 
-    /// What passed while this coordinator stood still (stopped by a signal, or with its machine) was nobody's silence.
-    fn wake(&mut self, now: Time) {
-        let Some(before) = self.ticked.replace(now) else { return };
-        let deaf = now.since(before).saturating_sub(ATTENTION);
-        if deaf.is_zero() {
+    /// Excludes time during which the coordinator was paused, for example by SIGSTOP or a suspended
+    /// host, from the timeouts.
+    fn discount_pause(&mut self, now: Time) {
+        let Some(before) = self.last_tick.replace(now) else { return };
+        let paused = now.since(before).saturating_sub(MAX_TICK_GAP);
+        if paused.is_zero() {
             return;
         }
-        let later = |then: &mut Time| *then = (*then + deaf).min(now);
-        self.workers.values_mut().map(|worker| &mut worker.heard).for_each(later);
-        self.since_alone.iter_mut().for_each(later);
+        let later = |then: &mut Time| *then = (*then + paused).min(now);
+        self.workers.values_mut().map(|worker| &mut worker.last_heard).for_each(later);
+        self.no_workers_since.iter_mut().for_each(later);
     }
 
     fn tick(&mut self, now: Time, effects: &mut Vec<Effect>) {
-        self.wake(now);
-        let silence = self.limits.patience_with(now);
+        self.discount_pause(now);
+        let worker_timeout = self.limits.worker_timeout_at(now);
         let silent: Vec<_> = self
             .workers
             .iter()
-            .filter(|(_, worker)| now.since(worker.heard) >= silence)
+            .filter(|(_, worker)| now.since(worker.last_heard) >= worker_timeout)
             .map(|(worker, _)| *worker)
             .collect();
         for worker in silent {
-            self.lose(now, worker, Gone::Lost("fell silent"), effects);
+            self.lose(now, worker, Departure::Lost("fell silent"), effects);
         }
         if !self.workers.is_empty() {
-            self.since_alone = None;
-        } else if now.since(*self.since_alone.get_or_insert(now)) >= self.limits.alone
+            self.no_workers_since = None;
+        } else if now.since(*self.no_workers_since.get_or_insert(now))
+            >= self.limits.no_workers_timeout
             && self.over.is_none()
         {
             let reason = "no worker answers".to_owned();
             self.end(Effect::GiveUp { task: None, attempts: 0, reason }, effects);
         }
         if self.over.is_none() {
-            self.next(now, effects);
-            self.back_up(now, effects);
+            self.assign(now, effects);
+            self.start_backups(now, effects);
         }
     }
 
-    /// Gives idle tasks to free slots.
-    fn next(&mut self, now: Time, effects: &mut Vec<Effect>) {
-        self.turn(now);
+    /// Assigns idle tasks to free slots.
+    fn assign(&mut self, now: Time, effects: &mut Vec<Effect>) {
+        self.update_phase(now);
         let maps_done = self.reducing;
-        // Maps that are lost now are not needed any more.
+        // Maps that are lost at this point are no longer needed.
         if self.reduces.are_done() && (maps_done || self.reduces.len() > 0) {
             return self.end(Effect::Finished, effects);
         }
         if self.maps.idle() == 0 && (!maps_done || self.reduces.idle() == 0) {
-            return self.begin_early(now, effects);
+            return self.start_early_reduces(now, effects);
         }
         let order = |number: &WorkerNo| {
             let known = self.workers.get(number)?;
@@ -495,37 +511,38 @@ impl Scheduler {
         let mut free: Vec<_> = self.free.iter().filter_map(order).collect();
         while !free.is_empty() {
             free.sort_unstable();
-            let mut given = Vec::new();
+            let mut still_free = Vec::new();
             for (failures, load, worker) in free {
                 let Some(task) = self.pick(now, worker) else { continue };
                 self.start(now, worker, task, false, effects);
                 if self.workers.get(&worker).is_some_and(Worker::is_free) {
-                    given.push((failures, load + 1, worker));
+                    still_free.push((failures, load + 1, worker));
                 }
             }
-            free = given;
+            free = still_free;
         }
-        self.begin_early(now, effects);
+        self.start_early_reduces(now, effects);
     }
 
-    /// Which tasks a worker may be given: not those that failed there, as long as there is another one.
-    fn may(&self, worker: WorkerNo) -> impl Fn(&tasks::One) -> bool {
+    /// A filter for the tasks that `worker` may run. A task avoids the workers on which it has
+    /// failed, unless it has failed on all of them.
+    fn eligible_for(&self, worker: WorkerNo) -> impl Fn(&tasks::TaskEntry) -> bool {
         move |task| {
-            // One that is set aside will never take it.
-            let mut working = self.workers.iter().filter(|(_, worker)| !worker.aside);
+            // An excluded worker would never take the task.
+            let mut working = self.workers.iter().filter(|(_, worker)| !worker.excluded);
             !task.failed_on.contains(&worker)
                 || working.all(|(number, _)| task.failed_on.contains(number))
         }
     }
 
-    /// A task for a worker that is free.
+    /// Picks a task for a free worker.
     fn pick(&mut self, now: Time, worker: WorkerNo) -> Option<Task> {
         let known = self.workers.get(&worker)?;
-        let waited = now.since(known.idle_since) >= self.limits.delay;
-        if let Some((map, local)) = self.maps.pick(known.node, waited, self.may(worker)) {
+        let waited = now.since(known.idle_since) >= self.limits.locality_delay;
+        if let Some((map, local)) = self.maps.pick(known.node, waited, self.eligible_for(worker)) {
             match local {
-                Some(true) => self.tally.local += 1,
-                Some(false) => self.tally.remote += 1,
+                Some(true) => self.stats.local += 1,
+                Some(false) => self.stats.remote += 1,
                 None => {}
             }
             return Some(Task::Map(map));
@@ -533,7 +550,9 @@ impl Scheduler {
         if !self.reducing {
             return None;
         }
-        self.reduces.pick(None, true, self.may(worker)).map(|(reduce, _)| Task::Reduce(reduce))
+        self.reduces
+            .pick(None, true, self.eligible_for(worker))
+            .map(|(reduce, _)| Task::Reduce(reduce))
     }
 
     fn start(
@@ -551,7 +570,7 @@ impl Scheduler {
             let running = Running { since: now, thousandths: 0, backup, waits };
             known.running.insert((task, attempt), running);
         }
-        self.note_free(worker);
+        self.update_free(worker);
         effects.push(Effect::Start { worker, task, attempt, skip });
     }
 }

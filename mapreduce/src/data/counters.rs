@@ -1,5 +1,5 @@
-//! Counters of a job: numbers by group and name, summed over the attempts that count. The group and
-//! the names of what the framework counts are Hadoop's. Who counts is not known here.
+//! Job counters, identified by group and name and summed over accepted attempts. The framework's
+//! own counters use Hadoop's names.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::proto;
 
-/// Counters that one job may have; more are dropped, for they come from its programs.
-const COUNTERS_MAX: usize = 1000;
-/// Bytes of a group or name.
-const NAME_MAX: usize = 256;
+/// Maximum number of counters per job. User programs create counters, so further ones are dropped.
+const MAX_COUNTERS: usize = 1000;
+/// Maximum length of a group or counter name in bytes.
+const MAX_NAME_BYTES: usize = 256;
 
-/// The group of what the framework counts.
+/// Counter group of the framework.
 pub(crate) const FRAMEWORK: &str = "Map-Reduce Framework";
-/// The group of what was read and written.
+/// Counter group for file system I/O.
 pub(crate) const BYTES: &str = "File System Counters";
 
-/// The group in which programs count what they have done.
+/// Counter group in which streaming programs report the records that they have processed.
 const SKIPPING: &str = "SkippingTaskCounters";
 
-/// The group of what the scheduler counts.
+/// Counter group of the scheduler.
 pub(crate) const JOB: &str = "Job Counters";
 
-/// The names in [`FRAMEWORK`].
+/// Counter names, in the group [`FRAMEWORK`] unless noted.
 pub(crate) mod name {
     pub(crate) const MAP_INPUT_RECORDS: &str = "Map input records";
     pub(crate) const MAP_OUTPUT_RECORDS: &str = "Map output records";
@@ -38,15 +38,15 @@ pub(crate) mod name {
     pub(crate) const OUTPUT_RECORDS: &str = "Reduce output records";
     pub(crate) const SKIPPED: &str = "Map skipped records";
     pub(crate) const SKIPPED_GROUPS: &str = "Reduce skipped groups";
-    /// Those of skipped groups.
+    /// Records in skipped groups.
     pub(crate) const SKIPPED_VALUES: &str = "Reduce skipped records";
-    /// In [`super::JOB`]: attempts of maps that began on a machine that keeps their input.
+    /// In [`super::JOB`]: map attempts started on a host that stores their input.
     pub(crate) const LOCAL_MAPS: &str = "Data-local map tasks";
-    /// In [`super::JOB`]: those that began elsewhere, although another worker is on such a machine.
+    /// In [`super::JOB`]: map attempts started elsewhere although such a host has a worker.
     pub(crate) const REMOTE_MAPS: &str = "Remote map tasks";
-    /// In [`super::JOB`]: bytes of splits that the machine of the attempt that counts keeps.
+    /// In [`super::JOB`]: input bytes stored on the host of the accepted attempt.
     pub(crate) const LOCAL_BYTES: &str = "Data-local bytes";
-    /// In [`super::JOB`]: the others, of splits of which it is known where they are.
+    /// In [`super::JOB`]: the remaining input bytes, for splits whose location is known.
     pub(crate) const REMOTE_BYTES: &str = "Remote bytes";
     /// In [`super::BYTES`].
     pub(crate) const BYTES_READ: &str = "Bytes read";
@@ -64,19 +64,20 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// What a counter stands at; 0 if it was never counted.
+    /// The value of a counter, or 0 if the counter does not exist.
     #[must_use]
     pub fn get(&self, group: &str, name: &str) -> i64 {
         self.groups.get(group).and_then(|names| names.get(name)).copied().unwrap_or(0)
     }
 
-    /// How many records or key groups a program has done, if it says so, if only once that it is at 0.
+    /// The number of records or key groups that a program reported as processed. `None` if the
+    /// program never reported the counter; a report of 0 counts.
     pub(crate) fn processed(&self, name: &str) -> Option<u64> {
         let counted = self.groups.get(SKIPPING)?.get(name)?;
         u64::try_from(*counted).ok()
     }
 
-    /// What the framework counted under `name`.
+    /// The value of the framework counter `name`.
     #[must_use]
     pub fn framework(&self, name: &str) -> u64 {
         self.get(FRAMEWORK, name).unsigned_abs()
@@ -88,7 +89,7 @@ impl Counters {
         self.get(BYTES, name::BYTES_READ).unsigned_abs()
     }
 
-    /// All of them, by group and name.
+    /// All counters, sorted by group and name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str, i64)> {
         self.groups.iter().flat_map(|(group, names)| {
             names.iter().map(move |(name, value)| (group.as_str(), name.as_str(), *value))
@@ -99,18 +100,18 @@ impl Counters {
         self.change(group, name, i64::try_from(amount).unwrap_or(i64::MAX));
     }
 
-    /// Programs may also count down.
+    /// Adds a signed amount, because programs may decrement counters.
     pub(crate) fn change(&mut self, group: &str, name: &str, amount: i64) {
         if let Some(value) = self.groups.get_mut(group).and_then(|names| names.get_mut(name)) {
             *value = value.saturating_add(amount);
             return;
         }
-        let known: usize = self.groups.values().map(BTreeMap::len).sum();
-        if known >= COUNTERS_MAX {
+        let existing: usize = self.groups.values().map(BTreeMap::len).sum();
+        if existing >= MAX_COUNTERS {
             return;
         }
-        let names = self.groups.entry(cut(group).to_owned()).or_default();
-        let value = names.entry(cut(name).to_owned()).or_default();
+        let names = self.groups.entry(truncate_name(group).to_owned()).or_default();
+        let value = names.entry(truncate_name(name).to_owned()).or_default();
         *value = value.saturating_add(amount);
     }
 
@@ -127,8 +128,8 @@ impl Counters {
     }
 }
 
-fn cut(text: &str) -> &str {
-    let end = (0..=NAME_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+fn truncate_name(text: &str) -> &str {
+    let end = (0..=MAX_NAME_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 
@@ -155,11 +156,11 @@ impl From<&proto::Counters> for Counters {
 
 #[cfg(test)]
 mod tests {
-    use super::{COUNTERS_MAX, Counters, NAME_MAX};
+    use super::{Counters, MAX_COUNTERS, MAX_NAME_BYTES};
     use crate::proto;
 
     #[test]
-    fn counters_add_up_and_survive_the_wire() {
+    fn counters_add_and_round_trip() {
         let mut counters = Counters::default();
         counters.add("g", "a", 2);
         counters.add("g", "a", 3);
@@ -177,12 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn a_program_cannot_flood_the_job_with_counters_or_long_names() {
+    fn counter_count_and_names_are_limited() {
         let mut counters = Counters::default();
         for number in 0..3000 {
             counters.add("g", &format!("{number}{}", "\u{e9}".repeat(400)), 1);
         }
-        assert_eq!(counters.iter().count(), COUNTERS_MAX);
-        assert!(counters.iter().all(|(_, name, _)| name.len() <= NAME_MAX));
+        assert_eq!(counters.iter().count(), MAX_COUNTERS);
+        assert!(counters.iter().all(|(_, name, _)| name.len() <= MAX_NAME_BYTES));
     }
 }

@@ -1,5 +1,5 @@
-//! What a job needs of a file system, and that the file system of this project gives it. Narrow, so that tests
-//! can bring their own. What a job does with files is not known here.
+//! The file system interface that jobs use, and its implementation for [`Fs`]. The trait is small
+//! so that tests can implement it.
 
 pub(crate) mod user;
 
@@ -11,69 +11,71 @@ use fs::{Caller, Fs, InodeNo, Kind, path};
 
 pub use user::User;
 
-/// What `stat` tells a job.
+/// The file attributes that a job needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// The inode.
+    /// The inode number.
     pub ino: InodeNo,
-    /// What it is.
+    /// The file type.
     pub kind: Kind,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
 }
 
-/// One line of a directory.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirEntry {
-    /// The name.
+    /// The file name.
     pub name: Bytes,
-    /// What it leads to.
+    /// Attributes of the file.
     pub stat: Stat,
 }
 
 /// The file system as a job sees it. Paths are absolute in the volume.
 #[async_trait]
 pub trait Files: Send + Sync {
-    /// What a path leads to, if anything.
+    /// Returns the attributes of `path`, or `None` if it does not exist.
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error>;
-    /// The names in a directory, without `.` and `..`, with sizes.
+    /// Lists a directory, without `.` and `..`.
     async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error>;
-    /// Where a symbolic link leads; only asked of what [`Files::stat`] or [`Files::list`] said to be one.
+    /// Returns the target of a symbolic link. Only called for inodes that [`Files::stat`] or
+    /// [`Files::list`] reported as links.
     async fn read_link(&self, _ino: InodeNo) -> Result<Bytes, fs::Error> {
         Err(fs::Error::Invalid)
     }
-    /// Up to `length` bytes from `offset`; fewer only at the end.
+    /// Reads `length` bytes at `offset`. The result is shorter only at the end of the file.
     async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, fs::Error>;
-    /// Makes a directory and what is missing above it.
+    /// Creates a directory and any missing parents.
     async fn make_directories(&self, path: &str) -> Result<(), fs::Error>;
-    /// Makes an empty file, or empties one that is there, for [`Files::write`] and [`Files::finish`].
+    /// Creates or truncates a file, and opens it for [`Files::write`] and [`Files::finish`].
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error>;
     /// Writes all of `data`.
     async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), fs::Error>;
-    /// Makes what was written of a file that was created durable; more may be written.
+    /// Makes the writes to an open file durable and leaves the file open.
     async fn sync(&self, ino: InodeNo) -> Result<(), fs::Error>;
-    /// Makes a file that was created durable, and closes it.
+    /// Makes an open file durable and closes it.
     async fn finish(&self, ino: InodeNo) -> Result<(), fs::Error>;
-    /// Moves a file over whatever has the new name, or a directory with all that is in it to a name that is free.
+    /// Renames a file, replacing any existing target, or renames a directory to an unused name.
     async fn rename(&self, from: &str, to: &str) -> Result<(), fs::Error>;
-    /// Removes a path with all that is below it.
+    /// Removes a path recursively.
     async fn remove(&self, path: &str) -> Result<(), fs::Error>;
-    /// Makes all durable that was done to names before the call.
+    /// Makes all earlier namespace changes (creates, renames and removals) durable.
     async fn settle(&self) -> Result<(), fs::Error>;
-    /// Whether a user may do what he `wants` (bits as in a mode) with a file or directory. Where others see to that:
-    /// anything.
+    /// Checks whether `user` has the permission bits `wants` on an inode. The default allows
+    /// everything, for file systems where the kernel checks permissions.
     async fn may(&self, _ino: InodeNo, _user: &User, _wants: u32) -> Result<bool, fs::Error> {
         Ok(true)
     }
-    /// [`Files::make_directories`] for a user, whose they are.
+    /// Like [`Files::make_directories`], with `user` as the owner.
     async fn make_directories_for(&self, path: &str, _user: &User) -> Result<(), fs::Error> {
         self.make_directories(path).await
     }
-    /// [`Files::create`] for a user, whose it is.
+    /// Like [`Files::create`], with `user` as the owner.
     async fn create_for(&self, path: &str, _user: &User) -> Result<InodeNo, fs::Error> {
         self.create(path).await
     }
-    /// The hosts that keep `length` bytes from `offset`, each with how many of them; none: that makes no difference.
+    /// Returns how many bytes of the range each host stores. An empty map means that locality does
+    /// not matter.
     async fn hosts(
         &self,
         _ino: InodeNo,
@@ -84,8 +86,8 @@ pub trait Files: Send + Sync {
     }
 }
 
-/// The extended attribute with an access control list.
-const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
+/// The extended attribute that holds the POSIX access ACL.
+const ACL_XATTR: &[u8] = b"system.posix_acl_access";
 
 fn caller(user: &User) -> Caller {
     Caller { uid: user.uid, gid: user.gid, umask: user.umask }
@@ -102,13 +104,13 @@ impl Files for Fs {
     }
 
     async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
-        let mut lines = Vec::new();
+        let mut entries = Vec::new();
         let mut cookie = 0;
         loop {
-            let some = self.readdir(directory, cookie, 1024, true).await?;
-            let Some(last) = some.last() else { return Ok(lines) };
+            let batch = self.readdir(directory, cookie, 1024, true).await?;
+            let Some(last) = batch.last() else { return Ok(entries) };
             cookie = last.cookie;
-            for entry in some {
+            for entry in batch {
                 if entry.entry.is_some() {
                     self.forget(entry.ino, 1);
                 }
@@ -116,12 +118,12 @@ impl Files for Fs {
                     continue;
                 }
                 let size = match (entry.kind, entry.entry) {
-                    (Kind::File, Some(known)) => known.attributes.size,
+                    (Kind::File, Some(found)) => found.attributes.size,
                     (Kind::File, None) => self.getattr(entry.ino).await?.attributes.size,
                     _ => 0,
                 };
                 let stat = Stat { ino: entry.ino, kind: entry.kind, size };
-                lines.push(DirEntry { name: entry.name, stat });
+                entries.push(DirEntry { name: entry.name, stat });
             }
         }
     }
@@ -143,12 +145,12 @@ impl Files for Fs {
     }
 
     async fn may(&self, ino: InodeNo, user: &User, wants: u32) -> Result<bool, fs::Error> {
-        let known = self.getattr(ino).await?.attributes;
-        let list = match self.getxattr(ino, ACCESS_LIST).await {
+        let found = self.getattr(ino).await?.attributes;
+        let acl = match self.getxattr(ino, ACL_XATTR).await {
             Err(fs::Error::NoAttribute) => Bytes::new(),
-            list => list?,
+            acl => acl?,
         };
-        Ok(user.may((known.uid, known.gid), known.mode, &list, wants))
+        Ok(user.may((found.uid, found.gid), found.mode, &acl, wants))
     }
 
     async fn make_directories_for(&self, path: &str, user: &User) -> Result<(), fs::Error> {

@@ -1,4 +1,4 @@
-//! The input of a job: which files, cut into which splits, read how, and cut into which records.
+//! Job input: finding files, planning splits, reading them, and parsing records.
 
 pub(crate) mod bzip2;
 pub(crate) mod glob;

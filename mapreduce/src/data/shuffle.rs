@@ -1,6 +1,6 @@
-//! From maps to reduces: records are collected in a buffer of bounded size, sorted by partition and key, spilled to
-//! runs on the local disk, merged to one run with an index for each map, fetched by the reduces and merged again.
-//! What the records mean is not known here.
+//! Data structures of the shuffle. A map buffers records, sorts them by partition and key, spills
+//! them to runs on the local disk, and merges the runs into one indexed output. Reduces fetch their
+//! partitions and merge them again.
 
 pub(crate) mod buffer;
 pub(crate) mod count_table;

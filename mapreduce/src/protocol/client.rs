@@ -1,4 +1,4 @@
-//! A worker that is reached by the wire.
+//! The gRPC client for a worker in another process.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::{
     },
 };
 
-/// How long a short call may take.
-const SHORT: Duration = Duration::from_secs(5);
-/// How long a part of a map's output may take.
-const FETCH: Duration = Duration::from_secs(30);
-/// How long an attempt may take; a worker that dies is noticed by its silence long before, and a program that hangs
-/// by its own.
-const ATTEMPT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Timeout of control RPCs.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of one fetch of map output.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a whole attempt. Only a backstop: heartbeats detect dead workers, and the task
+/// timeout detects hung programs.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) struct Client {
     world: World,
@@ -32,15 +32,15 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(world: &World, me: wire::Identity, address: &Address) -> Self {
-        let stub = wire::limits!(WorkersClient::new(wire::channel(world, me, address)));
+    pub(crate) fn new(world: &World, identity: wire::Identity, address: &Address) -> Self {
+        let stub = wire::limits!(WorkersClient::new(wire::channel(world, identity, address)));
         Self { world: world.clone(), place: address.to_string(), stub }
     }
 
-    /// Calls the worker with `message`; there is an answer, or none is waited for any more, after `limit`.
+    /// Sends one RPC and waits up to `timeout` for the reply.
     async fn call<M, R, F>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         message: M,
         call: impl FnOnce(WorkersClient<wire::Channel>, Request<M>) -> F,
     ) -> Result<R, Error>
@@ -48,7 +48,7 @@ impl Client {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let stub = self.stub.clone();
-        let deadline = self.world.clock.now() + limit;
+        let deadline = self.world.clock.now() + timeout;
         let reply = wire::unary(&self.world, deadline, message, |request| call(stub, request));
         let failed = |error: wire::Error| Error::Worker {
             place: self.place.clone(),
@@ -58,11 +58,11 @@ impl Client {
     }
 }
 
-/// Calls a method of the stub.
-macro_rules! ask {
-    ($client:ident . $method:ident ($message:expr), $limit:ident) => {
+/// Calls a method of the generated stub with a timeout.
+macro_rules! rpc {
+    ($client:ident . $method:ident ($message:expr), $timeout:ident) => {
         $client.call(
-            $limit,
+            $timeout,
             $message,
             |mut stub, request| async move { stub.$method(request).await },
         )
@@ -72,46 +72,46 @@ macro_rules! ask {
 #[async_trait]
 impl Service for Client {
     async fn hello(&self) -> Result<HelloReply, Error> {
-        ask!(self.hello(HelloRequest {}), SHORT).await
+        rpc!(self.hello(HelloRequest {}), RPC_TIMEOUT).await
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, Error> {
-        ask!(self.map(request), ATTEMPT).await
+        rpc!(self.map(request), ATTEMPT_TIMEOUT).await
     }
 
     async fn reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Error> {
-        ask!(self.reduce(request), ATTEMPT).await
+        rpc!(self.reduce(request), ATTEMPT_TIMEOUT).await
     }
 
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
-        ask!(self.feed(request), SHORT).await
+        rpc!(self.feed(request), RPC_TIMEOUT).await
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<FetchReply, Error> {
-        ask!(self.fetch(request), FETCH).await
+        rpc!(self.fetch(request), FETCH_TIMEOUT).await
     }
 
     async fn cancel(&self, request: CancelRequest) -> Result<(), Error> {
-        ask!(self.cancel(request), SHORT).await.map(|_| ())
+        rpc!(self.cancel(request), RPC_TIMEOUT).await.map(|_| ())
     }
 
     async fn ping(&self, request: PingRequest) -> Result<PingReply, Error> {
-        ask!(self.ping(request), SHORT).await
+        rpc!(self.ping(request), RPC_TIMEOUT).await
     }
 
     async fn end(&self, request: EndRequest) -> Result<(), Error> {
-        ask!(self.end(request), SHORT).await.map(|_| ())
+        rpc!(self.end(request), RPC_TIMEOUT).await.map(|_| ())
     }
 
     async fn jobs(&self, over: bool) -> Result<JobsReply, Error> {
-        ask!(self.jobs(JobsRequest { over }), SHORT).await
+        rpc!(self.jobs(JobsRequest { over }), RPC_TIMEOUT).await
     }
 
     async fn kill(&self, job: u64) -> Result<bool, Error> {
-        ask!(self.kill(KillRequest { job }), SHORT).await.map(|reply| reply.known)
+        rpc!(self.kill(KillRequest { job }), RPC_TIMEOUT).await.map(|reply| reply.known)
     }
 
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error> {
-        ask!(self.logs(LogsRequest { job, kept }), SHORT).await
+        rpc!(self.logs(LogsRequest { job, kept }), RPC_TIMEOUT).await
     }
 }

@@ -1,7 +1,9 @@
-//! The election of a job's coordinator: whoever stood first leads, until its session with the registry ends. The place of
-//! an election stays until the job is over, also when nobody stands there any more: so workers find a job that has lost all
-//! of its coordinators. How a session is kept alive, and that the writes of an ended one are fenced, is the lock service's
-//! and the block servers' business.
+//! Leader election for job coordinators. The earliest candidate leads until its registry session
+//! ends.
+//!
+//! A job's election node remains until the job is over, even without candidates, so workers can
+//! find jobs that have lost all coordinators. The lock service keeps sessions alive, and the block
+//! servers fence the writes of expired sessions.
 
 use std::time::Duration;
 
@@ -16,10 +18,10 @@ use lockservice::{
 
 use crate::error::Error;
 
-/// Below it each job has a node.
+/// Registry path under which each job has a node.
 const ROOT: &str = "/mapreduce";
 
-/// Number of a coordinator of a job: it grows from each to the next, so that workers can tell an older one.
+/// The term of a job's coordinator. Terms increase, so workers can reject deposed coordinators.
 #[derive(
     Clone,
     Copy,
@@ -35,47 +37,47 @@ const ROOT: &str = "/mapreduce";
 #[serde(transparent)]
 pub struct Term(pub u64);
 
-/// A job that is not over and for whose lead nobody stands.
+/// An unfinished job that has no candidate for coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Orphan {
-    /// Its number.
+    /// The job ID.
     pub job: u64,
-    /// Its output directory; the journal is in it.
+    /// The job's output directory, which contains the journal.
     pub output: String,
 }
 
-/// Where the coordinators of jobs are elected.
+/// Elects the coordinators of jobs.
 #[async_trait]
 pub trait Election: Send + Sync {
-    /// Stands for the lead of a job with this output directory; `name` is for people.
+    /// Registers as a candidate to coordinate `job`. `name` is a label for operators.
     ///
     /// # Errors
-    /// [`Error::Election`] if the registry cannot be reached.
+    /// [`Error::Election`] if the registry is unreachable.
     async fn stand(&self, job: u64, name: &str, output: &str) -> Result<Box<dyn Candidacy>, Error>;
 
-    /// The jobs that are not over and that nobody stands for.
+    /// Lists the unfinished jobs that have no candidate.
     ///
     /// # Errors
-    /// [`Error::Election`] if the registry cannot be reached.
+    /// [`Error::Election`] if the registry is unreachable.
     async fn orphans(&self) -> Result<Vec<Orphan>, Error>;
 }
 
-/// One that stands. It ends with the session that it was made in, or when it resigns or withdraws.
+/// A registered candidate. The candidacy ends with its session, or on `resign` or `withdraw`.
 #[async_trait]
 pub trait Candidacy: Send + Sync {
-    /// Its number.
+    /// The term in which this candidate would lead.
     fn term(&self) -> Term;
 
-    /// Waits until it leads, for at most `patience`; tells whether it does.
+    /// Waits up to `timeout` to become the leader. Returns whether this candidate leads.
     ///
     /// # Errors
-    /// [`Error::Election`] if it stands no more, or the registry cannot be reached.
-    async fn lead(&self, patience: Duration) -> Result<bool, Error>;
+    /// [`Error::Election`] if the candidacy has ended or the registry is unreachable.
+    async fn lead(&self, timeout: Duration) -> Result<bool, Error>;
 
-    /// Stands no more, because the job is over: nobody will look for it.
+    /// Ends the candidacy because the job is over, so that the job does not become an orphan.
     async fn resign(self: Box<Self>);
 
-    /// Stands no more, and leaves the job to others.
+    /// Ends the candidacy and leaves the job to other candidates.
     async fn withdraw(self: Box<Self>);
 }
 
@@ -92,7 +94,7 @@ impl Election for Registry {
     async fn stand(&self, job: u64, name: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
         let (root, node) = (path(ROOT)?, path(&format!("{ROOT}/{job:016x}"))?);
         self.ensure(&root).await.map_err(|error| failed(&error))?;
-        // The output is there from the first moment on: whoever finds the node can go on with the job.
+        // The node holds the output path from its creation, so any worker can resume the job.
         match self.create(&node, output.as_bytes().to_vec(), Make::default()).await {
             Ok(_) | Err(lockservice::Error::Node { why: Refusal::Exists, .. }) => {}
             Err(error) => return Err(failed(&error)),
@@ -100,7 +102,7 @@ impl Election for Registry {
         let election = recipes::Election::new(self, node.clone());
         let candidate =
             election.stand(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
-        Ok(Box::new(Standing { registry: self.clone(), node, candidate }))
+        Ok(Box::new(RegistryCandidacy { registry: self.clone(), node, candidate }))
     }
 
     async fn orphans(&self) -> Result<Vec<Orphan>, Error> {
@@ -113,7 +115,7 @@ impl Election for Registry {
                 continue;
             }
             let found = self.get(&node).await.map_err(|error| failed(&error))?;
-            // A release before this one did not say where a job writes.
+            // Nodes created by older releases have no output path.
             let output = found.and_then(|node| String::from_utf8(node.data.to_vec()).ok());
             let output = output.filter(|output| !output.is_empty());
             orphans.extend(output.map(|output| Orphan { job, output }));
@@ -123,21 +125,21 @@ impl Election for Registry {
 }
 
 /// A candidacy in the registry.
-struct Standing {
+struct RegistryCandidacy {
     registry: Registry,
     node: NodePath,
     candidate: Candidate,
 }
 
 #[async_trait]
-impl Candidacy for Standing {
+impl Candidacy for RegistryCandidacy {
     fn term(&self) -> Term {
-        // The first number of the registry is 0, and workers know no coordinator as term 0.
+        // Registry terms start at 0, but term 0 means "no election" to workers.
         Term(self.candidate.term() + 1)
     }
 
-    async fn lead(&self, patience: Duration) -> Result<bool, Error> {
-        let deadline = self.registry.world().clock.now() + patience;
+    async fn lead(&self, timeout: Duration) -> Result<bool, Error> {
+        let deadline = self.registry.world().clock.now() + timeout;
         match self.candidate.lead(deadline).await {
             Ok(()) => Ok(true),
             Err(lockservice::Error::Deadline) => Ok(false),
@@ -147,18 +149,20 @@ impl Candidacy for Standing {
 
     async fn withdraw(self: Box<Self>) {
         if let Err(error) = self.candidate.resign().await {
-            tracing::debug!(%error, "a candidacy ends with its session");
+            tracing::debug!(%error, "cannot withdraw the job coordinator candidacy; it will end with the session");
         }
     }
 
     async fn resign(self: Box<Self>) {
         let (registry, node) = (self.registry.clone(), self.node.clone());
         self.withdraw().await;
-        // The last one takes the node along.
+        // Deleting the node succeeds only for the last candidate.
         match registry.delete(&node, None).await {
             Ok(()) => {}
             Err(lockservice::Error::Node { why: Refusal::NotEmpty | Refusal::NoNode, .. }) => {}
-            Err(error) => tracing::debug!(%error, "the node of a job stays in the registry"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot remove the job's election node from the registry")
+            }
         }
     }
 }
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_job_is_an_orphan_from_when_nobody_stands_for_it_until_it_is_over() {
+    async fn job_without_candidates_is_an_orphan() {
         let locks = LocalLocks::new(World::real());
         let (submitter, first) = join(&locks, "submitter").await;
         let (_worker, second) = join(&locks, "worker").await;
@@ -198,7 +202,7 @@ mod tests {
         next.withdraw().await;
         assert_eq!(second.orphans().await.unwrap(), [orphan]);
         let last = second.stand(7, "worker", "/out").await.unwrap();
-        assert!(last.term() > before, "a term is used again");
+        assert!(last.term() > before, "a term was reused");
         last.resign().await;
         assert_eq!(second.orphans().await.unwrap(), []);
     }

@@ -1,7 +1,7 @@
-//! What outlives the workers of a job: its last account of itself and what its programs said on standard error, in the file
-//! system, where any worker finds it. When a job is over, or an attempt, is not known here.
+//! The job history: final job statuses and the logs of finished attempts, stored in the file system
+//! so that they outlive the workers.
 //!
-//! Each worker keeps logs in a directory of its own, so that no two of them wait for each other's locks.
+//! Each worker writes logs to its own directory, so workers do not contend for locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,20 +18,20 @@ use crate::{
     proto::{JobRow, Log},
 };
 
-/// Directories of the file system; hidden, as its name begins with a dot.
-const OVER: &str = "/.plumeria/jobs/over";
-const LOGS: &str = "/.plumeria/jobs/logs";
-/// Jobs that are remembered when they are over.
-const JOBS: usize = 50;
-/// Bytes of one log, and of all logs of a job, that are handed out.
-pub(crate) const LOG: usize = 16 << 10;
-pub(crate) const ALL_LOGS: usize = 512 << 10;
-/// Bytes of an account that are read; none is longer.
-const VIEW: u64 = 1 << 20;
-/// What is before the place of the worker in the first line of a log.
-const ON: &str = "on ";
+/// Directories for finished jobs and for logs. The leading dot hides them from job input.
+const FINISHED_DIR: &str = "/.plumeria/jobs/over";
+const LOGS_DIR: &str = "/.plumeria/jobs/logs";
+/// Number of finished jobs retained.
+const MAX_JOBS: usize = 50;
+/// Maximum bytes returned for one log, and for all logs of a job.
+pub(crate) const MAX_LOG_BYTES: usize = 16 << 10;
+pub(crate) const MAX_JOB_LOG_BYTES: usize = 512 << 10;
+/// Maximum size of an encoded job status.
+const MAX_STATUS_BYTES: u64 = 1 << 20;
+/// Prefix of a log's first line, which names the worker.
+const WORKER_PREFIX: &str = "on ";
 
-/// Jobs that are over and logs of attempts that have ended, in the file system.
+/// Reads and writes the job history.
 #[derive(Clone)]
 pub(crate) struct History {
     world: World,
@@ -43,32 +43,34 @@ impl History {
         Self { world: world.clone(), files: files.clone() }
     }
 
-    /// Keeps what an attempt on the worker at `place` said.
-    pub(crate) async fn keep_log(
+    /// Saves the standard error output of an attempt that ran on the worker at `place`.
+    pub(crate) async fn save_log(
         &self,
         (job, label): (u64, &str),
         place: &str,
         text: &[u8],
     ) -> Result<(), fs::Error> {
-        let own = crc_fast::crc32_iscsi(place.as_bytes());
-        let directory = format!("{LOGS}/{job:016x}/{own:08x}");
-        let text = [ON.as_bytes(), place.as_bytes(), b"\n", tail(text)].concat();
+        let worker_dir = crc_fast::crc32_iscsi(place.as_bytes());
+        let directory = format!("{LOGS_DIR}/{job:016x}/{worker_dir:08x}");
+        let text = [WORKER_PREFIX.as_bytes(), place.as_bytes(), b"\n", tail(text)].concat();
         self.write(&directory, label, text).await
     }
 
-    /// Keeps the last account of a job that ends now; the oldest ones are forgotten.
-    pub(crate) async fn keep(&self, job: u64, view: Vec<u8>) -> Result<(), fs::Error> {
-        // The names are in the order of time.
+    /// Saves the final status of a job and deletes the oldest jobs beyond [`MAX_JOBS`].
+    pub(crate) async fn save_status(&self, job: u64, view: Vec<u8>) -> Result<(), fs::Error> {
+        // The names sort by time.
         let name = format!("{:015}-{job:016x}", millis(self.world.clock.wall()));
-        self.write(OVER, &name, view).await?;
-        let mut known = self.known().await?;
-        // A coordinator that was lost right after this has left one too.
-        for (_, _, twice, _) in known.extract_if(.., |one| one.1 == job && one.2 != name) {
-            self.files.remove(&format!("{OVER}/{twice}")).await?;
+        self.write(FINISHED_DIR, &name, view).await?;
+        let mut entries = self.entries().await?;
+        // An earlier coordinator may have saved a status for the same job before it died.
+        for (_, _, duplicate, _) in
+            entries.extract_if(.., |entry| entry.1 == job && entry.2 != name)
+        {
+            self.files.remove(&format!("{FINISHED_DIR}/{duplicate}")).await?;
         }
-        for (_, job, name, _) in known.iter().rev().skip(JOBS) {
-            self.files.remove(&format!("{OVER}/{name}")).await?;
-            match self.files.remove(&format!("{LOGS}/{job:016x}")).await {
+        for (_, job, name, _) in entries.iter().rev().skip(MAX_JOBS) {
+            self.files.remove(&format!("{FINISHED_DIR}/{name}")).await?;
+            match self.files.remove(&format!("{LOGS_DIR}/{job:016x}")).await {
                 Ok(()) | Err(fs::Error::NotFound) => {}
                 Err(error) => return Err(error),
             }
@@ -76,74 +78,76 @@ impl History {
         Ok(())
     }
 
-    /// The jobs that are over, the latest last.
+    /// The finished jobs, oldest first.
     pub(crate) async fn rows(&self) -> Result<Vec<JobRow>, fs::Error> {
         let now = millis(self.world.clock.wall());
         let mut rows = Vec::new();
-        for (ended, job, _, stat) in self.known().await? {
-            let view = self.read(stat, VIEW).await?;
+        for (ended, job, _, stat) in self.entries().await? {
+            let view = self.read(stat, MAX_STATUS_BYTES).await?;
             rows.push(JobRow { job, view, over: true, age_ms: now.saturating_sub(ended) });
         }
         Ok(rows)
     }
 
-    /// The last account of a job that is over.
+    /// The final status of a finished job.
     pub(crate) async fn find(&self, job: u64) -> Result<Option<JobStatus>, fs::Error> {
-        let known = self.known().await?.into_iter().rev().find(|one| one.1 == job);
-        let Some((.., stat)) = known else { return Ok(None) };
-        Ok(serde_json::from_slice(&self.read(stat, VIEW).await?).ok())
+        let entries = self.entries().await?.into_iter().rev().find(|entry| entry.1 == job);
+        let Some((.., stat)) = entries else { return Ok(None) };
+        Ok(serde_json::from_slice(&self.read(stat, MAX_STATUS_BYTES).await?).ok())
     }
 
-    /// What the programs of a job said in attempts that have ended.
+    /// The saved logs of a job's finished attempts.
     pub(crate) async fn logs(&self, job: u64) -> Result<Vec<Log>, fs::Error> {
         let mut logs = Vec::new();
-        let mut left = ALL_LOGS;
-        for (_, own) in self.list(&format!("{LOGS}/{job:016x}")).await? {
-            for line in self.files.list(own.ino).await? {
-                if left == 0 {
+        let mut remaining = MAX_JOB_LOG_BYTES;
+        for (_, worker_dir) in self.list(&format!("{LOGS_DIR}/{job:016x}")).await? {
+            for entry in self.files.list(worker_dir.ino).await? {
+                if remaining == 0 {
                     return Ok(logs);
                 }
-                let text = self.read(line.stat, (LOG + VIEW as usize) as u64).await?;
+                let text = self
+                    .read(entry.stat, (MAX_LOG_BYTES + MAX_STATUS_BYTES as usize) as u64)
+                    .await?;
                 let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
                 let first = String::from_utf8_lossy(&text[..end]);
-                let place = first.strip_prefix(ON).unwrap_or_default().to_owned();
+                let place = first.strip_prefix(WORKER_PREFIX).unwrap_or_default().to_owned();
                 let text = &text[text.len().min(end + 1)..];
-                let text = text[text.len() - text.len().min(left)..].to_vec();
-                left -= text.len();
-                let label = String::from_utf8_lossy(&line.name).into_owned();
+                let text = text[text.len() - text.len().min(remaining)..].to_vec();
+                remaining -= text.len();
+                let label = String::from_utf8_lossy(&entry.name).into_owned();
                 logs.push(Log { label, text, place });
             }
         }
         Ok(logs)
     }
 
-    /// When jobs ended, their numbers, and the names of their files, the latest last.
-    async fn known(&self) -> Result<Vec<(u64, u64, String, Stat)>, fs::Error> {
+    /// The finish time, job ID, file name and attributes of each entry, oldest first.
+    async fn entries(&self) -> Result<Vec<(u64, u64, String, Stat)>, fs::Error> {
         let parse = |(name, stat): (String, Stat)| {
             let (ended, job) = name.split_once('-')?;
             let (ended, job) = (ended.parse().ok()?, u64::from_str_radix(job, 16).ok()?);
             Some((ended, job, name, stat))
         };
-        Ok(self.list(OVER).await?.into_iter().filter_map(parse).collect())
+        Ok(self.list(FINISHED_DIR).await?.into_iter().filter_map(parse).collect())
     }
 
-    /// The names in a directory, sorted; none if it is not there.
+    /// Lists a directory sorted by name. A missing directory is empty.
     async fn list(&self, path: &str) -> Result<Vec<(String, Stat)>, fs::Error> {
         let Some(Stat { ino, kind: Kind::Directory, .. }) = self.files.stat(path).await? else {
             return Ok(Vec::new());
         };
-        let lines = self.files.list(ino).await?.into_iter();
+        let listing = self.files.list(ino).await?.into_iter();
         let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-        let mut names: Vec<_> = lines.map(|line| (name(&line.name), line.stat)).collect();
+        let mut names: Vec<_> = listing.map(|entry| (name(&entry.name), entry.stat)).collect();
         names.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok(names)
     }
 
-    async fn read(&self, Stat { ino, size, .. }: Stat, most: u64) -> Result<Vec<u8>, fs::Error> {
+    async fn read(&self, Stat { ino, size, .. }: Stat, limit: u64) -> Result<Vec<u8>, fs::Error> {
         if size == 0 {
             return Ok(Vec::new());
         }
-        Ok(self.files.read(ino, 0, size.min(most)).await?.concat())
+        Ok(self.files.read(ino, 0, size.min(limit)).await?.concat())
     }
 
     async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
@@ -155,34 +159,35 @@ impl History {
     }
 }
 
-/// A job's account of itself, as workers take it and as it is kept. One that is too long loses what people miss least.
-pub(crate) fn account(view: &JobStatus) -> Vec<u8> {
+/// Encodes a job status for workers and the history. An oversized status is shrunk by truncating
+/// its messages and finally dropping its counters.
+pub(crate) fn encode_status(view: &JobStatus) -> Vec<u8> {
     let encode = |view: &JobStatus| serde_json::to_vec(view).unwrap_or_default();
     let mut text = encode(view);
-    if text.len() as u64 <= VIEW {
+    if text.len() as u64 <= MAX_STATUS_BYTES {
         return text;
     }
-    let shorten = |text: &mut String, most| *text = text.chars().take(most).collect();
+    let shorten = |text: &mut String, limit| *text = text.chars().take(limit).collect();
     let mut view = view.clone();
-    for most in [200, 20, 0] {
-        view.skips.iter_mut().for_each(|skip| shorten(&mut skip.reason, most));
-        view.attempts.iter_mut().for_each(|attempt| shorten(&mut attempt.status, most));
-        view.failures.iter_mut().for_each(|failure| shorten(&mut failure.reason, most * 20));
+    for limit in [200, 20, 0] {
+        view.skips.iter_mut().for_each(|skip| shorten(&mut skip.reason, limit));
+        view.attempts.iter_mut().for_each(|attempt| shorten(&mut attempt.status, limit));
+        view.failures.iter_mut().for_each(|failure| shorten(&mut failure.reason, limit * 20));
         shorten(&mut view.reason, 4000);
-        if most == 0 {
+        if limit == 0 {
             view.counters = Counters::default();
         }
         text = encode(&view);
-        if text.len() as u64 <= VIEW {
+        if text.len() as u64 <= MAX_STATUS_BYTES {
             break;
         }
     }
     text
 }
 
-/// The end of a log.
+/// The last [`MAX_LOG_BYTES`] of a log.
 pub(crate) fn tail(text: &[u8]) -> &[u8] {
-    &text[text.len() - text.len().min(LOG)..]
+    &text[text.len() - text.len().min(MAX_LOG_BYTES)..]
 }
 
 fn millis(wall: Wall) -> u64 {
@@ -191,11 +196,11 @@ fn millis(wall: Wall) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{VIEW, account};
+    use super::{MAX_STATUS_BYTES, encode_status};
     use crate::protocol::progress::{Attempt, Failure, JobStatus, Skip};
 
     #[test]
-    fn the_account_of_a_job_is_never_longer_than_what_is_taken() {
+    fn encoded_status_fits_size_limit() {
         let long = |length: usize| "\u{1}".repeat(length);
         let view = |skip: usize, other: usize| {
             let mut view = JobStatus { id: "1".to_owned(), ..JobStatus::default() };
@@ -208,12 +213,12 @@ mod tests {
             view
         };
         for (skip, other) in [(0, 0), (1000, 0), (1000, 2000), (0, 5000)] {
-            let text = account(&view(skip, other));
-            assert!(text.len() as u64 <= VIEW, "{skip} {other}: {}", text.len());
-            let told: JobStatus = serde_json::from_slice(&text).unwrap();
-            assert_eq!((told.id.as_str(), told.skips.len()), ("1", 1000));
+            let text = encode_status(&view(skip, other));
+            assert!(text.len() as u64 <= MAX_STATUS_BYTES, "{skip} {other}: {}", text.len());
+            let decoded: JobStatus = serde_json::from_slice(&text).unwrap();
+            assert_eq!((decoded.id.as_str(), decoded.skips.len()), ("1", 1000));
         }
         let small = view(10, 10);
-        assert_eq!(serde_json::from_slice::<JobStatus>(&account(&small)).unwrap(), small);
+        assert_eq!(serde_json::from_slice::<JobStatus>(&encode_status(&small)).unwrap(), small);
     }
 }

@@ -1,5 +1,4 @@
-//! How workers are found: those of this process directly, others by their address. What is asked of
-//! them is not known here.
+//! Connections to workers: direct calls within this process, and gRPC to other processes.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +12,7 @@ use world::{Address, World};
 use super::{client::Client, service::Service};
 use crate::{error::Error, worker::Worker};
 
-/// Where a worker is: an address (`unix:/...` or `host:port`), or a name within its process.
+/// The address of a worker: `unix:/path`, `host:port`, or a name for an in-process worker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorkerAddress(pub String);
 
@@ -24,7 +23,7 @@ impl fmt::Display for WorkerAddress {
 }
 
 impl WorkerAddress {
-    /// The machine that it is on; a name within a process stands for itself.
+    /// The worker's host. An in-process name counts as its own host.
     pub(crate) fn host(&self) -> String {
         self.0.parse::<Address>().map_or_else(|_| self.0.clone(), |address| address.host())
     }
@@ -36,7 +35,7 @@ impl From<&Address> for WorkerAddress {
     }
 }
 
-/// The workers that can be reached from here. One for each process; cheap to clone.
+/// The workers reachable from this process. Create one per process; clones are cheap.
 #[derive(Clone)]
 pub struct Peers {
     inner: Arc<Inner>,
@@ -44,37 +43,44 @@ pub struct Peers {
 
 struct Inner {
     world: World,
-    me: Option<wire::Identity>,
-    here: Mutex<BTreeMap<WorkerAddress, Weak<Worker>>>,
+    identity: Option<wire::Identity>,
+    local: Mutex<BTreeMap<WorkerAddress, Weak<Worker>>>,
     clients: Mutex<BTreeMap<WorkerAddress, Arc<Client>>>,
 }
 
 impl Peers {
-    /// `me` is stated to workers of other processes; without it only those of this process are reached.
+    /// `identity` is presented to remote workers. Without it, only in-process workers are
+    /// reachable.
     #[must_use]
-    pub fn new(world: &World, me: Option<wire::Identity>) -> Self {
-        let inner =
-            Inner { world: world.clone(), me, here: Mutex::default(), clients: Mutex::default() };
+    pub fn new(world: &World, identity: Option<wire::Identity>) -> Self {
+        let inner = Inner {
+            world: world.clone(),
+            identity,
+            local: Mutex::default(),
+            clients: Mutex::default(),
+        };
         Self { inner: Arc::new(inner) }
     }
 
     pub(crate) fn add(&self, place: &WorkerAddress, worker: &Arc<Worker>) {
-        self.inner.here.lock().insert(place.clone(), Arc::downgrade(worker));
+        self.inner.local.lock().insert(place.clone(), Arc::downgrade(worker));
     }
 
     pub(crate) fn get(&self, place: &WorkerAddress) -> Result<Arc<dyn Service>, Error> {
-        if let Some(worker) = self.inner.here.lock().get(place).and_then(Weak::upgrade) {
+        if let Some(worker) = self.inner.local.lock().get(place).and_then(Weak::upgrade) {
             return Ok(worker);
         }
-        let refused = |reason: String| Error::Worker { place: place.0.clone(), reason };
+        let failed = |reason: String| Error::Worker { place: place.0.clone(), reason };
         let mut clients = self.inner.clients.lock();
         if let Some(client) = clients.get(place) {
             return Ok(client.clone());
         }
-        let me = self.inner.me.ok_or_else(|| refused("it is not in this process".to_owned()))?;
+        let identity = self.inner.identity.ok_or_else(|| {
+            failed("not an in-process worker, and remote workers are not configured".to_owned())
+        })?;
         let address: Address =
-            place.0.parse().map_err(|error: world::AddressError| refused(error.to_string()))?;
-        let client = Arc::new(Client::new(&self.inner.world, me, &address));
+            place.0.parse().map_err(|error: world::AddressError| failed(error.to_string()))?;
+        let client = Arc::new(Client::new(&self.inner.world, identity, &address));
         clients.insert(place.clone(), client.clone());
         Ok(client)
     }

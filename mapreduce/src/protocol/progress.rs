@@ -1,4 +1,4 @@
-//! What a job tells while it runs and when it is done.
+//! Progress and status reports of a job. These types are stored as JSON in the job history.
 
 use std::time::Duration;
 
@@ -6,165 +6,164 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::counters::Counters;
 
-/// The part of a job that is running.
+/// The current phase of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The input is being looked at.
+    /// Listing the input and planning splits.
     #[default]
     Planning,
-    /// Map tasks run.
+    /// Map tasks are running.
     Map,
-    /// Reduce tasks run.
+    /// Reduce tasks are running.
     Reduce,
-    /// The output is being put in its place.
+    /// Committing the output.
     Finishing,
-    /// All is done.
+    /// The job succeeded.
     Done,
-    /// It did not work.
+    /// The job failed.
     Failed,
 }
 
-/// How far a job is.
+/// A summary of a job's progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The running part.
+    /// The current phase.
     pub phase: Phase,
-    /// Map tasks done, of all.
+    /// Finished and total map tasks.
     pub maps: (u32, u32),
-    /// Reduce tasks done, of all.
+    /// Finished and total reduce tasks.
     pub reduces: (u32, u32),
-    /// Input bytes read, of all.
+    /// Input bytes read, and total input bytes.
     pub bytes: (u64, u64),
-    /// Workers that answer.
+    /// Number of live workers.
     pub workers: u32,
-    /// Attempts that failed.
+    /// Number of failed attempts.
     pub failures: u32,
-    /// Backup attempts that were made of slow ones.
+    /// Number of backup (speculative) attempts started.
     pub backups: u32,
-    /// Running attempts that are slower than half the usual.
+    /// Number of running attempts with less than half the median rate.
     pub stragglers: u32,
-    /// Since the job began.
+    /// Time since the job started.
     pub elapsed: Duration,
-    /// Input bytes a second, since the maps began.
+    /// Average input rate since the maps started.
     pub bytes_per_second: u64,
-    /// How long the maps will probably still take, or the reduces when the maps are done.
+    /// Estimated time left for the maps, or for the reduces once the maps are done.
     pub eta: Option<Duration>,
 }
 
-/// An attempt that runs.
+/// A running attempt.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Its task.
+    /// Name of the task, such as `map 3`.
     pub task: String,
-    /// Its number.
+    /// Attempt number, starting at 0.
     pub attempt: u32,
-    /// What its log is called.
+    /// Name of the attempt's log.
     pub label: String,
-    /// Where it runs.
+    /// Address of the worker.
     pub worker: String,
-    /// Thousandths that are done.
+    /// Progress, from 0 to 1000.
     pub thousandths: u32,
-    /// How long it has run.
+    /// Running time so far.
     pub since: Duration,
-    /// What its program says of itself (`reporter:status:`).
+    /// The program's last `reporter:status:` message.
     pub status: String,
 }
 
-/// An attempt that failed.
+/// A failed attempt.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failure {
-    /// Its task.
+    /// Name of the task, such as `map 3`.
     pub task: String,
-    /// Its number.
+    /// Attempt number, starting at 0.
     pub attempt: u32,
-    /// What its log is called.
+    /// Name of the attempt's log.
     pub label: String,
-    /// Where it ran.
+    /// Address of the worker.
     pub worker: String,
-    /// Why.
+    /// The error message.
     pub reason: String,
 }
 
-/// A worker that was lost, or left.
+/// A worker that failed or shut down during the job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LostWorker {
-    /// Where it was.
+    /// Address of the worker.
     pub worker: String,
-    /// How it was lost.
+    /// One of `was lost`, `fell silent`, `was started again` and `left`.
     pub how: String,
-    /// The attempts that ran there, and were made again elsewhere.
+    /// The attempts that were running on the worker and had to be rescheduled.
     pub attempts: Vec<String>,
 }
 
 impl LostWorker {
-    /// How it was lost, and what it was at.
+    /// Describes how the worker was lost and what it was running.
     #[must_use]
     pub fn reason(&self) -> String {
         match &self.attempts[..] {
-            [] => format!("{}, with nothing to do", self.how),
-            attempts => format!("{}, at {}", self.how, attempts.join(", ")),
+            [] => format!("{} while idle", self.how),
+            attempts => format!("{} while running {}", self.how, attempts.join(", ")),
         }
     }
 }
 
-/// A record or key group that is left out, because two attempts failed on it.
+/// A record or key group that was skipped because two attempts failed on it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Skip {
-    /// The task that has it in its split or partition.
+    /// The task whose split or partition contains the record or group.
     pub task: String,
-    /// Whether it is a key group, with all of its values. Older releases have none.
+    /// True for a key group, including all its values. Absent in data from older releases.
     #[serde(default)]
     pub group: bool,
-    /// Its number in the split or partition, counted from 0.
+    /// 0-based index within the split or partition.
     pub record: u64,
-    /// What the last failure on it said; names the file and the place in it, as far as that is known.
+    /// The last error message, with the file and offset if known.
     pub reason: String,
 }
 
 impl Skip {
-    /// What it is: `record 7` or `group 7`.
+    /// A short name such as `record 7` or `group 7`.
     #[must_use]
     pub fn describe(&self) -> String {
         format!("{} {}", if self.group { "group" } else { "record" }, self.record)
     }
 }
 
-/// Why a worker that is in [`JobStatus::aside`] is there.
-pub const EXCLUDED_WORKER_REASON: &str =
-    "gets nothing more: one task after the other has failed there";
+/// Explains why a worker is listed in [`JobStatus::aside`].
+pub const EXCLUDED_WORKER_REASON: &str = "excluded from the job after repeated task failures";
 
-/// A job's account of itself, for whoever looks.
+/// The full status of a job, as shown by the CLI and the status page.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobStatus {
-    /// The job.
+    /// The job ID in hexadecimal.
     pub id: String,
-    /// Its name.
+    /// The job name.
     pub name: String,
-    /// Where its output goes.
+    /// The output directory.
     pub output: String,
-    /// How far it is.
+    /// The progress summary.
     pub progress: Progress,
-    /// Why it failed; empty: it did not.
+    /// Why the job failed; empty unless it failed.
     pub reason: String,
-    /// What was counted so far, in attempts that count or may yet.
+    /// Counters of accepted and running attempts.
     pub counters: Counters,
-    /// What runs; the first hundred.
+    /// The running attempts, limited to 100.
     pub attempts: Vec<Attempt>,
-    /// The latest failures.
+    /// The most recent failed attempts.
     pub failures: Vec<Failure>,
-    /// The latest workers that were lost.
+    /// The most recently lost workers.
     pub lost: Vec<LostWorker>,
-    /// Workers that are given nothing because one task after the other failed there.
+    /// Workers excluded from scheduling after repeated task failures.
     pub aside: Vec<String>,
-    /// Records that were skipped, in attempts that count.
+    /// Number of records skipped by accepted attempts.
     pub skipped: u64,
-    /// Key groups that were skipped, in attempts that count.
+    /// Number of key groups skipped by accepted attempts.
     pub skipped_groups: u64,
-    /// Which records and groups those are; the first thousand.
+    /// The skipped records and groups, limited to 1000.
     pub skips: Vec<Skip>,
-    /// Input bytes a second, at equal distances.
+    /// Samples of the input rate in bytes per second.
     pub rates: Vec<u64>,
-    /// The distance of the rates.
+    /// The interval between samples in `rates`.
     pub rate_every: Duration,
 }

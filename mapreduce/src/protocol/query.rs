@@ -1,5 +1,5 @@
-//! Looking at jobs from outside: every worker keeps what the coordinators of its jobs last said of them, and reads in the
-//! file system what is kept of those that are over. How a job is run is not known here.
+//! Queries that list, inspect and kill jobs through the workers. Each worker caches the last status
+//! of its running jobs and reads finished jobs from the history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,27 +12,27 @@ use super::{
 };
 use crate::{error::Error, proto::JobRow};
 
-/// A job that workers know.
+/// A running or finished job, as reported by the workers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobInfo {
-    /// Its number.
+    /// The job ID.
     pub id: u64,
-    /// Its last account of itself.
+    /// The last reported status.
     pub view: JobStatus,
-    /// It has ended.
+    /// Whether the job has finished.
     pub over: bool,
-    /// Since it was heard of, or ended.
+    /// Time since the last report, or since the job finished.
     pub age: Duration,
 }
 
-/// What a program of a job said on standard error.
+/// The standard error output of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// The worker.
+    /// Address of the worker that ran the attempt.
     pub place: WorkerAddress,
-    /// Kind, number and attempt of the task: `m-00003-0`.
+    /// Task kind, task number and attempt, such as `m-00003-0`.
     pub label: String,
-    /// The end of what was said.
+    /// The tail of the output.
     pub text: Vec<u8>,
 }
 
@@ -47,15 +47,15 @@ impl From<JobRow> for JobInfo {
     }
 }
 
-fn nobody(workers: &[WorkerAddress]) -> Error {
-    let places: Vec<_> = workers.iter().map(ToString::to_string).collect();
-    Error::NoWorkers(places.join(", "))
+fn no_workers(workers: &[WorkerAddress]) -> Error {
+    let addresses: Vec<_> = workers.iter().map(ToString::to_string).collect();
+    Error::NoWorkers(addresses.join(", "))
 }
 
-/// The jobs that run, as the workers know them.
+/// Lists the running jobs.
 ///
 /// # Errors
-/// [`Error::NoWorkers`] if none answers.
+/// [`Error::NoWorkers`] if no worker replies.
 pub async fn jobs(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
     let mut known: BTreeMap<u64, JobInfo> = BTreeMap::new();
     let mut answered = false;
@@ -63,21 +63,21 @@ pub async fn jobs(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInf
         let Ok(service) = peers.get(place) else { continue };
         let Ok(reply) = service.jobs(false).await else { continue };
         answered = true;
-        for one in reply.jobs.into_iter().map(JobInfo::from) {
-            // The latest account is the right one.
-            let entry = known.entry(one.id).or_insert_with(|| one.clone());
-            if one.age < entry.age {
-                *entry = one;
+        for info in reply.jobs.into_iter().map(JobInfo::from) {
+            // The most recent status wins.
+            let entry = known.entry(info.id).or_insert_with(|| info.clone());
+            if info.age < entry.age {
+                *entry = info;
             }
         }
     }
-    if answered { Ok(known.into_values().collect()) } else { Err(nobody(workers)) }
+    if answered { Ok(known.into_values().collect()) } else { Err(no_workers(workers)) }
 }
 
-/// The jobs that ended not long ago, the latest last. They are kept in the file system: any worker knows them all.
+/// Lists the recently finished jobs, oldest first. Any one worker can read the whole history.
 ///
 /// # Errors
-/// [`Error::NoWorkers`] if none answers.
+/// [`Error::NoWorkers`] if no worker replies.
 pub async fn history(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
@@ -85,30 +85,31 @@ pub async fn history(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<Job
             return Ok(reply.jobs.into_iter().map(JobInfo::from).collect());
         }
     }
-    Err(nobody(workers))
+    Err(no_workers(workers))
 }
 
-/// The job whose number begins with `name` (as shown, `job_` and `_0001` may be around it).
+/// Finds the job whose hexadecimal ID starts with `name`. Hadoop's `job_` prefix and `_0001` suffix
+/// are accepted.
 ///
 /// # Errors
-/// [`Error::NoJob`] if there is none or more than one, [`Error::NoWorkers`].
+/// [`Error::NoJob`] unless exactly one job matches, or [`Error::NoWorkers`].
 pub async fn find(peers: &Peers, workers: &[WorkerAddress], name: &str) -> Result<JobInfo, Error> {
     let digits = name.trim_start_matches("job_").trim_end_matches("_0001");
     let mut all = history(peers, workers).await?;
-    let over: BTreeSet<_> = all.iter().map(|job| job.id).collect();
-    // An end is final, whatever a worker that has not heard of it says.
-    all.extend(jobs(peers, workers).await?.into_iter().filter(|job| !over.contains(&job.id)));
-    let mut fitting = all.into_iter().filter(|job| format!("{:016x}", job.id).starts_with(digits));
-    match (fitting.next(), fitting.next()) {
+    let finished: BTreeSet<_> = all.iter().map(|job| job.id).collect();
+    // The history overrides a worker that still lists the job as running.
+    all.extend(jobs(peers, workers).await?.into_iter().filter(|job| !finished.contains(&job.id)));
+    let mut matching = all.into_iter().filter(|job| format!("{:016x}", job.id).starts_with(digits));
+    match (matching.next(), matching.next()) {
         (Some(only), None) if !digits.is_empty() => Ok(only),
         _ => Err(Error::NoJob(name.to_owned())),
     }
 }
 
-/// Has a job ended: its coordinator stops it and removes its output.
+/// Asks a job's coordinator to stop the job and remove its output.
 ///
 /// # Errors
-/// [`Error::NoJob`] if no worker knows it.
+/// [`Error::NoJob`] if no worker knows the job.
 pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(), Error> {
     let mut known = false;
     for place in workers {
@@ -119,29 +120,33 @@ pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(
     if known { Ok(()) } else { Err(Error::NoJob(format!("{id:016x}"))) }
 }
 
-/// What the programs of a job said on standard error: in attempts that have ended, from the file system, and in those that
-/// run, from workers that answer.
+/// Collects the standard error output of a job: finished attempts from the history, and running
+/// attempts from the reachable workers.
 ///
 /// # Errors
-/// [`Error::NoWorkers`] if none answers.
+/// [`Error::NoWorkers`] if no worker replies.
 pub async fn logs(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<Vec<Log>, Error> {
     let mut logs: BTreeMap<(String, WorkerAddress), Log> = BTreeMap::new();
-    let mut kept = false;
+    let mut read_history = false;
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
-        let mut said = Vec::new();
-        if !kept && let Ok(reply) = service.logs(id, true).await {
-            kept = true;
-            said = reply.logs;
+        let mut received = Vec::new();
+        if !read_history && let Ok(reply) = service.logs(id, true).await {
+            read_history = true;
+            received = reply.logs;
         }
         if let Ok(reply) = service.logs(id, false).await {
-            said.extend(reply.logs);
+            received.extend(reply.logs);
         }
-        for log in said {
+        for log in received {
             let place = if log.place.is_empty() { place.clone() } else { WorkerAddress(log.place) };
-            let of = (log.label.clone(), place.clone());
-            logs.entry(of).or_insert(Log { place, label: log.label, text: log.text });
+            let key = (log.label.clone(), place.clone());
+            logs.entry(key).or_insert(Log { place, label: log.label, text: log.text });
         }
     }
-    if kept || !logs.is_empty() { Ok(logs.into_values().collect()) } else { Err(nobody(workers)) }
+    if read_history || !logs.is_empty() {
+        Ok(logs.into_values().collect())
+    } else {
+        Err(no_workers(workers))
+    }
 }

@@ -1,5 +1,4 @@
-//! What a worker does for others, as a trait; the worker itself implements it, and so does its wire client. This file
-//! also serves a worker on the wire. What the calls do is not known here.
+//! The worker RPC interface, implemented by the worker and by its gRPC client.
 
 use std::sync::Arc;
 
@@ -18,8 +17,8 @@ use crate::{
     worker::Worker,
 };
 
-/// A worker as coordinators and other workers see it. A failed task is an answer; an error means that
-/// the worker was not reached, or is not one.
+/// The RPCs of a worker; see `mapreduce.proto`. A failed task is a normal reply. An error means
+/// that the worker was unreachable or rejected the call.
 #[async_trait]
 pub(crate) trait Service: Send + Sync {
     async fn hello(&self) -> Result<HelloReply, Error>;
@@ -35,16 +34,16 @@ pub(crate) trait Service: Send + Sync {
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error>;
 }
 
-/// A worker on the wire.
+/// Serves a worker over gRPC.
 pub struct Server(Arc<dyn Service>);
 
-/// The wire service of `worker`, for [`wire::Server::service`].
+/// The gRPC service of `worker`, for [`wire::Server::service`].
 #[must_use]
 pub fn server(worker: &Arc<Worker>) -> WorkersServer<Server> {
     wire::limits!(WorkersServer::new(Server(worker.clone())))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "map_err gives it by value")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn status(error: Error) -> Status {
     Status::internal(error.to_string())
 }

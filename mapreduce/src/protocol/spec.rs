@@ -1,5 +1,4 @@
-//! What a job is: the description that is submitted, sent to the workers and kept in the journal. What is
-//! done with it is not known here.
+//! The job spec, which is submitted by the user, sent to workers and stored in the journal as JSON.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,10 +17,10 @@ use crate::{
     error::Error,
 };
 
-/// The most partitions that a job may have.
-pub(crate) const REDUCES_MAX: u32 = 10_000;
+/// Maximum number of reduce tasks in a job.
+pub(crate) const MAX_REDUCES: u32 = 10_000;
 
-/// How records get from maps to reduces.
+/// How map output is sorted and partitioned.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shuffle {
     pub(crate) order: Order,
@@ -29,15 +28,15 @@ pub struct Shuffle {
 }
 
 impl Shuffle {
-    /// Keys in the order of their bytes, spread by ranges: `begins` are the keys with which the second and later
-    /// partitions begin. The parts of the output are then in total order.
+    /// Byte order with range partitioning, which gives totally ordered output. `boundaries` are the
+    /// first keys of the second and later partitions.
     #[must_use]
-    pub fn ranges(mut begins: Vec<Vec<u8>>) -> Self {
-        begins.sort();
-        Self { order: Order::Bytes, partitioner: Partitioner::Ranges(begins) }
+    pub fn ranges(mut boundaries: Vec<Vec<u8>>) -> Self {
+        boundaries.sort();
+        Self { order: Order::Bytes, partitioner: Partitioner::Ranges(boundaries) }
     }
 
-    /// Keys in the order of their bytes, spread as Hadoop spreads Text keys.
+    /// Byte order with Hadoop's hash partitioning of `Text` keys.
     #[must_use]
     pub fn hadoop() -> Self {
         Self { order: Order::Bytes, partitioner: Partitioner::Hadoop }
@@ -47,87 +46,89 @@ impl Shuffle {
         self.order = Order::Fields(fields);
     }
 
-    pub(crate) fn spread_by(&mut self, fields: Fields) {
+    pub(crate) fn partition_by(&mut self, fields: Fields) {
         self.partitioner = Partitioner::Fields(fields);
     }
 }
 
-/// What a job does with its input.
+/// The code that a job runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Program {
-    /// A native job that the workers know.
+    /// A native job that is registered on the workers.
     Native {
-        /// Its name.
+        /// The registered name.
         name: String,
-        /// What its functions are made from.
+        /// Arguments for the job's factory.
         arguments: Vec<String>,
     },
-    /// Programs that read and write lines.
+    /// Hadoop Streaming programs.
     Streaming(Box<Streaming>),
 }
 
-/// A job.
+/// The complete description of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// What it does.
+    /// The code to run.
     pub program: Program,
-    /// Files, directories and patterns in the file system, by absolute path.
+    /// Input files, directories and glob patterns, as absolute paths in the file system.
     pub inputs: Vec<String>,
-    /// Where the file system is mounted for whoever made its absolute links; empty: they begin at its root.
+    /// Mount point that absolute link targets start with. If empty, the targets are relative to the
+    /// root of the file system.
     pub mountpoint: String,
-    /// The directory to be made for the output; must not exist.
+    /// The output directory, which must not exist.
     pub output: String,
-    /// Parts of the output. 0: the maps write it, one part each, and nothing is sorted.
+    /// Number of reduce tasks and output parts. With 0, each map writes one unsorted part.
     pub reduces: u32,
-    /// How the input is cut into records.
+    /// How the input is divided into records.
     pub records: RecordFormat,
-    /// How records get to the reduces; none: as the program says.
+    /// Sort order and partitioning. `None` uses the program's own.
     pub shuffle: Option<Shuffle>,
-    /// Input of one map task, about; 16 to 64 MiB is usual.
+    /// Approximate input size of one map task, typically 16 to 64 MiB.
     pub split_bytes: u64,
     /// Small files may share a map task.
     pub together: bool,
-    /// Whether names that begin with `.` or `_` are input too.
+    /// Whether to read files whose names start with `.` or `_`.
     pub hidden: bool,
-    /// Whether directories within the input are read.
+    /// Whether to read subdirectories of input directories.
     pub nested: bool,
     /// Whether the parts are compressed (`part-00000.gz`).
     pub gzip: bool,
-    /// Whether parts without any record are left out.
+    /// Whether to omit empty output parts.
     pub lazy: bool,
-    /// How often one task may fail: a map, and a reduce.
+    /// Maximum failed attempts per map task and per reduce task.
     pub attempts: (u32, u32),
-    /// Records of one split that are left out after two attempts failed on each of them; 0: a bad record fails the job.
+    /// Maximum records skipped per split. A record is skipped after two attempts fail on it. With
+    /// 0, a bad record fails the job.
     pub skip: u32,
-    /// Key groups of one partition that are left out after two attempts failed on each of them; 0: a bad one fails the job.
-    /// A description without it is of an older release.
+    /// Like `skip`, for the key groups of a partition. Absent in specs from older releases.
     #[serde(default)]
     pub skip_groups: u32,
-    /// A native function that neither returns nor reads, writes or counts anything for so long has failed; 0: never. Streaming
-    /// programs have their own. A description without it is of an older release.
+    /// A native function fails if it does not return, read, write or count for this long. Zero
+    /// disables the timeout. Streaming programs have their own. Absent in specs from older
+    /// releases.
     #[serde(default = "timeout")]
     pub timeout: Duration,
-    /// Reduces begin to fetch when so many percent of the maps are done, and none of them waits for a worker; above 100: when
-    /// all are done.
+    /// Reduces start fetching once this percentage of maps is done and no map is waiting for a
+    /// worker. Above 100, reduces start after all maps.
     pub early_percent: u32,
-    /// Whether slow attempts get a second one: of maps, and of reduces.
+    /// Whether slow maps and slow reduces get backup (speculative) attempts.
     pub backups: (bool, bool),
-    /// Its share of the slots, compared to other jobs that run at the same time.
+    /// The job's share of worker slots, relative to concurrent jobs.
     pub weight: u32,
-    /// A worker that was not heard of for so long is given up.
+    /// A worker is considered lost after at most this long without a heartbeat.
     pub silence: Duration,
-    /// Memory of one map for its records before they are spilled, if the worker has as much; 0: the worker's.
+    /// Size of a map's sort buffer, capped by the worker's memory limit. 0 uses that limit.
     pub sort_bytes: u64,
     /// Whether map output is compressed.
     pub compress: bool,
-    /// Bytes of the paths of input files up to their names in the directory that all inputs are in; found when the job begins.
+    /// Length of the input paths' common parent directory. Set by the coordinator during planning.
     pub named_from: usize,
-    /// Who submitted it. A description without it is of an older release, whose jobs were all root's.
+    /// The submitting user. Absent in specs from older releases, whose jobs run as root.
     #[serde(default)]
     pub user: User,
-    /// Properties, as streaming programs find them in their environment.
+    /// Job properties, which streaming programs receive as environment variables.
     pub properties: BTreeMap<String, String>,
 }
 
@@ -165,12 +166,12 @@ impl Default for JobSpec {
     }
 }
 
-/// Hadoop's.
+/// Hadoop's default task timeout.
 pub(crate) fn timeout() -> Duration {
     Duration::from_secs(600)
 }
 
-/// The weight of a priority, by Hadoop's names.
+/// Converts a Hadoop priority name, such as `HIGH`, to a [`JobSpec::weight`].
 #[must_use]
 pub fn weight(priority: &str) -> Option<u32> {
     Some(match priority.to_ascii_uppercase().as_str() {
@@ -184,7 +185,7 @@ pub fn weight(priority: &str) -> Option<u32> {
 }
 
 impl JobSpec {
-    /// What makes no sense, before anything is begun.
+    /// Validates the spec.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let bad = |text: &str| Err(Error::Spec(text.to_owned()));
         if self.inputs.is_empty() {
@@ -196,29 +197,28 @@ impl JobSpec {
         if !self.output.starts_with('/') || self.output.trim_end_matches('/').is_empty() {
             return bad("the output must be an absolute path in the file system, below its root");
         }
-        if self.reduces > REDUCES_MAX {
+        if self.reduces > MAX_REDUCES {
             return Err(Error::Spec(format!(
-                "a job has at most {REDUCES_MAX} reduces, not {}",
+                "a job has at most {MAX_REDUCES} reduces, not {}",
                 self.reduces
             )));
         }
         match &self.records {
-            RecordFormat::Fixed(0) => bad("records of 0 bytes have no end"),
-            RecordFormat::Delimited(mark) if mark.is_empty() => {
+            RecordFormat::Fixed(0) => bad("the record length must be at least 1 byte"),
+            RecordFormat::Delimited(delimiter) if delimiter.is_empty() => {
                 bad("the record delimiter is empty")
             }
             _ => Ok(()),
         }
     }
 
-    /// As it is sent and kept.
+    /// Encodes the spec for RPCs and the journal.
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        serde_json::from_slice(bytes).map_err(|error| {
-            Error::Spec(format!("the description of a job cannot be read: {error}"))
-        })
+        serde_json::from_slice(bytes)
+            .map_err(|error| Error::Spec(format!("cannot decode the job spec: {error}")))
     }
 }

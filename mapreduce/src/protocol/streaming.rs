@@ -1,5 +1,6 @@
-//! Hadoop Streaming: programs that read and write lines as mappers, combiners and reducers. What is not told here is
-//! as in Hadoop: a line is key, tab, value; a line without tab is a key with an empty value.
+//! The spec of a Hadoop Streaming job, whose mappers, combiners and reducers are programs that read
+//! and write lines. As in Hadoop, a line is key, tab, value, and a line without a tab is a key with
+//! an empty value.
 
 pub(crate) mod lines;
 pub(crate) mod options;
@@ -14,51 +15,52 @@ use lines::Format;
 /// A program and its arguments.
 pub(crate) type CommandLine = Vec<String>;
 
-/// A file that is put into the working directory of every task.
+/// A file that is placed in the working directory of every attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShippedFile {
-    /// Where it lies in the file system while the job runs.
+    /// Path in the file system while the job runs.
     pub path: String,
-    /// What it is called in the working directory.
+    /// Name in the working directory.
     pub name: String,
-    /// To be unpacked into a directory of that name.
+    /// Whether to unpack the file into a directory called `name`.
     pub archive: bool,
 }
 
-/// The programs of a job.
+/// The programs and line formats of a streaming job. Serialized in the job spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Streaming {
-    /// None: every line as it is.
+    /// `None` passes lines through unchanged.
     pub(crate) mapper: Option<CommandLine>,
     pub(crate) combiner: Option<CommandLine>,
-    /// None: every line as it is; [`aggregate::NAME`] alone: what Hadoop's aggregators make of them.
+    /// `None` passes lines through unchanged. The single word `aggregate` selects Hadoop's built-in
+    /// aggregators.
     pub(crate) reducer: Option<CommandLine>,
-    /// What the user wants in the environment, besides the properties.
+    /// Environment variables set by the user, in addition to the job properties.
     pub(crate) environment: BTreeMap<String, String>,
     pub(crate) files: Vec<ShippedFile>,
-    /// What the mapper writes.
+    /// Line format of the mapper's output.
     pub(crate) map_output: Format,
-    /// What the reducer writes.
+    /// Line format of the reducer's output.
     pub(crate) reduce_output: Format,
-    /// Between key and value of what the mapper reads.
+    /// Key-value separator in the mapper's input.
     pub(crate) map_input: String,
-    /// Between key and value of what the reducer reads.
+    /// Key-value separator in the reducer's input.
     pub(crate) reduce_input: String,
-    /// Between key and value of the output.
+    /// Key-value separator in the job's output.
     pub(crate) output: String,
-    /// Where the key of an input record ends, if it is to be read as key and value.
+    /// Line format of the input, if records are parsed as key and value.
     pub(crate) key_value: Option<Format>,
-    /// The mapper reads the offset of each line before it.
+    /// Prefix each line of mapper input with its file offset.
     pub(crate) with_offset: bool,
-    /// Whether a program that ends with another code than 0 has failed.
+    /// Whether a non-zero exit code fails the attempt.
     pub(crate) exit_counts: bool,
-    /// A program that neither reads, writes nor reports for so long is killed; 0: never.
+    /// A program is killed if it does not read, write or report for this long. Zero means never.
     pub(crate) timeout: Duration,
-    /// Bytes of address space of each process: of a map, and of a reduce.
+    /// Address space limit in bytes for map processes and for reduce processes.
     pub(crate) memory: (Option<u64>, Option<u64>),
-    /// Run when a map has failed.
+    /// Debug script to run after a map program fails.
     pub(crate) map_debug: Option<CommandLine>,
-    /// Run when a reduce has failed.
+    /// Debug script to run after a reduce program fails.
     pub(crate) reduce_debug: Option<CommandLine>,
 }
 

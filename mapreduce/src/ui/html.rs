@@ -1,4 +1,5 @@
-//! The pages themselves: documents without scripts; that of the job is loaded again every second. Pure.
+//! Renders the status and log pages. The pages contain no scripts, and the status page reloads
+//! itself every second while the job runs.
 
 use std::fmt::Write as _;
 
@@ -15,12 +16,12 @@ h1{font-size:1.3rem}h2{font-size:1rem;margin-top:1.6rem}table{border-collapse:co
 td,th{text-align:left;padding:.2rem .6rem;border-bottom:1px solid #ddd;vertical-align:top}\
 pre{white-space:pre-wrap;margin:0}progress{width:100%;height:.8rem}svg{width:100%;height:8rem;background:#f6f6f6}";
 
-/// What has a meaning in HTML is taken out of a text.
-fn text(raw: &str) -> String {
+/// Escapes text for HTML element content and double-quoted attributes.
+fn escape(raw: &str) -> String {
     raw.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn amount(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     match bytes {
         0..1024 => format!("{bytes} B"),
         1024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1024.0),
@@ -28,70 +29,73 @@ fn amount(bytes: u64) -> String {
     }
 }
 
-/// The begin of every page; `again` has the browser load it anew.
-fn head(view: &JobStatus, again: &str) -> String {
-    let title = format!("{} {}", text(&view.name), text(&view.id));
+/// The start of every page. `refresh` is an optional meta refresh tag.
+fn head(view: &JobStatus, refresh: &str) -> String {
+    let title = format!("{} {}", escape(&view.name), escape(&view.id));
     format!(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">{again}<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
+        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">{refresh}<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
     )
 }
 
-/// What the programs of a job said on standard error; one attempt of it if `label` names it.
+/// The page with a job's standard error logs, or with one attempt's if `label` is not empty.
 pub(super) fn logs(view: &JobStatus, label: &str, logs: &[Log]) -> String {
     let mut page = head(view, "");
     if logs.is_empty() {
-        let who = if label.is_empty() { "The programs have".to_owned() } else { text(label) };
-        let _ = write!(page, "<p>{who} said nothing on standard error.</p>");
+        let who = if label.is_empty() { "The programs".to_owned() } else { escape(label) };
+        let _ = write!(page, "<p>{who} wrote nothing to standard error.</p>");
     }
     for log in logs {
-        let (label, place) = (text(&log.label), text(&log.place.0));
-        let said = text(&String::from_utf8_lossy(&log.text));
-        let _ = write!(page, "<h2 id=\"{label}\">{label} on {place}</h2><pre>{said}</pre>");
+        let (label, place) = (escape(&log.label), escape(&log.place.0));
+        let stderr = escape(&String::from_utf8_lossy(&log.text));
+        let _ = write!(page, "<h2 id=\"{label}\">{label} on {place}</h2><pre>{stderr}</pre>");
     }
-    page.push_str("<p><a href=\"/\">the job</a></p></body></html>");
+    page.push_str("<p><a href=\"/\">Back to the job</a></p></body></html>");
     page
 }
 
-/// The logs cannot be had.
+/// The page shown when the logs cannot be fetched.
 pub(super) fn failed(view: &JobStatus, error: &Error) -> String {
-    let error = text(&error.to_string());
-    format!("{}<p>{error}</p><p><a href=\"/\">the job</a></p></body></html>", head(view, ""))
+    let error = escape(&error.to_string());
+    format!(
+        "{}<p>{error}</p><p><a href=\"/\">Back to the job</a></p></body></html>",
+        head(view, "")
+    )
 }
 
-/// A link to what an attempt said.
+/// A link to an attempt's log.
 fn log(label: &str) -> String {
-    let label = text(label);
+    let label = escape(label);
     format!("<a href=\"/logs/{label}\">log</a>")
 }
 
-/// The page of a job.
+/// The status page of a job.
 pub(super) fn page(view: &JobStatus) -> String {
-    let now = &view.progress;
+    let progress = &view.progress;
     let mut page = String::new();
-    let over = matches!(now.phase, Phase::Done | Phase::Failed);
-    let again = if over { "" } else { "<meta http-equiv=\"refresh\" content=\"1\">" };
+    let over = matches!(progress.phase, Phase::Done | Phase::Failed);
+    let refresh = if over { "" } else { "<meta http-equiv=\"refresh\" content=\"1\">" };
     // Writing to a string cannot fail.
     let _ = write!(
         page,
         "{}<p>{:?} after {:.1} s; output in {}</p>{}{}",
-        head(view, again),
-        now.phase,
-        now.elapsed.as_secs_f64(),
-        text(&view.output),
-        bar("maps", now.maps),
-        bar("reduces", now.reduces)
+        head(view, refresh),
+        progress.phase,
+        progress.elapsed.as_secs_f64(),
+        escape(&view.output),
+        bar("Maps", progress.maps),
+        bar("Reduces", progress.reduces)
     );
-    let eta = now.eta.map_or(String::new(), |eta| format!(", about {} s to go", eta.as_secs()));
+    let eta = progress.eta.map_or(String::new(), |eta| format!(", about {} s left", eta.as_secs()));
     let _ = write!(
         page,
-        "<p>{} of {} read, {}/s{eta}; {} workers, {} attempts failed, {} stragglers, {} backup attempts, {} records and {} key groups skipped</p>",
-        amount(now.bytes.0),
-        amount(now.bytes.1),
-        amount(now.bytes_per_second),
-        now.workers,
-        now.failures,
-        now.stragglers,
-        now.backups,
+        "<p>{} of {} read, {}/s{eta}; {} workers, {} failed attempts, {} stragglers, {} backup attempts, {} records and {} key groups skipped</p>",
+        format_bytes(progress.bytes.0),
+        format_bytes(progress.bytes.1),
+        format_bytes(progress.bytes_per_second),
+        progress.workers,
+        progress.failures,
+        progress.stragglers,
+        progress.backups,
         view.skipped,
         view.skipped_groups
     );
@@ -102,7 +106,7 @@ pub(super) fn page(view: &JobStatus) -> String {
     skips(view, &mut page);
     counters(view, &mut page);
     page.push_str(
-        "<p><a href=\"/logs\">all logs</a>, <a href=\"/view.json\">as JSON</a></p></body></html>",
+        "<p><a href=\"/logs\">All logs</a>, <a href=\"/view.json\">Status as JSON</a></p></body></html>",
     );
     page
 }
@@ -114,10 +118,10 @@ fn bar(name: &str, (done, all): (u32, u32)) -> String {
     )
 }
 
-/// How fast the input was read, as a picture.
+/// Draws the input rate over time.
 fn rates(view: &JobStatus, page: &mut String) {
-    let most = view.rates.iter().copied().max().unwrap_or(0);
-    if view.rates.len() < 2 || most == 0 {
+    let peak = view.rates.iter().copied().max().unwrap_or(0);
+    if view.rates.len() < 2 || peak == 0 {
         return;
     }
     let width = view.rates.len() - 1;
@@ -125,14 +129,14 @@ fn rates(view: &JobStatus, page: &mut String) {
         format!(
             "{:.1},{:.1}",
             at as f64 * 600.0 / width as f64,
-            98.0 - *rate as f64 * 95.0 / most as f64
+            98.0 - *rate as f64 * 95.0 / peak as f64
         )
     };
     let points: Vec<_> = view.rates.iter().enumerate().map(point).collect();
     let _ = write!(
         page,
-        "<h2>Input read, up to {}/s, over {} s</h2><svg viewBox=\"0 0 600 100\" preserveAspectRatio=\"none\"><polyline fill=\"none\" stroke=\"#7a1f5c\" stroke-width=\"2\" points=\"{}\"/></svg>",
-        amount(most),
+        "<h2>Input rate (peak {}/s, over {} s)</h2><svg viewBox=\"0 0 600 100\" preserveAspectRatio=\"none\"><polyline fill=\"none\" stroke=\"#7a1f5c\" stroke-width=\"2\" points=\"{}\"/></svg>",
+        format_bytes(peak),
         (view.rate_every * width as u32).as_secs(),
         points.join(" ")
     );
@@ -143,18 +147,18 @@ fn attempts(view: &JobStatus, page: &mut String) {
         return;
     }
     page.push_str(
-        "<h2>Running</h2><table><tr><th>task<th>attempt<th>worker<th>done<th>time<th>status<th></tr>",
+        "<h2>Running</h2><table><tr><th>Task<th>Attempt<th>Worker<th>Progress<th>Time<th>Status<th></tr>",
     );
     for attempt in &view.attempts {
         let _ = write!(
             page,
             "<tr><td>{}<td>{}<td>{}<td>{:.1} %<td>{:.1} s<td>{}<td>{}</tr>",
-            text(&attempt.task),
+            escape(&attempt.task),
             attempt.attempt,
-            text(&attempt.worker),
+            escape(&attempt.worker),
             f64::from(attempt.thousandths) / 10.0,
             attempt.since.as_secs_f64(),
-            text(&attempt.status),
+            escape(&attempt.status),
             log(&attempt.label)
         );
     }
@@ -166,16 +170,16 @@ fn failures(view: &JobStatus, page: &mut String) {
         return;
     }
     page.push_str(
-        "<h2>Latest failures</h2><table><tr><th>task<th>attempt<th>worker<th>why<th></tr>",
+        "<h2>Latest failures</h2><table><tr><th>Task<th>Attempt<th>Worker<th>Error<th></tr>",
     );
     for failure in &view.failures {
         let _ = write!(
             page,
             "<tr><td>{}<td>{}<td>{}<td><pre>{}</pre><td>{}</tr>",
-            text(&failure.task),
+            escape(&failure.task),
             failure.attempt,
-            text(&failure.worker),
-            text(&failure.reason),
+            escape(&failure.worker),
+            escape(&failure.reason),
             log(&failure.label)
         );
     }
@@ -186,12 +190,12 @@ fn lost(view: &JobStatus, page: &mut String) {
     if view.lost.is_empty() && view.aside.is_empty() {
         return;
     }
-    page.push_str("<h2>Workers lost or set aside</h2><table><tr><th>worker<th>why</tr>");
+    page.push_str("<h2>Lost and excluded workers</h2><table><tr><th>Worker<th>Reason</tr>");
     for lost in &view.lost {
-        let _ = write!(page, "<tr><td>{}<td>{}</tr>", text(&lost.worker), text(&lost.reason()));
+        let _ = write!(page, "<tr><td>{}<td>{}</tr>", escape(&lost.worker), escape(&lost.reason()));
     }
     for worker in &view.aside {
-        let _ = write!(page, "<tr><td>{}<td>{EXCLUDED_WORKER_REASON}</tr>", text(worker));
+        let _ = write!(page, "<tr><td>{}<td>{EXCLUDED_WORKER_REASON}</tr>", escape(worker));
     }
     page.push_str("</table>");
 }
@@ -201,10 +205,10 @@ fn skips(view: &JobStatus, page: &mut String) {
         return;
     }
     page.push_str(
-        "<h2>Skipped records and key groups</h2><table><tr><th>task<th>without<th>why</tr>",
+        "<h2>Skipped records and key groups</h2><table><tr><th>Task<th>Skipped<th>Error</tr>",
     );
     for skip in &view.skips {
-        let (task, reason) = (text(&skip.task), text(&skip.reason));
+        let (task, reason) = (escape(&skip.task), escape(&skip.reason));
         let _ = write!(page, "<tr><td>{task}<td>{}<td><pre>{reason}</pre></tr>", skip.describe());
     }
     page.push_str("</table>");
@@ -213,7 +217,7 @@ fn skips(view: &JobStatus, page: &mut String) {
 fn counters(view: &JobStatus, page: &mut String) {
     page.push_str("<h2>Counters</h2><table>");
     for (group, name, value) in view.counters.iter() {
-        let _ = write!(page, "<tr><td>{}<td>{}<td>{value}</tr>", text(group), text(name));
+        let _ = write!(page, "<tr><td>{}<td>{}<td>{value}</tr>", escape(group), escape(name));
     }
     page.push_str("</table>");
 }

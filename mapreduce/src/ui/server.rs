@@ -1,6 +1,5 @@
-//! The status page of a job over HTTP, for a browser on the same machine: how far it is, what runs, what failed, what
-//! was left out, what was counted, how fast it went, and what its programs said. It only reads. How a job is run is not
-//! known here.
+//! The HTTP server of a job's status page. The page is read-only and has no authentication, so the
+//! server only listens on local addresses.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,31 +17,32 @@ use crate::{
     protocol::{progress::JobStatus, query},
 };
 
-/// Bytes of a request; more is no request of a browser.
-const REQUEST: usize = 8 << 10;
-/// How long one request may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Requests at once.
-const ABREAST: usize = 16;
+/// Maximum size of a request's headers.
+const MAX_REQUEST_BYTES: usize = 8 << 10;
+/// Time limit for a whole connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of pages rendered concurrently.
+const MAX_CONCURRENT_RENDERS: usize = 16;
 const HTML: &str = "text/html; charset=utf-8";
-/// The path of all logs; behind it, that of one.
-const LOGS: &str = "/logs";
+/// The path of the page with all logs. Appending `/LABEL` selects one attempt.
+const LOGS_PATH: &str = "/logs";
 
-/// A page that is served until it is dropped.
+/// A status page server, which runs until it is dropped.
 pub struct StatusPage {
     address: Address,
     task: Task,
 }
 
 impl StatusPage {
-    /// Serves what comes through `watch` at `address`, which must be of this machine only.
+    /// Serves the status published through `watch` at the local address `address`.
     ///
     /// # Errors
-    /// If the address is not of this machine, or cannot be listened on.
+    /// If the address is reachable from other hosts or cannot be bound.
     pub async fn serve(world: &World, address: &Address, watch: &Watch) -> Result<Self, Error> {
         if !address.is_local() {
             return Err(Error::Spec(format!(
-                "the status page is not protected: {address} would show it to other machines"
+                "the status page has no authentication, and {address} would expose it to \
+                 other machines"
             )));
         }
         let listener = world
@@ -54,14 +54,14 @@ impl StatusPage {
         let own = world.clone();
         let (view, crew) = (watch.page.subscribe(), watch.crew.subscribe());
         let task = world.spawn("status-page", async move {
-            let slots = Arc::new(Semaphore::new(ABREAST));
+            let slots = Arc::new(Semaphore::new(MAX_CONCURRENT_RENDERS));
             let acceptor = Acceptor::new(&own, listener);
             loop {
                 let (stream, handshake) = acceptor.accept().await;
                 let slots = slots.clone();
                 let (view, crew, world) = (view.clone(), crew.clone(), own.clone());
                 own.spawn("status-request", async move {
-                    let deadline = world.clock.now() + PATIENCE;
+                    let deadline = world.clock.now() + CONNECTION_TIMEOUT;
                     // A browser that goes away is no failure.
                     let answered = answer(stream, &handshake, &slots, &view, &crew);
                     let _ = world.until(deadline, answered).await;
@@ -71,7 +71,7 @@ impl StatusPage {
         Ok(Self { address, task })
     }
 
-    /// Where a browser finds it.
+    /// The URL of the page.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/", self.address)
@@ -93,7 +93,7 @@ async fn answer(
 ) -> io::Result<()> {
     let mut request = Vec::new();
     while !request.windows(4).any(|four| four == b"\r\n\r\n") {
-        if request.len() > REQUEST || stream.read_buf(&mut request).await? == 0 {
+        if request.len() > MAX_REQUEST_BYTES || stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
     }
@@ -110,7 +110,7 @@ async fn answer(
             let body = serde_json::to_string(&view).unwrap_or_default();
             ("200 OK", "application/json", body)
         }
-        (Some("GET"), Some(path)) if path == LOGS || path.starts_with("/logs/") => {
+        (Some("GET"), Some(path)) if path == LOGS_PATH || path.starts_with("/logs/") => {
             let label = path.strip_prefix("/logs/").unwrap_or_default();
             ("200 OK", HTML, logs(&view, crew, label).await)
         }
@@ -127,7 +127,7 @@ async fn answer(
     stream.shutdown().await
 }
 
-/// What the programs of the job said, or one attempt's.
+/// Renders the logs of the job, or of the attempt `label`.
 async fn logs(view: &JobStatus, crew: &watch::Receiver<Option<WorkerSet>>, label: &str) -> String {
     let crew = crew.borrow().clone();
     let Some(WorkerSet { job, peers, workers }) = crew else { return html::logs(view, label, &[]) };
@@ -169,7 +169,7 @@ mod tests {
         let page =
             StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         let mut idle = Vec::new();
-        for _ in 0..2 * super::ABREAST {
+        for _ in 0..2 * super::MAX_CONCURRENT_RENDERS {
             idle.push(world.net.connect(&page.address).await.unwrap());
         }
         assert!(get(&world, &page, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_browser_sees_the_job_and_nothing_can_be_smuggled_into_the_page() {
+    async fn page_shows_job_and_escapes_text() {
         let world = World::real();
         let view = JobStatus {
             name: "<script>alert(1)</script>".to_owned(),
@@ -220,8 +220,8 @@ mod tests {
             "<polyline",
             "&lt;script&gt;",
             "href=\"/logs/m-00007-0\"",
-            "w1<td>fell silent, at map 4 attempt 0",
-            "w2<td>gets nothing more",
+            "w1<td>fell silent while running map 4 attempt 0",
+            "w2<td>excluded from the job",
             "map 3<td>record 12<td><pre>&lt;b&gt;bad&lt;/b&gt;",
             "reduce 1<td>group 12<td>",
         ] {
@@ -235,21 +235,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn logs_that_nobody_gives_are_said_to_be_missing_not_to_be_empty() {
+    async fn unreachable_logs_are_not_shown_as_empty() {
         let (world, watch) = (World::real(), Watch::default());
         let page =
             StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         let asked = "GET /logs/m-00001-0 HTTP/1.1\r\n\r\n";
-        assert!(get(&world, &page, asked).await.contains("said nothing"));
+        assert!(get(&world, &page, asked).await.contains("wrote nothing"));
         let peers = Peers::new(&world, None);
         let workers = vec![crate::protocol::peers::WorkerAddress("gone".to_owned())];
         watch.crew.send_replace(Some(WorkerSet { job: 1, peers, workers }));
         let html = get(&world, &page, asked).await;
-        assert!(html.contains("gone") && !html.contains("said nothing"), "{html}");
+        assert!(html.contains("gone") && !html.contains("wrote nothing"), "{html}");
     }
 
     #[tokio::test]
-    async fn the_page_is_not_shown_to_other_machines() {
+    async fn non_local_address_is_rejected() {
         let watch = Watch::default();
         let refused =
             StatusPage::serve(&World::real(), &"0.0.0.0:0".parse().unwrap(), &watch).await;

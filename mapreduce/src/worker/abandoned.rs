@@ -1,6 +1,5 @@
-//! Threads of functions that nobody waits for any more, because they did not return in time: a thread cannot be ended from
-//! outside. Each has its memory until it returns or the process ends, so they are counted. What the functions are is
-//! not known here.
+//! Tracks the threads that run user functions. A thread cannot be killed, so a function that times
+//! out is abandoned and keeps its memory until it returns or the process exits.
 
 use std::{
     sync::{
@@ -15,91 +14,98 @@ use world::{Time, World};
 
 use super::store::Store;
 
-/// A function that nobody waits for may still return by itself within such a time.
-pub(crate) const GRACE: Duration = Duration::from_secs(30);
-/// How often it is looked how many there are.
-const LOOK: Duration = Duration::from_secs(1);
-/// Threads that a worker may leave behind, if it has not more slots.
-const MOST: usize = 4;
-/// Instead of the time since when nobody waits: somebody does.
+/// How long a function may keep running after its caller has stopped waiting.
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// Interval between checks of the abandoned thread count.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of abandoned threads that a worker tolerates, unless it has more slots than this.
+const MAX_ABANDONED: usize = 4;
+/// Thread state: a caller is waiting. Any other value except [`GIVEN_UP`] is the time at which the
+/// caller stopped waiting.
 const AWAITED: u64 = u64::MAX;
-/// The same: it has had its time.
+/// Thread state: the function has timed out.
 const GIVEN_UP: u64 = u64::MAX - 1;
 
-/// The threads of a worker's functions, also those that are waited for.
-pub(crate) struct Left {
+/// The threads of a worker's user functions, whether awaited or abandoned.
+pub(crate) struct UserThreads {
     world: World,
-    most: usize,
+    limit: usize,
     threads: Mutex<Vec<Weak<AtomicU64>>>,
 }
 
-/// Held by a thread as long as it runs.
-pub(crate) struct Thread {
+/// Held by a thread while it runs.
+pub(crate) struct ThreadGuard {
     _since: Arc<AtomicU64>,
 }
 
-/// Held by whoever waits for it.
-pub(crate) struct Waits {
+/// Held by the caller while it waits for the thread.
+pub(crate) struct ThreadWaiter {
     world: World,
     since: Arc<AtomicU64>,
 }
 
-impl Left {
+impl UserThreads {
     pub(crate) fn new(world: &World, slots: u32) -> Arc<Self> {
-        let (most, threads) = (MOST.max(slots as usize), Mutex::default());
-        Arc::new(Self { world: world.clone(), most, threads })
+        let (limit, threads) = (MAX_ABANDONED.max(slots as usize), Mutex::default());
+        Arc::new(Self { world: world.clone(), limit, threads })
     }
 
-    /// For a thread that is about to start.
-    pub(crate) fn begin(&self) -> (Thread, Waits) {
+    /// Registers a thread that is about to start.
+    pub(crate) fn begin(&self) -> (ThreadGuard, ThreadWaiter) {
         let since = Arc::new(AtomicU64::new(AWAITED));
         let mut threads = self.threads.lock();
         threads.retain(|thread| thread.strong_count() > 0);
         threads.push(Arc::downgrade(&since));
-        (Thread { _since: since.clone() }, Waits { world: self.world.clone(), since })
+        (ThreadGuard { _since: since.clone() }, ThreadWaiter { world: self.world.clone(), since })
     }
 
-    /// Threads that were left behind and will hardly return.
+    /// Number of abandoned threads that are unlikely to return.
     pub(crate) fn count(&self) -> usize {
         let now = self.world.clock.now();
         let threads = self.threads.lock();
-        let since = threads.iter().filter_map(Weak::upgrade).map(|one| one.load(Ordering::Relaxed));
-        let is_left = |since: &u64| match *since {
+        let since =
+            threads.iter().filter_map(Weak::upgrade).map(|state| state.load(Ordering::Relaxed));
+        let is_abandoned = |since: &u64| match *since {
             AWAITED => false,
             GIVEN_UP => true,
-            since => now.since(Time(since)) >= GRACE,
+            since => now.since(Time(since)) >= GRACE_PERIOD,
         };
-        since.filter(is_left).count()
+        since.filter(is_abandoned).count()
     }
 
-    /// Whether there are so many that their process should end.
+    /// Whether so many threads are abandoned that the process should exit.
     pub(crate) fn are_too_many(&self) -> bool {
-        self.count() > self.most
+        self.count() > self.limit
     }
 }
 
-/// Ready when there are too many, or any while no job has needed the worker for a while: then it costs nothing to start anew.
-pub(crate) async fn clogged(world: World, left: Arc<Left>, store: Arc<Store>) {
-    let mut needed = world.clock.now();
-    while !left.are_too_many() {
+/// Completes when too many threads are abandoned, or when any are and the worker has been idle long
+/// enough for a restart to cost nothing.
+pub(crate) async fn wait_for_hung_threads(
+    world: World,
+    tracker: Arc<UserThreads>,
+    store: Arc<Store>,
+) {
+    let mut last_busy = world.clock.now();
+    while !tracker.are_too_many() {
         let now = world.clock.now();
         if !store.is_idle() {
-            needed = now;
-        } else if now.since(needed) >= GRACE && left.count() > 0 {
+            last_busy = now;
+        } else if now.since(last_busy) >= GRACE_PERIOD && tracker.count() > 0 {
             return;
         }
-        world.clock.sleep_until(now + LOOK).await;
+        world.clock.sleep_until(now + POLL_INTERVAL).await;
     }
 }
 
-impl Waits {
-    /// It had its time, and more will not help.
+impl ThreadWaiter {
+    /// Marks the thread as abandoned at once, without a grace period.
     pub(crate) fn give_up(self) {
         self.since.store(GIVEN_UP, Ordering::Relaxed);
     }
 }
 
-impl Drop for Waits {
+impl Drop for ThreadWaiter {
     fn drop(&mut self) {
         if self.since.load(Ordering::Relaxed) == AWAITED {
             self.since.store(self.world.clock.now().0, Ordering::Relaxed);
@@ -120,14 +126,14 @@ mod tests {
     use futures_util::future::{BoxFuture, FutureExt as _, ready};
     use world::{Clock, Time, Wall, World};
 
-    use super::{Left, MOST, clogged};
+    use super::{MAX_ABANDONED, UserThreads, wait_for_hung_threads};
     use crate::worker::store::Store;
 
-    /// A second passes whenever somebody looks.
+    /// A clock that advances by one second on every read.
     #[derive(Default)]
-    struct Hasty(AtomicU64);
+    struct FastClock(AtomicU64);
 
-    impl Clock for Hasty {
+    impl Clock for FastClock {
         fn now(&self) -> Time {
             Time::ZERO + Duration::from_secs(self.0.fetch_add(1, Ordering::Relaxed))
         }
@@ -142,25 +148,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_worker_ends_for_too_many_functions_that_never_return_or_for_one_when_it_is_idle() {
+    async fn hung_threads_trigger_restart() {
         let dir = tempfile::tempdir().unwrap();
         let real = World::real();
         let store = Arc::new(Store::open(&real, dir.path()).unwrap());
-        let left = Left::new(&real, 1);
-        let mut threads: Vec<_> = (0..=MOST)
+        let tracker = UserThreads::new(&real, 1);
+        let mut threads: Vec<_> = (0..=MAX_ABANDONED)
             .map(|_| {
-                let (thread, waits) = left.begin();
-                waits.give_up();
+                let (thread, waiter) = tracker.begin();
+                waiter.give_up();
                 thread
             })
             .collect();
-        let (_awaited, _waits) = left.begin();
-        assert!(clogged(real.clone(), left.clone(), store.clone()).now_or_never().is_some());
-        // One returns after all.
+        let (_awaited, _waiter) = tracker.begin();
+        assert!(
+            wait_for_hung_threads(real.clone(), tracker.clone(), store.clone())
+                .now_or_never()
+                .is_some()
+        );
+        // One function returns after all.
         threads.pop();
-        assert_eq!((left.count(), left.are_too_many()), (MOST, false));
-        assert!(clogged(real, left.clone(), store.clone()).now_or_never().is_none());
-        let hasty = World { clock: Arc::new(Hasty::default()), ..World::real() };
-        clogged(hasty, left, store).await;
+        assert_eq!((tracker.count(), tracker.are_too_many()), (MAX_ABANDONED, false));
+        assert!(
+            wait_for_hung_threads(real, tracker.clone(), store.clone()).now_or_never().is_none()
+        );
+        let fast_world = World { clock: Arc::new(FastClock::default()), ..World::real() };
+        wait_for_hung_threads(fast_world, tracker, store).await;
     }
 }

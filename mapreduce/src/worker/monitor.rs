@@ -1,4 +1,5 @@
-//! What an attempt shows while it runs, and how it is told to stop. Who looks is not known here.
+//! The state that a running attempt shares with its worker: progress, status, cancellation, and
+//! notices of new map outputs.
 
 use std::{
     collections::VecDeque,
@@ -11,68 +12,70 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::watchdog::Turns;
+use super::watchdog::Watchdog;
 use crate::{
     data::counters::{Counters, name},
     error::Error,
     proto::{Piece, Source},
 };
 
-/// Last lines of standard error that are told when a program fails.
+/// Number of standard error lines included in a program's failure message.
 const TAIL_LINES: usize = 10;
-/// Bytes of such a line.
-const TAIL_LINE: usize = 500;
-/// Bytes of what a program says of itself.
-const STATUS: usize = 200;
-/// Bytes of a key that are shown.
-const KEY: usize = 200;
+/// Maximum length of each of those lines.
+const MAX_TAIL_LINE_BYTES: usize = 500;
+/// Maximum length of a program's status message.
+const MAX_STATUS_BYTES: usize = 200;
+/// Maximum length of a key in an error message.
+const MAX_KEY_BYTES: usize = 200;
 
-/// Of one attempt.
+/// The shared state of one attempt.
 #[derive(Default)]
-pub(crate) struct Gauge {
-    /// Bytes of its input that it has read.
+pub(crate) struct AttemptMonitor {
+    /// Input bytes read.
     pub(crate) read: Arc<AtomicU64>,
-    /// Bytes of its input.
+    /// Total input bytes.
     pub(crate) all: AtomicU64,
-    /// Records that it began, of those of its split.
+    /// Number of records of the split that have been started.
     pub(crate) records: AtomicU64,
-    /// The record or key group that a native function is at.
-    pub(crate) current: Current,
-    /// Whether it is at its turn.
-    pub(crate) turns: Arc<Turns>,
-    /// What its program has counted so far.
+    /// The record or key group that a native function is processing.
+    pub(crate) current: CurrentRecord,
+    /// Detects a hung user function.
+    pub(crate) watchdog: Arc<Watchdog>,
+    /// The counters reported by the program so far.
     pub(crate) counters: Mutex<Counters>,
     status: Mutex<String>,
+    /// The last lines of standard error.
     tail: Mutex<VecDeque<String>>,
     cancelled: AtomicBool,
     cancel: Notify,
-    feed: Mutex<Feed>,
+    feed: Mutex<NewSources>,
     fed: Notify,
-    /// It was told of the output of all maps.
+    /// True once a reduce has been sent the locations of all map outputs.
     complete: watch::Sender<bool>,
     has_slot: AtomicBool,
 }
 
-/// What a reduce was told of the output of maps and has not looked at yet.
+/// Map output locations that a reduce has received but not yet processed.
 #[derive(Default)]
-pub(crate) struct Feed {
+pub(crate) struct NewSources {
     pub(crate) sources: Vec<Source>,
-    /// No more will come.
+    /// No more locations will follow.
     pub(crate) complete: bool,
 }
 
-/// The record or key group that a function works on: known here too, for a function that cannot tell it any more.
+/// The record or key group that a user function is processing. Stored outside the function's thread
+/// so that the position can be reported after a crash or hang.
 #[derive(Default)]
-pub(crate) struct Current {
-    /// In its split or partition, and one more; 0: none.
+pub(crate) struct CurrentRecord {
+    /// Index in the split or partition plus one; 0 means none.
     number: AtomicU64,
     piece: AtomicUsize,
     offset: AtomicU64,
-    /// The begin of a group's key.
+    /// A prefix of the group's key.
     key: Mutex<Vec<u8>>,
 }
 
-impl Current {
+impl CurrentRecord {
     pub(crate) fn begin(&self, number: u64, piece: usize, offset: u64) {
         self.piece.store(piece, Ordering::Relaxed);
         self.offset.store(offset, Ordering::Relaxed);
@@ -82,7 +85,7 @@ impl Current {
     pub(crate) fn begin_group(&self, number: u64, key: &[u8]) {
         let mut begin = self.key.lock();
         begin.clear();
-        begin.extend_from_slice(cut(key));
+        begin.extend_from_slice(truncate_key(key));
         self.number.store(number + 1, Ordering::Relaxed);
     }
 
@@ -90,15 +93,17 @@ impl Current {
         self.number.store(0, Ordering::Relaxed);
     }
 
-    /// What failed for `reason` in a reduce: the key group, if there is one.
+    /// The error for a failed reduce, naming the current key group if there is one.
     pub(crate) fn group_failed(&self, reason: String) -> Error {
         match self.number.load(Ordering::Relaxed).checked_sub(1) {
-            Some(number) => Error::Group { key: Some(shown(&self.key.lock())), number, reason },
+            Some(number) => {
+                Error::Group { key: Some(display_key(&self.key.lock())), number, reason }
+            }
             None => Error::Spec(reason),
         }
     }
 
-    /// What failed for `reason`: the record, if there is one, of the split's `pieces`; else the split, if it is of one file.
+    /// The error for a failed map. Names the current record, or else the split if it has one piece.
     pub(crate) fn failed(&self, pieces: &[Piece], reason: String) -> Error {
         let piece = pieces.get(self.piece.load(Ordering::Relaxed));
         match (self.number.load(Ordering::Relaxed).checked_sub(1), piece) {
@@ -115,27 +120,27 @@ impl Current {
     }
 }
 
-/// As much of a key as is shown.
-pub(crate) fn cut(key: &[u8]) -> &[u8] {
-    &key[..key.len().min(KEY)]
+/// The prefix of `key` that error messages show.
+pub(crate) fn truncate_key(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(MAX_KEY_BYTES)]
 }
 
-/// A key for people.
-pub(crate) fn shown(key: &[u8]) -> String {
+/// Formats a key for an error message.
+pub(crate) fn display_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
         _ => key.escape_ascii().to_string(),
     }
 }
 
-impl Gauge {
+impl AttemptMonitor {
     pub(crate) fn cancel(&self) {
         self.cancelled.store(true, Ordering::SeqCst);
         self.cancel.notify_waiters();
     }
 
-    /// What was counted so far, for whoever watches: less than in the end.
-    pub(crate) fn counted(&self, is_map: bool) -> Counters {
+    /// The counters so far, for progress reports. Some counters are only added at the end.
+    pub(crate) fn live_counters(&self, is_map: bool) -> Counters {
         let mut counters = self.counters.lock().clone();
         if is_map {
             counters.count(name::MAP_INPUT_RECORDS, self.records.load(Ordering::Relaxed));
@@ -143,23 +148,23 @@ impl Gauge {
         counters
     }
 
-    /// An error once the attempt is not wanted any more.
+    /// Fails if the attempt has been cancelled.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.cancelled.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
     }
 
-    /// Ready when the attempt is not wanted any more.
+    /// Completes when the attempt is cancelled.
     pub(crate) async fn cancelled(&self) {
         loop {
-            let told = self.cancel.notified();
+            let notified = self.cancel.notified();
             if self.cancelled.load(Ordering::SeqCst) {
                 return;
             }
-            told.await;
+            notified.await;
         }
     }
 
-    /// Tells a reduce where more output lies.
+    /// Passes more map output locations to a reduce.
     pub(crate) fn feed(&self, sources: Vec<Source>, complete: bool) {
         let mut feed = self.feed.lock();
         feed.sources.extend(sources);
@@ -170,13 +175,13 @@ impl Gauge {
         }
     }
 
-    /// Ready when a reduce was told of the output of all maps.
+    /// Completes when a reduce has been sent the locations of all map outputs.
     pub(crate) async fn complete(&self) {
-        // The sender is here.
+        // Cannot fail, because `self` owns the sender.
         let _ = self.complete.subscribe().wait_for(|complete| *complete).await;
     }
 
-    /// It works in a slot from now on.
+    /// Records that the attempt now holds a slot.
     pub(crate) fn take_slot(&self) {
         self.has_slot.store(true, Ordering::Relaxed);
     }
@@ -185,33 +190,37 @@ impl Gauge {
         self.has_slot.load(Ordering::Relaxed)
     }
 
-    /// Waits until something was told, and takes it.
-    pub(crate) async fn fed(&self) -> Feed {
+    /// Waits for new map output locations and takes them.
+    pub(crate) async fn next_sources(&self) -> NewSources {
         self.fed.notified().await;
         let mut feed = self.feed.lock();
-        Feed { sources: std::mem::take(&mut feed.sources), complete: feed.complete }
+        NewSources { sources: std::mem::take(&mut feed.sources), complete: feed.complete }
     }
 
     pub(crate) fn set_status(&self, status: &str) {
-        let end = (0..=STATUS.min(status.len())).rev().find(|end| status.is_char_boundary(*end));
+        let end = (0..=MAX_STATUS_BYTES.min(status.len()))
+            .rev()
+            .find(|end| status.is_char_boundary(*end));
         self.status.lock().replace_range(.., &status[..end.unwrap_or(0)]);
     }
 
-    /// What its program said of itself last.
+    /// The program's last status message.
     pub(crate) fn status(&self) -> String {
         self.status.lock().clone()
     }
 
-    /// Remembers a line that a program said on standard error.
-    pub(crate) fn said(&self, line: &[u8]) {
+    /// Records a line of the program's standard error.
+    pub(crate) fn record_stderr(&self, line: &[u8]) {
         let mut tail = self.tail.lock();
         if tail.len() == TAIL_LINES {
             tail.pop_front();
         }
-        tail.push_back(String::from_utf8_lossy(&line[..line.len().min(TAIL_LINE)]).into_owned());
+        tail.push_back(
+            String::from_utf8_lossy(&line[..line.len().min(MAX_TAIL_LINE_BYTES)]).into_owned(),
+        );
     }
 
-    /// The last lines that were said.
+    /// The last lines of standard error.
     pub(crate) fn tail(&self) -> String {
         self.tail.lock().iter().cloned().collect::<Vec<_>>().join("\n")
     }

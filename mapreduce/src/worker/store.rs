@@ -1,5 +1,5 @@
-//! The map output that a worker keeps on its local disk until the job is over: one file for each map, with
-//! an index of its partitions. It can be made again, so nothing is synced. What the records are is not known here.
+//! A worker's per-job local state. Each map's output is one file with a partition index, kept until
+//! the job is over. Map output can be recomputed, so it is never synced.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use world::{File, OpenMode, Time, World};
 
-use super::monitor::Gauge;
+use super::monitor::AttemptMonitor;
 use crate::{
     bug::{self, Bug},
     data::shuffle::run::{Packer, Segment},
@@ -23,26 +23,26 @@ use crate::{
     protocol::history,
 };
 
-/// A job whose coordinator was not heard of for so long is forgotten.
-const FORGOTTEN: Duration = Duration::from_secs(900);
-const PREFIX: &str = "plumeria-map-";
-/// Logs of one job that a worker keeps in the file system at most.
-const KEPT: u32 = 200;
-const HOME: &str = "plumeria-job-";
-/// In the environment of every program of a job.
-const LEFT: &str = "mapreduce_task_attempt_id";
+/// A job's state is dropped after this long without a message about the job.
+const JOB_IDLE_TIMEOUT: Duration = Duration::from_secs(900);
+const MAP_OUTPUT_PREFIX: &str = "plumeria-map-";
+/// Maximum number of logs per job that one worker saves to the history.
+const MAX_SAVED_LOGS: u32 = 200;
+const JOB_DIR_PREFIX: &str = "plumeria-job-";
+/// An environment variable that identifies the processes of streaming programs.
+const ATTEMPT_ENV_VAR: &str = "mapreduce_task_attempt_id";
 
-/// One finished map.
+/// A run on the local disk, such as a map's output or a spill. The file is deleted on drop.
 pub(crate) struct Output {
     file: Arc<dyn File>,
     path: PathBuf,
     world: World,
-    /// For each partition its offset and length.
+    /// Offset and length of each partition.
     pub(crate) index: Vec<(u64, u64)>,
 }
 
 impl Output {
-    pub(crate) fn place(&self, partition: usize) -> Segment {
+    pub(crate) fn segment(&self, partition: usize) -> Segment {
         let (offset, length) = self.index.get(partition).copied().unwrap_or_default();
         Segment::File { file: self.file.clone(), offset, length }
     }
@@ -61,27 +61,28 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if let Err(error) = self.world.disk.remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "map output stays behind");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a map output file");
         }
     }
 }
 
-/// Writes an output, partition after partition.
+/// Writes an [`Output`] one partition at a time.
 pub(crate) struct Writer {
     output: Output,
     packer: Packer,
     written: u64,
-    begun: u64,
+    /// Offset at which the current partition starts.
+    partition_start: u64,
 }
 
 impl Writer {
-    /// Appends a record to the partition.
+    /// Appends a record to the current partition.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         self.packer.put(key, value);
         if self.packer.packed().len() >= 1 << 20 { self.flush() } else { Ok(()) }
     }
 
-    /// Appends bytes that are blocks already: a part fetched from elsewhere.
+    /// Appends already encoded blocks, such as fetched map output.
     pub(crate) fn append(&mut self, blocks: &[u8]) -> Result<(), Error> {
         self.packer.packed().extend_from_slice(blocks);
         if self.packer.packed().len() >= 1 << 20 { self.flush() } else { Ok(()) }
@@ -97,12 +98,12 @@ impl Writer {
         Ok(())
     }
 
-    /// The partition is complete.
+    /// Completes the current partition.
     pub(crate) fn end_partition(&mut self) {
         self.packer.end_block();
         let end = self.written + self.packer.packed().len() as u64;
-        self.output.index.push((self.begun, end - self.begun));
-        self.begun = end;
+        self.output.index.push((self.partition_start, end - self.partition_start));
+        self.partition_start = end;
     }
 
     pub(crate) fn finish(mut self) -> Result<Output, Error> {
@@ -111,74 +112,76 @@ impl Writer {
     }
 }
 
-/// What a job left here.
+/// The local state of one job.
 pub(crate) struct JobStore {
-    /// Set once its files are in its home.
+    /// Set once the job's shipped files have been copied to its directory.
     pub(crate) shipped: tokio::sync::OnceCell<()>,
+    /// Finished map outputs, by map and attempt.
     outputs: Mutex<BTreeMap<(u32, u32), Arc<Output>>>,
-    /// Attempts under way, by kind (reduce or not), number and attempt; those that have ended are gone.
-    running: Mutex<BTreeMap<(bool, u32, u32), Weak<Gauge>>>,
-    heard: Mutex<Time>,
-    /// The coordinator's account of the job.
+    /// Running attempts, by (is reduce, task number, attempt). Finished attempts fail to upgrade.
+    running: Mutex<BTreeMap<(bool, u32, u32), Weak<AttemptMonitor>>>,
+    last_heard: Mutex<Time>,
+    /// The latest job status from the coordinator, as JSON.
     view: Mutex<Vec<u8>>,
     killed: AtomicBool,
-    /// Logs that were kept in the file system.
-    kept: AtomicU32,
-    /// Of the newest coordinator that was heard of.
+    /// Number of logs saved to the history.
+    saved_logs: AtomicU32,
+    /// The newest coordinator term seen.
     term: Mutex<u64>,
 }
 
 impl JobStore {
-    /// Whether a coordinator may give orders. A newer one is the only one from then on, and what an older one had
-    /// begun ends.
+    /// Whether to accept requests from `term`. A newer term replaces the current one and cancels
+    /// all running attempts.
     pub(crate) fn admit(&self, term: u64) -> bool {
-        let mut known = self.term.lock();
-        if term > *known {
-            *known = term;
+        let mut newest = self.term.lock();
+        if term > *newest {
+            *newest = term;
             self.cancel();
         }
-        term == *known || bug::is_enabled(Bug::DeposedObeyed)
+        term == *newest || bug::is_enabled(Bug::DeposedObeyed)
     }
 
-    /// The newest coordinator that was heard of.
+    /// The newest coordinator term seen.
     pub(crate) fn term(&self) -> u64 {
         *self.term.lock()
     }
 
-    /// A gauge for an attempt that begins.
-    pub(crate) fn begin(&self, attempt: (bool, u32, u32)) -> Arc<Gauge> {
-        let gauge = Arc::new(Gauge::default());
+    /// Registers a new attempt and returns its monitor.
+    pub(crate) fn begin(&self, attempt: (bool, u32, u32)) -> Arc<AttemptMonitor> {
+        let monitor = Arc::new(AttemptMonitor::default());
         let mut running = self.running.lock();
-        running.retain(|_, gauge| gauge.strong_count() > 0);
-        running.insert(attempt, Arc::downgrade(&gauge));
-        gauge
+        running.retain(|_, monitor| monitor.strong_count() > 0);
+        running.insert(attempt, Arc::downgrade(&monitor));
+        monitor
     }
 
-    /// The gauge of an attempt under way.
-    pub(crate) fn gauge(&self, attempt: (bool, u32, u32)) -> Option<Arc<Gauge>> {
+    /// The monitor of a running attempt.
+    pub(crate) fn monitor(&self, attempt: (bool, u32, u32)) -> Option<Arc<AttemptMonitor>> {
         self.running.lock().get(&attempt).and_then(Weak::upgrade)
     }
 
-    /// The attempts under way.
+    /// Progress reports for the running attempts.
     pub(crate) fn attempts(&self) -> Vec<Attempt> {
         let running = self.running.lock();
-        let row = |((reduce, number, attempt), gauge): (&(bool, u32, u32), &Weak<Gauge>)| {
-            let gauge = gauge.upgrade()?;
-            Some(Attempt {
-                reduce: *reduce,
-                number: *number,
-                attempt: *attempt,
-                read: gauge.read.load(Ordering::Relaxed),
-                all: gauge.all.load(Ordering::Relaxed),
-                status: gauge.status(),
-                counters: Some((&gauge.counted(!reduce)).into()),
-            })
-        };
+        let row =
+            |((reduce, number, attempt), monitor): (&(bool, u32, u32), &Weak<AttemptMonitor>)| {
+                let monitor = monitor.upgrade()?;
+                Some(Attempt {
+                    reduce: *reduce,
+                    number: *number,
+                    attempt: *attempt,
+                    read: monitor.read.load(Ordering::Relaxed),
+                    all: monitor.all.load(Ordering::Relaxed),
+                    status: monitor.status(),
+                    counters: Some((&monitor.live_counters(!reduce)).into()),
+                })
+            };
         running.iter().filter_map(row).collect()
     }
 
-    /// Keeps the coordinator's account of the job.
-    pub(crate) fn show(&self, view: Vec<u8>) {
+    /// Caches the job status sent by the coordinator.
+    pub(crate) fn set_status(&self, view: Vec<u8>) {
         *self.view.lock() = view;
     }
 
@@ -186,9 +189,9 @@ impl JobStore {
         self.killed.load(Ordering::Relaxed)
     }
 
-    /// Stops what runs.
+    /// Cancels all running attempts.
     fn cancel(&self) {
-        self.running.lock().values().filter_map(Weak::upgrade).for_each(|gauge| gauge.cancel());
+        self.running.lock().values().filter_map(Weak::upgrade).for_each(|monitor| monitor.cancel());
     }
 
     pub(crate) fn add(&self, map: u32, attempt: u32, output: Output) {
@@ -200,6 +203,7 @@ impl JobStore {
     }
 }
 
+/// The local state of all jobs on a worker.
 pub(crate) struct Store {
     world: World,
     dir: PathBuf,
@@ -208,17 +212,17 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Takes `dir` for its own; what an earlier worker left in it is removed.
+    /// Takes over `dir` and removes the files that an earlier worker left there.
     pub(crate) fn open(world: &World, dir: &Path) -> Result<Self, Error> {
         let failed = |error| Error::disk(format!("preparing {}", dir.display()), error);
         world.disk.create_dir_all(dir).map_err(failed)?;
         for path in world.disk.list(dir).map_err(failed)? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            if name.starts_with(PREFIX) {
+            if name.starts_with(MAP_OUTPUT_PREFIX) {
                 world.disk.remove(&path).map_err(failed)?;
-            } else if name.starts_with(HOME) {
-                // A worker that was killed could not end its programs.
-                world.tasks.end_left(&path, LEFT).map_err(failed)?;
+            } else if name.starts_with(JOB_DIR_PREFIX) {
+                // A worker that was killed may have left its programs running.
+                world.tasks.end_left(&path, ATTEMPT_ENV_VAR).map_err(failed)?;
                 world.disk.remove_all(&path).map_err(failed)?;
             }
         }
@@ -228,93 +232,98 @@ impl Store {
 
     pub(crate) fn writer(&self, job: u64, compress: bool) -> Result<Writer, Error> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let path = self.dir.join(format!("{PREFIX}{job:016x}-{number}"));
+        let path = self.dir.join(format!("{MAP_OUTPUT_PREFIX}{job:016x}-{number}"));
         let file = self
             .world
             .disk
             .open(&path, OpenMode::CreateNew)
-            .map_err(|error| Error::disk(format!("making {}", path.display()), error))?;
+            .map_err(|error| Error::disk(format!("creating {}", path.display()), error))?;
         let output = Output { file, path, world: self.world.clone(), index: Vec::new() };
-        Ok(Writer { output, packer: Packer::new(compress), written: 0, begun: 0 })
+        Ok(Writer { output, packer: Packer::new(compress), written: 0, partition_start: 0 })
     }
 
-    /// The job's part; jobs not heard of for long are dropped on the way.
+    /// Returns or creates a job's state, and drops the state of expired jobs.
     pub(crate) fn job(&self, job: u64) -> Arc<JobStore> {
         let now = self.world.clock.now();
         let mut jobs = self.jobs.lock();
-        jobs.retain(|_, known| now.since(*known.heard.lock()) < FORGOTTEN);
-        let known = jobs.entry(job).or_insert_with(|| {
+        jobs.retain(|_, state| now.since(*state.last_heard.lock()) < JOB_IDLE_TIMEOUT);
+        let state = jobs.entry(job).or_insert_with(|| {
             Arc::new(JobStore {
                 shipped: tokio::sync::OnceCell::new(),
                 outputs: Mutex::default(),
                 running: Mutex::default(),
-                heard: Mutex::new(now),
+                last_heard: Mutex::new(now),
                 view: Mutex::default(),
                 killed: AtomicBool::new(false),
-                kept: AtomicU32::new(0),
+                saved_logs: AtomicU32::new(0),
                 term: Mutex::default(),
             })
         });
-        *known.heard.lock() = now;
-        known.clone()
+        *state.last_heard.lock() = now;
+        state.clone()
     }
 
-    /// The directory of a job's files, working directories and logs.
-    pub(crate) fn home(&self, job: u64) -> PathBuf {
-        self.dir.join(format!("{HOME}{job:016x}"))
+    /// The directory for a job's shipped files, working directories and logs.
+    pub(crate) fn job_dir(&self, job: u64) -> PathBuf {
+        self.dir.join(format!("{JOB_DIR_PREFIX}{job:016x}"))
     }
 
-    /// The job is over.
+    /// Cancels a finished job's attempts and deletes its local state.
     pub(crate) fn end(&self, job: u64) {
-        let Some(known) = self.jobs.lock().remove(&job) else { return };
-        known.cancel();
-        let home = self.home(job);
-        if self.world.disk.exists(&home)
-            && let Err(error) = self.world.disk.remove_all(&home)
+        let Some(state) = self.jobs.lock().remove(&job) else { return };
+        state.cancel();
+        let job_dir = self.job_dir(job);
+        if self.world.disk.exists(&job_dir)
+            && let Err(error) = self.world.disk.remove_all(&job_dir)
         {
-            tracing::warn!(home = %home.display(), %error, "the files of a job stay behind");
+            tracing::warn!(job_dir = %job_dir.display(), %error, "cannot remove the job's local directory");
         }
     }
 
-    /// Whether no job needs what is here.
+    /// Whether no job needs the stored state.
     pub(crate) fn is_idle(&self) -> bool {
         let now = self.world.clock.now();
-        self.jobs.lock().values().all(|known| now.since(*known.heard.lock()) >= FORGOTTEN)
+        self.jobs
+            .lock()
+            .values()
+            .all(|state| now.since(*state.last_heard.lock()) >= JOB_IDLE_TIMEOUT)
     }
 
-    /// The jobs that run.
+    /// Lists the running jobs.
     pub(crate) fn rows(&self) -> Vec<JobRow> {
         let now = self.world.clock.now();
         let jobs = self.jobs.lock();
-        let row = |(job, known): (&u64, &Arc<JobStore>)| JobRow {
+        let row = |(job, state): (&u64, &Arc<JobStore>)| JobRow {
             job: *job,
-            view: known.view.lock().clone(),
+            view: state.view.lock().clone(),
             over: false,
-            age_ms: now.since(*known.heard.lock()).as_millis() as u64,
+            age_ms: now.since(*state.last_heard.lock()).as_millis() as u64,
         };
         jobs.iter().map(row).collect()
     }
 
-    /// Wants a job to end; tells whether it is known here.
+    /// Marks a job as killed. Returns whether this worker knows the job.
     pub(crate) fn kill(&self, job: u64) -> bool {
         let jobs = self.jobs.lock();
-        let known = jobs.get(&job);
-        known.inspect(|known| known.killed.store(true, Ordering::Relaxed)).is_some()
+        let state = jobs.get(&job);
+        state.inspect(|state| state.killed.store(true, Ordering::Relaxed)).is_some()
     }
 
     fn logs_of(&self, job: u64) -> PathBuf {
-        self.home(job).join("logs")
+        self.job_dir(job).join("logs")
     }
 
-    /// What an attempt that has ended said on standard error; none if it said nothing, or enough of its job is kept.
+    /// The log of a finished attempt, to be saved. `None` if the log is empty or the job has
+    /// reached [`MAX_SAVED_LOGS`].
     pub(crate) fn log(&self, job: u64, label: &str) -> Option<Vec<u8>> {
         let known = self.jobs.lock().get(&job).cloned()?;
         let text = self.world.disk.read(&self.logs_of(job).join(label)).ok()?;
-        let keep = !text.is_empty() && known.kept.fetch_add(1, Ordering::Relaxed) < KEPT;
+        let keep =
+            !text.is_empty() && known.saved_logs.fetch_add(1, Ordering::Relaxed) < MAX_SAVED_LOGS;
         keep.then_some(text)
     }
 
-    /// What the programs of a job said on standard error here, the end of it if it was much.
+    /// The local logs of a job, each truncated to its tail.
     pub(crate) fn logs(&self, job: u64) -> Result<Vec<Log>, Error> {
         let dir = self.logs_of(job);
         if !self.world.disk.exists(&dir) {
@@ -322,12 +331,12 @@ impl Store {
         }
         let failed = |error| Error::disk(format!("reading the logs in {}", dir.display()), error);
         let mut logs = Vec::new();
-        let mut left = history::ALL_LOGS;
+        let mut remaining = history::MAX_JOB_LOG_BYTES;
         for path in self.world.disk.list(&dir).map_err(failed)? {
             let text = self.world.disk.read(&path).map_err(failed)?;
             let text = history::tail(&text);
-            let text = text[text.len() - text.len().min(left)..].to_vec();
-            left -= text.len();
+            let text = text[text.len() - text.len().min(remaining)..].to_vec();
+            remaining -= text.len();
             let label = path.file_name().map(|name| name.to_string_lossy().into_owned());
             let (label, place) = (label.unwrap_or_default(), String::new());
             logs.push(Log { label, text, place });

@@ -1,5 +1,5 @@
-//! One attempt of a task on a worker: what it needs, and how the two kinds of tasks do their work. Which
-//! attempts are made, and where, is not known here.
+//! The building blocks of a task attempt: its context, map output collection, fetching, merging,
+//! output writing, and calls into native functions.
 
 pub(crate) mod collect;
 pub(crate) mod fetch;
@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use world::World;
 
 use super::{
-    abandoned::{GRACE, Left},
-    monitor::Gauge,
+    abandoned::{GRACE_PERIOD, UserThreads},
+    monitor::AttemptMonitor,
     store::{JobStore, Store},
-    watchdog::Spreads,
+    watchdog::WatchedPartition,
 };
 use crate::{
     api::Job,
@@ -32,73 +32,73 @@ use crate::{
     },
 };
 
-/// What every attempt needs.
+/// Everything that one attempt needs from its worker.
 #[derive(Clone)]
-pub(crate) struct Bench {
+pub(crate) struct TaskContext {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) store: Arc<Store>,
     pub(crate) job: Arc<JobStore>,
     pub(crate) peers: Peers,
-    /// The native job, if it is one.
+    /// The job's functions; `None` for a streaming job.
     pub(crate) native: Option<Job>,
     pub(crate) spec: Arc<JobSpec>,
-    /// The job's number.
-    pub(crate) number: u64,
-    /// Memory for records, beyond which the local disk is used.
+    /// The job ID.
+    pub(crate) job_id: u64,
+    /// Memory budget for records. Further data spills to the local disk.
     pub(crate) memory: u64,
-    pub(crate) gauge: Arc<Gauge>,
-    /// Told when a function was struck by a signal.
-    pub(crate) damage: Arc<Notify>,
-    /// The threads of functions.
-    pub(crate) left: Arc<Left>,
+    pub(crate) monitor: Arc<AttemptMonitor>,
+    /// Notified when a user function crashes with a signal.
+    pub(crate) crashed: Arc<Notify>,
+    /// Tracks the threads of user functions.
+    pub(crate) threads: Arc<UserThreads>,
 }
 
-/// A function of the job did what ends a process, or does not return. Its thread holds its ends of the queues forever:
-/// nobody waits for those at the other ends.
+/// A user function crashed or did not return. Its thread holds its queue endpoints forever, so
+/// callers must not wait for the other ends of those queues.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Struck {
-    #[error("the function was struck by {0}")]
-    By(&'static str),
+pub(crate) enum Aborted {
+    #[error("the function crashed with {0}")]
+    Signal(&'static str),
     #[error(
-        "the function gave no sign of life for {} s, and was left behind (mapreduce.task.timeout)",
+        "the function made no progress for {} s and was abandoned (mapreduce.task.timeout)",
         .0.as_secs_f64()
     )]
-    Silent(Duration),
-    #[error("the attempt was given up, and the function left behind")]
-    Unwanted,
+    TimedOut(Duration),
+    #[error("the attempt was cancelled and the function was abandoned")]
+    Cancelled,
 }
 
-impl Bench {
-    /// Runs functions of the job on a thread.
-    pub(crate) async fn foreign<T: Send + 'static>(
+impl TaskContext {
+    /// Runs user code on a dedicated thread, guarding against crashes and hangs.
+    pub(crate) async fn run_user_code<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Struck> {
-        let (thread, waits) = self.left.begin();
+    ) -> Result<T, Aborted> {
+        let (thread, waiter) = self.threads.begin();
         let work = move || {
             let _thread = thread;
             work()
         };
         let timeout = self.spec.timeout;
-        // Nobody waits long for one that is not wanted any more.
-        let unwanted = async {
-            self.gauge.cancelled().await;
-            self.world.clock.sleep(GRACE).await;
+        // After cancellation, wait only for the grace period.
+        let cancelled = async {
+            self.monitor.cancelled().await;
+            self.world.clock.sleep(GRACE_PERIOD).await;
         };
-        let struck = tokio::select! {
+        let aborted = tokio::select! {
             biased;
             done = self.world.foreign(work) => return done.map_err(|signal| {
-                self.damage.notify_one();
-                Struck::By(signal)
+                self.crashed.notify_one();
+                Aborted::Signal(signal)
             }),
-            () = self.gauge.turns.overdue(&self.world, timeout) => Struck::Silent(timeout),
-            () = unwanted => Struck::Unwanted,
+            () = self.monitor.watchdog.timed_out(&self.world, timeout) => Aborted::TimedOut(timeout),
+            () = cancelled => Aborted::Cancelled,
         };
-        waits.give_up();
-        // If it returns after all, it goes no further.
-        self.gauge.cancel();
-        Err(struck)
+        waiter.give_up();
+        // If the function returns after all, its attempt must not continue.
+        self.monitor.cancel();
+        Err(aborted)
     }
 
     pub(crate) fn streaming(&self) -> Option<&Streaming> {
@@ -108,7 +108,7 @@ impl Bench {
         }
     }
 
-    /// How records get from the maps to the reduces.
+    /// The key order and partitioner of the job.
     pub(crate) fn route(&self) -> Route {
         match (&self.spec.shuffle, &self.native) {
             (Some(shuffle), _) => Route {
@@ -116,38 +116,41 @@ impl Bench {
                 partition: Arc::new(shuffle.partitioner.clone()),
             },
             (None, Some(job)) => {
-                let (partition, turns) = (job.partition.clone(), self.gauge.turns.clone());
-                Route { order: Order::Bytes, partition: Arc::new(Spreads { partition, turns }) }
+                let (partition, watchdog) = (job.partition.clone(), self.monitor.watchdog.clone());
+                Route {
+                    order: Order::Bytes,
+                    partition: Arc::new(WatchedPartition { partition, watchdog }),
+                }
             }
             (None, None) => Route { order: Order::Bytes, partition: Arc::new(Partitioner::Hadoop) },
         }
     }
 }
 
-/// A map attempt.
+/// The parameters of a map attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct MapWork {
     pub(crate) map: u32,
     pub(crate) attempt: u32,
     pub(crate) pieces: Vec<crate::proto::Piece>,
-    /// Where the output of a job without reduces goes.
+    /// Temporary output path, used by jobs without reduces.
     pub(crate) temporary: String,
-    /// Records that are left out, by their number in the split.
+    /// Indexes of the records to skip, within the split.
     pub(crate) skip: Vec<u64>,
 }
 
-/// A reduce attempt.
+/// The parameters of a reduce attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct ReduceWork {
     pub(crate) reduce: u32,
     pub(crate) attempt: u32,
     pub(crate) temporary: String,
-    /// Key groups that are left out, by their number in the partition.
+    /// Indexes of the key groups to skip, within the partition.
     pub(crate) skip: Vec<u64>,
 }
 
-/// The number among all records or key groups of the one that came as `number` when those in `skip`, which are in order,
-/// were left out.
-pub(crate) fn among_all(number: u64, skip: &[u64]) -> u64 {
+/// Converts an index among the records or groups that were not skipped to an index among all of
+/// them. `skip` must be sorted.
+pub(crate) fn original_index(number: u64, skip: &[u64]) -> u64 {
     skip.iter().fold(number, |number, skipped| number + u64::from(*skipped <= number))
 }

@@ -1,6 +1,6 @@
-//! Whose turn it is on the thread of a native task: a function's of the job, or the framework's, which the function calls
-//! to read, write or count. A function whose turn never ends cannot be told from one that works long, except by time. What the
-//! function does is not known here.
+//! Detects hung user functions. The thread of a native attempt alternates between user code and
+//! framework code, which user code calls to read, write or count. A function is considered hung if
+//! the thread stays in user code for the whole task timeout.
 
 use std::{
     sync::{
@@ -14,60 +14,61 @@ use world::World;
 
 use crate::{data::shuffle::order::Partition, error::Error};
 
-/// How often it is looked whether the turn has changed, at most and at least.
-const LOOKS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Minimum and maximum polling interval.
+const POLL_BOUNDS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// Turns so far; the functions' are the odd ones. Only the thread itself changes it, several times for each record: it
-/// costs as little as can be.
+/// Counts switches between framework and user code; an odd value means user code. Only the
+/// attempt's thread writes the counter, several times per record, so it avoids atomic
+/// read-modify-write.
 #[derive(Default)]
-pub(crate) struct Turns(AtomicU64);
+pub(crate) struct Watchdog(AtomicU64);
 
-impl Turns {
-    fn pass(&self) {
+impl Watchdog {
+    fn toggle(&self) {
         self.0.store(self.0.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Does `work` of the other side: of a function where the framework is at its turn, of the framework where a function is.
+    /// Runs `work` on the other side: as user code when called from the framework, and vice versa.
     #[inline(always)]
-    pub(crate) fn pass_to<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.pass();
-        let done = work();
-        self.pass();
-        done
+    pub(crate) fn switch<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.toggle();
+        let result = work();
+        self.toggle();
+        result
     }
 
-    /// Ready when a function has been at its turn for `limit`: it has neither read, written nor counted anything. Time that the
-    /// framework takes is nobody's fault.
-    pub(crate) async fn overdue(&self, world: &World, limit: Duration) {
+    /// Completes when user code has run for `limit` without reading, writing or counting. Time in
+    /// framework code does not count.
+    pub(crate) async fn timed_out(&self, world: &World, limit: Duration) {
         if limit.is_zero() {
             return std::future::pending().await;
         }
         let (mut seen, mut since) = (self.0.load(Ordering::Relaxed), world.clock.now());
         loop {
             let now = world.clock.now();
-            let turn = self.0.load(Ordering::Relaxed);
-            if turn != seen || turn.is_multiple_of(2) {
-                (seen, since) = (turn, now);
+            let switches = self.0.load(Ordering::Relaxed);
+            if switches != seen || switches.is_multiple_of(2) {
+                (seen, since) = (switches, now);
             } else if now.since(since) >= limit {
                 return;
             }
-            world.clock.sleep_until(now + (limit / 8).clamp(LOOKS.0, LOOKS.1)).await;
+            world.clock.sleep_until(now + (limit / 8).clamp(POLL_BOUNDS.0, POLL_BOUNDS.1)).await;
         }
     }
 }
 
-/// A partitioner of the job.
-pub(crate) struct Spreads {
+/// Runs a job's partitioner as user code under the watchdog.
+pub(crate) struct WatchedPartition {
     pub(crate) partition: Arc<dyn Partition>,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) watchdog: Arc<Watchdog>,
 }
 
-impl Partition for Spreads {
+impl Partition for WatchedPartition {
     fn of(&self, key: &[u8], partitions: u32) -> Result<u32, Error> {
-        self.turns.pass_to(|| self.partition.of(key, partitions))
+        self.watchdog.switch(|| self.partition.of(key, partitions))
     }
 
     fn of_hashed(&self, key: &[u8], hash: u64, partitions: u32) -> Result<u32, Error> {
-        self.turns.pass_to(|| self.partition.of_hashed(key, hash, partitions))
+        self.watchdog.switch(|| self.partition.of_hashed(key, hash, partitions))
     }
 }

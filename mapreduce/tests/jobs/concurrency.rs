@@ -1,4 +1,4 @@
-//! Jobs and attempts side by side: two jobs on the same workers, two attempts of one task, somebody who ends a job.
+//! Concurrent jobs on the same workers, concurrent attempts of one task, and killing a job.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,22 +6,22 @@ use mapreduce::{Error, JobSpec};
 
 use crate::{
     harness::{self, Counts, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
-/// Two workers, of which the first stops in its first read until it gets permits.
-async fn workers(files: &Arc<Memory>) -> (Workers, Arc<Through>) {
+/// Two workers. The first blocks in its first read until it gets permits.
+async fn workers(files: &Arc<MemoryFiles>) -> (Workers, Arc<FaultyFiles>) {
     let mut workers = Workers::new();
-    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(files) });
+    let stuck = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(files) });
     workers.add(stuck.clone(), 64 << 20).await;
     workers.add(stuck.follower(), 64 << 20).await;
     (workers, stuck)
 }
 
 /// Two workers that both stop in their first read, so that no job ends until they get permits.
-async fn stopped_workers(files: &Arc<Memory>) -> (Workers, Arc<Through>) {
+async fn stopped_workers(files: &Arc<MemoryFiles>) -> (Workers, Arc<FaultyFiles>) {
     let mut workers = Workers::new();
-    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(files) });
+    let stuck = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(files) });
     for _ in 0..2 {
         workers.add(stuck.clone(), 64 << 20).await;
     }
@@ -33,9 +33,9 @@ fn words(counts: &Counts) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_jobs_at_once_share_the_workers_and_nothing_else() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 4, 20_000);
+async fn concurrent_jobs_are_isolated() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 4, 20_000);
     let mut one_file = Counts::new();
     harness::count(&mut one_file, &files.get("/in/0").unwrap());
     let (workers, stuck) = stopped_workers(&files).await;
@@ -66,26 +66,26 @@ async fn two_jobs_at_once_share_the_workers_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_with_a_backup_attempt_is_counted_once() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 4, 20_000);
+async fn backed_up_task_is_counted_once() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 4, 20_000);
     let (workers, stuck) = workers(&files).await;
     let spec = |output| JobSpec { together: false, ..harness::spec(output) };
     let (backed_up, _) = workers.run(&files, spec("/out")).await.unwrap();
     assert!(stuck.reads.load(Ordering::SeqCst) > 0);
-    // Whatever the first worker had begun was done by the second.
+    // The second worker finished every task that the first had started.
     let (made, first) = backed_up.backups;
     assert!(made > 0 && made == first && backed_up.failures == 0, "{made} {first}");
     check(&files, "/out", &expected, 3);
     stuck.gate.add_permits(1000);
-    let (calm, _) = workers.run(&files, spec("/calm")).await.unwrap();
-    assert_eq!((calm.backups, &calm.counters), ((0, 0), &backed_up.counters));
+    let (baseline, _) = workers.run(&files, spec("/calm")).await.unwrap();
+    assert_eq!((baseline.backups, &baseline.counters), ((0, 0), &backed_up.counters));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_is_killed_ends_and_takes_its_output_with_it() {
-    let files = Arc::new(Memory::new());
-    harness::few(&files, 2, 20_000);
+async fn killed_job_removes_its_output() {
+    let files = Arc::new(MemoryFiles::new());
+    harness::small_input(&files, 2, 20_000);
     let (workers, stuck) = stopped_workers(&files).await;
     let killed = async {
         until(&workers.world, || stuck.reads.load(Ordering::SeqCst) > 0).await;
@@ -103,8 +103,8 @@ async fn a_job_that_is_killed_ends_and_takes_its_output_with_it() {
         assert!(matches!(done, Err(Error::Killed)), "{done:?}");
     };
     tokio::join!(ends, killed);
-    assert!(files.named("/out").is_none());
-    // What still ran takes a moment to end.
+    assert!(files.lookup("/out").is_none());
+    // The running attempts take a moment to stop.
     stuck.gate.add_permits(1000);
-    until(&workers.world, || workers.left_behind() == 0).await;
+    until(&workers.world, || workers.leftover_files() == 0).await;
 }

@@ -1,4 +1,4 @@
-//! An election in memory: whoever stood first leads, until its session ends.
+//! An in-memory election. The earliest candidate leads until its session ends.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,95 +11,100 @@ use world::World;
 #[derive(Default)]
 struct State {
     last: u64,
-    /// Term, session and job of those that stand.
-    standing: BTreeMap<u64, (u64, u64)>,
-    /// The outputs of jobs that are not over.
+    /// The session and job of each candidate, by term.
+    candidates: BTreeMap<u64, (u64, u64)>,
+    /// Output directories of the unfinished jobs.
     open: BTreeMap<u64, String>,
 }
 
 impl State {
     fn is_led(&self, job: u64) -> bool {
-        self.standing.values().any(|(_, of)| *of == job)
+        self.candidates.values().any(|(_, of)| *of == job)
     }
 }
 
-/// Where it is counted.
+/// The election state shared by all sessions.
 #[derive(Default)]
-pub(crate) struct Urn {
+pub(crate) struct MemoryElection {
     state: Mutex<State>,
     changed: Notify,
 }
 
-impl Urn {
-    /// Ballots in the name of a session.
-    pub(crate) fn voter(self: &Arc<Self>, world: &World, session: u64) -> Arc<dyn Election> {
-        Arc::new(Voter { urn: self.clone(), world: world.clone(), session })
+impl MemoryElection {
+    /// A handle to the election for `session`.
+    pub(crate) fn for_session(self: &Arc<Self>, world: &World, session: u64) -> Arc<dyn Election> {
+        Arc::new(SessionHandle { election: self.clone(), world: world.clone(), session })
     }
 
-    /// A session ends, and all that it stood for.
+    /// Ends a session and all its candidacies.
     pub(crate) fn end(&self, session: u64) {
-        self.state.lock().standing.retain(|_, (of, _)| *of != session);
+        self.state.lock().candidates.retain(|_, (of, _)| *of != session);
         self.changed.notify_waiters();
     }
 
-    /// How many stand.
-    pub(crate) fn standing(&self) -> usize {
-        self.state.lock().standing.len()
+    /// Number of candidates.
+    pub(crate) fn candidates(&self) -> usize {
+        self.state.lock().candidates.len()
     }
 
-    /// How many jobs are not over.
+    /// Number of unfinished jobs.
     pub(crate) fn open(&self) -> usize {
         self.state.lock().open.len()
     }
 }
 
-struct Voter {
-    urn: Arc<Urn>,
+struct SessionHandle {
+    election: Arc<MemoryElection>,
     world: World,
     session: u64,
 }
 
 #[async_trait]
-impl Election for Voter {
+impl Election for SessionHandle {
     async fn stand(&self, job: u64, _: &str, output: &str) -> Result<Box<dyn Candidacy>, Error> {
-        let mut state = self.urn.state.lock();
+        let mut state = self.election.state.lock();
         state.last += 1;
         let term = state.last;
-        state.standing.insert(term, (self.session, job));
+        state.candidates.insert(term, (self.session, job));
         state.open.insert(job, output.to_owned());
-        Ok(Box::new(Standing { urn: self.urn.clone(), world: self.world.clone(), term, job }))
+        Ok(Box::new(Candidate {
+            election: self.election.clone(),
+            world: self.world.clone(),
+            term,
+            job,
+        }))
     }
 
     async fn orphans(&self) -> Result<Vec<Orphan>, Error> {
-        let state = self.urn.state.lock();
+        let state = self.election.state.lock();
         let orphans = state.open.iter().filter(|(job, _)| !state.is_led(**job));
         Ok(orphans.map(|(job, output)| Orphan { job: *job, output: output.clone() }).collect())
     }
 }
 
-struct Standing {
-    urn: Arc<Urn>,
+struct Candidate {
+    election: Arc<MemoryElection>,
     world: World,
     term: u64,
     job: u64,
 }
 
 #[async_trait]
-impl Candidacy for Standing {
+impl Candidacy for Candidate {
     fn term(&self) -> Term {
         Term(self.term)
     }
 
-    async fn lead(&self, patience: Duration) -> Result<bool, Error> {
-        let deadline = self.world.clock.now() + patience;
+    async fn lead(&self, timeout: Duration) -> Result<bool, Error> {
+        let deadline = self.world.clock.now() + timeout;
         loop {
-            let changed = self.urn.changed.notified();
+            let changed = self.election.changed.notified();
             {
-                let state = self.urn.state.lock();
-                if !state.standing.contains_key(&self.term) {
-                    return Err(Error::Election("it stands no more".to_owned()));
+                let state = self.election.state.lock();
+                if !state.candidates.contains_key(&self.term) {
+                    return Err(Error::Election("the candidacy has ended".to_owned()));
                 }
-                let first = state.standing.iter().find(|(_, (_, job))| *job == self.job);
+                let first = state.candidates.iter().find(|(_, (_, job))| *job == self.job);
                 if first.is_some_and(|(term, _)| *term == self.term) {
                     return Ok(true);
                 }
@@ -111,16 +116,16 @@ impl Candidacy for Standing {
     }
 
     async fn resign(self: Box<Self>) {
-        let (urn, job) = (self.urn.clone(), self.job);
+        let (election, job) = (self.election.clone(), self.job);
         self.withdraw().await;
-        let mut state = urn.state.lock();
+        let mut state = election.state.lock();
         if !state.is_led(job) {
             state.open.remove(&job);
         }
     }
 
     async fn withdraw(self: Box<Self>) {
-        self.urn.state.lock().standing.remove(&self.term);
-        self.urn.changed.notify_waiters();
+        self.election.state.lock().candidates.remove(&self.term);
+        self.election.changed.notify_waiters();
     }
 }

@@ -1,4 +1,4 @@
-//! What a job says, and leaves, when it cannot work: full disks, an output that somebody takes away, a worker that is killed.
+//! Error reporting and cleanup for full disks, a removed output, and stopped or killed workers.
 
 use std::{
     io,
@@ -11,15 +11,15 @@ use world::{Disk, File, OpenMode, disk::Space};
 
 use crate::{
     harness::{self, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
-/// A disk that takes no more than so many bytes at once; none: it is full.
-struct Narrow(Arc<dyn Disk>, usize);
+/// A disk that fails writes above a size limit with ENOSPC. A limit of 0 means a full disk.
+struct LimitedDisk(Arc<dyn Disk>, usize);
 
-struct NarrowFile(Arc<dyn File>, usize);
+struct LimitedFile(Arc<dyn File>, usize);
 
-impl File for NarrowFile {
+impl File for LimitedFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
     }
@@ -49,9 +49,9 @@ impl File for NarrowFile {
     }
 }
 
-impl Disk for Narrow {
+impl Disk for LimitedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(NarrowFile(self.0.open(path, mode)?, self.1)))
+        Ok(Arc::new(LimitedFile(self.0.open(path, mode)?, self.1)))
     }
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.0.create_dir_all(path)
@@ -77,25 +77,25 @@ impl Disk for Narrow {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_without_room_for_map_output_says_so_and_where() {
-    let files = Arc::new(Memory::new());
-    harness::few(&files, 2, 20_000);
+async fn full_worker_disk_is_reported() {
+    let files = Arc::new(MemoryFiles::new());
+    harness::small_input(&files, 2, 20_000);
     let mut workers = Workers::new();
-    workers.world.disk = Arc::new(Narrow(workers.world.disk.clone(), 0));
+    workers.world.disk = Arc::new(LimitedDisk(workers.world.disk.clone(), 0));
     workers.add(files.clone(), 64 << 20).await;
     let error = workers.run(&files, harness::spec("/out")).await.unwrap_err().to_string();
     assert!(error.contains("plumeria-map-") && error.contains("no storage space"), "{error}");
-    assert!(files.below("/out").is_empty() && workers.left_behind() == 0);
+    assert!(files.below("/out").is_empty() && workers.leftover_files() == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reduce_does_not_hold_the_whole_part_of_a_large_map_in_memory() {
-    let files = Arc::new(Memory::new());
+async fn large_map_output_streams_to_disk() {
+    let files = Arc::new(MemoryFiles::new());
     let records: String = (0..80_000_u32).rev().map(|number| format!("{number:0100}")).collect();
     files.put("/in/records", records.as_bytes());
     let mut workers = Workers::new();
-    // What lies in memory as a whole is written so.
-    workers.world.disk = Arc::new(Narrow(workers.world.disk.clone(), 6 << 20));
+    // A part held in memory as a whole would be spilled in one oversized write.
+    workers.world.disk = Arc::new(LimitedDisk(workers.world.disk.clone(), 6 << 20));
     workers.add(files.clone(), 2 << 20).await;
     let arguments = vec!["100".to_owned(), "fixed".to_owned()];
     let spec = JobSpec {
@@ -112,45 +112,45 @@ async fn a_reduce_does_not_hold_the_whole_part_of_a_large_map_in_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_volume_fails_the_job_and_half_of_the_output_is_not_left() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 2, 20_000);
-    let full = Arc::new(Through::new(&files));
+async fn full_volume_leaves_no_partial_output() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 2, 20_000);
+    let full = Arc::new(FaultyFiles::new(&files));
     full.full.store(true, Ordering::SeqCst);
     let mut workers = Workers::new();
     workers.add(full.clone(), 64 << 20).await;
     let error = workers.run(&files, harness::spec("/out")).await.unwrap_err().to_string();
     assert!(error.contains("/part-") && error.contains("no space left on the volume"), "{error}");
-    assert!(files.named("/out").is_none());
+    assert!(files.lookup("/out").is_none());
     full.full.store(false, Ordering::SeqCst);
     workers.run(&files, harness::spec("/out")).await.unwrap();
     check(&files, "/out", &expected, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_output_that_is_taken_away_while_the_job_runs_is_named_and_does_not_come_back() {
-    let files = Arc::new(Memory::new());
-    harness::few(&files, 2, 20_000);
-    let waiting = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+async fn removed_output_fails_the_job() {
+    let files = Arc::new(MemoryFiles::new());
+    harness::small_input(&files, 2, 20_000);
+    let waiting = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     let mut workers = Workers::new();
     workers.add(waiting.clone(), 64 << 20).await;
     let spec = JobSpec { early_percent: 101, ..harness::spec("/out") };
-    let taken = async {
+    let remove_output = async {
         until(&workers.world, || waiting.reads.load(Ordering::SeqCst) > 0).await;
         mapreduce::Files::remove(files.as_ref(), "/out").await.unwrap();
         waiting.gate.add_permits(1000);
     };
-    let (done, ()) = tokio::join!(workers.run(&files, spec), taken);
+    let (done, ()) = tokio::join!(workers.run(&files, spec), remove_output);
     let error = done.unwrap_err().to_string();
     assert!(error.contains("/out") && error.contains("removed or moved"), "{error}");
-    assert!(files.named("/out").is_none());
+    assert!(files.lookup("/out").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_leaves_takes_no_more_and_costs_no_task_an_attempt() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 6, 20_000);
-    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+async fn worker_shutdown_costs_no_task_attempt() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 6, 20_000);
+    let stuck = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     let mut workers = Workers::new();
     workers.add(stuck.clone(), 64 << 20).await;
     workers.add(stuck.follower(), 64 << 20).await;
@@ -166,14 +166,16 @@ async fn a_worker_that_leaves_takes_no_more_and_costs_no_task_an_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_ends_the_programs_that_it_left_when_it_was_killed() {
+async fn restarted_worker_kills_old_programs() {
     let mut workers = Workers::new();
-    let place = workers.directory().join("worker-0/plumeria-job-0000000000000001/work/m-00000-0");
-    workers.world.disk.create_dir_all(&place).unwrap();
-    let mut left = std::process::Command::new("sleep");
-    left.arg("1000").current_dir(&place).env("mapreduce_task_attempt_id", "attempt_1");
-    let mut left = std::os::unix::process::CommandExt::process_group(&mut left, 0).spawn().unwrap();
-    workers.add(Arc::new(Memory::new()), 1 << 20).await;
-    assert!(!left.wait().unwrap().success());
-    assert_eq!(workers.left_behind(), 0);
+    let work_dir =
+        workers.directory().join("worker-0/plumeria-job-0000000000000001/work/m-00000-0");
+    workers.world.disk.create_dir_all(&work_dir).unwrap();
+    let mut orphan = std::process::Command::new("sleep");
+    orphan.arg("1000").current_dir(&work_dir).env("mapreduce_task_attempt_id", "attempt_1");
+    let mut orphan =
+        std::os::unix::process::CommandExt::process_group(&mut orphan, 0).spawn().unwrap();
+    workers.add(Arc::new(MemoryFiles::new()), 1 << 20).await;
+    assert!(!orphan.wait().unwrap().success());
+    assert_eq!(workers.leftover_files(), 0);
 }

@@ -1,4 +1,4 @@
-//! Input, its counts, workers of this process, and what a finished job must have left.
+//! Test input, expected word counts, in-process workers and output checks.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -6,29 +6,29 @@ use mapreduce::{
     Cluster, Config, Election, Error, Files, JobRegistry, JobSpec, Peers, Progress, Submission,
     Summary, Watch, Worker, WorkerAddress, run,
 };
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 use world::World;
 
-use crate::memory::Memory;
+use crate::memory::MemoryFiles;
 
 pub(crate) type Counts = BTreeMap<Vec<u8>, u64>;
 
-/// Text with every kind of blank, bytes that are no UTF-8, and words of all lengths; the same for the same seed.
+/// Seeded random text with all whitespace characters, invalid UTF-8, and words of varied length.
 pub(crate) fn text(seed: u64, bytes: usize) -> Vec<u8> {
-    let mut state = seed;
-    let mut roll = move || {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        state >> 33
-    };
+    let mut rng = SplitMix64::seed_from_u64(seed);
+    let mut random = move || rng.next_u64() >> 33;
     let mut text = Vec::with_capacity(bytes + 64);
     while text.len() < bytes {
-        let word = (roll() % 5000).min(roll() % 5000);
+        let word = (random() % 5000).min(random() % 5000);
         match word % 50 {
             7 => text.extend_from_slice(&[0xff, 0xfe, 0x80 | (word as u8 & 0x3f)]),
             8 => text.extend_from_slice(format!("long-{word}-").repeat(20).as_bytes()),
             _ => text.extend_from_slice(format!("w{word}").as_bytes()),
         }
-        text.push(b" \n\t\r\x0b\x0c  "[roll() as usize % 8]);
+        text.push(b" \n\t\r\x0b\x0c  "[random() as usize % 8]);
     }
     text
 }
@@ -40,8 +40,8 @@ pub(crate) fn count(counts: &mut Counts, bytes: &[u8]) {
     }
 }
 
-/// So many files of words, and the counts of these.
-pub(crate) fn few(files: &Memory, number: u64, bytes: usize) -> Counts {
+/// Creates `number` input files and returns their word counts.
+pub(crate) fn small_input(files: &MemoryFiles, number: u64, bytes: usize) -> Counts {
     let mut counts = Counts::new();
     for number in 0..number {
         let content = text(number, bytes);
@@ -51,8 +51,8 @@ pub(crate) fn few(files: &Memory, number: u64, bytes: usize) -> Counts {
     counts
 }
 
-/// The input of most tests, and its counts.
-pub(crate) fn input(files: &Memory) -> Counts {
+/// Creates the standard input set and returns its word counts.
+pub(crate) fn input(files: &MemoryFiles) -> Counts {
     let mut counts = Counts::new();
     for number in 0..200 {
         let content = text(number, 500 + number as usize * 20);
@@ -70,8 +70,8 @@ pub(crate) fn input(files: &Memory) -> Counts {
     counts
 }
 
-/// Parts are sorted, disjoint, and together what they should be.
-pub(crate) fn check(files: &Memory, output: &str, expected: &Counts, reduces: u32) {
+/// Asserts that the parts are sorted and disjoint, and together equal `expected`.
+pub(crate) fn check(files: &MemoryFiles, output: &str, expected: &Counts, reduces: u32) {
     let mut all = Counts::new();
     for part in 0..reduces {
         let path = format!("{output}/part-{part:05}");
@@ -94,13 +94,13 @@ pub(crate) fn check(files: &Memory, output: &str, expected: &Counts, reduces: u3
     assert_eq!(names, ["_SUCCESS"]);
 }
 
-/// Workers of this process.
+/// A set of in-process workers.
 pub(crate) struct Workers {
     pub(crate) world: World,
     pub(crate) peers: Peers,
-    /// Where those that are added from now on may be elected.
+    /// The election used by workers added from now on.
     pub(crate) ballots: Option<Arc<dyn Election>>,
-    /// The native jobs that those know.
+    /// The native jobs of workers added from now on.
     pub(crate) programs: JobRegistry,
     workers: Vec<Arc<Worker>>,
     dir: tempfile::TempDir,
@@ -133,7 +133,7 @@ impl Workers {
 
     pub(crate) async fn run(
         &self,
-        files: &Arc<Memory>,
+        files: &Arc<MemoryFiles>,
         spec: JobSpec,
     ) -> Result<(Summary, Progress), Error> {
         let watch = Watch::default();
@@ -144,7 +144,7 @@ impl Workers {
 
     pub(crate) async fn run_watched(
         &self,
-        files: &Arc<Memory>,
+        files: &Arc<MemoryFiles>,
         spec: JobSpec,
         watch: &Watch,
     ) -> Result<Summary, Error> {
@@ -160,7 +160,7 @@ impl Workers {
         self.workers.iter().map(|worker| worker.place().clone()).collect()
     }
 
-    pub(crate) fn left_behind(&self) -> usize {
+    pub(crate) fn leftover_files(&self) -> usize {
         self.workers
             .iter()
             .map(|worker| {
@@ -184,11 +184,11 @@ pub(crate) fn spec(output: &str) -> JobSpec {
     }
 }
 
-/// Waits until `what` is so.
-pub(crate) async fn until(world: &World, what: impl Fn() -> bool) {
+/// Waits until `condition` holds.
+pub(crate) async fn until(world: &World, condition: impl Fn() -> bool) {
     let deadline = world.clock.now() + Duration::from_secs(60);
-    while !what() {
-        assert!(world.clock.now() < deadline, "it does not come to it");
+    while !condition() {
+        assert!(world.clock.now() < deadline, "timed out waiting for the condition");
         world.clock.sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,37 +1,37 @@
-//! What is known of a job when it is over, and when the workers that ran it are gone.
+//! The job history and saved logs, which outlive the workers.
 
 use std::sync::Arc;
 
 use mapreduce::{Cluster, Error, JobInfo, JobSpec, Phase, Summary, Watch, run, streaming_options};
 
 use crate::{
-    election::Urn,
+    election::MemoryElection,
     harness::{Workers, submission},
-    memory::Memory,
+    memory::MemoryFiles,
 };
 
-/// A cluster whose coordinators are elected, as that of a mount.
-struct Elected {
-    files: Arc<Memory>,
-    urn: Arc<Urn>,
+/// A cluster with a coordinator election, as in a real deployment.
+struct TestCluster {
+    files: Arc<MemoryFiles>,
+    election: Arc<MemoryElection>,
     workers: Workers,
 }
 
-impl Elected {
-    async fn new(files: &Arc<Memory>, count: u64) -> Self {
-        let (urn, mut workers) = (Arc::new(Urn::default()), Workers::new());
+impl TestCluster {
+    async fn new(files: &Arc<MemoryFiles>, count: u64) -> Self {
+        let (election, mut workers) = (Arc::new(MemoryElection::default()), Workers::new());
         for session in 1..=count {
-            workers.ballots = Some(urn.voter(&workers.world, session));
+            workers.ballots = Some(election.for_session(&workers.world, session));
             workers.add(files.clone(), 64 << 20).await;
         }
-        Self { files: files.clone(), urn, workers }
+        Self { files: files.clone(), election, workers }
     }
 
     async fn run(&self, spec: JobSpec) -> Result<Summary, Error> {
         let cluster = Cluster {
             files: self.files.clone(),
             peers: self.workers.peers.clone(),
-            ballots: Some(self.urn.voter(&self.workers.world, 0)),
+            ballots: Some(self.election.for_session(&self.workers.world, 0)),
         };
         let places = self.workers.places();
         run(&self.workers.world, &cluster, &places, submission(spec), &Watch::default()).await
@@ -41,7 +41,7 @@ impl Elected {
         mapreduce::history(&self.workers.peers, &self.workers.places()).await.unwrap()
     }
 
-    /// Labels and texts of the logs of a job.
+    /// The label and text of each of a job's logs.
     async fn logs(&self, job: u64) -> Vec<(String, String)> {
         let logs = mapreduce::logs(&self.workers.peers, &self.workers.places(), job).await.unwrap();
         let text = |text: Vec<u8>| String::from_utf8(text).unwrap();
@@ -49,7 +49,7 @@ impl Elected {
     }
 }
 
-/// A job of shell commands.
+/// A streaming job whose commands run in a shell.
 fn shell(output: &str, mapper: &str) -> JobSpec {
     let words = ["-input", "/in", "-output", output, "-mapper", mapper, "-reducer", "cat"];
     let more = ["-D", "plumeria.shell=true", "-D", "mapreduce.map.maxattempts=2"];
@@ -59,15 +59,15 @@ fn shell(output: &str, mapper: &str) -> JobSpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_and_logs_are_there_when_the_workers_are_not() {
-    let files = Arc::new(Memory::new());
+async fn history_and_logs_outlive_workers() {
+    let files = Arc::new(MemoryFiles::new());
     files.put("/in/one", b"a\nb\n");
-    let first = Elected::new(&files, 2).await;
+    let first = TestCluster::new(&files, 2).await;
     first.run(shell("/good", "echo it goes well >&2; cat")).await.unwrap();
     let error = first.run(shell("/bad", "echo no luck >&2; exit 3")).await.unwrap_err();
     assert!(error.to_string().contains("no luck"), "{error}");
     drop(first);
-    let later = Elected::new(&files, 1).await;
+    let later = TestCluster::new(&files, 1).await;
     let places = later.workers.places();
     assert_eq!(mapreduce::jobs(&later.workers.peers, &places).await.unwrap(), []);
     let known = later.history().await;
@@ -79,17 +79,17 @@ async fn history_and_logs_are_there_when_the_workers_are_not() {
     let name = format!("{:016x}", known[0].id);
     let found = mapreduce::find(&later.workers.peers, &places, &name).await.unwrap();
     assert_eq!(found.view, known[0].view);
-    let said = |label: &str, text: &str| (label.to_owned(), format!("{text}\n"));
-    assert_eq!(later.logs(known[0].id).await, [said("m-00000-0", "it goes well")]);
-    let both = [said("m-00000-0", "no luck"), said("m-00000-1", "no luck")];
+    let log = |label: &str, text: &str| (label.to_owned(), format!("{text}\n"));
+    assert_eq!(later.logs(known[0].id).await, [log("m-00000-0", "it goes well")]);
+    let both = [log("m-00000-0", "no luck"), log("m-00000-1", "no luck")];
     assert_eq!(later.logs(known[1].id).await, both);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_oldest_jobs_are_forgotten_with_their_logs() {
-    let files = Arc::new(Memory::new());
+async fn oldest_jobs_and_logs_are_pruned() {
+    let files = Arc::new(MemoryFiles::new());
     files.put("/in/one", b"a\n");
-    let cluster = Elected::new(&files, 1).await;
+    let cluster = TestCluster::new(&files, 1).await;
     for number in 0..52 {
         cluster.run(shell(&format!("/out-{number}"), "echo here >&2; cat")).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Symbolic links in the input: the file system does not follow them, so a job must.
+//! Symbolic links in job input, which jobs resolve themselves.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use mapreduce::JobSpec;
 
 use crate::{
     harness::{self, Counts, Workers, check},
-    memory::Memory,
+    memory::MemoryFiles,
 };
 
-/// An input that has one file of its own.
-fn input() -> (Arc<Memory>, Counts) {
-    let files = Arc::new(Memory::new());
+/// An input directory with one regular file.
+fn input() -> (Arc<MemoryFiles>, Counts) {
+    let files = Arc::new(MemoryFiles::new());
     files.put("/in/own", b"own");
     let mut counts = Counts::new();
     harness::count(&mut counts, b"own");
@@ -22,14 +22,14 @@ fn spec() -> JobSpec {
     JobSpec { mountpoint: "/mnt/here".to_owned(), ..harness::spec("/out") }
 }
 
-async fn refused(files: Arc<Memory>) -> String {
+async fn job_error(files: Arc<MemoryFiles>) -> String {
     let mut workers = Workers::new();
     workers.add(files.clone(), 64 << 20).await;
     workers.run(&files, spec()).await.unwrap_err().to_string()
 }
 
 #[tokio::test]
-async fn links_are_followed_to_files_and_directories_wherever_they_are_in_the_file_system() {
+async fn links_to_files_and_directories_resolve() {
     let (files, mut expected) = input();
     for (path, text) in [("/data/one", "one two"), ("/data/more/three", "three")] {
         files.put(path, text.as_bytes());
@@ -42,7 +42,7 @@ async fn links_are_followed_to_files_and_directories_wherever_they_are_in_the_fi
     workers.add(files.clone(), 64 << 20).await;
     workers.run(&files, spec()).await.unwrap();
     check(&files, "/out", &expected, 3);
-    // A link on the way to the input, and one to a directory within it.
+    // A link in the path to the input, and a link to a directory inside the input.
     files.link("/again", "in");
     files.link("/in/directory", "../data");
     harness::count(&mut expected, b"one two three");
@@ -52,17 +52,17 @@ async fn links_are_followed_to_files_and_directories_wherever_they_are_in_the_fi
 }
 
 #[tokio::test]
-async fn a_link_that_leads_nowhere_or_out_of_the_file_system_or_in_a_circle_is_named() {
+async fn broken_links_are_reported() {
     for (target, reason) in [
-        ("none", "leads nowhere"),
-        ("own/below", "leads nowhere"),
-        ("link", "leads nowhere"),
-        ("/mnt/hereafter", "link to /mnt/hereafter, which is not in the file system"),
-        ("..", "leads back to it"),
+        ("none", "dangling symbolic link"),
+        ("own/below", "dangling symbolic link"),
+        ("link", "dangling symbolic link"),
+        ("/mnt/hereafter", "link target /mnt/hereafter is outside the file system"),
+        ("..", "symbolic link loop"),
     ] {
         let (files, _) = input();
         files.link("/in/link", target);
-        let error = refused(files).await;
+        let error = job_error(files).await;
         assert!(error.contains("/in/link") && error.contains(reason), "{target}: {error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Where maps run: on the machine that keeps their input, if a worker there has room.
+//! Maps run on the host that stores their input if a worker there has a free slot.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,29 +6,29 @@ use mapreduce::JobSpec;
 
 use crate::{
     harness::{self, Counts, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_map_runs_on_the_machine_that_keeps_its_input() {
-    let files = Arc::new(Memory::new());
+async fn map_runs_on_host_with_its_input() {
+    let files = Arc::new(MemoryFiles::new());
     let mut expected = Counts::new();
-    // The worker that answers first would get the first map, if that were all.
+    // Without locality, the first worker to join would get the first map.
     let mut bytes = 0;
     for (number, host) in [(0, "worker-1"), (1, "worker-0")] {
         let (path, content) = (format!("/in/{number}"), harness::text(number, 5000));
         bytes += content.len() as i64;
         harness::count(&mut expected, &content);
         files.put(&path, &content);
-        files.keep(&path, host);
+        files.set_host(&path, host);
     }
     let mut workers = Workers::new();
-    let first = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+    let first = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     let second = first.follower();
     workers.add(first.clone(), 64 << 20).await;
     workers.add(second.clone(), 64 << 20).await;
     let spec = JobSpec { together: false, ..harness::spec("/out") };
-    // One does not end before the other has begun: none of them has time for both.
+    // Neither map ends before the other starts, so one worker cannot run both.
     let released = async {
         until(&workers.world, || second.reads.load(Ordering::SeqCst) > 0).await;
         first.gate.add_permits(1000);

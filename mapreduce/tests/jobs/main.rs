@@ -1,5 +1,5 @@
-//! Whole jobs with real workers, in this process and over sockets: what they make, also when a worker or the coordinator
-//! is lost.
+//! End-to-end job tests with real workers, in process and over sockets, including worker and
+//! coordinator failures.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod concurrency;

@@ -1,4 +1,4 @@
-//! Files in memory, with reads that can be made to fail or to wait.
+//! An in-memory file system, and a wrapper that injects failures and delays.
 
 use std::{
     collections::BTreeMap,
@@ -17,25 +17,25 @@ struct State {
     /// Path to inode; directories have no content.
     paths: BTreeMap<String, InodeNo>,
     content: BTreeMap<InodeNo, Vec<u8>>,
-    /// Where symbolic links lead.
+    /// Targets of symbolic links.
     links: BTreeMap<InodeNo, String>,
     synced: BTreeMap<InodeNo, bool>,
-    /// The machines that keep files, as far as that makes a difference.
-    kept: BTreeMap<InodeNo, String>,
-    /// Whose files and directories are; the others are root's.
+    /// The host that stores a file, for locality tests.
+    hosts: BTreeMap<InodeNo, String>,
+    /// Owners of files and directories. The default is root.
     owners: BTreeMap<InodeNo, u32>,
-    /// Permission bits that nobody but root has.
-    closed: BTreeMap<InodeNo, u32>,
-    /// Files made and names given, in order.
+    /// Permission bits denied to everyone except root.
+    denied: BTreeMap<InodeNo, u32>,
+    /// The creates and renames so far, in order.
     log: Vec<String>,
     next: u64,
 }
 
-pub(crate) struct Memory {
+pub(crate) struct MemoryFiles {
     state: Mutex<State>,
 }
 
-impl Memory {
+impl MemoryFiles {
     pub(crate) fn new() -> Self {
         let state = State { next: 10, ..State::default() };
         let memory = Self { state: Mutex::new(state) };
@@ -55,7 +55,7 @@ impl Memory {
         state.content.insert(ino, content.to_vec());
     }
 
-    /// Makes a symbolic link in a directory that is there.
+    /// Creates a symbolic link in an existing directory.
     pub(crate) fn link(&self, path: &str, target: &str) {
         let mut state = self.state.lock();
         let ino = state.make(path);
@@ -72,48 +72,48 @@ impl Memory {
         state.paths.get(path).and_then(|ino| state.synced.get(ino)).copied().unwrap_or(false)
     }
 
-    /// Files made and names given, in order.
+    /// The creates and renames so far, in order.
     pub(crate) fn log(&self) -> Vec<String> {
         self.state.lock().log.clone()
     }
 
-    /// Takes away what was written from `offset` on.
+    /// Truncates a file to `offset`.
     pub(crate) fn cut(&self, ino: InodeNo, offset: u64) {
         if let Some(content) = self.state.lock().content.get_mut(&ino) {
             content.truncate(offset as usize);
         }
     }
 
-    /// The file is kept on one machine.
-    pub(crate) fn keep(&self, path: &str, host: &str) {
-        let ino = self.named(path).unwrap();
-        self.state.lock().kept.insert(ino, host.to_owned());
+    /// Records that `host` stores the file.
+    pub(crate) fn set_host(&self, path: &str, host: &str) {
+        let ino = self.lookup(path).unwrap();
+        self.state.lock().hosts.insert(ino, host.to_owned());
     }
 
-    /// Only root may do anything with it from now on.
+    /// Denies all access except to root.
     pub(crate) fn close(&self, path: &str) {
-        let ino = self.named(path).unwrap();
-        self.state.lock().closed.insert(ino, 7);
+        let ino = self.lookup(path).unwrap();
+        self.state.lock().denied.insert(ino, 7);
     }
 
-    /// Only root may write to it from now on.
+    /// Denies write access except to root.
     pub(crate) fn protect(&self, path: &str) {
-        let ino = self.named(path).unwrap();
-        self.state.lock().closed.insert(ino, 2);
+        let ino = self.lookup(path).unwrap();
+        self.state.lock().denied.insert(ino, 2);
     }
 
-    /// Whose it is.
+    /// The owner's user ID.
     pub(crate) fn owner(&self, path: &str) -> u32 {
-        let ino = self.named(path).unwrap();
+        let ino = self.lookup(path).unwrap();
         self.state.lock().owners.get(&ino).copied().unwrap_or_default()
     }
 
-    /// What a name leads to.
-    pub(crate) fn named(&self, path: &str) -> Option<InodeNo> {
+    /// The inode at `path`.
+    pub(crate) fn lookup(&self, path: &str) -> Option<InodeNo> {
         self.state.lock().paths.get(path).copied()
     }
 
-    /// Gives an inode its name again.
+    /// Links an existing inode at `path`.
     pub(crate) fn name(&self, path: &str, ino: InodeNo) {
         self.state.lock().paths.insert(path.to_owned(), ino);
     }
@@ -154,7 +154,7 @@ impl State {
 }
 
 #[async_trait]
-impl Files for Memory {
+impl Files for MemoryFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         let state = self.state.lock();
         Ok(state.paths.get(path.trim_end_matches('/')).map(|ino| state.stat(*ino)))
@@ -252,8 +252,8 @@ impl Files for Memory {
     }
 
     async fn may(&self, ino: InodeNo, user: &User, wants: u32) -> Result<bool, fs::Error> {
-        let closed = self.state.lock().closed.get(&ino).copied().unwrap_or_default();
-        Ok(user.uid == 0 || closed & wants == 0)
+        let denied = self.state.lock().denied.get(&ino).copied().unwrap_or_default();
+        Ok(user.uid == 0 || denied & wants == 0)
     }
 
     async fn make_directories_for(&self, path: &str, user: &User) -> Result<(), fs::Error> {
@@ -277,31 +277,31 @@ impl Files for Memory {
         _offset: u64,
         length: u64,
     ) -> Result<BTreeMap<String, u64>, fs::Error> {
-        let kept = self.state.lock().kept.get(&ino).cloned();
-        Ok(kept.into_iter().map(|host| (host, length)).collect())
+        let hosts = self.state.lock().hosts.get(&ino).cloned();
+        Ok(hosts.into_iter().map(|host| (host, length)).collect())
     }
 }
 
-/// The same files through another client, whose reads of input can fail or stop.
-pub(crate) struct Through {
-    pub(crate) files: std::sync::Arc<Memory>,
+/// A client of the same files whose input reads can fail or block.
+pub(crate) struct FaultyFiles {
+    pub(crate) files: std::sync::Arc<MemoryFiles>,
     pub(crate) broken: AtomicBool,
-    /// There is no room for what is written.
+    /// Writes fail with ENOSPC.
     pub(crate) full: AtomicBool,
     pub(crate) reads: AtomicU64,
-    /// Reads wait for a permit once this many were made.
+    /// After this many reads, each read waits for a permit from `gate`.
     pub(crate) stop_after: u64,
     pub(crate) gate: Semaphore,
     /// Closed by the first read of input.
     pub(crate) first_read: std::sync::Arc<Semaphore>,
     /// Reads of input wait until this is closed.
     pub(crate) start: Option<std::sync::Arc<Semaphore>>,
-    /// Files with this in their path are never made, if it is not empty: whoever tries waits.
-    pub(crate) never: &'static str,
+    /// If not empty, creating a file whose path contains this text blocks forever.
+    pub(crate) block_create: &'static str,
 }
 
-impl Through {
-    pub(crate) fn new(files: &std::sync::Arc<Memory>) -> Self {
+impl FaultyFiles {
+    pub(crate) fn new(files: &std::sync::Arc<MemoryFiles>) -> Self {
         Self {
             files: files.clone(),
             broken: false.into(),
@@ -311,7 +311,7 @@ impl Through {
             gate: Semaphore::new(0),
             first_read: Semaphore::new(0).into(),
             start: None,
-            never: "",
+            block_create: "",
         }
     }
 
@@ -323,7 +323,7 @@ impl Through {
 }
 
 #[async_trait]
-impl Files for Through {
+impl Files for FaultyFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         self.files.stat(path).await
     }
@@ -350,7 +350,7 @@ impl Files for Through {
         self.files.make_directories(path).await
     }
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
-        if !self.never.is_empty() && path.contains(self.never) {
+        if !self.block_create.is_empty() && path.contains(self.block_create) {
             std::future::pending::<()>().await;
         }
         self.files.create(path).await

@@ -1,5 +1,5 @@
-//! Jobs whose submitter and workers are all lost at once, as when the power fails: workers that start then go on with what can go
-//! on, leave alone what is over, and say why of the rest.
+//! Jobs that lose their submitter and all workers at once, as in a power failure. New workers must
+//! resume what they can, leave finished jobs alone, and record why the others failed.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -9,44 +9,45 @@ use std::{
 use mapreduce::{Cluster, Files, JobInfo, JobRegistry, JobStatus, Phase, Progress, Watch, run};
 
 use crate::{
-    election::Urn,
+    election::MemoryElection,
     failover::{check_once, input, is_over, leftovers, spec},
     harness::{Counts, Workers, check, submission, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
-/// What is left of a cluster without any process.
+/// The state that survives an outage.
 struct Outage {
-    files: Arc<Memory>,
-    urn: Arc<Urn>,
+    files: Arc<MemoryFiles>,
+    election: Arc<MemoryElection>,
     expected: Counts,
 }
 
-/// What somebody does before the lights go out.
+/// The last user action before the outage.
 #[derive(PartialEq)]
-enum Last {
+enum LastAction {
     Nothing,
     Kill,
 }
 
 impl Outage {
-    /// Begins a job and loses everybody who knows it when two of its three reduces are done.
-    async fn during_a_job(last: Last) -> Self {
-        let files = Arc::new(Memory::new());
+    /// Starts a job and stops all its processes once two of its three reduces are done.
+    async fn during_a_job(last: LastAction) -> Self {
+        let files = Arc::new(MemoryFiles::new());
         let expected = input(&files);
-        let urn = Arc::new(Urn::default());
-        let held = Arc::new(Through { never: "/part-00002-", ..Through::new(&files) });
-        let workers = workers(held, &urn, 1, JobRegistry::builtin()).await;
+        let election = Arc::new(MemoryElection::default());
+        let held =
+            Arc::new(FaultyFiles { block_create: "/part-00002-", ..FaultyFiles::new(&files) });
+        let workers = workers(held, &election, 1, JobRegistry::builtin()).await;
         let cluster = Cluster {
             files: files.clone(),
             peers: workers.peers.clone(),
-            ballots: Some(urn.voter(&workers.world, 0)),
+            ballots: Some(election.for_session(&workers.world, 0)),
         };
         let (places, watch) = (workers.places(), Watch::default());
         let job = run(&workers.world, &cluster, &places, submission(spec()), &watch);
-        let is_named = |part: u32| files.named(&format!("/out/part-{part:05}")).is_some();
+        let is_committed = |part: u32| files.lookup(&format!("/out/part-{part:05}")).is_some();
         let half = async {
-            until(&workers.world, || is_named(0) && is_named(1)).await;
+            until(&workers.world, || is_committed(0) && is_committed(1)).await;
             while mapreduce::jobs(&workers.peers, &places).await.unwrap().is_empty()
                 || mapreduce::jobs(&workers.peers, &places).await.unwrap()[0].view.output.is_empty()
             {
@@ -56,33 +57,33 @@ impl Outage {
         tokio::select! {
             biased;
             () = half => {}
-            done = job => panic!("it ended: {done:?}"),
+            done = job => panic!("the job finished before the outage: {done:?}"),
         }
-        // The coordinator has stopped, and hears nothing more.
-        if last == Last::Kill {
-            let known = mapreduce::jobs(&workers.peers, &places).await.unwrap();
-            mapreduce::kill(&workers.peers, &places, known[0].id).await.unwrap();
+        // The coordinator has stopped and will not see the kill request.
+        if last == LastAction::Kill {
+            let info = mapreduce::jobs(&workers.peers, &places).await.unwrap();
+            mapreduce::kill(&workers.peers, &places, info[0].id).await.unwrap();
         }
         drop(workers);
-        (0..=2).for_each(|session| urn.end(session));
-        Self { files, urn, expected }
+        (0..=2).for_each(|session| election.end(session));
+        Self { files, election, expected }
     }
 
-    /// Starts the workers again, in the same places.
+    /// Restarts the workers at the same addresses.
     async fn start(&self, files: Arc<dyn Files>, programs: JobRegistry) -> Workers {
-        workers(files, &self.urn, 3, programs).await
+        workers(files, &self.election, 3, programs).await
     }
 
-    /// Starts them, and has the job end as failed; what the history says of it.
+    /// Restarts the workers, asserts that the job fails, and returns its history entry.
     async fn fails(&self, files: Arc<dyn Files>, programs: JobRegistry) -> JobInfo {
         let workers = self.start(files, programs).await;
-        until(&workers.world, || self.urn.open() == 0).await;
+        until(&workers.world, || self.election.open() == 0).await;
         assert_eq!(leftovers(&self.files), [""; 0]);
-        let mut known = mapreduce::history(&workers.peers, &workers.places()).await.unwrap();
-        assert_eq!(known.len(), 1);
-        let known = known.remove(0);
-        assert_eq!((known.view.progress.phase, known.over), (Phase::Failed, true));
-        known
+        let mut info = mapreduce::history(&workers.peers, &workers.places()).await.unwrap();
+        assert_eq!(info.len(), 1);
+        let info = info.remove(0);
+        assert_eq!((info.view.progress.phase, info.over), (Phase::Failed, true));
+        info
     }
 
     fn attempts(&self) -> usize {
@@ -90,84 +91,84 @@ impl Outage {
     }
 }
 
-/// Two workers whose sessions begin with number `first`.
+/// Two workers with session numbers starting at `first`.
 async fn workers(
     files: Arc<dyn Files>,
-    urn: &Arc<Urn>,
+    election: &Arc<MemoryElection>,
     first: u64,
     programs: JobRegistry,
 ) -> Workers {
     let mut workers = Workers::new();
     workers.programs = programs;
     for session in first..first + 2 {
-        workers.ballots = Some(urn.voter(&workers.world, session));
+        workers.ballots = Some(election.for_session(&workers.world, session));
         workers.add(files.clone(), 64 << 20).await;
     }
     workers
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_lost_everybody_is_ended_by_workers_that_start_later() {
-    let outage = Outage::during_a_job(Last::Nothing).await;
+async fn new_workers_finish_orphaned_job() {
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
     let workers = outage.start(outage.files.clone(), JobRegistry::builtin()).await;
-    until(&workers.world, || is_over(&outage.files) && outage.urn.open() == 0).await;
+    until(&workers.world, || is_over(&outage.files) && outage.election.open() == 0).await;
     check(&outage.files, "/out", &outage.expected, 3);
     check_once(&outage.files);
-    let known = mapreduce::history(&workers.peers, &workers.places()).await.unwrap();
-    assert_eq!(known.iter().map(|job| job.view.progress.phase).collect::<Vec<_>>(), [Phase::Done]);
+    let info = mapreduce::history(&workers.peers, &workers.places()).await.unwrap();
+    assert_eq!(info.iter().map(|job| job.view.progress.phase).collect::<Vec<_>>(), [Phase::Done]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_was_killed_before_everybody_was_lost_is_not_begun_again() {
-    let outage = Outage::during_a_job(Last::Kill).await;
+async fn killed_job_is_not_resumed() {
+    let outage = Outage::during_a_job(LastAction::Kill).await;
     let before = outage.attempts();
-    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
-    assert_eq!(known.view.reason, "the job was killed");
+    let info = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
+    assert_eq!(info.view.reason, "the job was killed");
     assert_eq!(outage.attempts(), before);
-    assert!(outage.files.named("/out").is_none());
+    assert!(outage.files.lookup("/out").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_journal_is_damaged_ends_and_says_so() {
-    let outage = Outage::during_a_job(Last::Nothing).await;
+async fn corrupt_journal_fails_the_job() {
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
     for name in outage.files.below("/out/_journal") {
         outage.files.put(&format!("/out/_journal/{name}"), b"not what was written");
     }
-    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
-    assert!(known.view.reason.contains("journal"), "{}", known.view.reason);
-    assert_eq!(known.view.output, "/out");
-    assert!(outage.files.named("/out").is_none());
+    let info = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
+    assert!(info.view.reason.contains("journal"), "{}", info.view.reason);
+    assert_eq!(info.view.output, "/out");
+    assert!(outage.files.lookup("/out").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_output_somebody_else_has_taken_ends_and_leaves_that_alone() {
-    let outage = Outage::during_a_job(Last::Nothing).await;
+async fn replaced_output_is_left_unchanged() {
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
     outage.files.remove("/out").await.unwrap();
     outage.files.put("/out/letter", b"dear reader");
-    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
-    assert!(known.view.reason.contains("something else is there now"), "{}", known.view.reason);
+    let info = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
+    assert!(info.view.reason.contains("now used by something else"), "{}", info.view.reason);
     assert_eq!(outage.files.below("/out"), ["letter"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_input_or_program_is_gone_ends_with_what_its_tasks_said() {
-    let outage = Outage::during_a_job(Last::Nothing).await;
-    let broken = Arc::new(Through::new(&outage.files));
+async fn missing_input_or_program_fails_job() {
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
+    let broken = Arc::new(FaultyFiles::new(&outage.files));
     broken.broken.store(true, Ordering::SeqCst);
-    let known = outage.fails(broken, JobRegistry::builtin()).await;
-    assert!(known.view.reason.contains("/in/"), "{}", known.view.reason);
-    assert!(outage.files.named("/out").is_none());
-    let outage = Outage::during_a_job(Last::Nothing).await;
-    let known = outage.fails(outage.files.clone(), JobRegistry::default()).await;
-    assert!(known.view.reason.contains("there is no job"), "{}", known.view.reason);
-    assert!(outage.files.named("/out").is_none());
+    let info = outage.fails(broken, JobRegistry::builtin()).await;
+    assert!(info.view.reason.contains("/in/"), "{}", info.view.reason);
+    assert!(outage.files.lookup("/out").is_none());
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
+    let info = outage.fails(outage.files.clone(), JobRegistry::default()).await;
+    assert!(info.view.reason.contains("unknown job"), "{}", info.view.reason);
+    assert!(outage.files.lookup("/out").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_had_failed_before_everybody_was_lost_is_not_begun_again() {
-    let outage = Outage::during_a_job(Last::Nothing).await;
+async fn failed_job_is_not_resumed() {
+    let outage = Outage::during_a_job(LastAction::Nothing).await;
     let before = outage.attempts();
-    // As its coordinator leaves it, just before it removes the output.
+    // Recreate the state of a coordinator that died just before removing the output.
     let id = outage.files.below("/out/_temporary").remove(0);
     let progress = Progress { phase: Phase::Failed, ..Progress::default() };
     let view = JobStatus {
@@ -176,10 +177,10 @@ async fn a_job_that_had_failed_before_everybody_was_lost_is_not_begun_again() {
         progress,
         ..JobStatus::default()
     };
-    let told = serde_json::to_vec(&view).unwrap();
-    outage.files.put(&format!("/.plumeria/jobs/over/000000000000007-{id}"), &told);
-    let known = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
-    assert_eq!(known.view, view);
+    let encoded = serde_json::to_vec(&view).unwrap();
+    outage.files.put(&format!("/.plumeria/jobs/over/000000000000007-{id}"), &encoded);
+    let info = outage.fails(outage.files.clone(), JobRegistry::builtin()).await;
+    assert_eq!(info.view, view);
     assert_eq!(outage.attempts(), before);
-    assert!(outage.files.named("/out").is_none());
+    assert!(outage.files.lookup("/out").is_none());
 }

@@ -1,5 +1,5 @@
-//! Two jobs, one output directory: the first job's was removed or moved away while it ran, and a second one began in its
-//! place. Whatever becomes of the first, and whoever ends first, the second has its own output and nothing else.
+//! A running job's output directory is removed, and a second job starts at the same path. Whatever
+//! happens to the first job, the directory must hold only the second job's output.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -7,18 +7,18 @@ use mapreduce::{Error, Files as _, JobSpec};
 
 use crate::{
     harness::{self, Counts, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
-/// A worker whose reads of input wait for permits, alone.
-async fn held(files: &Arc<Memory>) -> (Workers, Arc<Through>) {
+/// A single worker whose input reads wait for permits.
+async fn held(files: &Arc<MemoryFiles>) -> (Workers, Arc<FaultyFiles>) {
     let mut workers = Workers::new();
-    let held = Arc::new(Through { stop_after: 0, ..Through::new(files) });
+    let held = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(files) });
     workers.add(held.clone(), 64 << 20).await;
     (workers, held)
 }
 
-/// What becomes of the first job.
+/// How the first job ends, relative to the second.
 #[derive(Clone, Copy, PartialEq)]
 enum First {
     Sooner,
@@ -26,9 +26,9 @@ enum First {
     Fails,
 }
 
-async fn side_by_side(first: First) {
-    let files = Arc::new(Memory::new());
-    harness::few(&files, 2, 20_000);
+async fn run_conflict(first: First) {
+    let files = Arc::new(MemoryFiles::new());
+    harness::small_input(&files, 2, 20_000);
     let mut expected = Counts::new();
     harness::count(&mut expected, &files.get("/in/0").unwrap());
     let ((one, held_one), (other, held_other)) = (held(&files).await, held(&files).await);
@@ -38,8 +38,8 @@ async fn side_by_side(first: First) {
         early_percent: 101,
         ..harness::spec("/out")
     };
-    let reads = |of: &Arc<Through>| of.reads.load(Ordering::SeqCst) > 0;
-    let taken = async {
+    let reads = |of: &Arc<FaultyFiles>| of.reads.load(Ordering::SeqCst) > 0;
+    let remove_output = async {
         until(&one.world, || reads(&held_one)).await;
         files.remove("/out").await.unwrap();
     };
@@ -49,7 +49,7 @@ async fn side_by_side(first: First) {
         done
     };
     let second = async {
-        taken.await;
+        remove_output.await;
         let running = other.run(&files, spec("/in/0"));
         let releasing = async {
             until(&other.world, || reads(&held_other)).await;
@@ -65,7 +65,7 @@ async fn side_by_side(first: First) {
     let (lost, done) = tokio::join!(running, second);
     let lost = lost.unwrap_err();
     assert!(matches!(&lost, Error::OutputGone { output, .. } if output == "/out"), "{lost}");
-    assert!(lost.to_string().contains("something else is there now"), "{lost}");
+    assert!(lost.to_string().contains("now used by something else"), "{lost}");
     assert_eq!(done.unwrap().0.counters.get("wordcount", "words"), {
         expected.values().sum::<u64>() as i64
     });
@@ -73,16 +73,16 @@ async fn side_by_side(first: First) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_output_another_has_taken_ends_first_and_writes_nothing_there() {
-    side_by_side(First::Sooner).await;
+async fn displaced_job_ending_first_is_harmless() {
+    run_conflict(First::Sooner).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_output_another_has_taken_ends_last_and_changes_nothing_there() {
-    side_by_side(First::Later).await;
+async fn displaced_job_ending_last_is_harmless() {
+    run_conflict(First::Later).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_fails_does_not_remove_the_output_of_another_in_its_place() {
-    side_by_side(First::Fails).await;
+async fn displaced_job_failing_keeps_new_output() {
+    run_conflict(First::Fails).await;
 }

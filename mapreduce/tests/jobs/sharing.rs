@@ -9,18 +9,18 @@ use mapreduce::{JobSpec, Watch};
 
 use crate::{
     harness::{self, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn none_of_three_jobs_waits_until_another_is_over() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 8, 5_000);
+async fn jobs_share_one_slot_fairly() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 8, 5_000);
     let mut workers = Workers::new();
-    let slow = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+    let slow = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     workers.add(slow.clone(), 64 << 20).await;
     let watches = [Watch::default(), Watch::default(), Watch::default()];
-    // Tells how many maps of each job are done when this one ends.
+    // Returns each job's finished map count at the time this job ends.
     let job = async |number: usize| {
         let output = format!("/out-{number}");
         let spec = JobSpec { together: false, backups: (false, false), ..harness::spec(&output) };
@@ -45,7 +45,7 @@ async fn none_of_three_jobs_waits_until_another_is_over() {
     };
     let ends = tokio::select! {
         ends = async { tokio::join!(job(0), job(1), job(2)) } => ends,
-        () = reading => unreachable!("it goes on"),
+        () = reading => unreachable!("the loop never ends"),
     };
     let first = [ends.0, ends.1, ends.2].into_iter().min_by_key(|done| done.iter().sum::<u32>());
     assert!(first.unwrap().iter().all(|maps| *maps > 1), "{ends:?}");

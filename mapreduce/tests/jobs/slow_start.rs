@@ -1,4 +1,4 @@
-//! Reduces that begin before all maps are done.
+//! Reduces that start before all maps are done.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,15 +6,15 @@ use mapreduce::{JobSpec, Watch};
 
 use crate::{
     harness::{self, Workers, check, until},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reduce_fetches_what_is_there_while_the_last_map_runs() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 4, 20_000);
+async fn reduce_fetches_while_last_map_runs() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 4, 20_000);
     let mut workers = Workers::new();
-    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+    let stuck = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     workers.add(stuck.clone(), 64 << 20).await;
     workers.add(stuck.follower(), 64 << 20).await;
     let spec = JobSpec { together: false, backups: (false, false), ..harness::spec("/out") };
@@ -40,14 +40,14 @@ async fn a_reduce_fetches_what_is_there_while_the_last_map_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_a_reduce_waits_a_map_has_the_only_slot() {
-    let files = Arc::new(Memory::new());
-    let expected = harness::few(&files, 3, 20_000);
+async fn waiting_reduce_leaves_slot_to_map() {
+    let files = Arc::new(MemoryFiles::new());
+    let expected = harness::small_input(&files, 3, 20_000);
     let mut workers = Workers::new();
-    let stuck = Arc::new(Through { stop_after: 0, ..Through::new(&files) });
+    let stuck = Arc::new(FaultyFiles { stop_after: 0, ..FaultyFiles::new(&files) });
     workers.add(stuck.follower(), 64 << 20).await;
     workers.add(stuck.clone(), 64 << 20).await;
-    // The reads of the second worker fail in the end: its map runs on the first one, whose only slot no reduce may hold.
+    // The second worker's reads fail later, so its map must run in the first worker's only slot.
     let spec =
         JobSpec { together: false, backups: (false, false), reduces: 1, ..harness::spec("/out") };
     let watch = Watch::default();

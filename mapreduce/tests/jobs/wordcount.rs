@@ -1,4 +1,4 @@
-//! The word count as a whole job, against a simple count.
+//! The word count job end to end, compared with a reference count.
 
 use std::{sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -10,19 +10,19 @@ use world::{Address, World};
 
 use crate::{
     harness::{Counts, Workers, check, input, spec, submission, text},
-    memory::{Memory, Through},
+    memory::{FaultyFiles, MemoryFiles},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_workers_count_as_a_simple_count_does_and_a_second_job_may_not_overwrite() {
-    let files = Arc::new(Memory::new());
+async fn counts_match_and_output_is_protected() {
+    let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
     let mut cluster = Workers::new();
     cluster.add(files.clone(), 64 << 20).await;
     cluster.add(files.clone(), 64 << 20).await;
     let (summary, last) = cluster.run(&files, spec("/out")).await.unwrap();
     check(&files, "/out", &expected, 3);
-    assert_eq!(cluster.left_behind(), 0);
+    assert_eq!(cluster.leftover_files(), 0);
     assert_eq!(last.phase, Phase::Done);
     assert_eq!(last.maps.0, summary.maps);
     assert!(summary.maps >= 8);
@@ -40,21 +40,21 @@ async fn two_workers_count_as_a_simple_count_does_and_a_second_job_may_not_overw
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_little_memory_the_workers_spill_and_the_result_is_the_same() {
-    let files = Arc::new(Memory::new());
+async fn spilling_gives_the_same_result() {
+    let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
     let mut cluster = Workers::new();
     cluster.add(files.clone(), 100 << 10).await;
     cluster.run(&files, spec("/out")).await.unwrap();
     check(&files, "/out", &expected, 3);
-    assert_eq!(cluster.left_behind(), 0);
+    assert_eq!(cluster.leftover_files(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_always_fails_does_not_fail_the_job_but_all_of_them_do() {
-    let files = Arc::new(Memory::new());
+async fn job_survives_one_bad_worker_but_not_all() {
+    let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
-    let broken = Arc::new(Through::new(&files));
+    let broken = Arc::new(FaultyFiles::new(&files));
     broken.broken.store(true, Ordering::SeqCst);
     let mut cluster = Workers::new();
     cluster.add(broken.clone(), 64 << 20).await;
@@ -71,14 +71,14 @@ async fn a_worker_that_always_fails_does_not_fail_the_job_but_all_of_them_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_dies_over_the_wire_has_its_maps_run_again() {
-    let files = Arc::new(Memory::new());
+async fn dead_remote_workers_maps_run_again() {
+    let files = Arc::new(MemoryFiles::new());
     let expected = input(&files);
     let world = World::real();
     let me = wire::Identity::new(wire::ClusterId(7), wire::NodeId(1), wire::Role::Worker);
     let dir = tempfile::tempdir().unwrap();
-    // The second worker stops within its third read, and dies there.
-    let stopping = Arc::new(Through { stop_after: 2, ..Through::new(&files) });
+    // The second worker blocks in its third read and is killed there.
+    let stopping = Arc::new(FaultyFiles { stop_after: 2, ..FaultyFiles::new(&files) });
     let clients: [Arc<dyn Files>; 2] = [files.clone(), stopping.clone()];
     let mut places = Vec::new();
     let mut serving = Vec::new();
@@ -92,7 +92,7 @@ async fn a_worker_that_dies_over_the_wire_has_its_maps_run_again() {
             memory: 64 << 20,
             programs: JobRegistry::builtin(),
         };
-        // Each has peers of its own, as in a process of its own.
+        // Each worker has its own peers, as it would in a separate process.
         let peers = Peers::new(&world, Some(me));
         let cluster = Cluster { files, peers, ballots: None };
         let worker = Worker::open(&world, &cluster, config).await.unwrap();
@@ -118,8 +118,8 @@ async fn a_worker_that_dies_over_the_wire_has_its_maps_run_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_input_gives_empty_parts_and_success() {
-    let files = Arc::new(Memory::new());
+async fn empty_input_gives_empty_parts() {
+    let files = Arc::new(MemoryFiles::new());
     files.put("/in/empty", b"");
     let mut cluster = Workers::new();
     cluster.add(files.clone(), 1 << 20).await;
@@ -128,8 +128,8 @@ async fn an_empty_input_gives_empty_parts_and_success() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_engine_itself_is_fast() {
-    let files = Arc::new(Memory::new());
+async fn large_input_reports_throughput() {
+    let files = Arc::new(MemoryFiles::new());
     let content = text(1, 16_000_000);
     for number in 0..4 {
         files.put(&format!("/in/{number}"), &content);

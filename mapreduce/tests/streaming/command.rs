@@ -1,52 +1,52 @@
-//! The rules of the command line.
+//! Command-line parsing and the environment of programs.
 
 use crate::harness::Sandbox;
 
 #[test]
-fn an_input_and_an_output_are_needed() {
-    let place = Sandbox::with("a\n");
-    let error = |options: &[&str]| place.run_only(options).err().unwrap();
+fn input_and_output_are_required() {
+    let sandbox = Sandbox::with("a\n");
+    let error = |options: &[&str]| sandbox.run_only(options).err().unwrap();
     assert!(error(&["-output", "@/out"]).contains("-input is missing"));
     assert!(error(&["-input", "@/in"]).contains("-output is missing"));
 }
 
 #[test]
-fn an_unknown_option_is_named_and_the_usage_is_shown() {
-    let error = Sandbox::with("a\n").refused(&["-mappper", "cat"]);
+fn unknown_option_shows_usage() {
+    let error = Sandbox::with("a\n").error_of(&["-mappper", "cat"]);
     assert!(error.contains("-mappper") && error.contains("usage:"), "{error}");
 }
 
 #[test]
-fn an_option_without_its_value_is_named() {
-    let error = Sandbox::with("a\n").refused(&["-mapper"]);
+fn missing_value_is_reported() {
+    let error = Sandbox::with("a\n").error_of(&["-mapper"]);
     assert!(error.contains("-mapper needs a value"), "{error}");
 }
 
 #[test]
-fn an_option_that_may_be_given_once_may_not_be_given_twice() {
-    let error = Sandbox::with("a\n").refused(&["-mapper", "cat", "-mapper", "cat"]);
+fn repeated_option_is_rejected() {
+    let error = Sandbox::with("a\n").error_of(&["-mapper", "cat", "-mapper", "cat"]);
     assert!(error.contains("-mapper is given twice"), "{error}");
 }
 
 #[test]
-fn the_default_is_one_reduce_and_lines_as_they_are() {
-    let ran = Sandbox::with("b\t1\na\n").ok(&[]);
-    assert_eq!(ran.parts, ["a\t\nb\t1\n"]);
+fn default_is_identity_with_one_reduce() {
+    let result = Sandbox::with("b\t1\na\n").ok(&[]);
+    assert_eq!(result.parts, ["a\t\nb\t1\n"]);
 }
 
 #[test]
-fn identity_classes_are_the_default_by_name() {
-    let ran = Sandbox::with("b\na\n").ok(&[
+fn identity_classes_are_accepted() {
+    let result = Sandbox::with("b\na\n").ok(&[
         "-mapper",
         "org.apache.hadoop.mapred.lib.IdentityMapper",
         "-reducer",
         "org.apache.hadoop.mapred.lib.IdentityReducer",
     ]);
-    assert_eq!(ran.parts, ["a\t\nb\t\n"]);
+    assert_eq!(result.parts, ["a\t\nb\t\n"]);
 }
 
 #[test]
-fn the_number_of_reduces_is_an_option_or_a_property() {
+fn reduce_count_from_option_or_property() {
     for options in [
         &["-numReduceTasks", "3"][..],
         &["-D", "mapreduce.job.reduces=3"],
@@ -58,52 +58,58 @@ fn the_number_of_reduces_is_an_option_or_a_property() {
 }
 
 #[test]
-fn the_option_wins_over_the_property() {
-    let ran = Sandbox::with("a\n").ok(&["-D", "mapred.reduce.tasks=3", "-numReduceTasks", "2"]);
-    assert_eq!(ran.parts.len(), 2);
+fn option_overrides_property() {
+    let result = Sandbox::with("a\n").ok(&["-D", "mapred.reduce.tasks=3", "-numReduceTasks", "2"]);
+    assert_eq!(result.parts.len(), 2);
 }
 
 #[test]
-fn a_property_without_an_equals_sign_is_refused() {
-    assert!(Sandbox::with("a\n").refused(&["-D", "name"]).contains("-D name has no ="));
-    assert!(Sandbox::with("a\n").refused(&["-cmdenv", "name"]).contains("-cmdenv name has no ="));
+fn property_needs_equals_sign() {
+    assert!(
+        Sandbox::with("a\n").error_of(&["-D", "name"]).contains("-D name: expected NAME=VALUE")
+    );
+    assert!(
+        Sandbox::with("a\n")
+            .error_of(&["-cmdenv", "name"])
+            .contains("-cmdenv name: expected NAME=VALUE")
+    );
 }
 
 #[test]
-fn the_part_of_maps_before_reduces_begin_is_a_part_of_one() {
-    let place = Sandbox::with("a\n");
+fn slowstart_must_be_a_fraction() {
+    let sandbox = Sandbox::with("a\n");
     let slowstart = |part: &str| format!("mapreduce.job.reduce.slowstart.completedmaps={part}");
     for part in ["5", "-1", "NaN", "much"] {
-        let error = place.refused(&["-D", &slowstart(part)]);
-        assert!(error.contains(&format!("{} is no part of 1", slowstart(part))), "{error}");
+        let error = sandbox.error_of(&["-D", &slowstart(part)]);
+        assert!(error.contains(&format!("{} must be between 0 and 1", slowstart(part))), "{error}");
     }
 }
 
 #[test]
-fn a_property_that_is_no_number_is_named() {
-    let error = Sandbox::with("a\n").refused(&["-D", "mapreduce.job.reduces=many"]);
+fn invalid_number_is_reported() {
+    let error = Sandbox::with("a\n").error_of(&["-D", "mapreduce.job.reduces=many"]);
     assert!(error.contains("mapreduce.job.reduces=many"), "{error}");
 }
 
 #[test]
-fn properties_of_hadoop_without_effect_are_told_and_those_of_programs_are_not() {
-    let typed = ["-input", "/in", "-output", "/out", "-D", "mapreduce.job.queuename=q"];
+fn unused_hadoop_properties_are_listed() {
+    let arguments = ["-input", "/in", "-output", "/out", "-D", "mapreduce.job.queuename=q"];
     let more = ["-D", "mapred.reduce.tasks=2", "-D", "my.own=x", "-D", "io.file.buffer.size=1"];
-    let typed: Vec<_> = typed.iter().chain(&more).map(|text| (*text).to_owned()).collect();
-    let options = mapreduce::streaming_options(&typed).unwrap();
+    let arguments: Vec<_> = arguments.iter().chain(&more).map(|text| (*text).to_owned()).collect();
+    let options = mapreduce::streaming_options(&arguments).unwrap();
     assert_eq!(options.ignored, ["io.file.buffer.size", "mapreduce.job.queuename"]);
 }
 
 #[test]
-fn maps_and_reduces_have_memory_of_their_own() {
-    let place = Sandbox::with("a\n");
-    // A program has begun when it gets its limit.
+fn map_and_reduce_memory_limits() {
+    let sandbox = Sandbox::with("a\n");
+    // The limit is applied after the program has started.
     let wait = "while [ $(ulimit -v) = unlimited ]; do :; done; ulimit -v";
     let (map, reduce) = (
-        place.script("map", &format!("#!/bin/sh\n{wait}\n")),
-        place.script("reduce", &format!("#!/bin/sh\ncat\n{wait}\n")),
+        sandbox.script("map", &format!("#!/bin/sh\n{wait}\n")),
+        sandbox.script("reduce", &format!("#!/bin/sh\ncat\n{wait}\n")),
     );
-    let ran = place.ok(&[
+    let result = sandbox.ok(&[
         "-mapper",
         &map,
         "-reducer",
@@ -113,59 +119,59 @@ fn maps_and_reduces_have_memory_of_their_own() {
         "-D",
         "mapreduce.reduce.memory.mb=2000",
     ]);
-    assert_eq!(ran.all(), "1024000\n2048000\n");
+    assert_eq!(result.all(), "1024000\n2048000\n");
 }
 
 #[test]
-fn unknown_classes_are_named() {
+fn unknown_classes_are_reported() {
     for (option, class) in [
         ("-partitioner", "com.example.MyPartitioner"),
         ("-inputformat", "com.example.MyFormat"),
         ("-outputformat", "com.example.MyOutput"),
     ] {
-        let error = Sandbox::with("a\n").refused(&[option, class]);
+        let error = Sandbox::with("a\n").error_of(&[option, class]);
         assert!(error.contains(class.rsplit('.').next().unwrap()), "{error}");
     }
     let error = Sandbox::with("a\n")
-        .refused(&["-D", "mapreduce.job.output.key.comparator.class=com.example.MyOrder"]);
+        .error_of(&["-D", "mapreduce.job.output.key.comparator.class=com.example.MyOrder"]);
     assert!(error.contains("MyOrder"), "{error}");
 }
 
 #[test]
-fn quotes_in_a_command_keep_blanks_together() {
-    let ran = Sandbox::with("a b\n").ok(&["-mapper", "awk '{ print $2 \"-\" $1 }'"]);
-    assert_eq!(ran.all(), "b-a\n");
+fn quotes_group_words() {
+    let result = Sandbox::with("a b\n").ok(&["-mapper", "awk '{ print $2 \"-\" $1 }'"]);
+    assert_eq!(result.all(), "b-a\n");
 }
 
 #[test]
-fn a_backslash_within_quotes_reaches_the_program() {
-    let ran = Sandbox::with("b a\n").ok(&["-mapper", r#"tr " " "\n""#]);
-    assert_eq!(ran.all(), "a\nb\n");
+fn quoted_backslash_reaches_program() {
+    let result = Sandbox::with("b a\n").ok(&["-mapper", r#"tr " " "\n""#]);
+    assert_eq!(result.all(), "a\nb\n");
 }
 
 #[test]
-fn a_pipe_needs_a_shell_and_gets_one_when_asked() {
-    let place = Sandbox::with("b\na\n");
-    let error = place.refused(&["-mapper", "cat | tr a-z A-Z"]);
+fn pipe_requires_shell_property() {
+    let sandbox = Sandbox::with("b\na\n");
+    let error = sandbox.error_of(&["-mapper", "cat | tr a-z A-Z"]);
     assert!(error.contains("plumeria.shell=true"), "{error}");
-    let ran = place.ok(&["-mapper", "cat | tr a-z A-Z", "-D", "plumeria.shell=true"]);
-    assert_eq!(ran.all(), "A\nB\n");
+    let result = sandbox.ok(&["-mapper", "cat | tr a-z A-Z", "-D", "plumeria.shell=true"]);
+    assert_eq!(result.all(), "A\nB\n");
 }
 
 #[test]
-fn properties_are_in_the_environment_with_underscores() {
-    let ran = Sandbox::with("x\n").ok(&[
+fn properties_become_variables() {
+    let result = Sandbox::with("x\n").ok(&[
         "-D",
         "my.own-property=seven",
         "-mapper",
         "sh -c 'cat >/dev/null; echo $my_own_property'",
     ]);
-    assert_eq!(ran.all(), "seven\n");
+    assert_eq!(result.all(), "seven\n");
 }
 
 #[test]
-fn cmdenv_is_in_the_environment_as_it_is() {
-    let ran = Sandbox::with("x\n").ok(&[
+fn cmdenv_sets_variables() {
+    let result = Sandbox::with("x\n").ok(&[
         "-cmdenv",
         "LC_ALL=C",
         "-cmdenv",
@@ -173,28 +179,29 @@ fn cmdenv_is_in_the_environment_as_it_is() {
         "-reducer",
         "sh -c 'cat >/dev/null; echo $LC_ALL $A'",
     ]);
-    assert_eq!(ran.all(), "C b=c\n");
+    assert_eq!(result.all(), "C b=c\n");
 }
 
 #[test]
-fn a_program_finds_its_task_in_the_environment() {
-    let place = Sandbox::with("x\n");
+fn environment_describes_the_task() {
+    let sandbox = Sandbox::with("x\n");
     let names = "$mapreduce_task_ismap $mapreduce_task_partition $mapreduce_job_reduces $mapreduce_job_name";
     let script = format!("sh -c 'cat >/dev/null; echo {names}'");
-    let ran = place.ok(&["-mapper", &script, "-reducer", "NONE", "-D", "mapreduce.job.name=n"]);
-    assert_eq!(ran.all(), "true 0 0 n\n");
-    std::fs::remove_dir_all(place.path("out")).unwrap();
-    let ran =
-        place.ok(&["-reducer", &script, "-numReduceTasks", "2", "-D", "mapreduce.job.name=n"]);
-    assert_eq!(ran.parts, ["false 0 2 n\t\n", "false 1 2 n\t\n"]);
+    let result =
+        sandbox.ok(&["-mapper", &script, "-reducer", "NONE", "-D", "mapreduce.job.name=n"]);
+    assert_eq!(result.all(), "true 0 0 n\n");
+    std::fs::remove_dir_all(sandbox.path("out")).unwrap();
+    let result =
+        sandbox.ok(&["-reducer", &script, "-numReduceTasks", "2", "-D", "mapreduce.job.name=n"]);
+    assert_eq!(result.parts, ["false 0 2 n\t\n", "false 1 2 n\t\n"]);
 }
 
 #[test]
-fn job_task_and_attempt_ids_look_like_hadoop_s_and_belong_together() {
+fn ids_use_hadoop_format() {
     let ids = "$mapreduce_job_id $mapreduce_task_id $mapreduce_task_attempt_id";
     let script = format!("sh -c 'cat >/dev/null; echo {ids}'");
-    let ran = Sandbox::with("x\n").ok(&["-mapper", &script]);
-    let all = ran.all();
+    let result = Sandbox::with("x\n").ok(&["-mapper", &script]);
+    let all = result.all();
     let [job, task, attempt] = all.split_whitespace().collect::<Vec<_>>()[..] else {
         panic!("{all}")
     };
@@ -204,12 +211,12 @@ fn job_task_and_attempt_ids_look_like_hadoop_s_and_belong_together() {
 }
 
 #[test]
-fn a_mapper_finds_the_file_start_and_length_of_its_split() {
-    let place = Sandbox::with("0123456789\n".repeat(10));
+fn environment_describes_the_split() {
+    let sandbox = Sandbox::with("0123456789\n".repeat(10));
     let names = "$mapreduce_map_input_file $mapreduce_map_input_start $mapreduce_map_input_length";
     let script = format!("sh -c 'cat >/dev/null; echo {names}'");
     let split = ["-D", "mapreduce.input.fileinputformat.split.maxsize=60"];
-    let ran = place.ok(&["-mapper", &script, split[0], split[1]]);
-    let file = place.text("in/a.txt");
-    assert_eq!(ran.all(), format!("{file} 0 60\n{file} 60 50\n"));
+    let result = sandbox.ok(&["-mapper", &script, split[0], split[1]]);
+    let file = sandbox.text("in/a.txt");
+    assert_eq!(result.all(), format!("{file} 0 60\n{file} 60 50\n"));
 }

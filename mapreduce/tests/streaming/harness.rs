@@ -1,4 +1,4 @@
-//! A scratch directory, jobs given as command lines, and their output.
+//! Runs streaming command lines in a temporary directory and collects their output.
 
 use std::path::PathBuf;
 
@@ -12,19 +12,19 @@ pub(crate) struct Sandbox {
     pub(crate) dir: tempfile::TempDir,
 }
 
-/// A job that is done.
-pub(crate) struct Ran {
+/// The result of a successful job.
+pub(crate) struct JobResult {
     pub(crate) summary: Summary,
     /// The contents of the parts, in their order.
     pub(crate) parts: Vec<String>,
 }
 
-impl Ran {
+impl JobResult {
     pub(crate) fn framework(&self, name: &str) -> u64 {
         self.summary.counters.framework(name)
     }
 
-    /// All of them; the tab behind a key without a value is left out.
+    /// All parts concatenated, without the tab after keys that have no value.
     pub(crate) fn all(&self) -> String {
         self.parts.concat().replace("\t\n", "\n")
     }
@@ -35,11 +35,11 @@ impl Sandbox {
         Self { dir: tempfile::tempdir().unwrap() }
     }
 
-    /// With one input file.
+    /// A sandbox with one input file.
     pub(crate) fn with(text: impl AsRef<[u8]>) -> Self {
-        let place = Self::new();
-        place.put("in/a.txt", text);
-        place
+        let sandbox = Self::new();
+        sandbox.put("in/a.txt", text);
+        sandbox
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -55,7 +55,7 @@ impl Sandbox {
         std::fs::write(self.path(name), text).unwrap();
     }
 
-    /// A script that can be run.
+    /// Writes an executable script and returns its path.
     pub(crate) fn script(&self, name: &str, text: &str) -> String {
         use std::os::unix::fs::PermissionsExt as _;
         self.put(name, text);
@@ -64,29 +64,30 @@ impl Sandbox {
     }
 
     /// Runs `-input in -output out` with more options; `@` stands for the scratch directory.
-    pub(crate) fn run(&self, options: &[&str]) -> Result<Ran, String> {
+    pub(crate) fn run(&self, options: &[&str]) -> Result<JobResult, String> {
         let mut all = vec!["-input", "@/in", "-output", "@/out"];
         all.extend_from_slice(options);
         self.run_only(&all)
     }
 
-    /// The same while somebody looks.
-    pub(crate) fn run_watched(&self, options: &[&str], watch: &Watch) -> Result<Ran, String> {
+    /// Like `run`, publishing the job's status through `watch`.
+    pub(crate) fn run_watched(&self, options: &[&str], watch: &Watch) -> Result<JobResult, String> {
         let mut all = vec!["-input", "@/in", "-output", "@/out"];
         all.extend_from_slice(options);
         self.run_with(self.spec(&all)?, watch)
     }
 
-    /// The same with nothing added.
-    pub(crate) fn run_only(&self, options: &[&str]) -> Result<Ran, String> {
+    /// Like `run`, without the default input and output options.
+    pub(crate) fn run_only(&self, options: &[&str]) -> Result<JobResult, String> {
         self.run_spec(self.spec(options)?)
     }
 
-    /// The job of a command line.
+    /// Parses a command line into a job spec.
     fn spec(&self, options: &[&str]) -> Result<JobSpec, String> {
-        let typed: Vec<_> = options.iter().map(|text| text.replace('@', &self.text(""))).collect();
-        let typed: Vec<_> = typed.iter().map(|text| text.replace("//", "/")).collect();
-        let options = streaming_options(&typed).map_err(|error| error.to_string())?;
+        let arguments: Vec<_> =
+            options.iter().map(|text| text.replace('@', &self.text(""))).collect();
+        let arguments: Vec<_> = arguments.iter().map(|text| text.replace("//", "/")).collect();
+        let options = streaming_options(&arguments).map_err(|error| error.to_string())?;
         let give = |give: &mapreduce::FileToShip| ShippedFile {
             path: give.path.clone(),
             name: give.name.clone(),
@@ -97,12 +98,12 @@ impl Sandbox {
         Ok(options.into_spec(inputs, output, files))
     }
 
-    /// Runs any job.
-    pub(crate) fn run_spec(&self, spec: JobSpec) -> Result<Ran, String> {
+    /// Runs a job from its spec.
+    pub(crate) fn run_spec(&self, spec: JobSpec) -> Result<JobResult, String> {
         self.run_with(spec, &Watch::default())
     }
 
-    fn run_with(&self, spec: JobSpec, watch: &Watch) -> Result<Ran, String> {
+    fn run_with(&self, spec: JobSpec, watch: &Watch) -> Result<JobResult, String> {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let done = runtime.block_on(async {
             let submission =
@@ -110,18 +111,18 @@ impl Sandbox {
             run_local(&World::real(), (&self.path("scratch"), 2), submission, watch).await
         });
         let summary = done.map_err(|error| error.to_string())?;
-        Ok(Ran { summary, parts: self.parts("out") })
+        Ok(JobResult { summary, parts: self.parts("out") })
     }
 
     /// Runs a job that must succeed.
-    pub(crate) fn ok(&self, options: &[&str]) -> Ran {
+    pub(crate) fn ok(&self, options: &[&str]) -> JobResult {
         self.run(options).unwrap()
     }
 
-    /// Runs a job that must fail; tells why.
-    pub(crate) fn refused(&self, options: &[&str]) -> String {
+    /// Runs a job that must fail, and returns the error message.
+    pub(crate) fn error_of(&self, options: &[&str]) -> String {
         match self.run(options) {
-            Ok(ran) => panic!("{options:?} succeeded with {:?}", ran.parts),
+            Ok(result) => panic!("{options:?} succeeded with {:?}", result.parts),
             Err(error) => error,
         }
     }

@@ -1,6 +1,6 @@
-//! The contract of Hadoop Streaming, one test for each rule, with real programs on local files.
+//! Hadoop Streaming compatibility, one test per rule, with real programs and local files.
 #![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "tests look at the files themselves")]
+#![expect(clippy::disallowed_methods, reason = "the tests inspect files directly")]
 
 mod command;
 mod failures;

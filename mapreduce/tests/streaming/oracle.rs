@@ -1,46 +1,47 @@
-//! Others that run the same programs: what they make, we make. `scripts/job-oracles` installs them beside the build; where
-//! they are not, the tests are skipped, but never in CI.
+//! Compares job output with other Hadoop Streaming implementations, which `scripts/job-oracles`
+//! installs. Outside CI, a test is skipped if its oracle is missing.
 
 use std::{path::PathBuf, process::Command};
 
 use crate::harness::{Sandbox, sorted};
 
-/// A program of `scripts/job-oracles`; none: to be skipped.
-#[expect(clippy::print_stderr, reason = "what was not compared must be seen")]
+/// An oracle installed by `scripts/job-oracles`, or `None` if the test must be skipped.
+#[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]
 fn oracle(name: &str) -> Option<Command> {
     let here = std::env::current_exe().unwrap();
-    // The tests lie in `release/deps` of the target directory.
+    // The test binary is in `release/deps` under the target directory.
     let target = here.ancestors().nth(3).map(PathBuf::from).unwrap_or_default();
     let program = target.join("oracles/jobs/bin").join(name);
     if program.exists() {
         return Some(Command::new(program));
     }
-    let missing = format!("{} is not there: scripts/job-oracles installs it", program.display());
+    let missing = format!("{} is missing; install it with scripts/job-oracles", program.display());
     assert!(std::env::var_os("CI").is_none(), "{missing}");
     eprintln!("skipped: {missing}");
     None
 }
 
 /// Three files of words.
-fn words(place: &Sandbox) {
+fn words(sandbox: &Sandbox) {
     for file in 0..3_u32 {
         let word = |n: u32| format!("word{} ", (n * (file + 7)) % 211);
         let text: Vec<String> = (0..3000).map(word).collect();
-        place.put(&format!("in/t{file}"), text.join("\n"));
+        sandbox.put(&format!("in/t{file}"), text.join("\n"));
     }
 }
 
 /// A mapper and a reducer that count words.
-fn count(place: &Sandbox) -> (String, String) {
-    let mapper = place.script("map.sh", "#!/bin/sh\ntr -s ' ' '\\n' | grep . | sed 's/$/\\t1/'\n");
-    let reducer = place.script(
+fn count(sandbox: &Sandbox) -> (String, String) {
+    let mapper =
+        sandbox.script("map.sh", "#!/bin/sh\ntr -s ' ' '\\n' | grep . | sed 's/$/\\t1/'\n");
+    let reducer = sandbox.script(
         "reduce.sh",
         "#!/bin/sh\nexec awk -F'\\t' '$1 != k { if (NR > 1) print k \"\\t\" n; k = $1; n = 0 } { n += $2 } END { if (NR) print k \"\\t\" n }'\n",
     );
     (mapper, reducer)
 }
 
-/// For each key how many lines it has, and how many bytes in their values, whatever their order.
+/// Prints each key's line count and total value length, which do not depend on value order.
 const REDUCER: &str = r#"#!/bin/sh
 exec awk -F'\t' '
     NR > 1 && $1 != k { print k "\t" n "\t" (s + 0); n = 0; s = 0 }
@@ -48,61 +49,61 @@ exec awk -F'\t' '
     END { if (NR) print k "\t" n "\t" (s + 0) }'
 "#;
 
-/// Input and mapper of jobs that show one rule each.
+/// The description, input and mapper of one test case per rule.
 const RULES: [(&str, &str, &str); 5] = [
     ("a line without a tab is a key without a value", "b\na\nc\tx\na\n", "cat"),
     ("an empty line is the empty key", "a\n\n\nb\n\n", "cat"),
     ("only the first tab ends the key", "a\tx\ty\na\t\tz\nb\t\n", "cat"),
-    ("a mapper may write nothing of a line, or more lines", "a b\n\nc\n a\n", "xargs -n1"),
-    ("keys differ in blanks, case and what is no letter", "a \na\nA\n a\n\u{e4}\n-\n", "cat"),
+    ("a mapper may emit no lines or several per input line", "a b\n\nc\n a\n", "xargs -n1"),
+    ("keys differ by whitespace, case and non-letters", "a \na\nA\n a\n\u{e4}\n-\n", "cat"),
 ];
 
-/// What mrjob takes for two keys where it shares them among its reduces.
+/// A case only for madoop, because mrjob partitions these lines as two different keys.
 const ONE_KEY: (&str, &str, &str) =
     ("a key with a value and one without are the same", "b\na\na\tx\na\n\n\tx\n", "cat");
 
-/// What madoop (University of Michigan), a clone of Hadoop Streaming, makes of `in`.
-fn madoop(mut madoop: Command, place: &Sandbox, options: &[&str]) -> String {
-    madoop.args(["-input", &place.text("in"), "-output", &place.text("theirs")]).args(options);
+/// Runs madoop (University of Michigan), a Hadoop Streaming clone, and returns its output.
+fn madoop(mut madoop: Command, sandbox: &Sandbox, options: &[&str]) -> String {
+    madoop.args(["-input", &sandbox.text("in"), "-output", &sandbox.text("theirs")]).args(options);
     let theirs = madoop.output().unwrap();
     assert!(theirs.status.success(), "{}", String::from_utf8_lossy(&theirs.stderr));
-    // Both refuse to write over what is there.
+    // Like Plumeria, madoop refuses to overwrite an existing output.
     assert!(!madoop.output().unwrap().status.success());
-    let parts = place.names("theirs").into_iter().filter(|name| name.starts_with("part-"));
-    parts.map(|name| std::fs::read_to_string(place.path("theirs").join(name)).unwrap()).collect()
+    let parts = sandbox.names("theirs").into_iter().filter(|name| name.starts_with("part-"));
+    parts.map(|name| std::fs::read_to_string(sandbox.path("theirs").join(name)).unwrap()).collect()
 }
 
 #[test]
-fn madoop_makes_the_same_output() {
+fn madoop_output_matches() {
     let Some(program) = oracle("madoop") else { return };
-    let place = Sandbox::new();
-    words(&place);
-    let (mapper, reducer) = count(&place);
+    let sandbox = Sandbox::new();
+    words(&sandbox);
+    let (mapper, reducer) = count(&sandbox);
     let options = ["-mapper", &mapper, "-reducer", &reducer, "-numReduceTasks", "2"];
-    let theirs = madoop(program, &place, &options);
-    let ours = place.ok(&options);
+    let theirs = madoop(program, &sandbox, &options);
+    let ours = sandbox.ok(&options);
     assert_eq!(sorted(&ours.all()), sorted(&theirs));
     assert_eq!(ours.all().lines().count(), 211);
-    assert!(place.refused(&["-mapper", &mapper]).contains("exists already"));
+    assert!(sandbox.error_of(&["-mapper", &mapper]).contains("already exists"));
 }
 
 #[test]
 fn madoop_follows_the_same_rules() {
     for (rule, input, mapper) in RULES.into_iter().chain([ONE_KEY]) {
         let Some(program) = oracle("madoop") else { return };
-        let place = Sandbox::with(input);
-        let mapper = place.script("map.sh", &format!("#!/bin/sh\n{mapper}\n"));
-        let reducer = place.script("reduce.sh", REDUCER);
+        let sandbox = Sandbox::with(input);
+        let mapper = sandbox.script("map.sh", &format!("#!/bin/sh\n{mapper}\n"));
+        let reducer = sandbox.script("reduce.sh", REDUCER);
         let options = ["-mapper", &mapper, "-reducer", &reducer, "-numReduceTasks", "3"];
-        let (theirs, ours) = (madoop(program, &place, &options), place.ok(&options));
+        let (theirs, ours) = (madoop(program, &sandbox, &options), sandbox.ok(&options));
         assert_eq!(sorted(&ours.all()), sorted(&theirs), "{rule}");
     }
 }
 
-/// What mrjob (Yelp), Hadoop Streaming in Python, makes of `in` with its local runner and these commands; and what it says.
+/// Runs the commands with the local runner of mrjob (Yelp). Returns its output and standard error.
 fn mrjob(
     mut python: Command,
-    place: &Sandbox,
+    sandbox: &Sandbox,
     commands: &[(&str, &str)],
     options: &[&str],
 ) -> (String, String) {
@@ -110,27 +111,27 @@ fn mrjob(
         |(of, text): &(&str, &str)| format!("    def {of}_cmd(self):\n        return {text:?}\n");
     let commands: String = commands.iter().map(command).collect();
     let end = "if __name__ == '__main__':\n    Ours.run()\n";
-    place.put(
+    sandbox.put(
         "ours.py",
         format!("from mrjob.job import MRJob\n\nclass Ours(MRJob):\n{commands}\n{end}"),
     );
-    python.arg(place.text("ours.py")).args(["-r", "local", "--no-conf"]).args(options);
-    let theirs = python.arg(place.text("in")).output().unwrap();
+    python.arg(sandbox.text("ours.py")).args(["-r", "local", "--no-conf"]).args(options);
+    let theirs = python.arg(sandbox.text("in")).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    let (made, said) = (text(theirs.stdout), text(theirs.stderr));
-    assert!(theirs.status.success(), "{said}");
-    (made, said)
+    let (stdout, stderr) = (text(theirs.stdout), text(theirs.stderr));
+    assert!(theirs.status.success(), "{stderr}");
+    (stdout, stderr)
 }
 
 #[test]
-fn mrjob_makes_the_same_output() {
+fn mrjob_output_matches() {
     let Some(python) = oracle("python") else { return };
-    let place = Sandbox::new();
-    words(&place);
-    let (mapper, reducer) = count(&place);
+    let sandbox = Sandbox::new();
+    words(&sandbox);
+    let (mapper, reducer) = count(&sandbox);
     let commands = [("mapper", &*mapper), ("combiner", &reducer), ("reducer", &reducer)];
-    let (theirs, _) = mrjob(python, &place, &commands, &[]);
-    let ours = place.ok(&["-mapper", &mapper, "-combiner", &reducer, "-reducer", &reducer]);
+    let (theirs, _) = mrjob(python, &sandbox, &commands, &[]);
+    let ours = sandbox.ok(&["-mapper", &mapper, "-combiner", &reducer, "-reducer", &reducer]);
     assert_eq!(sorted(&ours.all()), sorted(&theirs));
     assert_eq!(ours.all().lines().count(), 211);
 }
@@ -139,28 +140,29 @@ fn mrjob_makes_the_same_output() {
 fn mrjob_follows_the_same_rules() {
     for (rule, input, mapper) in RULES {
         let Some(python) = oracle("python") else { return };
-        let place = Sandbox::with(input);
-        let reducer = place.script("reduce.sh", REDUCER);
+        let sandbox = Sandbox::with(input);
+        let reducer = sandbox.script("reduce.sh", REDUCER);
         let reduces = ["-D", "mapreduce.job.reduces=3"];
         let commands = [("mapper", mapper), ("reducer", &reducer)];
-        let (theirs, _) = mrjob(python, &place, &commands, &reduces);
-        let ours = place.ok(&["-mapper", mapper, "-reducer", &reducer, reduces[0], reduces[1]]);
+        let (theirs, _) = mrjob(python, &sandbox, &commands, &reduces);
+        let ours = sandbox.ok(&["-mapper", mapper, "-reducer", &reducer, reduces[0], reduces[1]]);
         assert_eq!(sorted(&ours.all()), sorted(&theirs), "{rule}");
     }
 }
 
 #[test]
-fn mrjob_gives_programs_the_same_environment_and_counts_the_same() {
+fn mrjob_environment_and_counters_match() {
     let Some(python) = oracle("python") else { return };
-    let place = Sandbox::with("a\nb\nc\n");
-    let mapper = place.script(
+    let sandbox = Sandbox::with("a\nb\nc\n");
+    let mapper = sandbox.script(
         "map.sh",
         "#!/bin/sh\nwhile read x; do echo reporter:counter:Words,seen,2 >&2; echo \"$x-$MINE\"; done\n",
     );
-    let (theirs, said) = mrjob(python, &place, &[("mapper", &mapper)], &["--cmdenv", "MINE=1 2"]);
-    let ours = place.ok(&["-mapper", &mapper, "-reducer", "NONE", "-cmdenv", "MINE=1 2"]);
+    let (theirs, stderr) =
+        mrjob(python, &sandbox, &[("mapper", &mapper)], &["--cmdenv", "MINE=1 2"]);
+    let ours = sandbox.ok(&["-mapper", &mapper, "-reducer", "NONE", "-cmdenv", "MINE=1 2"]);
     assert_eq!(sorted(&ours.all()), sorted(&theirs));
     assert_eq!(sorted(&theirs), ["a-1 2", "b-1 2", "c-1 2"]);
     let counted = ours.summary.counters.get("Words", "seen");
-    assert!(counted == 6 && said.contains("seen=6"), "{counted} {said}");
+    assert!(counted == 6 && stderr.contains("seen=6"), "{counted} {stderr}");
 }

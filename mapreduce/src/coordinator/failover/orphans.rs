@@ -1,8 +1,8 @@
-//! Jobs that have lost their coordinator and all standbys, as after a power loss: every worker looks for them, and one that
-//! finds one stands for its lead as if it had been asked to. Whether the job can go on is not known here.
+//! Finds jobs that have lost their coordinator and all standbys, for example after a power failure.
+//! A worker that finds one becomes a candidate for its coordinator.
 //!
-//! So that not all workers take to one job at once, each looks at a moment of its own, looks again before it believes it, and takes
-//! one job at a time: by then others stand for the rest.
+//! To keep all workers from adopting the same job, each worker scans at jittered times, confirms an
+//! orphan with a second scan, and adopts one job at a time.
 
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
@@ -14,72 +14,77 @@ use crate::{
     protocol::election::{Election, Orphan},
 };
 
-/// Between two looks, and up to as much again.
-const EVERY: Duration = Duration::from_secs(5);
-/// Before a worker that has just started, or has found something, looks again, and up to as much again.
-const SOON: Duration = Duration::from_secs(1);
-/// A job that this worker has stood for in vain is left to others for so long.
-const LEFT: Duration = Duration::from_secs(60);
-/// A job that was no orphan for so long is a new one when it is one again.
-const FORGOTTEN: Duration = Duration::from_secs(300);
+/// Interval between scans. Jitter adds up to the same amount.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// Scan interval after startup or after finding an orphan. Jitter adds up to the same amount.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long this worker waits before adopting the same job again.
+const ADOPT_BACKOFF: Duration = Duration::from_secs(60);
+/// A job that has not been an orphan for this long is forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(300);
 
-/// What is known of an orphan.
-struct Seen {
+/// The scan history of one orphan.
+struct Sighting {
     first: Time,
     last: Time,
-    /// Before that this worker does not stand for it.
+    /// The earliest time at which this worker may adopt the job.
     next: Time,
 }
 
 /// The orphans that a worker has seen.
 #[derive(Default)]
-struct Orphans(BTreeMap<u64, Seen>);
+struct Orphans(BTreeMap<u64, Sighting>);
 
 impl Orphans {
-    /// Takes what one look has found. The one to stand for, and since when it is known; and whether there is another to look
-    /// at soon.
-    fn look(&mut self, now: Time, found: Vec<Orphan>, roll: u64) -> (Option<(Orphan, Time)>, bool) {
+    /// Processes the result of a scan. Returns the job to adopt with the time it was first seen,
+    /// and whether to scan again soon.
+    fn scan(
+        &mut self,
+        now: Time,
+        found: Vec<Orphan>,
+        random: u64,
+    ) -> (Option<(Orphan, Time)>, bool) {
         let mut ready = Vec::new();
-        let mut is_more = false;
+        let mut rescan_soon = false;
         for orphan in found {
-            let new = Seen { first: now, last: now, next: now + SOON };
+            let new = Sighting { first: now, last: now, next: now + RESCAN_INTERVAL };
             let seen = self.0.entry(orphan.job).or_insert(new);
             seen.last = now;
             if seen.next <= now {
                 ready.push((orphan, seen.first));
             } else {
-                is_more |= seen.next <= now + SOON;
+                rescan_soon |= seen.next <= now + RESCAN_INTERVAL;
             }
         }
-        self.0.retain(|_, seen| now.since(seen.last) < FORGOTTEN);
+        self.0.retain(|_, seen| now.since(seen.last) < FORGET_AFTER);
         if ready.is_empty() {
-            return (None, is_more);
+            return (None, rescan_soon);
         }
-        is_more |= ready.len() > 1;
-        let taken = ready.swap_remove((roll % ready.len() as u64) as usize);
-        if let Some(seen) = self.0.get_mut(&taken.0.job) {
-            seen.next = now + LEFT;
+        rescan_soon |= ready.len() > 1;
+        let adopted = ready.swap_remove((random % ready.len() as u64) as usize);
+        if let Some(seen) = self.0.get_mut(&adopted.0.job) {
+            seen.next = now + ADOPT_BACKOFF;
         }
-        (Some(taken), is_more)
+        (Some(adopted), rescan_soon)
     }
 }
 
-/// Looks for orphans as long as the worker is there.
+/// Scans for orphans until the worker is dropped.
 pub(super) async fn watch(
     world: World,
     standbys: Weak<Standbys>,
-    ballots: std::sync::Arc<dyn Election>,
+    election: std::sync::Arc<dyn Election>,
 ) {
     let mut orphans = Orphans::default();
-    let mut pause = SOON;
+    let mut pause = RESCAN_INTERVAL;
     loop {
-        let more = Duration::from_nanos(world.dice.roll() % pause.as_nanos() as u64);
-        world.clock.sleep(pause + more).await;
-        pause = EVERY;
-        let found = match ballots.orphans().await {
+        let jitter = Duration::from_nanos(world.dice.roll() % pause.as_nanos() as u64);
+        world.clock.sleep(pause + jitter).await;
+        pause = SCAN_INTERVAL;
+        let found = match election.orphans().await {
             Ok(found) => found,
             Err(error) => {
-                tracing::debug!(%error, "nobody can say which jobs have no coordinator");
+                tracing::debug!(%error, "cannot list orphaned jobs");
                 Vec::new()
             }
         };
@@ -87,14 +92,14 @@ pub(super) async fn watch(
         if bug::is_enabled(Bug::OrphansLeft) {
             continue;
         }
-        let (taken, is_more) = orphans.look(world.clock.now(), found, world.dice.roll());
-        if let Some((orphan, since)) = taken {
+        let (adopted, rescan_soon) = orphans.scan(world.clock.now(), found, world.dice.roll());
+        if let Some((orphan, since)) = adopted {
             let Orphan { job, output } = orphan;
-            tracing::warn!(job, output, "a job has no coordinator: this worker stands for it");
+            tracing::warn!(job, output, "job has no coordinator; this worker is adopting it");
             standbys.adopt(job, &output, since);
         }
-        if is_more {
-            pause = SOON;
+        if rescan_soon {
+            pause = RESCAN_INTERVAL;
         }
     }
 }
@@ -105,28 +110,37 @@ mod tests {
 
     use world::Time;
 
-    use super::{EVERY, LEFT, Orphan, Orphans, SOON};
+    use super::{ADOPT_BACKOFF, Orphan, Orphans, RESCAN_INTERVAL, SCAN_INTERVAL};
 
     fn orphans(jobs: &[u64]) -> Vec<Orphan> {
         jobs.iter().map(|job| Orphan { job: *job, output: format!("/{job}") }).collect()
     }
 
     #[test]
-    fn a_job_is_taken_at_the_second_look_one_at_a_time_and_not_again_at_once() {
+    fn orphans_are_confirmed_and_rate_limited() {
         let mut seen = Orphans::default();
         let at = |after: Duration| Time(7) + after;
-        let mut look = |after, jobs: &[u64]| {
-            let (taken, is_more) = seen.look(at(after), orphans(jobs), 0);
-            (taken.map(|(orphan, since)| (orphan.job, since)), is_more)
+        let mut scan = |after, jobs: &[u64]| {
+            let (adopted, rescan_soon) = seen.scan(at(after), orphans(jobs), 0);
+            (adopted.map(|(orphan, since)| (orphan.job, since)), rescan_soon)
         };
-        assert_eq!(look(Duration::ZERO, &[1, 2]), (None, true));
-        // Somebody stands for the first by now.
-        assert_eq!(look(SOON, &[2]), (Some((2, at(Duration::ZERO))), false));
-        assert_eq!(look(SOON + EVERY, &[1, 2]), (Some((1, at(Duration::ZERO))), false));
-        assert_eq!(look(SOON + EVERY * 2, &[1, 2]), (None, false));
-        // What stands in vain is tried again.
-        assert_eq!(look(SOON + LEFT, &[2]), (Some((2, at(Duration::ZERO))), false));
-        assert_eq!(look(LEFT * 2, &[3, 4]), (None, true));
-        assert_eq!(look(LEFT * 2 + SOON, &[3, 4]), (Some((3, at(LEFT * 2))), true));
+        assert_eq!(scan(Duration::ZERO, &[1, 2]), (None, true));
+        // Another worker has adopted job 1.
+        assert_eq!(scan(RESCAN_INTERVAL, &[2]), (Some((2, at(Duration::ZERO))), false));
+        assert_eq!(
+            scan(RESCAN_INTERVAL + SCAN_INTERVAL, &[1, 2]),
+            (Some((1, at(Duration::ZERO))), false)
+        );
+        assert_eq!(scan(RESCAN_INTERVAL + SCAN_INTERVAL * 2, &[1, 2]), (None, false));
+        // A job that is still an orphan is retried later.
+        assert_eq!(
+            scan(RESCAN_INTERVAL + ADOPT_BACKOFF, &[2]),
+            (Some((2, at(Duration::ZERO))), false)
+        );
+        assert_eq!(scan(ADOPT_BACKOFF * 2, &[3, 4]), (None, true));
+        assert_eq!(
+            scan(ADOPT_BACKOFF * 2 + RESCAN_INTERVAL, &[3, 4]),
+            (Some((3, at(ADOPT_BACKOFF * 2))), true)
+        );
     }
 }

@@ -1,6 +1,5 @@
-//! Standbys on a worker: for each job whose coordinator asks for it, a replica of its machine that follows the journal,
-//! and a candidacy. When the coordinator is lost, the replica reads the rest and goes on in its place. How a job is
-//! driven is not known here.
+//! The standby coordinators on a worker. Each has a candidacy and a replica that follows the job's
+//! journal. When the coordinator dies, the elected standby replays the rest and takes over.
 
 use std::{
     collections::BTreeMap,
@@ -14,8 +13,8 @@ use world::{Task, Time, World};
 
 use super::{
     orphans,
-    replay::{Given, Replica},
-    takeover::{Case, Verdict},
+    replay::{PushedEntries, Replica},
+    takeover::{Decision, Takeover},
 };
 use crate::{
     coordinator::job::{self, Cluster},
@@ -24,27 +23,27 @@ use crate::{
     protocol::election::{Candidacy, Term},
 };
 
-/// How long one look at the election takes.
-const LOOK: Duration = Duration::from_secs(2);
-/// Before something that failed is tried again.
-const BACK_OFF: Duration = Duration::from_millis(500);
-/// A coordinator that cannot be replaced for so long after it was lost is not replaced by this worker.
-const TRIES: u32 = 120;
+/// Timeout of one wait for leadership.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before retrying a failed step.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of attempts to take over a job before this worker gives up.
+const MAX_TAKEOVER_ATTEMPTS: u32 = 120;
 
-/// How far a standby is.
+/// The replay position of a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Followed {
     pub(crate) term: Term,
     pub(crate) length: u64,
-    /// What it found that must not be; empty: nothing.
+    /// Error message if the replay diverged; otherwise empty.
     pub(crate) diverged: String,
 }
 
-/// A job that this worker is a standby of.
-struct Following {
-    /// Whose journal is to be followed, and how far.
-    wanted: watch::Sender<(Term, u64)>,
-    given: Arc<Mutex<Option<Given>>>,
+/// The handle of a running standby.
+struct StandbyHandle {
+    /// The journal term and length to replay to. Term `u64::MAX` stops the standby.
+    target: watch::Sender<(Term, u64)>,
+    pushed: Arc<Mutex<Option<PushedEntries>>>,
     followed: Arc<Mutex<Followed>>,
     task: Task,
 }
@@ -54,12 +53,12 @@ pub(crate) struct Standbys {
     world: World,
     cluster: Cluster,
     name: String,
-    jobs: Mutex<BTreeMap<u64, Following>>,
+    jobs: Mutex<BTreeMap<u64, StandbyHandle>>,
 }
 
 impl Drop for Standbys {
     fn drop(&mut self) {
-        self.jobs.lock().values().for_each(|following| following.task.abort());
+        self.jobs.lock().values().for_each(|handle| handle.task.abort());
     }
 }
 
@@ -71,37 +70,38 @@ impl Standbys {
             name: name.to_owned(),
             jobs: Mutex::default(),
         });
-        if let Some(ballots) = &cluster.ballots {
-            let watch = orphans::watch(world.clone(), Arc::downgrade(&standbys), ballots.clone());
-            // It ends with the standbys.
+        if let Some(election) = &cluster.ballots {
+            let watch = orphans::watch(world.clone(), Arc::downgrade(&standbys), election.clone());
+            // The task exits once the standbys are dropped.
             world.spawn("job-orphans", watch);
         }
         standbys
     }
 
-    /// The coordinator of a job wants this worker as a standby; tells how far it is.
+    /// Starts or advances the standby of `job` at its coordinator's request, and returns the
+    /// standby's position.
     pub(crate) fn follow(
         self: &Arc<Self>,
         job: u64,
         term: Term,
-        wanted: &proto::Standby,
+        target: &proto::Standby,
     ) -> Followed {
         let mut jobs = self.jobs.lock();
-        let following =
-            jobs.entry(job).or_insert_with(|| self.begin((job, term), &wanted.output, None));
-        if !wanted.entries.is_empty() {
-            let (from, entries) = (wanted.from, wanted.entries.clone());
-            *following.given.lock() = Some(Given { term, from, entries });
+        let handle =
+            jobs.entry(job).or_insert_with(|| self.begin((job, term), &target.output, None));
+        if !target.entries.is_empty() {
+            let (from, entries) = (target.from, target.entries.clone());
+            *handle.pushed.lock() = Some(PushedEntries { term, from, entries });
         }
-        following.wanted.send_if_modified(|known| {
-            let next = (term, wanted.length).max(*known);
+        handle.target.send_if_modified(|known| {
+            let next = (term, target.length).max(*known);
             std::mem::replace(known, next) != next
         });
-        following.followed.lock().clone()
+        handle.followed.lock().clone()
     }
 
-    /// A job was `found` to have neither coordinator nor standby at that time: this worker is one from now on, and so leads it
-    /// if nobody else does.
+    /// Starts a standby for a job that has been an orphan since `found`. The standby takes over
+    /// unless another candidate is elected.
     pub(super) fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
         let mut jobs = self.jobs.lock();
         jobs.entry(job).or_insert_with(|| self.begin((job, Term::default()), output, Some(found)));
@@ -112,10 +112,10 @@ impl Standbys {
         (job, term): (u64, Term),
         output: &str,
         found: Option<Time>,
-    ) -> Following {
+    ) -> StandbyHandle {
         let (sender, receiver) = watch::channel((term, 0));
         let followed = Arc::<Mutex<Followed>>::default();
-        let given = Arc::<Mutex<Option<Given>>>::default();
+        let pushed = Arc::<Mutex<Option<PushedEntries>>>::default();
         let standby = Standby {
             standbys: Arc::downgrade(self),
             world: self.world.clone(),
@@ -124,24 +124,24 @@ impl Standbys {
             job,
             output: output.to_owned(),
             found,
-            wanted: receiver,
-            given: given.clone(),
+            target: receiver,
+            pushed: pushed.clone(),
             followed: followed.clone(),
         };
         let task = self.world.spawn("job-standby", standby.run());
-        Following { wanted: sender, given, followed, task }
+        StandbyHandle { target: sender, pushed, followed, task }
     }
 
-    /// The job is over, or its coordinator has enough standbys without this one.
+    /// Stops the standby of a job that is over or no longer needs this standby.
     pub(crate) fn leave(&self, job: u64) {
-        // Its candidacy is resigned by its task.
-        if let Some(following) = self.jobs.lock().get(&job) {
-            following.wanted.send_replace((Term(u64::MAX), 0));
+        // The standby's task resigns the candidacy.
+        if let Some(handle) = self.jobs.lock().get(&job) {
+            handle.target.send_replace((Term(u64::MAX), 0));
         }
     }
 }
 
-/// One standby.
+/// The task that follows one job.
 struct Standby {
     standbys: Weak<Standbys>,
     world: World,
@@ -149,33 +149,35 @@ struct Standby {
     name: String,
     job: u64,
     output: String,
-    /// Since when the job is known to have nobody, if it was found so.
+    /// When the job was first seen as an orphan, if the standby adopted it.
     found: Option<Time>,
-    wanted: watch::Receiver<(Term, u64)>,
-    given: Arc<Mutex<Option<Given>>>,
+    target: watch::Receiver<(Term, u64)>,
+    pushed: Arc<Mutex<Option<PushedEntries>>>,
     followed: Arc<Mutex<Followed>>,
 }
 
-/// What a standby found.
-enum Found {
-    /// It leads.
-    Leads,
-    /// Nobody needs it any more.
+/// Why a standby stopped following.
+enum WaitOutcome {
+    /// The standby was elected.
+    Elected,
+    /// The standby is no longer needed.
     Over,
 }
 
 impl Standby {
     async fn run(mut self) {
-        if let Some(ballots) = self.cluster.ballots.clone() {
+        if let Some(election) = self.cluster.ballots.clone() {
             let candidacy = loop {
-                match ballots.stand(self.job, &self.name, &self.output).await {
+                match election.stand(self.job, &self.name, &self.output).await {
                     Ok(candidacy) => break candidacy,
-                    Err(error) => tracing::warn!(%error, "a standby cannot stand for election"),
+                    Err(error) => {
+                        tracing::warn!(%error, "job standby cannot join the election; retrying")
+                    }
                 }
                 if self.is_over() {
                     return self.forget();
                 }
-                self.world.clock.sleep(BACK_OFF).await;
+                self.world.clock.sleep(RETRY_INTERVAL).await;
             };
             self.stand(candidacy).await;
         }
@@ -183,7 +185,7 @@ impl Standby {
     }
 
     fn is_over(&self) -> bool {
-        self.wanted.borrow().0 == Term(u64::MAX)
+        self.target.borrow().0 == Term(u64::MAX)
     }
 
     fn forget(&self) {
@@ -196,34 +198,34 @@ impl Standby {
         let mut replica = Replica::new(&self.cluster.files, self.job, &self.output);
         self.follow(&mut replica).await;
         match self.wait(candidacy.as_ref(), &mut replica).await {
-            Found::Over => candidacy.resign().await,
-            Found::Leads => self.lead(candidacy, replica).await,
+            WaitOutcome::Over => candidacy.resign().await,
+            WaitOutcome::Elected => self.lead(candidacy, replica).await,
         }
     }
 
-    /// Follows the journal until it leads.
-    async fn wait(&mut self, candidacy: &dyn Candidacy, replica: &mut Replica) -> Found {
+    /// Follows the journal until the standby is elected or stopped.
+    async fn wait(&mut self, candidacy: &dyn Candidacy, replica: &mut Replica) -> WaitOutcome {
         let world = self.world.clone();
-        let mut leading = Box::pin(candidacy.lead(LOOK));
+        let mut leading = Box::pin(candidacy.lead(LEAD_TIMEOUT));
         loop {
-            let led = tokio::select! {
+            let elected = tokio::select! {
                 biased;
-                led = &mut leading => Some(led),
-                changed = self.wanted.changed() => match changed {
+                elected = &mut leading => Some(elected),
+                changed = self.target.changed() => match changed {
                     Ok(()) => None,
-                    Err(_) => return Found::Over,
+                    Err(_) => return WaitOutcome::Over,
                 },
             };
             if self.is_over() {
-                return Found::Over;
+                return WaitOutcome::Over;
             }
-            match led {
-                Some(Ok(true)) => return Found::Leads,
-                Some(Ok(false)) => leading = Box::pin(candidacy.lead(LOOK)),
+            match elected {
+                Some(Ok(true)) => return WaitOutcome::Elected,
+                Some(Ok(false)) => leading = Box::pin(candidacy.lead(LEAD_TIMEOUT)),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "a standby cannot see who leads");
-                    world.clock.sleep(BACK_OFF).await;
-                    leading = Box::pin(candidacy.lead(LOOK));
+                    tracing::warn!(%error, "job standby cannot read the election state; retrying");
+                    world.clock.sleep(RETRY_INTERVAL).await;
+                    leading = Box::pin(candidacy.lead(LEAD_TIMEOUT));
                 }
                 None => self.follow(replica).await,
             }
@@ -231,10 +233,10 @@ impl Standby {
     }
 
     async fn follow(&mut self, replica: &mut Replica) {
-        let (term, length) = *self.wanted.borrow_and_update();
-        let given = self.given.lock().take();
-        given.into_iter().for_each(|given| replica.give(given));
-        // Before there is a journal, it is enough to stand for election.
+        let (term, length) = *self.target.borrow_and_update();
+        let pushed = self.pushed.lock().take();
+        pushed.into_iter().for_each(|pushed| replica.push_entries(pushed));
+        // Until the journal exists, being a candidate is enough.
         let (at, done) = match length {
             0 => ((term, 0), Ok(())),
             _ => {
@@ -246,23 +248,23 @@ impl Standby {
         (followed.term, followed.length) = at;
         match done {
             Ok(()) => {}
-            // The coordinator stops the job when it hears of it.
+            // The coordinator stops the job when it receives this error.
             Err(error @ (Error::Diverged { .. } | Error::Journal(_))) => {
                 followed.diverged = error.to_string();
             }
-            // It is none for this job: the coordinator hears of no journal that it follows.
+            // Reporting no position makes the coordinator choose another standby.
             Err(error @ Error::Release(_)) => {
-                tracing::warn!(%error, job = self.job, "this worker cannot be a standby");
+                tracing::warn!(%error, job = self.job, "this worker cannot be a standby for the job");
                 *followed = Followed::default();
             }
-            Err(error) => tracing::warn!(%error, "a standby cannot follow"),
+            Err(error) => tracing::warn!(%error, "job standby cannot replay the journal"),
         }
     }
 
-    /// Goes on in place of the coordinator that was lost, or ends the job if that cannot be.
+    /// Takes over from the dead coordinator, or fails the job if it cannot continue.
     async fn lead(&self, candidacy: Box<dyn Candidacy>, mut replica: Replica) {
         let (job, output) = (self.job, self.output.as_str());
-        let case = Case {
+        let takeover = Takeover {
             world: &self.world,
             cluster: &self.cluster,
             job,
@@ -270,43 +272,43 @@ impl Standby {
             term: candidacy.term(),
             found: self.found,
         };
-        match self.judge(&case, &mut replica).await {
-            Some(Verdict::GoesOn) => self.go_on(case.term, replica).await,
-            Some(Verdict::Fails(error)) => {
-                tracing::error!(%error, job, output, "the job cannot go on");
-                if let Err(error) = case.fail(&replica, &error).await {
-                    tracing::warn!(%error, job, "something of it stays behind");
+        match self.decide(&takeover, &mut replica).await {
+            Some(Decision::Resume) => self.resume(takeover.term, replica).await,
+            Some(Decision::Fail(error)) => {
+                tracing::error!(%error, job, output, "job cannot be resumed; failing it");
+                if let Err(error) = takeover.fail(&replica, &error).await {
+                    tracing::warn!(%error, job, "cannot clean up the failed job");
                 }
             }
-            Some(Verdict::Over | Verdict::Others) | None => {}
+            Some(Decision::Over | Decision::OtherRelease) | None => {}
         }
         job::step_down(&self.cluster, candidacy, (output, job)).await;
     }
 
-    /// What is to become of the job; `None` if that cannot be told for long.
-    async fn judge(&self, case: &Case<'_>, replica: &mut Replica) -> Option<Verdict> {
-        for _ in 0..TRIES {
-            match case.judge(replica).await {
-                Ok(verdict) => return Some(verdict),
-                // The files of the lost coordinator are given back when its session was recovered.
+    /// Decides what to do with the job, with retries. Returns `None` if all retries fail.
+    async fn decide(&self, takeover: &Takeover<'_>, replica: &mut Replica) -> Option<Decision> {
+        for _ in 0..MAX_TAKEOVER_ATTEMPTS {
+            match takeover.decide(replica).await {
+                Ok(decision) => return Some(decision),
+                // The dead coordinator's files stay locked until its session has been recovered.
                 Err(error) => {
-                    tracing::warn!(%error, job = self.job, "its journal cannot be read yet");
+                    tracing::warn!(%error, job = self.job, "cannot read the job journal yet; retrying");
                 }
             }
-            self.world.clock.sleep(BACK_OFF).await;
+            self.world.clock.sleep(RETRY_INTERVAL).await;
             *replica = Replica::new(&self.cluster.files, self.job, &self.output);
         }
-        tracing::error!(job = self.job, "its coordinator is not replaced by this worker");
+        tracing::error!(job = self.job, "giving up on taking over the job");
         None
     }
 
-    async fn go_on(&self, term: Term, replica: Replica) {
+    async fn resume(&self, term: Term, replica: Replica) {
         let job = self.job;
-        tracing::warn!(job, term = term.0, "its coordinator was lost: this worker leads");
-        let Some(machine) = replica.position_and_machine() else { return };
+        tracing::warn!(job, term = term.0, "job coordinator was lost; this worker is taking over");
+        let Some(machine) = replica.into_parts() else { return };
         match job::resume(&self.world, &self.cluster, term, machine).await {
-            Ok(summary) => tracing::warn!(job, elapsed = ?summary.elapsed, "it is done"),
-            Err(error) => tracing::error!(%error, job, "it failed"),
+            Ok(summary) => tracing::warn!(job, elapsed = ?summary.elapsed, "resumed job finished"),
+            Err(error) => tracing::error!(%error, job, "resumed job failed"),
         }
     }
 }
@@ -317,7 +319,7 @@ mod tests {
 
     use world::World;
 
-    use super::{Case, Replica, Standby, Term, Verdict};
+    use super::{Decision, Replica, Standby, Takeover, Term};
     use crate::{
         coordinator::{
             job::Cluster,
@@ -329,7 +331,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_worker_of_another_release_leaves_a_job_and_its_output_to_others() {
+    async fn other_release_leaves_job_untouched() {
         let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
         let output = dir.path().join("out").display().to_string();
         let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
@@ -345,12 +347,12 @@ mod tests {
             job: 7,
             output: output.clone(),
             found: None,
-            wanted: tokio::sync::watch::channel((Term(1), 0)).1,
-            given: Arc::default(),
+            target: tokio::sync::watch::channel((Term(1), 0)).1,
+            pushed: Arc::default(),
             followed: Arc::default(),
         };
         let mut replica = Replica::new(&files, 7, &output);
-        let case = Case {
+        let takeover = Takeover {
             world: &standby.world,
             cluster: &standby.cluster,
             job: 7,
@@ -358,8 +360,8 @@ mod tests {
             term: Term(2),
             found: None,
         };
-        let verdict = standby.judge(&case, &mut replica).await;
-        assert!(matches!(verdict, Some(Verdict::Others)), "{verdict:?}");
+        let decision = standby.decide(&takeover, &mut replica).await;
+        assert!(matches!(decision, Some(Decision::OtherRelease)), "{decision:?}");
         assert!(files.stat(&path(&output, Term(1))).await.unwrap().is_some());
     }
 }

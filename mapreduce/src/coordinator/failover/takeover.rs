@@ -1,8 +1,8 @@
-//! Whether a job whose coordinator was lost goes on, and the end of one that cannot: its output goes, and the history says why.
-//! How it goes on is not known here.
+//! Decides whether a job can continue after its coordinator died. A job that cannot is failed: the
+//! history records the reason, and the output is removed.
 //!
-//! What was killed, or had ended, is not begun again. Every coordinator that comes here leaves a journal, an empty one at
-//! first: so a job that ends whoever leads it is known by them.
+//! Killed and finished jobs are never restarted. Every new coordinator first creates an empty
+//! journal, so the number of journals reveals a job that keeps crashing its coordinators.
 
 use std::time::Duration;
 
@@ -25,106 +25,122 @@ use crate::{
     },
 };
 
-/// So many coordinators may be lost before another task is done.
-const LOST: usize = 10;
-/// Workers of the release that has begun a job have so long to go on with it.
-const STRANGERS: Duration = Duration::from_secs(600);
+/// A job fails after this many coordinators die without finishing a task.
+const MAX_LOST_COORDINATORS: usize = 10;
+/// How long an orphan from another release waits for a worker of that release.
+const OTHER_RELEASE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A job whose coordinator was lost, before whoever leads it now.
-pub(super) struct Case<'a> {
+/// A newly elected coordinator's view of the job that it is taking over.
+pub(super) struct Takeover<'a> {
     pub(super) world: &'a World,
     pub(super) cluster: &'a Cluster,
     pub(super) job: u64,
     pub(super) output: &'a str,
     pub(super) term: Term,
-    /// Since when it is known to have nobody, if it was found so.
+    /// When the job was first seen as an orphan, if it was adopted.
     pub(super) found: Option<Time>,
 }
 
-/// What is to become of it.
+/// What the new coordinator should do with the job.
 #[derive(Debug)]
-pub(super) enum Verdict {
-    GoesOn,
-    /// It has ended, and nothing of it is left.
+pub(super) enum Decision {
+    /// Continue from the journal.
+    Resume,
+    /// The job is over and has been cleaned up.
     Over,
-    /// Workers of another release can go on with it.
-    Others,
-    /// It cannot go on.
-    Fails(Error),
+    /// Leave the job to workers of another release.
+    OtherRelease,
+    /// Fail the job with this error.
+    Fail(Error),
 }
 
-impl Case<'_> {
-    /// Has the replica read all that is journalled, and judges by it.
+impl Takeover<'_> {
+    /// Replays all journals into `replica` and decides what to do with the job.
     ///
     /// # Errors
-    /// If that cannot be told yet.
-    pub(super) async fn judge(&self, replica: &mut Replica) -> Result<Verdict, Error> {
+    /// If the job's state cannot be read yet.
+    pub(super) async fn decide(&self, replica: &mut Replica) -> Result<Decision, Error> {
         let (files, output, job) = (self.cluster.files.as_ref(), self.output, self.job);
-        let looked = |error| Error::files(format!("looking at {output}"), error);
+        let check_failed = |error| Error::files(format!("checking {output}"), error);
         let ended = History::new(self.world, &self.cluster.files).find(job).await;
-        let ended = ended.map_err(|error| Error::files("reading the jobs that are over", error))?;
+        let ended = ended.map_err(|error| Error::files("reading the job history", error))?;
         if ended.as_ref().is_some_and(|view| view.progress.phase == Phase::Failed) {
-            return self.clear().await;
+            return self.clean_up().await;
         }
-        let is_ours = output::is_of(files, output, job).await.map_err(looked)?;
-        // What is there now came later.
-        if ended.is_some() && !is_ours {
-            return self.clear().await;
+        let is_framework_error =
+            output::is_owned_by(files, output, job).await.map_err(check_failed)?;
+        // Anything now at the output path belongs to someone else.
+        if ended.is_some() && !is_framework_error {
+            return self.clean_up().await;
         }
-        if is_ours && output::is_condemned(files, output, job).await.map_err(looked)? {
-            return Ok(Verdict::Fails(Error::Killed));
+        if is_framework_error
+            && output::has_kill_marker(files, output, job).await.map_err(check_failed)?
+        {
+            return Ok(Decision::Fail(Error::Killed));
         }
-        let journals = journal::terms(files, output, self.term).await?.filter(|_| is_ours);
+        let journals =
+            journal::terms(files, output, self.term).await?.filter(|_| is_framework_error);
         if let Some(journals) = &journals {
-            let silent = journals.iter().rev().take_while(|(_, bytes)| *bytes == 0).count();
-            if silent >= LOST {
-                return Ok(Verdict::Fails(Error::Lost(silent)));
+            let empty_journals = journals.iter().rev().take_while(|(_, bytes)| *bytes == 0).count();
+            if empty_journals >= MAX_LOST_COORDINATORS {
+                return Ok(Decision::Fail(Error::Lost(empty_journals)));
             }
             journal::claim(files, output, self.term).await?;
         }
         match replica.catch_up(self.term).await {
             Ok(Some(())) => {
-                let since = |(term, _): &&(Term, u64)| *term > replica.advanced();
+                let since = |(term, _): &&(Term, u64)| *term > replica.last_progress_term();
                 let lost = journals.iter().flatten().filter(since).count();
-                Ok(if lost < LOST { Verdict::GoesOn } else { Verdict::Fails(Error::Lost(lost)) })
+                Ok(if lost < MAX_LOST_COORDINATORS {
+                    Decision::Resume
+                } else {
+                    Decision::Fail(Error::Lost(lost))
+                })
             }
-            Ok(None) if is_ours && !output::is_whole(files, output).await.map_err(looked)? => {
-                let reason = "nothing of it can be read".to_owned();
-                Ok(Verdict::Fails(Error::Journal(reason)))
+            Ok(None)
+                if is_framework_error
+                    && !output::is_complete(files, output).await.map_err(check_failed)? =>
+            {
+                let reason = "no entry is readable".to_owned();
+                Ok(Decision::Fail(Error::Journal(reason)))
             }
-            Ok(None) if !is_ours && files.stat(output).await.map_err(looked)?.is_some() => {
-                Ok(Verdict::Fails(self.taken()))
+            Ok(None)
+                if !is_framework_error
+                    && files.stat(output).await.map_err(check_failed)?.is_some() =>
+            {
+                Ok(Decision::Fail(self.output_replaced()))
             }
-            Ok(None) => self.clear().await,
-            Err(Error::NoJob(_)) => Ok(Verdict::Fails(self.taken())),
-            Err(error @ (Error::Diverged { .. } | Error::Journal(_))) => Ok(Verdict::Fails(error)),
+            Ok(None) => self.clean_up().await,
+            Err(Error::NoJob(_)) => Ok(Decision::Fail(self.output_replaced())),
+            Err(error @ (Error::Diverged { .. } | Error::Journal(_))) => Ok(Decision::Fail(error)),
             Err(error @ Error::Release(_)) => {
                 let now = self.world.clock.now();
-                if self.found.is_some_and(|found| now.since(found) >= STRANGERS) {
-                    return Ok(Verdict::Fails(error));
+                if self.found.is_some_and(|found| now.since(found) >= OTHER_RELEASE_TIMEOUT) {
+                    return Ok(Decision::Fail(error));
                 }
-                tracing::warn!(%error, job, output, "this worker cannot lead the job");
-                // It was not lost.
+                tracing::warn!(%error, job, output, "this worker cannot coordinate the job");
+                // This coordinator did not crash, so it must not count as lost.
                 journal::unclaim(files, output, self.term).await?;
-                Ok(Verdict::Others)
+                Ok(Decision::OtherRelease)
             }
             Err(error) => Err(error),
         }
     }
 
-    fn taken(&self) -> Error {
-        let reason = "something else is there now, and stays as it is".to_owned();
+    fn output_replaced(&self) -> Error {
+        let reason = "the path is now used by something else, which was left unchanged".to_owned();
         Error::OutputGone { output: self.output.to_owned(), reason }
     }
 
-    /// Removes what is left of a job that is over.
-    async fn clear(&self) -> Result<Verdict, Error> {
-        tracing::debug!(job = self.job, "the job is over: nothing to lead");
+    /// Removes the remains of a finished job.
+    async fn clean_up(&self) -> Result<Decision, Error> {
+        tracing::debug!(job = self.job, "job is already over; cleaning up");
         output::discard(self.cluster.files.as_ref(), self.output, self.job).await?;
-        Ok(Verdict::Over)
+        Ok(Decision::Over)
     }
 
-    /// Ends the job as one that has failed. The history is told first: whoever comes after a loss in between finds it there.
+    /// Fails the job. The history is written first, so that a successor sees the result if this
+    /// coordinator dies during the cleanup.
     pub(super) async fn fail(&self, replica: &Replica, error: &Error) -> Result<(), Error> {
         let mut view = JobStatus {
             id: format!("{:016x}", self.job),
@@ -134,7 +150,7 @@ impl Case<'_> {
             ..JobStatus::default()
         };
         let mut workers = Vec::new();
-        if let Some((Begin { spec, splits, workers: places, .. }, machine)) = replica.known() {
+        if let Some((Begin { spec, splits, workers: addresses, .. }, machine)) = replica.known() {
             let spec = JobSpec::decode(spec)?;
             let (maps, reduces) = machine.scheduler.counts();
             view.progress.maps = (maps, splits.len() as u32);
@@ -143,14 +159,14 @@ impl Case<'_> {
             view.counters = machine.counters();
             view.failures = machine.failures().cloned().collect();
             view.lost = machine.lost().cloned().collect();
-            workers.extend(places.iter().cloned().map(WorkerAddress));
+            workers.extend(addresses.iter().cloned().map(WorkerAddress));
         }
         let history = History::new(self.world, &self.cluster.files);
-        if let Err(error) = history.keep(self.job, history::account(&view)).await {
-            tracing::warn!(%error, "the job will not be in the history");
+        if let Err(error) = history.save_status(self.job, history::encode_status(&view)).await {
+            tracing::warn!(%error, "cannot save the job to the history");
         }
         output::discard(self.cluster.files.as_ref(), self.output, self.job).await?;
-        job::dismiss(self.world, self.cluster, &workers, (self.job, self.term)).await;
+        job::notify_workers_of_end(self.world, self.cluster, &workers, (self.job, self.term)).await;
         Ok(())
     }
 }
@@ -162,7 +178,7 @@ mod tests {
     use futures_util::future::{BoxFuture, FutureExt as _, pending};
     use world::{Clock, Time, Wall, World};
 
-    use super::{Case, LOST, STRANGERS, Verdict};
+    use super::{Decision, MAX_LOST_COORDINATORS, OTHER_RELEASE_TIMEOUT, Takeover};
     use crate::{
         coordinator::{
             failover::replay::Replica,
@@ -177,10 +193,10 @@ mod tests {
 
     const JOB: u64 = 7;
 
-    /// A clock that stands still.
-    struct Still(Time);
+    /// A clock that never advances.
+    struct FrozenClock(Time);
 
-    impl Clock for Still {
+    impl Clock for FrozenClock {
         fn now(&self) -> Time {
             self.0
         }
@@ -202,8 +218,8 @@ mod tests {
     }
 
     impl Fixture {
-        /// The output of a job that one coordinator has begun, of this release or another.
-        async fn begun(version: Option<u32>) -> Self {
+        /// Creates the output and first journal of a job, optionally with another format version.
+        async fn started(version: Option<u32>) -> Self {
             let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
             let output = dir.path().join("out").display().to_string();
             let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
@@ -216,8 +232,8 @@ mod tests {
             Self { world, cluster, output, _dir: dir }
         }
 
-        async fn judge(&self, term: u64, found: Option<Time>) -> Verdict {
-            let case = Case {
+        async fn decide(&self, term: u64, found: Option<Time>) -> Decision {
+            let takeover = Takeover {
                 world: &self.world,
                 cluster: &self.cluster,
                 job: JOB,
@@ -226,56 +242,56 @@ mod tests {
                 found,
             };
             let mut replica = Replica::new(&self.cluster.files, JOB, &self.output);
-            case.judge(&mut replica).await.unwrap()
+            takeover.decide(&mut replica).await.unwrap()
         }
     }
 
     #[tokio::test]
-    async fn a_job_that_ends_each_of_its_coordinators_before_they_have_read_its_journal_fails() {
-        let place = Fixture::begun(None).await;
+    async fn repeated_crashes_before_replay_fail_job() {
+        let fixture = Fixture::started(None).await;
         let mut term = 2;
-        while matches!(place.judge(term, None).await, Verdict::GoesOn) {
+        while matches!(fixture.decide(term, None).await, Decision::Resume) {
             term += 3;
-            assert!(term < 100, "it goes on for ever");
+            assert!(term < 100, "the job is resumed forever");
         }
-        // It is not read any more.
-        let (files, first) = (&place.cluster.files, journal::path(&place.output, Term(1)));
+        // From here on, the journal is no longer read.
+        let (files, first) = (&fixture.cluster.files, journal::path(&fixture.output, Term(1)));
         let ino = files.create(&first).await.unwrap();
         files.write(ino, 0, "damaged".into()).await.unwrap();
         files.finish(ino).await.unwrap();
-        let last = place.judge(term + 1, None).await;
-        assert!(matches!(last, Verdict::Fails(Error::Lost(LOST))), "{last:?}");
+        let last = fixture.decide(term + 1, None).await;
+        assert!(matches!(last, Decision::Fail(Error::Lost(MAX_LOST_COORDINATORS))), "{last:?}");
     }
 
     #[tokio::test]
-    async fn a_job_that_ends_each_of_its_coordinators_before_a_task_is_done_fails() {
-        let place = Fixture::begun(None).await;
-        let (files, output) = (&place.cluster.files, &place.output);
+    async fn crashes_without_progress_fail_job() {
+        let fixture = Fixture::started(None).await;
+        let (files, output) = (&fixture.cluster.files, &fixture.output);
         let tail = files.stat(&journal::path(output, Term(1))).await.unwrap().unwrap();
         let (mut after, mut length) = (Term(1), tail.size);
         let mut term = 2;
-        while matches!(place.judge(term, None).await, Verdict::GoesOn) {
+        while matches!(fixture.decide(term, None).await, Decision::Resume) {
             let first = Entry::Continued { after, length };
             let journal = Journal::create(files, output, Term(term), &first).await.unwrap();
             (after, length) = (Term(term), journal.durable());
             term += 1;
-            assert!(term < 100, "it goes on for ever");
+            assert!(term < 100, "the job is resumed forever");
         }
-        assert_eq!(term, LOST as u64 + 1);
+        assert_eq!(term, MAX_LOST_COORDINATORS as u64 + 1);
     }
 
     #[tokio::test]
-    async fn a_job_of_another_release_is_left_to_its_workers_for_a_while() {
-        let place = Fixture::begun(Some(99)).await;
-        let now = Time::ZERO + STRANGERS * 2;
-        let clock = Arc::new(Still(now));
-        let place = Fixture { world: World { clock, ..place.world.clone() }, ..place };
+    async fn other_release_gets_a_grace_period() {
+        let fixture = Fixture::started(Some(99)).await;
+        let now = Time::ZERO + OTHER_RELEASE_TIMEOUT * 2;
+        let clock = Arc::new(FrozenClock(now));
+        let fixture = Fixture { world: World { clock, ..fixture.world.clone() }, ..fixture };
         for term in 2..30 {
-            let found = Some(now - STRANGERS + Duration::from_secs(1));
-            let verdict = place.judge(term, found).await;
-            assert!(matches!(verdict, Verdict::Others), "{verdict:?}");
+            let found = Some(now - OTHER_RELEASE_TIMEOUT + Duration::from_secs(1));
+            let decision = fixture.decide(term, found).await;
+            assert!(matches!(decision, Decision::OtherRelease), "{decision:?}");
         }
-        let verdict = place.judge(30, Some(now - STRANGERS)).await;
-        assert!(matches!(verdict, Verdict::Fails(Error::Release(_))), "{verdict:?}");
+        let decision = fixture.decide(30, Some(now - OTHER_RELEASE_TIMEOUT)).await;
+        assert!(matches!(decision, Decision::Fail(Error::Release(_))), "{decision:?}");
     }
 }

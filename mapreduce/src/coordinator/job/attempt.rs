@@ -1,6 +1,6 @@
-//! What a worker is asked to do, and what it tells afterwards. Which attempts are made is not known here.
+//! Converts scheduler decisions to worker RPCs, and worker replies to attempt outcomes.
 
-use super::driver::Job;
+use super::driver::JobDriver;
 use crate::{
     coordinator::{
         output,
@@ -12,14 +12,14 @@ use crate::{
     protocol::service::Service,
 };
 
-/// An attempt to be made.
-pub(super) enum Ask {
+/// The RPC that starts an attempt.
+pub(super) enum AttemptRequest {
     Map(MapRequest),
     Reduce(ReduceRequest),
 }
 
-/// What became of it.
-pub(super) enum Told {
+/// The outcome of an attempt.
+pub(super) enum Outcome {
     Done {
         sizes: Sizes,
         counters: Counters,
@@ -29,13 +29,13 @@ pub(super) enum Told {
         lost: Vec<(u32, u32)>,
         record: Option<u64>,
     },
-    /// Nothing: the worker leaves.
+    /// The worker shut down before the attempt finished.
     Left,
 }
 
-impl Ask {
+impl AttemptRequest {
     pub(super) fn map(
-        job: &Job,
+        job: &JobDriver,
         (map, attempt): (u32, u32),
         pieces: Vec<Piece>,
         skip: Vec<u64>,
@@ -45,7 +45,7 @@ impl Ask {
         Self::Map(MapRequest { job, map, attempt, spec, pieces, temporary, skip, term })
     }
 
-    pub(super) fn reduce(job: &Job, (reduce, attempt): (u32, u32), skip: Vec<u64>) -> Self {
+    pub(super) fn reduce(job: &JobDriver, (reduce, attempt): (u32, u32), skip: Vec<u64>) -> Self {
         let scheduler = &job.machine.scheduler;
         let (sources, complete) = (scheduler.sources(reduce), scheduler.are_maps_done());
         let sources = self::sources(job, sources);
@@ -64,22 +64,22 @@ impl Ask {
         })
     }
 
-    /// Waits for the worker. An error means that it was not reached.
-    pub(super) async fn run(self, service: &dyn Service) -> Result<Told, Error> {
-        let (failed, told, lost, record) = match self {
+    /// Runs the attempt on a worker. An error means that the worker was unreachable.
+    pub(super) async fn run(self, service: &dyn Service) -> Result<Outcome, Error> {
+        let (failed, output, lost, record) = match self {
             Self::Map(request) => {
                 let reply = service.map(request).await?;
                 if reply.left {
-                    return Ok(Told::Left);
+                    return Ok(Outcome::Left);
                 }
                 let record = reply.record.checked_sub(1);
-                let told = (Sizes::new(&reply.sizes), reply.counters);
-                (reply.failed, told, Vec::new(), record)
+                let output = (Sizes::new(&reply.sizes), reply.counters);
+                (reply.failed, output, Vec::new(), record)
             }
             Self::Reduce(request) => {
                 let reply = service.reduce(request).await?;
                 if reply.left {
-                    return Ok(Told::Left);
+                    return Ok(Outcome::Left);
                 }
                 let lost = reply.lost.iter().map(|lost| (lost.map, lost.attempt)).collect();
                 let group = reply.group.checked_sub(1);
@@ -87,18 +87,18 @@ impl Ask {
             }
         };
         if !failed.is_empty() {
-            return Ok(Told::Failed { reason: failed, lost, record });
+            return Ok(Outcome::Failed { reason: failed, lost, record });
         }
-        let (sizes, counters) = told;
-        Ok(Told::Done {
+        let (sizes, counters) = output;
+        Ok(Outcome::Done {
             sizes,
             counters: counters.as_ref().map(Counters::from).unwrap_or_default(),
         })
     }
 }
 
-/// Where outputs lie, by the places of the workers.
-pub(super) fn sources(job: &Job, sources: Vec<(WorkerNo, u32, u32, u64)>) -> Vec<Source> {
+/// Converts the scheduler's map output locations to RPC form.
+pub(super) fn sources(job: &JobDriver, sources: Vec<(WorkerNo, u32, u32, u64)>) -> Vec<Source> {
     let source = |(worker, map, attempt, size): (WorkerNo, u32, u32, u64)| Source {
         place: job.workers[worker.0 as usize].0.clone(),
         map,
@@ -120,7 +120,7 @@ pub(super) fn task(reduce: bool, number: u32) -> Task {
     if reduce { Task::Reduce(number) } else { Task::Map(number) }
 }
 
-/// Thousandths of an attempt that are done.
+/// The progress of an attempt, from 0 to 1000.
 pub(super) fn thousandths(attempt: &proto::Attempt) -> u32 {
     let all = attempt.all.max(1);
     (u128::from(attempt.read.min(all)) * 1000 / u128::from(all)) as u32

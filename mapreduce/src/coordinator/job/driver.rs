@@ -1,5 +1,5 @@
-//! The loop of a running job: tells the machine what happens, makes that durable, and only then does what the machine
-//! says. What a task does, and how the job began, is not known here.
+//! The event loop of a running job. The loop applies events to the state machine, commits them to
+//! the journal, and only then executes the resulting effects.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,21 +8,21 @@ use std::{
 };
 
 use tokio::sync::{mpsc, watch};
-use world::{Task as Running, Time, World};
+use world::{Task as TaskHandle, Time, World};
 
 use super::{
     Cluster, Summary, Watch,
-    attempt::{self, Ask, Told},
-    feed::{Feeds, Hungry},
+    attempt::{self, AttemptRequest, Outcome},
+    feed::{Feeds, WaitingReduce},
     standbys,
 };
 use crate::{
     coordinator::{
-        journal::{Begin, Entry, Journal, Recent},
-        locality::Machines,
+        journal::{Begin, Entry, Journal, RecentEntries},
+        locality::HostList,
         machine::Machine,
         output,
-        scheduler::{Effect, Event, Task, WorkerNo},
+        scheduler::{Effect, Event, Task, WorkerNo, explain_give_up},
     },
     data::{counters::Counters, files::user, input::plan::Split},
     error::Error,
@@ -32,37 +32,37 @@ use crate::{
     },
 };
 
-const TICK: Duration = Duration::from_millis(250);
-/// The least time between two hints of how far a job is.
-const HINT: Duration = Duration::from_millis(50);
-const PING: Duration = Duration::from_millis(500);
-/// The least time between two pings of a standby that has entries to read.
-const SOON: Duration = Duration::from_millis(20);
-const RATE_EVERY: Duration = Duration::from_secs(1);
-/// News that wait for the loop, and that are taken at once.
-const NEWS: usize = 1024;
-/// Signs of life are told to the machine so often within the silence that makes a worker lost.
-const SIGNS: u32 = 4;
-/// Steps of progress that the machine is told of.
-const STEP: u32 = 20;
-/// Bytes of entries without effect that wait for the next commit.
-const LAZY: usize = 64 << 10;
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval between progress updates.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum interval between pings of a standby that is behind.
+const MIN_PING_INTERVAL: Duration = Duration::from_millis(20);
+const RATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Capacity of the loop's inbox, and the most events in one commit.
+const INBOX_CAPACITY: usize = 1024;
+/// Heartbeat events applied per worker timeout period.
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+/// Minimum progress change, in thousandths, that produces an event.
+const PROGRESS_STEP: u32 = 20;
+/// Entries without effects are committed once this many bytes are buffered.
+const MAX_UNCOMMITTED_BYTES: usize = 64 << 10;
 
-/// What tasks tell the loop.
-pub(super) enum News {
+/// A message from a background task to the loop.
+pub(super) enum Message {
     Event(Event, Option<Counters>),
     Pinged(WorkerNo, PingReply),
-    /// A reduce that waits for maps was told more, or was not.
+    /// The result of sending map output locations to a reduce.
     Fed {
-        hungry: Hungry,
+        target: WaitingReduce,
         taken: bool,
         complete: bool,
     },
 }
 
-/// Ends its tasks when the job is dropped.
+/// Background tasks, aborted on drop.
 #[derive(Default)]
-struct Tasks(Vec<Running>);
+struct Tasks(Vec<TaskHandle>);
 
 impl Drop for Tasks {
     fn drop(&mut self) {
@@ -72,61 +72,64 @@ impl Drop for Tasks {
     }
 }
 
-/// A job under way.
-pub(super) struct Job {
+/// The coordinator of a running job.
+pub(super) struct JobDriver {
+    /// The deterministic, journaled state.
     pub(super) machine: Machine,
-    /// Of the coordinator; 0: the job ends with this process.
+    /// The coordinator's term. 0 means that the job has no election and no journal.
     pub(super) term: Term,
     pub(super) journal: Option<Journal>,
     pub(super) world: World,
     pub(super) cluster: Cluster,
     pub(super) workers: Vec<WorkerAddress>,
-    machines: Machines,
+    hosts: HostList,
     pub(super) spec: JobSpec,
+    /// `spec` as JSON, for RPCs.
     pub(super) encoded: Vec<u8>,
     pub(super) id: u64,
     pub(super) splits: Vec<Split>,
-    /// Bytes of all splits.
+    /// Total size of all splits.
     pub(super) input_bytes: u64,
-    news: mpsc::Sender<News>,
-    pub(super) inbox: mpsc::Receiver<News>,
-    /// When the job's own time was `base`, by this machine's clock.
+    message: mpsc::Sender<Message>,
+    pub(super) inbox: mpsc::Receiver<Message>,
+    /// The local clock reading at which the job time was `base`.
     pub(super) since: Time,
     base: Time,
     pub(super) state: State,
 }
 
-/// What the loop keeps in mind; nothing of it decides what happens to tasks.
+/// Volatile state of the loop. The state is not journaled and never influences scheduling.
 pub(super) struct State {
     tasks: Tasks,
-    /// What each worker said last of the attempts that run there.
+    /// The attempts that each worker listed in its last ping reply.
     pub(super) running: BTreeMap<WorkerNo, Vec<proto::Attempt>>,
-    /// Bytes a second, at equal distances.
+    /// Samples of the input rate in bytes per second, `rate_every` apart.
     pub(super) rates: Vec<u64>,
     pub(super) rate_every: Duration,
+    /// Job time and input bytes at the last rate sample.
     pub(super) rated: (Time, u64),
     pub(super) maps_began: Time,
-    /// None as long as maps run.
+    /// `None` while maps are running.
     pub(super) maps_ended: Option<Time>,
-    /// When whoever watches was told last.
-    shown: Time,
-    /// What the workers are given to show to others.
+    /// When progress was last published.
+    last_published: Time,
+    /// The encoded job status, which pings send to the workers.
     pub(super) view: watch::Sender<Arc<Vec<u8>>>,
-    /// Which workers are standbys, and how much of the journal there is.
+    /// The workers chosen as standbys, and the durable journal length.
     pub(super) standbys: watch::Sender<(Vec<WorkerNo>, u64)>,
-    /// The end of the journal, for standbys.
-    pub(super) recent: Arc<Recent>,
-    /// How far each standby is in the present journal.
+    /// The journal's tail, for standbys.
+    pub(super) recent: Arc<RecentEntries>,
+    /// Each standby's replay offset in the current journal.
     pub(super) followed: BTreeMap<WorkerNo, u64>,
-    /// When the machine last heard of each worker.
-    heard: BTreeMap<WorkerNo, Time>,
-    /// The progress of running attempts that it was told of, for each worker.
+    /// When the last heartbeat event of each worker was applied.
+    last_heartbeat: BTreeMap<WorkerNo, Time>,
+    /// The last progress value applied for each running attempt, by worker.
     progress: BTreeMap<WorkerNo, BTreeMap<(Task, u32), u32>>,
-    /// Reduces that wait for maps.
+    /// Running reduces that need map output locations.
     pub(super) feeds: Feeds,
-    /// What came while a standby held the loop up.
-    pub(super) backlog: VecDeque<News>,
-    /// Why the job failed.
+    /// Messages received while the loop was waiting for a standby.
+    pub(super) backlog: VecDeque<Message>,
+    /// The error message if the job failed.
     pub(super) reason: String,
 }
 
@@ -136,16 +139,16 @@ impl State {
             tasks: Tasks::default(),
             running: BTreeMap::new(),
             rates: Vec::new(),
-            rate_every: RATE_EVERY,
+            rate_every: RATE_SAMPLE_INTERVAL,
             rated: (now, 0),
             maps_began: now,
             maps_ended: None,
-            shown: now,
+            last_published: now,
             view: watch::Sender::default(),
             standbys: watch::Sender::default(),
             recent: Arc::default(),
             followed: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            last_heartbeat: BTreeMap::new(),
             progress: BTreeMap::new(),
             feeds: Feeds::default(),
             backlog: VecDeque::new(),
@@ -154,7 +157,7 @@ impl State {
     }
 }
 
-impl Job {
+impl JobDriver {
     pub(super) fn new(
         world: &World,
         cluster: &Cluster,
@@ -162,7 +165,7 @@ impl Job {
         machine: Machine,
         term: Term,
     ) -> Self {
-        let (news, inbox) = mpsc::channel(NEWS);
+        let (message, inbox) = mpsc::channel(INBOX_CAPACITY);
         let base = machine.at();
         let workers: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
         Self {
@@ -171,14 +174,14 @@ impl Job {
             journal: None,
             world: world.clone(),
             cluster: cluster.clone(),
-            machines: Machines::of(&workers),
+            hosts: HostList::of(&workers),
             workers,
             spec,
             encoded: begin.spec,
             id: begin.job,
             input_bytes: begin.splits.iter().map(|split| split.bytes).sum(),
             splits: begin.splits,
-            news,
+            message,
             inbox,
             since: world.clock.now(),
             base,
@@ -186,27 +189,27 @@ impl Job {
         }
     }
 
-    /// The job's own time: it began at 0 and goes on with another coordinator where the last one was.
+    /// The job time, which starts at 0 and continues from the journal after a failover.
     pub(super) fn now(&self) -> Time {
         self.base + self.world.clock.now().since(self.since)
     }
 
-    /// Whether a standby can go on with it.
-    pub(super) fn is_journalled(&self) -> bool {
+    /// Whether the job has a journal, so that a standby can resume it.
+    pub(super) fn is_journaled(&self) -> bool {
         self.term != Term::default()
     }
 
-    /// What the job is.
+    /// The journal entry that describes the job.
     pub(super) fn first_entry(&self) -> Entry {
         let workers = self.workers.iter().map(|place| place.0.clone()).collect();
         let begin = Begin::new(self.id, self.encoded.clone(), self.splits.clone(), workers);
         Entry::Begin(Box::new(begin))
     }
 
-    /// Asks the workers who they are, and has one or two of them stand by.
-    pub(super) async fn hire(&mut self) -> Result<(), Error> {
+    /// Starts pinging all workers and waits for the first standby.
+    pub(super) async fn connect_workers(&mut self) -> Result<(), Error> {
         for number in 0..self.workers.len() as u32 {
-            self.watch(WorkerNo(number));
+            self.spawn_pinger(WorkerNo(number));
         }
         self.await_first_standby().await
     }
@@ -214,182 +217,192 @@ impl Job {
     pub(super) async fn drive(&mut self, watch: &Watch, first: Vec<Event>) -> Result<(), Error> {
         self.state.maps_began = self.now();
         let mut events: Vec<_> = first.into_iter().map(|event| (event, None)).collect();
-        let mut tick = self.world.clock.now() + TICK;
+        let mut tick = self.world.clock.now() + TICK_INTERVAL;
         loop {
-            if let Some(done) = self.tell(std::mem::take(&mut events)).await? {
+            if let Some(done) = self.apply_events(std::mem::take(&mut events)).await? {
                 return done;
             }
             self.feed(false);
-            self.hint(watch);
-            // Before any news: they may never end, and what they say of the time in which this process stood still is for the
-            // machine to judge.
+            self.publish_progress(watch);
+            // Ticks take priority over messages, which may never stop arriving. After a pause of
+            // this process, the scheduler must also see the tick before it judges the delayed
+            // messages.
             if self.world.clock.now() >= tick {
-                tick = self.world.clock.now() + TICK;
-                self.show(Phase::Map, watch);
+                tick = self.world.clock.now() + TICK_INTERVAL;
+                self.publish_status(Phase::Map, watch);
                 self.choose_standbys();
                 self.feed(true);
                 events.push((Event::Tick, None));
-            } else if let Some(news) = self.next(tick).await? {
-                self.hear(news, &mut events)?;
+            } else if let Some(message) = self.next(tick).await? {
+                self.handle_message(message, &mut events)?;
             }
-            // What else has come shares the commit.
-            while events.len() < NEWS
-                && let Some(news) = self.waiting()
+            // Batch the other pending messages into the same commit.
+            while events.len() < INBOX_CAPACITY
+                && let Some(message) = self.try_next()
             {
-                self.hear(news, &mut events)?;
+                self.handle_message(message, &mut events)?;
             }
             self.wait_for_standbys().await?;
         }
     }
 
-    /// What comes until `tick`.
-    async fn next(&mut self, tick: Time) -> Result<Option<News>, Error> {
-        if let Some(news) = self.waiting() {
-            return Ok(Some(news));
+    /// The next message, or `None` if none arrives before `tick`.
+    async fn next(&mut self, tick: Time) -> Result<Option<Message>, Error> {
+        if let Some(message) = self.try_next() {
+            return Ok(Some(message));
         }
         match self.world.until(tick, self.inbox.recv()).await {
-            Ok(None) => Err(Error::Spec("the job lost its own tasks".to_owned())),
-            Ok(news) => Ok(news),
+            Ok(None) => Err(Error::Spec("the job's event channel closed unexpectedly".to_owned())),
+            Ok(message) => Ok(message),
             Err(_) => Ok(None),
         }
     }
 
-    /// What has come already, in the order of coming: an old word of a worker after a new one would be one of another start.
-    fn waiting(&mut self) -> Option<News> {
+    /// The next pending message, in arrival order. Reordering would make an old message from a
+    /// worker look like a restart.
+    fn try_next(&mut self) -> Option<Message> {
         self.state.backlog.pop_front().or_else(|| self.inbox.try_recv().ok())
     }
 
-    /// Tells how far the job is, not too often: it takes a look at all that runs.
-    fn hint(&mut self, watch: &Watch) {
+    /// Publishes progress at a limited rate, because computing it visits every running attempt.
+    fn publish_progress(&mut self, watch: &Watch) {
         let now = self.now();
         if !self.machine.scheduler.are_maps_done() {
             self.state.maps_ended = None;
         } else if self.state.maps_ended.is_none() {
             self.state.maps_ended = Some(now);
         }
-        if now.since(self.state.shown) >= HINT {
-            self.state.shown = now;
+        if now.since(self.state.last_published) >= PROGRESS_INTERVAL {
+            self.state.last_published = now;
             watch.progress.send_replace(self.progress(Phase::Map));
         }
     }
 
-    /// Tells the machine; what it says is done when what it was told is durable. The result once the job is over.
-    async fn tell(
+    /// Applies and journals `events`, then executes the effects once the events are durable.
+    /// Returns the job's result if the job is over.
+    async fn apply_events(
         &mut self,
         events: Vec<(Event, Option<Counters>)>,
     ) -> Result<Option<Result<(), Error>>, Error> {
         let mut effects = Vec::new();
         for (event, counters) in events {
             if let Event::Failed { task, attempt, reason, .. } = &event {
-                tracing::warn!(%task, attempt, reason, "an attempt failed");
+                tracing::warn!(%task, attempt, reason, "task attempt failed");
             }
             let at = self.now().max(self.machine.at());
-            let kept = self.journal.is_some().then(|| (event.clone(), counters.clone()));
+            let entry = self.journal.is_some().then(|| (event.clone(), counters.clone()));
             effects.extend(self.machine.apply(at, event, counters));
-            if let (Some(journal), Some((event, counters))) = (&mut self.journal, kept) {
+            if let (Some(journal), Some((event, counters))) = (&mut self.journal, entry) {
                 let digest = self.machine.digest();
-                journal.append(&Entry::Told { at: at.0, event, counters, digest })?;
+                journal.append(&Entry::Applied { at: at.0, event, counters, digest })?;
             }
         }
         if let Some(journal) = &mut self.journal
-            && (!effects.is_empty() || journal.waiting() > LAZY)
+            && (!effects.is_empty() || journal.pending() > MAX_UNCOMMITTED_BYTES)
         {
             journal.commit().await?;
             let durable = journal.durable();
             self.state.standbys.send_modify(|(_, length)| *length = durable);
         }
-        Ok(effects.into_iter().find_map(|effect| self.act(effect)))
+        Ok(effects.into_iter().find_map(|effect| self.execute(effect)))
     }
 
-    fn hear(
+    fn handle_message(
         &mut self,
-        news: News,
+        message: Message,
         events: &mut Vec<(Event, Option<Counters>)>,
     ) -> Result<(), Error> {
-        match news {
-            News::Event(Event::Joined { worker, incarnation, slots, node }, _) => {
+        match message {
+            Message::Event(Event::Joined { worker, incarnation, slots, node }, _) => {
                 if !self.machine.scheduler.has(worker, incarnation) {
-                    tracing::debug!(place = %self.workers[worker.0 as usize], incarnation, "a worker joins");
+                    tracing::debug!(place = %self.workers[worker.0 as usize], incarnation, "worker joined the job");
                     let joined = Event::Joined { worker, incarnation, slots, node };
                     events.push((joined, None));
                 }
             }
-            // It says so again until it has ended.
-            News::Event(Event::Left { worker }, _) if !self.machine.scheduler.lives(worker) => {}
-            News::Event(event, counters) => events.push((event, counters)),
-            News::Fed { hungry, taken, complete } => {
-                self.state.feeds.heard(hungry, taken, complete);
+            // A worker repeats `Left` until its process exits.
+            Message::Event(Event::Left { worker }, _)
+                if !self.machine.scheduler.is_live(worker) => {}
+            Message::Event(event, counters) => events.push((event, counters)),
+            Message::Fed { target, taken, complete } => {
+                self.state.feeds.on_reply(target, taken, complete);
             }
-            News::Pinged(worker, mut reply) => {
+            Message::Pinged(worker, mut reply) => {
                 if reply.term > self.term.0 {
                     return Err(Error::Deposed);
                 }
                 if reply.killed {
                     return Err(Error::Killed);
                 }
-                self.note_followed(worker, reply.followed.take())?;
-                self.note_signs(worker, &reply, events);
+                self.record_standby_position(worker, reply.followed.take())?;
+                self.record_ping(worker, &reply, events);
                 self.state.running.insert(worker, reply.attempts);
             }
         }
         Ok(())
     }
 
-    /// What of a ping the machine is told: all that it is told is journalled, so not every one.
-    fn note_signs(
+    /// Turns a ping reply into heartbeat and progress events, at a limited rate because every event
+    /// is journaled.
+    fn record_ping(
         &mut self,
         worker: WorkerNo,
         reply: &PingReply,
         events: &mut Vec<(Event, Option<Counters>)>,
     ) {
         let now = self.now();
-        let every = self.machine.scheduler.patience_with(now) / SIGNS;
-        if self.state.heard.get(&worker).is_none_or(|before| now.since(*before) >= every) {
-            self.state.heard.insert(worker, now);
+        let interval = self.machine.scheduler.worker_timeout_at(now) / HEARTBEATS_PER_TIMEOUT;
+        if self
+            .state
+            .last_heartbeat
+            .get(&worker)
+            .is_none_or(|before| now.since(*before) >= interval)
+        {
+            self.state.last_heartbeat.insert(worker, now);
             events.push((Event::Heard { worker }, None));
         }
         let before = self.state.progress.remove(&worker).unwrap_or_default();
-        let told_now = self.state.progress.entry(worker).or_default();
-        for one in &reply.attempts {
-            let (task, attempt) = (attempt::task(one.reduce, one.number), one.attempt);
-            let thousandths = attempt::thousandths(one);
-            let told = before.get(&(task, attempt)).copied();
-            let is_news = told.is_none_or(|told| thousandths >= told + STEP);
-            if is_news {
+        let applied = self.state.progress.entry(worker).or_default();
+        for running in &reply.attempts {
+            let (task, attempt) = (attempt::task(running.reduce, running.number), running.attempt);
+            let thousandths = attempt::thousandths(running);
+            let last = before.get(&(task, attempt)).copied();
+            let has_advanced = last.is_none_or(|last| thousandths >= last + PROGRESS_STEP);
+            if has_advanced {
                 let progress = Event::Progress { worker, task, attempt, thousandths };
                 events.push((progress, None));
             }
-            let told = if is_news { thousandths } else { told.unwrap_or_default() };
-            told_now.insert((task, attempt), told);
+            let last = if has_advanced { thousandths } else { last.unwrap_or_default() };
+            applied.insert((task, attempt), last);
         }
     }
 
-    /// Does what the machine says; the result once the job is over.
-    fn act(&mut self, effect: Effect) -> Option<Result<(), Error>> {
+    /// Executes an effect. Returns the job's result if the job is over.
+    fn execute(&mut self, effect: Effect) -> Option<Result<(), Error>> {
         match effect {
             Effect::Start { worker, task, attempt, skip } => {
                 self.start(worker, (task, attempt), skip);
             }
-            Effect::Accept { task: Task::Map(map), .. } => self.state.feeds.note(map),
+            Effect::Accept { task: Task::Map(map), .. } => self.state.feeds.add_finished_map(map),
             Effect::Accept { task: Task::Reduce(_), .. } => {}
             Effect::Commit { task, attempt } => self.commit(task, attempt),
             Effect::Cancel { worker, task, attempt } => self.cancel(worker, task, attempt),
             Effect::Finished => return Some(Ok(())),
             Effect::GiveUp { task: Some(task), attempts, reason } => {
                 let task = task.to_string();
-                return Some(Err(Error::Task { task, attempts, reason }));
+                return Some(Err(Error::Task { task, attempts, reason: explain_give_up(&reason) }));
             }
             Effect::GiveUp { task: None, .. } => {
-                let places: Vec<_> = self.workers.iter().map(ToString::to_string).collect();
-                return Some(Err(Error::NoWorkers(places.join(", "))));
+                let addresses: Vec<_> = self.workers.iter().map(ToString::to_string).collect();
+                return Some(Err(Error::NoWorkers(addresses.join(", "))));
             }
         }
         None
     }
 
-    /// Where tasks tell what came of them.
-    pub(super) fn news(&self) -> mpsc::Sender<News> {
-        self.news.clone()
+    /// The sender for messages to the loop.
+    pub(super) fn message(&self) -> mpsc::Sender<Message> {
+        self.message.clone()
     }
 
     pub(super) fn service(&self, worker: WorkerNo) -> Result<Arc<dyn Service>, Error> {
@@ -401,53 +414,55 @@ impl Job {
         self.state.tasks.0.push(task);
     }
 
-    /// Keeps asking a worker whether it lives, and gives it what others may want to know of the job.
-    fn watch(&mut self, worker: WorkerNo) {
-        let (world, news, job, term) =
-            (self.world.clone(), self.news.clone(), self.id, self.term.0);
+    /// Starts a task that pings `worker`, sending the job status and any standby request.
+    fn spawn_pinger(&mut self, worker: WorkerNo) {
+        let (world, message, job, term) =
+            (self.world.clone(), self.message.clone(), self.id, self.term.0);
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
         let (output, recent) = (self.spec.output.clone(), self.state.recent.clone());
         let service = self.service(worker);
-        let node = self.machines.at(&self.workers[worker.0 as usize]);
+        let node = self.hosts.at(&self.workers[worker.0 as usize]);
         self.spawn("job-watch", async move {
             let service = match service {
                 Ok(service) => service,
-                Err(error) => return tracing::warn!(%error, "a worker cannot be used"),
+                Err(error) => return tracing::warn!(%error, "cannot connect to a worker"),
             };
-            // Of the journal, if it is a standby.
-            let mut has = 0;
+            // The worker's replay offset, if it is a standby.
+            let mut replayed = 0;
             loop {
                 let (mut is_standby, mut is_behind) = (false, false);
-                // Both, every time: a worker that was given up is taken back when it answers again.
+                // Always send both hello and ping, so that a lost worker rejoins when it replies
+                // again.
                 if let Ok(hello) = service.hello().await {
-                    let is_here = match (hello.slots, hello.incarnation) {
+                    let presence = match (hello.slots, hello.incarnation) {
                         (0, _) => Event::Left { worker },
                         (slots, incarnation) => Event::Joined { worker, incarnation, slots, node },
                     };
-                    if news.send(News::Event(is_here, None)).await.is_err() {
+                    if message.send(Message::Event(presence, None)).await.is_err() {
                         return;
                     }
                     let view = view.borrow().as_ref().clone();
                     let (chosen, length) = standbys.borrow_and_update().clone();
                     is_standby = chosen.contains(&worker);
                     let standby =
-                        is_standby.then(|| standbys::ask(&output, (has, length), &recent));
+                        is_standby.then(|| standbys::request(&output, (replayed, length), &recent));
                     let request = PingRequest { job, view, term, standby };
                     if let Ok(reply) = service.ping(request).await {
-                        let followed = reply.followed.as_ref().filter(|one| one.term == term);
-                        has = followed.map_or(0, |followed| followed.length);
-                        is_behind = is_standby && (followed.is_none() || has < length);
-                        let _ = news.send(News::Pinged(worker, reply)).await;
+                        let followed =
+                            reply.followed.as_ref().filter(|running| running.term == term);
+                        replayed = followed.map_or(0, |followed| followed.length);
+                        is_behind = is_standby && (followed.is_none() || replayed < length);
+                        let _ = message.send(Message::Pinged(worker, reply)).await;
                     }
                 }
-                // A standby follows live; one that is chosen is told at once.
-                let next = world.clock.now() + PING;
-                world.clock.sleep(SOON).await;
+                // Wake early when the journal grows or the worker is chosen as a standby.
+                let next = world.clock.now() + PING_INTERVAL;
+                world.clock.sleep(MIN_PING_INTERVAL).await;
                 if is_behind {
                     continue;
                 }
                 let changed = async {
-                    // The job is over: the next send ends this.
+                    // An error means that the job is over, and the next send ends the loop.
                     let _ = match is_standby {
                         true => standbys.changed().await,
                         false => standbys
@@ -463,40 +478,40 @@ impl Job {
 
     fn start(&mut self, worker: WorkerNo, (task, attempt): (Task, u32), skip: Vec<u64>) {
         let place = self.workers[worker.0 as usize].clone();
-        tracing::debug!(%place, %task, attempt, "an attempt starts");
-        let ask = match task {
+        tracing::debug!(%place, %task, attempt, "starting task attempt");
+        let request = match task {
             Task::Map(map) => {
                 let pieces = self.splits[map as usize].pieces.clone();
-                Ask::map(self, (map, attempt), pieces, skip)
+                AttemptRequest::map(self, (map, attempt), pieces, skip)
             }
             Task::Reduce(reduce) => {
                 let complete = self.machine.scheduler.are_maps_done();
-                self.state.feeds.wait((worker, reduce, attempt), complete);
-                Ask::reduce(self, (reduce, attempt), skip)
+                self.state.feeds.register((worker, reduce, attempt), complete);
+                AttemptRequest::reduce(self, (reduce, attempt), skip)
             }
         };
-        let (news, service) = (self.news.clone(), self.service(worker));
+        let (message, service) = (self.message.clone(), self.service(worker));
         self.spawn("job-attempt", async move {
-            let told = match service {
-                Ok(service) => ask.run(service.as_ref()).await,
+            let outcome = match service {
+                Ok(service) => request.run(service.as_ref()).await,
                 Err(error) => Err(error),
             };
-            let (event, counters) = match told {
-                Ok(Told::Done { sizes, counters }) => {
+            let (event, counters) = match outcome {
+                Ok(Outcome::Done { sizes, counters }) => {
                     (Event::Done { worker, task, attempt, sizes }, Some(counters))
                 }
-                Ok(Told::Failed { reason, lost, record }) => {
+                Ok(Outcome::Failed { reason, lost, record }) => {
                     let reason = format!("on {place}: {reason}");
                     (Event::Failed { worker, task, attempt, reason, lost, record }, None)
                 }
-                Ok(Told::Left) => (Event::Left { worker }, None),
+                Ok(Outcome::Left) => (Event::Left { worker }, None),
                 Err(error) => {
-                    tracing::warn!(%place, %task, %error, "a worker is lost");
+                    tracing::warn!(%place, %task, %error, "lost contact with a worker; rescheduling its tasks");
                     (Event::Lost { worker }, None)
                 }
             };
-            // The job may be over already.
-            let _ = news.send(News::Event(event, counters)).await;
+            // The job may already be over.
+            let _ = message.send(Message::Event(event, counters)).await;
         });
     }
 
@@ -507,49 +522,50 @@ impl Job {
             if let Ok(service) = service
                 && let Err(error) = service.cancel(request).await
             {
-                tracing::debug!(%error, "an attempt was not told that it is not wanted any more");
+                tracing::debug!(%error, "cannot cancel a task attempt");
             }
         });
     }
 
-    /// Gives the output of an attempt its name.
+    /// Renames an attempt's output to its final name.
     fn commit(&mut self, task: Task, attempt: u32) {
         let from = output::temporary(&self.spec, self.id, task, attempt);
         let to = output::part(&self.spec, task);
-        let (files, news, lazy) = (self.cluster.files.clone(), self.news.clone(), self.spec.lazy);
+        let (files, message, lazy) =
+            (self.cluster.files.clone(), self.message.clone(), self.spec.lazy);
         self.spawn("job-commit", async move {
-            let event = match output::name(files.as_ref(), (&from, &to), lazy).await {
+            let event = match output::commit_part(files.as_ref(), (&from, &to), lazy).await {
                 Ok(()) => Event::Committed { task, attempt },
                 Err(error) => Event::Failed {
                     worker: WorkerNo(u32::MAX),
                     task,
                     attempt,
-                    reason: format!("naming {to}: {error}"),
+                    reason: format!("renaming the output to {to}: {error}"),
                     lost: Vec::new(),
                     record: None,
                 },
             };
-            let _ = news.send(News::Event(event, None)).await;
+            let _ = message.send(Message::Event(event, None)).await;
         });
     }
 
     pub(super) async fn finish(&mut self, watch: &Watch) -> Result<Summary, Error> {
         watch.progress.send_replace(self.progress(Phase::Finishing));
-        let files = user::of(&self.cluster.files, &self.spec.user);
+        let files = user::for_user(&self.cluster.files, &self.spec.user);
         output::succeed(files.as_ref(), &self.spec.output, self.id).await?;
-        let tally = self.machine.scheduler.tally();
+        let stats = self.machine.scheduler.stats();
         Ok(Summary {
             counters: self.machine.counters(),
             maps: self.splits.len() as u32,
             reduces: self.spec.reduces,
-            failures: tally.failures,
-            backups: (tally.backups, tally.backups_won),
+            failures: stats.failures,
+            backups: (stats.backups, stats.backups_won),
             skips: self.machine.skips(),
             elapsed: self.now().since(Time::ZERO),
         })
     }
 
-    /// Nothing is done for the job any more.
+    /// Aborts all background tasks of the job.
     pub(super) fn stop(&mut self) {
         self.state.tasks.0.drain(..).for_each(|task| task.abort());
         self.state.feeds = Feeds::default();

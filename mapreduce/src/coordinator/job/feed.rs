@@ -1,130 +1,134 @@
-//! Telling reduces where the output of maps lies that were done since they began: of those that they wait for, and of those
-//! that ran again because their worker was lost. What a reduce makes of it is not known here.
+//! Sends running reduces the locations of maps that finished after the reduce started, including
+//! maps that were re-executed after a worker was lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use world::Task as Running;
+use world::Task as TaskHandle;
 
 use super::{
     attempt,
-    driver::{Job, News},
+    driver::{JobDriver, Message},
 };
 use crate::{
     coordinator::scheduler::{Task, WorkerNo},
     proto::FeedRequest,
 };
 
-/// Before one that was not there is told again.
-const AGAIN: Duration = Duration::from_millis(20);
+/// Delay before retrying a Feed RPC that did not reach its attempt.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// An attempt of a reduce, and where it runs.
-pub(super) type Hungry = (WorkerNo, u32, u32);
+/// A running reduce attempt: worker, reduce number and attempt number.
+pub(super) type WaitingReduce = (WorkerNo, u32, u32);
 
-/// The reduces that run, and what there is for them.
+/// Tracks which map outputs each running reduce has been sent.
 #[derive(Default)]
 pub(super) struct Feeds {
-    /// Maps, in the order in which they were done; one that had to run again is in it again.
+    /// Maps in order of completion. A re-executed map appears again.
     done: Vec<u32>,
-    waiting: BTreeMap<Hungry, Fed>,
+    waiting: BTreeMap<WaitingReduce, Delivery>,
 }
 
-/// Nobody is told anything when the job is dropped.
+/// Aborts the RPCs in flight.
 impl Drop for Feeds {
     fn drop(&mut self) {
-        let tasks = self.waiting.values().filter_map(|fed| fed.task.as_ref());
-        tasks.for_each(Running::abort);
+        let tasks = self.waiting.values().filter_map(|delivery| delivery.task.as_ref());
+        tasks.for_each(TaskHandle::abort);
     }
 }
 
-/// How much of it an attempt was told.
+/// The delivery state of one reduce attempt.
 #[derive(Default)]
-struct Fed {
-    /// Of [`Feeds::done`].
-    told: usize,
-    /// It knows that these were all.
+struct Delivery {
+    /// Length of the acknowledged prefix of [`Feeds::done`].
+    acknowledged: usize,
+    /// The attempt has acknowledged that the list is complete.
     complete: bool,
-    /// Until how far it is being told now.
-    telling: Option<usize>,
-    /// What tells it, or did last.
-    task: Option<Running>,
+    /// Length of the prefix covered by the RPC in flight.
+    in_flight: Option<usize>,
+    /// The task of the current or last RPC.
+    task: Option<TaskHandle>,
 }
 
 impl Feeds {
-    /// A map is done.
-    pub(super) fn note(&mut self, map: u32) {
+    /// Records a finished map.
+    pub(super) fn add_finished_map(&mut self, map: u32) {
         self.done.push(map);
     }
 
-    /// An attempt begins that was told of all that is done now, and whether that is all.
-    pub(super) fn wait(&mut self, hungry: Hungry, complete: bool) {
-        let told = self.done.len();
-        self.waiting.insert(hungry, Fed { told, complete, ..Fed::default() });
+    /// Registers a new attempt, whose request already lists all finished maps.
+    pub(super) fn register(&mut self, target: WaitingReduce, complete: bool) {
+        let acknowledged = self.done.len();
+        self.waiting.insert(target, Delivery { acknowledged, complete, ..Delivery::default() });
     }
 
-    /// An attempt was told, or was not: then it is tried again.
-    pub(super) fn heard(&mut self, hungry: Hungry, taken: bool, complete: bool) {
-        if let Some(fed) = self.waiting.get_mut(&hungry)
-            && let Some(told) = fed.telling.take()
+    /// Handles the result of a Feed RPC. If the RPC failed, the sources are sent again.
+    pub(super) fn on_reply(&mut self, target: WaitingReduce, taken: bool, complete: bool) {
+        if let Some(delivery) = self.waiting.get_mut(&target)
+            && let Some(acknowledged) = delivery.in_flight.take()
             && taken
         {
-            (fed.told, fed.complete) = (told, complete);
+            (delivery.acknowledged, delivery.complete) = (acknowledged, complete);
         }
     }
 }
 
-impl Job {
-    /// Tells those that wait what they do not know yet; at once when it is the last, else with the next tick.
+impl JobDriver {
+    /// Sends new locations to the running reduces: immediately once all maps are done, and
+    /// otherwise only on a tick.
     pub(super) fn feed(&mut self, tick: bool) {
         let complete = self.machine.scheduler.are_maps_done();
         if !complete && !tick {
             return;
         }
         let scheduler = &self.machine.scheduler;
-        let runs = |(worker, reduce, attempt): &Hungry| {
+        let runs = |(worker, reduce, attempt): &WaitingReduce| {
             scheduler.is_running(*worker, (Task::Reduce(*reduce), *attempt))
         };
-        self.state.feeds.waiting.retain(|hungry, _| runs(hungry));
+        self.state.feeds.waiting.retain(|target, _| runs(target));
         let until = self.state.feeds.done.len();
-        let is_due =
-            |fed: &Fed| fed.telling.is_none() && (complete != fed.complete || fed.told < until);
+        let is_due = |delivery: &Delivery| {
+            delivery.in_flight.is_none()
+                && (complete != delivery.complete || delivery.acknowledged < until)
+        };
         let waiting = &mut self.state.feeds.waiting;
         let due: Vec<_> = waiting
             .iter_mut()
-            .filter(|(_, fed)| is_due(fed))
-            .map(|(hungry, fed)| {
-                fed.telling = Some(until);
-                (*hungry, fed.told)
+            .filter(|(_, delivery)| is_due(delivery))
+            .map(|(target, delivery)| {
+                delivery.in_flight = Some(until);
+                (*target, delivery.acknowledged)
             })
             .collect();
-        for (hungry, told) in due {
-            let new: BTreeSet<_> = self.state.feeds.done[told..until].iter().copied().collect();
-            self.tell_one(hungry, &new, complete);
+        for (target, acknowledged) in due {
+            let new: BTreeSet<_> =
+                self.state.feeds.done[acknowledged..until].iter().copied().collect();
+            self.send_sources(target, &new, complete);
         }
     }
 
-    fn tell_one(&mut self, hungry: Hungry, new: &BTreeSet<u32>, complete: bool) {
-        let (worker, reduce, attempt) = hungry;
+    fn send_sources(&mut self, target: WaitingReduce, new: &BTreeSet<u32>, complete: bool) {
+        let (worker, reduce, attempt) = target;
         let sources = self.machine.scheduler.sources_of(new.iter().copied(), reduce);
         let sources = attempt::sources(self, sources);
         let (job, term) = (self.id, self.term.0);
         let request = FeedRequest { job, term, reduce, attempt, sources, complete };
-        let (service, news, world) = (self.service(worker), self.news(), self.world.clone());
+        let (service, message, world) = (self.service(worker), self.message(), self.world.clone());
         let task = self.world.spawn("job-feed", async move {
             let taken = match service {
                 Ok(service) => service.feed(request).await.is_ok_and(|reply| reply.taken),
                 Err(_) => false,
             };
             if !taken {
-                world.clock.sleep(AGAIN).await;
+                world.clock.sleep(RETRY_INTERVAL).await;
             }
-            // The job may be over already.
-            let _ = news.send(News::Fed { hungry, taken, complete }).await;
+            // The job may already be over.
+            let _ = message.send(Message::Fed { target, taken, complete }).await;
         });
-        if let Some(fed) = self.state.feeds.waiting.get_mut(&hungry) {
-            fed.task = Some(task);
+        if let Some(delivery) = self.state.feeds.waiting.get_mut(&target) {
+            delivery.task = Some(task);
         }
     }
 }

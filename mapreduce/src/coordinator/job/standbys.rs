@@ -1,80 +1,86 @@
-//! The standbys of a job, as its coordinator sees them: which workers they are, how far they are, and that it waits for them.
-//! What they do is not known here.
+//! The coordinator's side of standbys: choosing them, tracking their replay offsets, and applying
+//! backpressure when they lag.
 
 use std::time::Duration;
 
-use super::driver::{Job, News};
+use super::driver::{JobDriver, Message};
 use crate::{
     coordinator::{
-        journal::{Journal, Recent},
+        journal::{Journal, RecentEntries},
         scheduler::{Event, WorkerNo},
     },
     error::Error,
     proto,
 };
 
-/// How long a job waits for its first standby before it begins anything.
-const FIRST_STANDBY: Duration = Duration::from_secs(2);
-/// Workers that are asked to be standbys.
-const STANDBYS: usize = 2;
-/// A standby that has replayed so many bytes less than are durable holds the coordinator up.
-const LAG: u64 = 1 << 20;
+/// How long a job waits for its first standby before starting without one.
+const FIRST_STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of standbys per job.
+const STANDBY_COUNT: usize = 2;
+/// The coordinator pauses while a standby is more than this many bytes behind.
+const MAX_LAG_BYTES: u64 = 1 << 20;
 
-/// What a standby is asked that has `has` bytes of a journal of which `length` are durable.
-pub(super) fn ask(output: &str, (has, length): (u64, u64), recent: &Recent) -> proto::Standby {
-    let (entries, length) = recent.behind(has, length);
-    proto::Standby { output: output.to_owned(), length, from: has, entries }
+/// The request for a standby that has replayed `replayed` of `length` durable bytes.
+pub(super) fn request(
+    output: &str,
+    (replayed, length): (u64, u64),
+    recent: &RecentEntries,
+) -> proto::Standby {
+    let (entries, length) = recent.entries_for(replayed, length);
+    proto::Standby { output: output.to_owned(), length, from: replayed, entries }
 }
 
-impl Job {
-    /// Waits until there is a standby, for a while.
+impl JobDriver {
+    /// Waits for the first standby, up to [`FIRST_STANDBY_TIMEOUT`].
     pub(super) async fn await_first_standby(&mut self) -> Result<(), Error> {
-        if !self.is_journalled() {
+        if !self.is_journaled() {
             return Ok(());
         }
         let durable = self.journal.as_ref().map_or(0, Journal::durable);
-        let patience = self.world.clock.now() + FIRST_STANDBY;
+        let deadline = self.world.clock.now() + FIRST_STANDBY_TIMEOUT;
         let mut answered = Vec::new();
         while self.state.followed.is_empty() {
-            let Ok(Some(news)) = self.world.until(patience, self.inbox.recv()).await else {
-                tracing::warn!("the job has no standby");
+            let Ok(Some(message)) = self.world.until(deadline, self.inbox.recv()).await else {
+                tracing::warn!("starting the job without a standby coordinator");
                 break;
             };
-            if let News::Event(Event::Joined { worker, .. }, _) = &news
+            if let Message::Event(Event::Joined { worker, .. }, _) = &message
                 && !answered.contains(worker)
-                && answered.len() < STANDBYS
+                && answered.len() < STANDBY_COUNT
             {
                 answered.push(*worker);
                 self.state.standbys.send_replace((answered.clone(), durable));
             }
-            self.keep(news)?;
+            self.defer(message)?;
         }
         Ok(())
     }
 
-    /// Keeps news for later, but for what a standby says of itself.
-    fn keep(&mut self, mut news: News) -> Result<(), Error> {
-        if let News::Pinged(worker, reply) = &mut news {
-            self.note_followed(*worker, reply.followed.take())?;
+    /// Processes a standby's position at once and queues the rest of the message.
+    fn defer(&mut self, mut message: Message) -> Result<(), Error> {
+        if let Message::Pinged(worker, reply) = &mut message {
+            self.record_standby_position(*worker, reply.followed.take())?;
         }
-        self.state.backlog.push_back(news);
+        self.state.backlog.push_back(message);
         Ok(())
     }
 
-    /// Has enough workers follow the journal, as long as they are heard of.
+    /// Replaces lost standbys with live workers.
     pub(super) fn choose_standbys(&mut self) {
-        if !self.is_journalled() {
+        if !self.is_journaled() {
             return;
         }
         let scheduler = &self.machine.scheduler;
-        let living: Vec<_> = scheduler.living().take(STANDBYS * 2).collect();
+        let live_workers: Vec<_> = scheduler.live_workers().take(STANDBY_COUNT * 2).collect();
         let followed = &mut self.state.followed;
         self.state.standbys.send_if_modified(|(chosen, _)| {
             let before = chosen.clone();
-            chosen.retain(|worker| scheduler.living().any(|living| living == *worker));
+            chosen.retain(|worker| {
+                scheduler.live_workers().any(|live_workers| live_workers == *worker)
+            });
             followed.retain(|worker, _| chosen.contains(worker));
-            for worker in living {
-                if chosen.len() < STANDBYS && !chosen.contains(&worker) {
+            for worker in live_workers {
+                if chosen.len() < STANDBY_COUNT && !chosen.contains(&worker) {
                     chosen.push(worker);
                 }
             }
@@ -82,7 +88,7 @@ impl Job {
         });
     }
 
-    pub(super) fn note_followed(
+    pub(super) fn record_standby_position(
         &mut self,
         worker: WorkerNo,
         followed: Option<proto::Followed>,
@@ -97,30 +103,35 @@ impl Job {
         if followed.term == self.term.0 {
             self.state.followed.insert(worker, followed.length);
         } else if self.state.followed.remove(&worker).is_some() {
-            // Of another release: it found out when it saw the journal.
-            self.state.standbys.send_modify(|(chosen, _)| chosen.retain(|one| *one != worker));
+            // The standby runs another release and has rejected the journal.
+            self.state
+                .standbys
+                .send_modify(|(chosen, _)| chosen.retain(|standby| *standby != worker));
         }
         Ok(())
     }
 
-    /// How many bytes the slowest standby that follows is behind.
+    /// How many bytes the slowest standby is behind.
     fn lag(&self) -> u64 {
         let durable = self.journal.as_ref().map_or(0, Journal::durable);
-        let least = self.state.followed.values().min().copied();
-        least.map_or(0, |least| durable.saturating_sub(least))
+        let slowest = self.state.followed.values().min().copied();
+        slowest.map_or(0, |slowest| durable.saturating_sub(slowest))
     }
 
-    /// Slows down for a standby that lags; one that does not catch up in time is no standby any more.
+    /// Waits for lagging standbys, and drops any that do not catch up in time.
     pub(super) async fn wait_for_standbys(&mut self) -> Result<(), Error> {
-        let patience = self.world.clock.now() + self.spec.silence;
-        while self.lag() > LAG {
-            match self.world.until(patience, self.inbox.recv()).await {
-                Ok(Some(news)) => self.keep(news)?,
+        let deadline = self.world.clock.now() + self.spec.silence;
+        while self.lag() > MAX_LAG_BYTES {
+            match self.world.until(deadline, self.inbox.recv()).await {
+                Ok(Some(message)) => self.defer(message)?,
                 Ok(None) => return Ok(()),
                 Err(_) => {
                     let slow = self.state.followed.iter().min_by_key(|(_, length)| **length);
                     let Some(slow) = slow.map(|(worker, _)| *worker) else { return Ok(()) };
-                    tracing::warn!(worker = self.machine.place(slow), "a standby is too slow");
+                    tracing::warn!(
+                        worker = self.machine.place(slow),
+                        "job standby is too slow; replacing it"
+                    );
                     self.state.followed.remove(&slow);
                     self.state.standbys.send_modify(|(chosen, _)| chosen.retain(|w| *w != slow));
                 }
@@ -136,10 +147,10 @@ mod tests {
 
     use world::World;
 
-    use super::{LAG, News};
+    use super::{MAX_LAG_BYTES, Message};
     use crate::{
         coordinator::{
-            job::{Cluster, Watch, driver::Job},
+            job::{Cluster, Watch, driver::JobDriver},
             journal::{Begin, Entry, Journal},
             machine::Machine,
             scheduler::{Event, WorkerNo},
@@ -153,8 +164,8 @@ mod tests {
 
     const STANDBY: WorkerNo = WorkerNo(0);
 
-    /// A job with a journal in `dir`; a standby may be silent for `silence`.
-    async fn job(dir: &tempfile::TempDir, silence: Duration) -> Job {
+    /// A job with a journal in `dir` and the worker timeout `silence`.
+    async fn job(dir: &tempfile::TempDir, silence: Duration) -> JobDriver {
         let world = World::real();
         let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
         let peers = Peers::new(&world, None);
@@ -163,48 +174,48 @@ mod tests {
         let spec = JobSpec { output: output.clone(), silence, ..JobSpec::default() };
         let begin = Begin::new(1, spec.encode(), Vec::new(), vec!["standby".to_owned()]);
         let machine = Machine::new(&spec, &begin.splits, &begin.workers);
-        let mut job = Job::new(&world, &cluster, (spec, begin), machine, Term(1));
+        let mut job = JobDriver::new(&world, &cluster, (spec, begin), machine, Term(1));
         let first = job.first_entry();
         job.journal = Some(Journal::create(&files, &output, job.term, &first).await.unwrap());
         job
     }
 
-    /// The standby has followed the journal to its begin, and the coordinator has written more than it may lag.
-    async fn run_ahead(job: &mut Job) -> u64 {
+    /// Registers a standby at offset 0 and writes more than the maximum lag.
+    async fn run_ahead(job: &mut JobDriver) -> u64 {
         job.state.followed.insert(STANDBY, 0);
         let journal = job.journal.as_mut().unwrap();
-        let entry = Entry::Told { at: 0, event: Event::Tick, counters: None, digest: 0 };
-        while journal.waiting() as u64 <= LAG {
+        let entry = Entry::Applied { at: 0, event: Event::Tick, counters: None, digest: 0 };
+        while journal.pending() as u64 <= MAX_LAG_BYTES {
             journal.append(&entry).unwrap();
         }
         journal.commit().await.unwrap();
         journal.durable()
     }
 
-    async fn say(job: &Job, length: u64, diverged: &str) {
+    async fn report_position(job: &JobDriver, length: u64, diverged: &str) {
         let followed = Followed { term: 1, length, diverged: diverged.to_owned() };
         let reply = PingReply { term: 1, followed: Some(followed), ..PingReply::default() };
-        job.news().send(News::Pinged(STANDBY, reply)).await.unwrap();
+        job.message().send(Message::Pinged(STANDBY, reply)).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_standby_that_lags_holds_its_coordinator_up_until_it_has_caught_up() {
+    async fn lagging_standby_blocks_coordinator() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_secs(60)).await;
         let durable = run_ahead(&mut job).await;
         let (world, soon) = (job.world.clone(), Duration::from_millis(50));
-        say(&job, durable - LAG - 1, "").await;
+        report_position(&job, durable - MAX_LAG_BYTES - 1, "").await;
         let waits = world.until(world.clock.now() + soon, job.wait_for_standbys()).await;
-        assert!(waits.is_err(), "it went on");
-        say(&job, durable - LAG, "").await;
+        assert!(waits.is_err(), "the coordinator did not wait");
+        report_position(&job, durable - MAX_LAG_BYTES, "").await;
         job.wait_for_standbys().await.unwrap();
-        assert_eq!(job.state.followed.get(&STANDBY), Some(&(durable - LAG)));
-        // What else was said meanwhile is not lost.
+        assert_eq!(job.state.followed.get(&STANDBY), Some(&(durable - MAX_LAG_BYTES)));
+        // Messages received during the wait are kept.
         assert_eq!(job.state.backlog.len(), 2);
     }
 
     #[tokio::test]
-    async fn a_standby_that_does_not_catch_up_in_time_is_none_any_more() {
+    async fn slow_standby_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_millis(50)).await;
         run_ahead(&mut job).await;
@@ -213,10 +224,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_standby_that_finds_itself_in_another_state_stops_the_job() {
+    async fn diverged_standby_stops_job() {
         let dir = tempfile::tempdir().unwrap();
         let mut job = job(&dir, Duration::from_secs(60)).await;
-        say(&job, 0, "another digest").await;
+        report_position(&job, 0, "another digest").await;
         let error = job.drive(&Watch::default(), Vec::new()).await.unwrap_err();
         assert!(matches!(&error, Error::Standby { place, .. } if place == "standby"), "{error}");
     }

@@ -1,6 +1,7 @@
-//! Backup attempts by LATE's rule (Zaharia et al., OSDI'08, section 4): when a phase has no idle task left, the
-//! running attempt with the longest time still to go gets a second one, if its rate is among the slowest quarter, on
-//! a worker that is not slow itself, and only so many at a time.
+//! Backup attempts under the LATE policy (Zaharia et al., OSDI'08, section 4). Once a phase has no
+//! idle task, the attempt with the longest estimated time left gets a backup, provided that its
+//! rate is in the slowest quarter. Backups run on workers that are not slow, and their number is
+//! capped.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,44 +9,44 @@ use world::Time;
 
 use super::{Effect, Scheduler, Task, WorkerNo};
 
-/// Backups at once, in percent of the slots; at least one.
-const SHARE_PERCENT: usize = 10;
+/// Maximum concurrent backups, as a percentage of all slots. At least one is allowed.
+const MAX_BACKUP_PERCENT: usize = 10;
 
-/// A running attempt, as the rule sees it.
+/// A running attempt and its estimated speed.
 struct Candidate {
     task: Task,
     worker: WorkerNo,
-    /// Thousandths in a second.
+    /// Thousandths of the task per second.
     rate: f64,
-    /// Seconds still to go.
-    left: f64,
+    /// Estimated seconds left.
+    seconds_left: f64,
     since: Duration,
 }
 
 impl Scheduler {
-    /// Begins the backup attempts that the rule asks for.
-    pub(super) fn back_up(&mut self, now: Time, effects: &mut Vec<Effect>) {
+    /// Starts the backup attempts that the policy calls for.
+    pub(super) fn start_backups(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let in_maps = !self.maps.are_done();
         let tasks = if in_maps { &self.maps } else { &self.reduces };
         let (of_maps, of_reduces) = self.limits.backups;
-        let wanted = if in_maps { of_maps } else { of_reduces };
-        if !wanted || tasks.idle() > 0 || self.over.is_some() {
+        let enabled = if in_maps { of_maps } else { of_reduces };
+        if !enabled || tasks.idle() > 0 || self.over.is_some() {
             return;
         }
         let slots: u32 = self.workers.values().map(|worker| worker.slots).sum();
-        let most = (slots as usize * SHARE_PERCENT / 100).max(1);
+        let limit = (slots as usize * MAX_BACKUP_PERCENT / 100).max(1);
         let running = self.workers.values().flat_map(|worker| worker.running.values());
-        let mut under_way = running.filter(|running| running.backup).count();
-        while under_way < most {
+        let mut backups = running.filter(|running| running.backup).count();
+        while backups < limit {
             let Some((task, worker)) = self.slowest(now, in_maps) else { return };
-            self.tally.backups += 1;
+            self.stats.backups += 1;
             self.start(now, worker, task, true, effects);
-            under_way += 1;
+            backups += 1;
         }
     }
 
-    /// Remembers how fast a worker was: a free one has nothing else to be judged by.
-    pub(super) fn note_rate(&mut self, worker: WorkerNo, task: Task, took: Duration) {
+    /// Records a worker's rate, which is the only evidence of its speed once it is idle.
+    pub(super) fn record_rate(&mut self, worker: WorkerNo, task: Task, took: Duration) {
         let Some(known) = self.workers.get_mut(&worker) else { return };
         let (of_maps, of_reduces) = &mut known.rates;
         let rate = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
@@ -53,17 +54,17 @@ impl Scheduler {
         *rate = Some(rate.map_or(latest, |before| f64::midpoint(before, latest)));
     }
 
-    /// Running attempts that are slower than half the usual.
+    /// Number of running attempts with less than half the median rate.
     pub(crate) fn stragglers(&self, now: Time) -> u32 {
         let in_maps = !self.maps.are_done();
         let candidates = self.candidates(now, in_maps);
-        let Some((_, half)) = self.usual(in_maps, &candidates) else { return 0 };
-        let old = candidates.iter().filter(|candidate| candidate.since >= self.limits.patience);
-        old.filter(|candidate| candidate.rate < half / 2.0).count() as u32
+        let Some((_, median)) = self.quartiles(in_maps, &candidates) else { return 0 };
+        let old = candidates.iter().filter(|candidate| candidate.since >= self.limits.backup_delay);
+        old.filter(|candidate| candidate.rate < median / 2.0).count() as u32
     }
 
-    /// The rates of the slowest quarter and of half of the attempts, of those that run and those that are done.
-    fn usual(&self, in_maps: bool, candidates: &[Candidate]) -> Option<(f64, f64)> {
+    /// The lower quartile and the median of the rates of running and finished attempts.
+    fn quartiles(&self, in_maps: bool, candidates: &[Candidate]) -> Option<(f64, f64)> {
         let tasks = if in_maps { &self.maps } else { &self.reduces };
         let mut rates: Vec<f64> = candidates.iter().map(|candidate| candidate.rate).collect();
         let done = tasks.durations().iter().map(|time| 1000.0 / time.as_secs_f64().max(0.001));
@@ -81,33 +82,33 @@ impl Scheduler {
                 }
                 let since = now.since(running.since);
                 let seconds = since.as_secs_f64().max(0.001);
-                // What has done nothing yet is as slow as if it had done half a step.
+                // An attempt without progress counts as half a thousandth done.
                 let rate = f64::from(running.thousandths).max(0.5) / seconds;
-                let left = f64::from(1000 - running.thousandths) / rate;
-                found.push(Candidate { task: *task, worker: *number, rate, left, since });
+                let seconds_left = f64::from(1000 - running.thousandths) / rate;
+                found.push(Candidate { task: *task, worker: *number, rate, seconds_left, since });
             }
         }
         found
     }
 
-    /// The task that most needs a backup, and a worker for it.
+    /// The task that most needs a backup, and a worker to run the backup.
     fn slowest(&self, now: Time, in_maps: bool) -> Option<(Task, WorkerNo)> {
         let tasks = if in_maps { &self.maps } else { &self.reduces };
         let candidates = self.candidates(now, in_maps);
-        let (quarter, half) = self.usual(in_maps, &candidates)?;
-        // A quarter of equals is slow by nothing: it must also be slower than half of the usual.
-        let is_slow = |rate: f64| rate <= quarter && rate < half / 2.0;
+        let (quartile, median) = self.quartiles(in_maps, &candidates)?;
+        // Among equal rates the lowest quarter is not slow, so also require half the median.
+        let is_slow = |rate: f64| rate <= quartile && rate < median / 2.0;
         let chosen = candidates
             .iter()
-            .filter(|candidate| candidate.since >= self.limits.patience)
+            .filter(|candidate| candidate.since >= self.limits.backup_delay)
             .filter(|candidate| tasks.runners(number(candidate.task)) == 1)
             .filter(|candidate| is_slow(candidate.rate))
-            .max_by(|a, b| a.left.total_cmp(&b.left))?;
+            .max_by(|a, b| a.seconds_left.total_cmp(&b.seconds_left))?;
         let worker = self.fast_and_free(chosen, &candidates, (in_maps, is_slow))?;
         Some((chosen.task, worker))
     }
 
-    /// A free worker that does not run the task and is not among the slow ones.
+    /// A free worker that is not slow and is not already running the task.
     fn fast_and_free(
         &self,
         chosen: &Candidate,

@@ -1,46 +1,56 @@
-//! Attempts that fail, outputs and workers that are lost: who is blamed, what runs again, and when a task, a worker or the
-//! job is given up. What runs next is not decided here.
+//! Failure handling: what a failed attempt counts against, what runs again, and when a worker is
+//! excluded or the job fails.
 
 use world::Time;
 
 use super::{Effect, Lost, Scheduler, State, Task, WorkerNo};
 
-/// Tasks that may fail on a worker before it is set aside.
-const BAD_AFTER: u32 = 3;
-/// Attempts may be lost with their workers so many times as often as they may fail: workers go for many reasons, but a task
-/// may also be what ends them.
-const LOSSES: u32 = 4;
+/// The end of the failure reason of a task that keeps losing its workers. The journal digest covers
+/// this text, so [`explain_give_up`] rewords it for users.
+const REPEATED_LOSS: &str = ", as those before: perhaps it uses up their memory";
+/// Consecutive failures after which a worker is excluded.
+const EXCLUDE_AFTER_FAILURES: u32 = 3;
+/// A task may lose this many times its failure limit in attempts to dying workers. Workers die for
+/// many reasons, but the task may be the cause.
+const LOSS_LIMIT_FACTOR: u32 = 4;
 
-/// Why an attempt failed.
-pub(super) struct Why {
+/// The details of a failed attempt.
+pub(super) struct FailureInfo {
     pub(super) reason: String,
-    /// On this record of its split, or key group of its partition.
+    /// Index of the failing record or key group.
     pub(super) record: Option<u64>,
-    /// The output of a map could not be had.
+    /// The attempt could not fetch a map's output.
     pub(super) lost: bool,
 }
 
-/// Whose fault it is that an attempt came to nothing.
+/// What an unsuccessful attempt counts against.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Blame {
     Task,
-    /// Its worker is lost.
+    /// The attempt's worker was lost.
     Worker,
     Nobody,
 }
 
-/// Why a worker is no more.
+/// How a worker left the job.
 #[derive(Clone, Copy)]
-pub(super) enum Gone {
-    /// Perhaps because of a task that ran there.
+pub(super) enum Departure {
+    /// Unexpectedly, possibly because of one of its tasks. The text appears in the status and the
+    /// journal digest, and must not change.
     Lost(&'static str),
-    /// It said so before: if a task was the reason, that one failed.
+    /// By an orderly shutdown. If a task caused the shutdown, that task has already failed.
     Left,
 }
 
+/// Converts the reason in an [`Effect::GiveUp`] to a message for the user.
+pub(crate) fn explain_give_up(reason: &str) -> String {
+    reason
+        .replace(REPEATED_LOSS, ", like the previous ones; the task may be exhausting their memory")
+}
+
 impl Scheduler {
-    /// Maps whose output could not be had run again. It is they that failed: else a worker that loses what it keeps would
-    /// have the reduces fail for it, or the job would never end.
+    /// Reschedules maps whose output could not be fetched, and counts the failure against the maps.
+    /// Otherwise a worker that keeps losing output would fail the reduces or stall the job forever.
     pub(super) fn lost_maps(
         &mut self,
         lost: &[(u32, u32)],
@@ -53,7 +63,7 @@ impl Scheduler {
                     self.maps.set(*map, State::Idle);
                     self.charge(Task::Map(*map), (Blame::Task, reason.to_owned()), effects);
                 }
-                // It has run again since.
+                // The map has already run again.
                 _ => {}
             }
         }
@@ -64,80 +74,83 @@ impl Scheduler {
         now: Time,
         worker: WorkerNo,
         (task, attempt): (Task, u32),
-        Why { reason, record, lost }: Why,
+        FailureInfo { reason, record, lost }: FailureInfo,
         effects: &mut Vec<Effect>,
     ) {
         let (tasks, number) = self.tasks(task);
-        // Its output was accepted, but could not get its name.
+        // The output was accepted, but the rename failed.
         let committing = tasks.state(number) == Some(&State::Committing { attempt });
         if committing {
             tasks.set(number, State::Idle);
         } else if self.take(now, worker, (task, attempt)).is_none() {
             return;
         }
-        self.tally.failures += 1;
+        self.stats.failures += 1;
         let (of_maps, of_reduces) = self.limits.skip;
         let skip = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
         let (tasks, number) = self.tasks(task);
         tasks.end_attempt(number, worker, attempt);
-        tasks.note_failed_on(number, worker);
-        let excused = lost || record.is_some_and(|record| tasks.note_bad(number, record, skip));
+        tasks.record_failed_on(number, worker);
+        let excused =
+            lost || record.is_some_and(|record| tasks.record_bad_input(number, record, skip));
         if excused && !lost && record.is_some_and(|record| tasks.skips(number, record)) {
-            // They began before it was left out: they would fail on it, too, and the task be blamed.
+            // The other attempts do not skip the record, so they would fail on it and count against
+            // the task.
             self.cancel_others(now, task, effects);
         }
         if !excused && let Some(known) = self.workers.get_mut(&worker) {
             known.failures += 1;
-            self.set_aside(worker);
+            self.maybe_exclude(worker);
         }
         let blame = if excused { Blame::Nobody } else { Blame::Task };
         self.charge(task, (blame, reason), effects);
     }
 
-    /// A worker on which one task after the other fails gets no more; but never a quarter of them.
-    fn set_aside(&mut self, worker: WorkerNo) {
-        let aside = self.workers.values().filter(|worker| worker.aside).count();
-        let may = (aside + 1) * 4 <= self.workers.len();
+    /// Excludes a worker that keeps failing, as long as at most a quarter of all are excluded.
+    fn maybe_exclude(&mut self, worker: WorkerNo) {
+        let excluded = self.workers.values().filter(|worker| worker.excluded).count();
+        let within_quota = (excluded + 1) * 4 <= self.workers.len();
         if let Some(known) = self.workers.get_mut(&worker)
-            && may
-            && !known.aside
-            && known.failures >= BAD_AFTER
+            && within_quota
+            && !known.excluded
+            && known.failures >= EXCLUDE_AFTER_FAILURES
         {
-            known.aside = true;
-            self.note_free(worker);
+            known.excluded = true;
+            self.update_free(worker);
         }
     }
 
-    /// When only workers that were set aside are left, they must do.
-    fn take_back(&mut self) {
-        if !self.workers.values().all(|worker| worker.aside) {
+    /// Readmits the excluded workers if no others are left.
+    fn readmit_if_all_excluded(&mut self) {
+        if !self.workers.values().all(|worker| worker.excluded) {
             return;
         }
-        self.crowded = false;
+        self.reduces_saturated = false;
         let numbers: Vec<_> = self.workers.keys().copied().collect();
         for number in numbers {
-            self.workers.entry(number).and_modify(|worker| worker.aside = false);
-            self.note_free(number);
+            self.workers.entry(number).and_modify(|worker| worker.excluded = false);
+            self.update_free(number);
         }
     }
 
-    /// Counts an attempt that came to nothing; the task runs again, or the job fails.
+    /// Counts an unsuccessful attempt. The task runs again, or the job fails at the limit.
     fn charge(&mut self, task: Task, (blame, reason): (Blame, String), effects: &mut Vec<Effect>) {
         let (of_maps, of_reduces) = self.limits.attempts;
-        let most = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
-        let most = if blame == Blame::Worker { most.saturating_mul(LOSSES) } else { most };
+        let limit = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
+        let limit =
+            if blame == Blame::Worker { limit.saturating_mul(LOSS_LIMIT_FACTOR) } else { limit };
         let over = self.over.is_some();
         let (tasks, number) = self.tasks(task);
         if over || !tasks.is_open(number) {
             return;
         }
-        let attempts = tasks.note_failure(number, blame);
-        if attempts >= most {
+        let attempts = tasks.record_failure(number, blame);
+        if attempts >= limit {
             self.end(Effect::GiveUp { task: Some(task), attempts, reason }, effects);
         }
     }
 
-    /// The workers that were lost since this was asked last.
+    /// Returns the workers lost since the last call.
     pub(crate) fn take_lost(&mut self) -> Vec<Lost> {
         std::mem::take(&mut self.lost)
     }
@@ -146,7 +159,7 @@ impl Scheduler {
         &mut self,
         now: Time,
         worker: WorkerNo,
-        why: Gone,
+        cause: Departure,
         effects: &mut Vec<Effect>,
     ) {
         let Some(gone) = self.workers.remove(&worker) else { return };
@@ -154,22 +167,22 @@ impl Scheduler {
         if !self.reduces.are_done() {
             self.maps.forget_outputs_of(worker);
         }
-        let (blame, how) = match why {
-            Gone::Lost(how) => (Blame::Worker, how),
-            Gone::Left => (Blame::Nobody, "left"),
+        let (blame, how) = match cause {
+            Departure::Lost(how) => (Blame::Worker, how),
+            Departure::Left => (Blame::Nobody, "left"),
         };
-        let reason = format!("its worker {how}, as those before: perhaps it uses up their memory");
+        let reason = format!("its worker {how}{REPEATED_LOSS}");
         let running: Vec<_> = gone.running.into_keys().collect();
         self.lost.push((worker, how, running.clone()));
         for (task, attempt) in running {
-            self.tally.failures += 1;
+            self.stats.failures += 1;
             let (tasks, number) = self.tasks(task);
             tasks.end_attempt(number, worker, attempt);
             self.charge(task, (blame, reason.clone()), effects);
         }
-        self.take_back();
+        self.readmit_if_all_excluded();
         if self.workers.is_empty() {
-            self.since_alone = Some(now);
+            self.no_workers_since = Some(now);
         }
     }
 }

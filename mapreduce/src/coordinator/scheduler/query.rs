@@ -1,19 +1,18 @@
-//! What is asked of the scheduler and changes nothing: where output lies, who lives, what runs, what was counted.
+//! Read-only queries of the scheduler.
 
 use std::time::Duration;
 
 use world::Time;
 
-use super::{NodeNo, Scheduler, Tally, Task, Worker, WorkerNo};
+use super::{NodeNo, Scheduler, SchedulerStats, Task, Worker, WorkerNo};
 
 impl Scheduler {
-    /// Where the finished maps' outputs lie, with about the bytes of partition `reduce`; empty ones left out.
+    /// The worker, map, attempt and approximate size of each non-empty output for `reduce`.
     pub(crate) fn sources(&self, reduce: u32) -> Vec<(WorkerNo, u32, u32, u64)> {
         self.maps.sources(reduce)
     }
 
-    /// Where the output of some maps lies, of those that are done, with about the bytes of partition `reduce`; empty ones
-    /// left out.
+    /// Like [`Self::sources`], for the finished maps among `maps`.
     pub(crate) fn sources_of(
         &self,
         maps: impl Iterator<Item = u32>,
@@ -22,22 +21,22 @@ impl Scheduler {
         maps.filter_map(|map| self.maps.source(map, reduce)).collect()
     }
 
-    /// Whether the outputs of all maps are there.
+    /// Whether the outputs of all maps are available.
     pub(crate) fn are_maps_done(&self) -> bool {
         self.maps.are_done()
     }
 
-    /// Whether an attempt runs on a worker.
+    /// Whether an attempt is running on a worker.
     pub(crate) fn is_running(&self, worker: WorkerNo, attempt: (Task, u32)) -> bool {
         self.workers.get(&worker).is_some_and(|worker| worker.running.contains_key(&attempt))
     }
 
-    /// The machine that a worker is on, if it is known.
+    /// The host of a worker, if known.
     pub(crate) fn node(&self, worker: WorkerNo) -> Option<NodeNo> {
         self.workers.get(&worker)?.node
     }
 
-    /// Whether a record of a map's split, or a key group of a reduce's partition, is left out.
+    /// Whether a record or key group of `task` is skipped.
     pub(crate) fn skips(&self, task: Task, record: u64) -> bool {
         match task {
             Task::Map(number) => self.maps.skips(number, record),
@@ -45,27 +44,27 @@ impl Scheduler {
         }
     }
 
-    /// How long a silent worker is waited for.
-    pub(crate) fn patience_with(&self, now: Time) -> Duration {
-        self.limits.patience_with(now)
+    /// The current worker timeout.
+    pub(crate) fn worker_timeout_at(&self, now: Time) -> Duration {
+        self.limits.worker_timeout_at(now)
     }
 
-    /// Tasks done, maps and reduces.
+    /// Number of finished maps and of finished reduces.
     pub(crate) fn counts(&self) -> (u32, u32) {
         (self.maps.done(), self.reduces.done())
     }
 
-    /// Whether it knows a worker, in this incarnation.
+    /// Whether this incarnation of the worker has joined.
     pub(crate) fn has(&self, worker: WorkerNo, incarnation: u64) -> bool {
         self.workers.get(&worker).is_some_and(|known| known.incarnation == incarnation)
     }
 
-    pub(crate) fn lives(&self, worker: WorkerNo) -> bool {
+    pub(crate) fn is_live(&self, worker: WorkerNo) -> bool {
         self.workers.contains_key(&worker)
     }
 
-    /// The workers that are not lost.
-    pub(crate) fn living(&self) -> impl Iterator<Item = WorkerNo> {
+    /// The live workers.
+    pub(crate) fn live_workers(&self) -> impl Iterator<Item = WorkerNo> {
         self.workers.keys().copied()
     }
 
@@ -73,12 +72,12 @@ impl Scheduler {
         self.workers.len() as u32
     }
 
-    /// Workers that are given nothing because they failed too often.
-    pub(crate) fn aside(&self) -> impl Iterator<Item = WorkerNo> {
-        self.workers.iter().filter(|(_, worker)| worker.aside).map(|(number, _)| *number)
+    /// Workers excluded after too many failures.
+    pub(crate) fn excluded(&self) -> impl Iterator<Item = WorkerNo> {
+        self.workers.iter().filter(|(_, worker)| worker.excluded).map(|(number, _)| *number)
     }
 
-    /// Whether an attempt of a task was ever accepted: the output of a map may have been lost since.
+    /// Whether an attempt of the task was ever accepted, even if its output was lost later.
     pub(crate) fn was_accepted(&self, task: Task) -> bool {
         match task {
             Task::Map(number) => self.maps.was_accepted(number),
@@ -86,11 +85,11 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn tally(&self) -> Tally {
-        self.tally
+    pub(crate) fn stats(&self) -> SchedulerStats {
+        self.stats
     }
 
-    /// Workers whose attempts run, and each attempt's thousandths and time.
+    /// The worker, task, attempt number, progress and running time of each running attempt.
     pub(crate) fn running(&self, now: Time) -> Vec<(WorkerNo, Task, u32, u32, Duration)> {
         let of = |(number, worker): (&WorkerNo, &Worker)| {
             let number = *number;

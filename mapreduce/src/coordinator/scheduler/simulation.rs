@@ -1,6 +1,6 @@
-//! A simulated cluster under the scheduler: workers of different speed that pause, die, come back and repeat
-//! themselves, messages that come late, a coordinator that is lost and replaced by one that replays its journal.
-//! Whatever happens, the job ends, and the output is what it should be.
+//! Runs the scheduler against a simulated cluster: workers that vary in speed, pause, crash and
+//! restart, late and duplicate messages, and coordinator failover by journal replay. The job must
+//! always finish with each output part committed once.
 
 use std::{
     cmp::Reverse,
@@ -8,23 +8,24 @@ use std::{
     time::Duration,
 };
 
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 use world::Time;
 
 use super::{Effect, Event, Limits, Scheduler, Sizes, Task, WorkerNo, tests::LIMITS};
 
-/// Numbers from a seed.
-struct Dice(u64);
+/// A seeded random number generator.
+struct Rng(SplitMix64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+impl Rng {
+    fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     fn below(&mut self, limit: u64) -> u64 {
-        self.roll() % limit
+        self.0.next_u64() % limit
     }
 
     fn one_in(&mut self, chances: u64) -> bool {
@@ -32,22 +33,22 @@ impl Dice {
     }
 }
 
-/// How rough it is.
+/// The job size and fault rates of a simulation.
 #[derive(Clone, Copy)]
-struct Weather {
+struct Scenario {
     maps: u32,
     reduces: u32,
     workers: u32,
-    /// One event in so many goes wrong; 0: none.
-    trouble: u64,
-    /// One attempt in so many is ten times slower; 0: none.
+    /// A fault is injected in one of this many events. 0 disables faults.
+    fault_rate: u64,
+    /// One of this many attempts is ten times slower. 0 disables stragglers.
     stragglers: u64,
     limits: Limits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Thing {
-    /// An attempt ends, if its worker still lives in this incarnation.
+enum SimEvent {
+    /// An attempt ends, unless its worker has crashed or restarted.
     End {
         worker: u32,
         incarnation: u32,
@@ -55,7 +56,7 @@ enum Thing {
         attempt: u32,
         fails: bool,
     },
-    /// A message arrives.
+    /// The result of an attempt reaches the coordinator.
     Done {
         worker: u32,
         task: (bool, u32),
@@ -65,78 +66,78 @@ enum Thing {
         task: (bool, u32),
         attempt: u32,
     },
-    Beat {
+    Heartbeat {
         worker: u32,
         incarnation: u32,
     },
-    Back {
+    Restart {
         worker: u32,
     },
     Tick,
-    /// What was told until now is durable.
+    /// The journal becomes durable up to its current end.
     Synced,
-    /// Another coordinator goes on.
+    /// A new coordinator takes over.
     Resume,
 }
 
-/// What a coordinator keeps: an event, when it was told, what it led to.
-type Kept = (Time, Event, Vec<Effect>);
+/// A journal entry: the time, the event and its effects.
+type JournalEntry = (Time, Event, Vec<Effect>);
 
-/// Coordinators, one after the other.
+/// The state of the job's successive coordinators.
 #[derive(Default)]
 struct Coordinators {
-    /// The steps at which one is lost; none: nothing is journalled.
+    /// The steps at which the coordinator crashes. `None` disables the journal.
     lost_at: Option<BTreeSet<u64>>,
     steps: u64,
-    journal: Vec<Kept>,
-    /// Entries of the journal that are durable: their effects were let out.
+    journal: Vec<JournalEntry>,
+    /// Number of durable entries, whose effects have been executed.
     durable: usize,
-    /// Nobody leads.
-    none: bool,
+    /// No coordinator is running.
+    down: bool,
 }
 
-struct Machine {
+struct SimWorker {
     incarnation: u32,
     alive: bool,
     paused_until: u64,
     held: BTreeSet<(bool, u32, u32)>,
 }
 
-struct World {
-    dice: Dice,
-    weather: Weather,
+struct Simulation {
+    rng: Rng,
+    scenario: Scenario,
     scheduler: Scheduler,
-    machines: Vec<Machine>,
-    /// Which incarnation of which worker has the output of a map attempt.
+    workers: Vec<SimWorker>,
+    /// The worker and incarnation that store each map attempt's output.
     outputs: BTreeMap<(u32, u32), (u32, u32)>,
-    queue: BinaryHeap<Reverse<(u64, u64, Thing)>>,
+    queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
     sequence: u64,
     now: u64,
     started: BTreeMap<(bool, u32, u32), u64>,
     accepted: BTreeMap<(bool, u32), u32>,
-    /// The attempt that made each part.
+    /// The attempt that produced each output part.
     parts: BTreeMap<u32, u32>,
     coordinators: Coordinators,
-    /// Sizes that maps have, by what is left of their number.
+    /// Partition sizes, indexed by map number modulo [`SIZE_PATTERNS`].
     sizes: Vec<Sizes>,
-    verdict: Option<bool>,
+    succeeded: Option<bool>,
 }
 
-/// Maps that are alike in which partitions are empty.
-const ALIKE: u32 = 11;
-/// Maps that a reduce looks at, of very many.
-const LOOKS: u32 = 200;
+/// Number of distinct patterns of empty partitions.
+const SIZE_PATTERNS: u32 = 11;
+/// Maximum number of maps that a simulated reduce checks.
+const MAX_CHECKED_MAPS: u32 = 200;
 
-/// Whether a map has anything for a reduce.
-fn has(map: u32, reduce: u32) -> bool {
-    !(map % ALIKE * 5 + reduce).is_multiple_of(ALIKE)
+/// Whether a map has output for a reduce.
+fn has_output(map: u32, reduce: u32) -> bool {
+    !(map % SIZE_PATTERNS * 5 + reduce).is_multiple_of(SIZE_PATTERNS)
 }
 
-/// What maps have for each reduce: about as much as a hash gives it, and nothing for some.
-fn sizes(dice: &mut Dice, reduces: u32) -> Vec<Sizes> {
-    let mut of = |map, reduce| if has(map, reduce) { 9_000 + dice.below(8_000) } else { 0 };
+/// Generates roughly even partition sizes, with some partitions empty.
+fn sizes(rng: &mut Rng, reduces: u32) -> Vec<Sizes> {
+    let mut of = |map, reduce| if has_output(map, reduce) { 9_000 + rng.below(8_000) } else { 0 };
     let mut all = |map| (0..reduces).map(|reduce| of(map, reduce)).collect::<Vec<_>>();
-    (0..ALIKE).map(|map| Sizes::new(&all(map))).collect()
+    (0..SIZE_PATTERNS).map(|map| Sizes::new(&all(map))).collect()
 }
 
 fn task((reduce, number): (bool, u32)) -> Task {
@@ -150,16 +151,16 @@ fn of(task: Task) -> (bool, u32) {
     }
 }
 
-impl World {
-    fn new(seed: u64, weather: Weather) -> Self {
-        let machine =
-            || Machine { incarnation: 0, alive: true, paused_until: 0, held: BTreeSet::new() };
-        let hosts = vec![Vec::new(); weather.maps as usize];
+impl Simulation {
+    fn new(seed: u64, scenario: Scenario) -> Self {
+        let sim_worker =
+            || SimWorker { incarnation: 0, alive: true, paused_until: 0, held: BTreeSet::new() };
+        let hosts = vec![Vec::new(); scenario.maps as usize];
         Self {
-            dice: Dice(seed),
-            weather,
-            scheduler: Scheduler::new(hosts, weather.reduces, weather.limits),
-            machines: (0..weather.workers).map(|_| machine()).collect(),
+            rng: Rng::new(seed),
+            scenario,
+            scheduler: Scheduler::new(hosts, scenario.reduces, scenario.limits),
+            workers: (0..scenario.workers).map(|_| sim_worker()).collect(),
             outputs: BTreeMap::new(),
             queue: BinaryHeap::new(),
             sequence: 0,
@@ -168,47 +169,47 @@ impl World {
             accepted: BTreeMap::new(),
             parts: BTreeMap::new(),
             coordinators: Coordinators::default(),
-            sizes: sizes(&mut Dice(seed), weather.reduces),
-            verdict: None,
+            sizes: sizes(&mut Rng::new(seed), scenario.reduces),
+            succeeded: None,
         }
     }
 
-    fn at(&mut self, when: u64, thing: Thing) {
+    fn at(&mut self, when: u64, sim_event: SimEvent) {
         self.sequence += 1;
-        self.queue.push(Reverse((when, self.sequence, thing)));
+        self.queue.push(Reverse((when, self.sequence, sim_event)));
     }
 
-    fn trouble(&mut self) -> bool {
-        let chances = self.weather.trouble;
-        chances > 0 && self.dice.one_in(chances)
+    fn inject_fault(&mut self) -> bool {
+        let chances = self.scenario.fault_rate;
+        chances > 0 && self.rng.one_in(chances)
     }
 
-    /// Runs until the job is over; tells how many milliseconds it took.
+    /// Runs the job. Returns whether it succeeded, and its duration in milliseconds.
     fn run(mut self) -> (bool, u64, Self) {
-        for worker in 0..self.weather.workers {
-            self.at(0, Thing::Back { worker });
+        for worker in 0..self.scenario.workers {
+            self.at(0, SimEvent::Restart { worker });
         }
-        self.at(0, Thing::Tick);
-        while self.verdict.is_none() {
-            let Some(Reverse((when, _, thing))) = self.queue.pop() else {
-                panic!("nothing happens any more")
+        self.at(0, SimEvent::Tick);
+        while self.succeeded.is_none() {
+            let Some(Reverse((when, _, sim_event))) = self.queue.pop() else {
+                panic!("the event queue is empty")
             };
             self.now = when;
             assert!(when < 100_000_000, "the job does not end");
-            self.happen(thing);
+            self.handle(sim_event);
         }
-        (self.verdict == Some(true), self.now, self)
+        (self.succeeded == Some(true), self.now, self)
     }
 
-    fn tell(&mut self, event: Event) {
+    fn deliver(&mut self, event: Event) {
         let now = Time::ZERO + Duration::from_millis(self.now);
         let Some(lost_at) = &self.coordinators.lost_at else {
             for effect in self.scheduler.handle(now, event) {
-                self.act(&effect);
+                self.execute(&effect);
             }
             return;
         };
-        if self.coordinators.none {
+        if self.coordinators.down {
             return;
         }
         self.coordinators.steps += 1;
@@ -217,150 +218,154 @@ impl World {
         }
         let effects = self.scheduler.handle(now, event.clone());
         self.coordinators.journal.push((now, event, effects));
-        let when = self.now + self.dice.below(30);
-        self.at(when, Thing::Synced);
+        let when = self.now + self.rng.below(30);
+        self.at(when, SimEvent::Synced);
     }
 
-    /// Lets out the effects of what is durable now.
+    /// Executes the effects of the entries that are now durable.
     fn sync(&mut self) {
-        if self.coordinators.none {
+        if self.coordinators.down {
             return;
         }
         let from =
             std::mem::replace(&mut self.coordinators.durable, self.coordinators.journal.len());
         let effects: Vec<_> =
-            self.coordinators.journal[from..].iter().flat_map(|kept| kept.2.clone()).collect();
+            self.coordinators.journal[from..].iter().flat_map(|entry| entry.2.clone()).collect();
         for effect in effects {
-            self.act(&effect);
+            self.execute(&effect);
         }
     }
 
-    /// What was not synced may be there or not; in half a minute another coordinator knows what is.
+    /// Crashes the coordinator, losing a random suffix of the unsynced entries. A successor takes
+    /// over after 30 seconds.
     fn lose_coordinator(&mut self) {
-        let Coordinators { journal, durable, none, .. } = &mut self.coordinators;
+        let Coordinators { journal, durable, down, .. } = &mut self.coordinators;
         let torn = journal.len() - *durable + 1;
-        journal.truncate(*durable + self.dice.below(torn as u64) as usize);
-        *none = true;
-        self.at(self.now + 30_000, Thing::Resume);
+        journal.truncate(*durable + self.rng.below(torn as u64) as usize);
+        *down = true;
+        self.at(self.now + 30_000, SimEvent::Resume);
     }
 
     fn resume(&mut self) {
-        let hosts = vec![Vec::new(); self.weather.maps as usize];
-        self.scheduler = Scheduler::new(hosts, self.weather.reduces, self.weather.limits);
+        let hosts = vec![Vec::new(); self.scenario.maps as usize];
+        self.scheduler = Scheduler::new(hosts, self.scenario.reduces, self.scenario.limits);
         self.accepted.clear();
         for (now, event, effects) in &self.coordinators.journal {
             let again = self.scheduler.handle(*now, event.clone());
-            assert!(again == *effects, "{event:?} led to {effects:?}, and then to {again:?}");
+            assert!(
+                again == *effects,
+                "{event:?} produced {effects:?}, but its replay produced {again:?}"
+            );
             for effect in again {
                 if let Effect::Accept { task, .. } = effect {
                     *self.accepted.entry(of(task)).or_default() += 1;
                 }
             }
         }
-        // Its word is that what the other had begun is over.
-        for machine in &mut self.machines {
-            machine.held.clear();
+        // The new term cancels the attempts of the previous coordinator.
+        for sim_worker in &mut self.workers {
+            sim_worker.held.clear();
         }
-        self.coordinators.none = false;
+        self.coordinators.down = false;
         self.coordinators.durable = self.coordinators.journal.len();
-        self.tell(Event::Resumed);
+        self.deliver(Event::Resumed);
     }
 
-    fn happen(&mut self, thing: Thing) {
-        match thing {
-            Thing::Synced => self.sync(),
-            Thing::Resume => self.resume(),
-            Thing::Tick => {
-                self.at(self.now + 500, Thing::Tick);
-                self.tell(Event::Tick);
+    fn handle(&mut self, sim_event: SimEvent) {
+        match sim_event {
+            SimEvent::Synced => self.sync(),
+            SimEvent::Resume => self.resume(),
+            SimEvent::Tick => {
+                self.at(self.now + 500, SimEvent::Tick);
+                self.deliver(Event::Tick);
             }
-            Thing::Back { worker } => {
-                let machine = &mut self.machines[worker as usize];
-                machine.incarnation += 1;
-                machine.alive = true;
-                machine.held.clear();
-                let incarnation = machine.incarnation;
-                self.greet(worker, incarnation);
-                self.at(self.now + 3000, Thing::Beat { worker, incarnation });
+            SimEvent::Restart { worker } => {
+                let sim_worker = &mut self.workers[worker as usize];
+                sim_worker.incarnation += 1;
+                sim_worker.alive = true;
+                sim_worker.held.clear();
+                let incarnation = sim_worker.incarnation;
+                self.join(worker, incarnation);
+                self.at(self.now + 3000, SimEvent::Heartbeat { worker, incarnation });
             }
-            Thing::Beat { worker, incarnation } => self.beat(worker, incarnation),
-            Thing::End { worker, incarnation, task, attempt, fails } => {
+            SimEvent::Heartbeat { worker, incarnation } => self.heartbeat(worker, incarnation),
+            SimEvent::End { worker, incarnation, task, attempt, fails } => {
                 self.end((worker, incarnation), task, attempt, fails);
             }
-            Thing::Done { worker, task: which, attempt } => {
+            SimEvent::Done { worker, task: which, attempt } => {
                 let (worker, task) = (WorkerNo(worker), task(which));
                 let sizes = match task {
-                    Task::Map(map) => self.sizes[(map % ALIKE) as usize].apart(),
+                    Task::Map(map) => self.sizes[(map % SIZE_PATTERNS) as usize].deep_copy(),
                     Task::Reduce(_) => Sizes::default(),
                 };
-                self.tell(Event::Done { worker, task, attempt, sizes });
+                self.deliver(Event::Done { worker, task, attempt, sizes });
             }
-            Thing::Committed { task: which, attempt } => {
+            SimEvent::Committed { task: which, attempt } => {
                 let before = self.parts.insert(which.1, attempt);
                 let again = self.coordinators.lost_at.is_some() && before == Some(attempt);
-                assert!(before.is_none() || again, "part {} got its name twice", which.1);
-                self.tell(Event::Committed { task: task(which), attempt });
+                assert!(before.is_none() || again, "part {} was committed twice", which.1);
+                self.deliver(Event::Committed { task: task(which), attempt });
             }
         }
     }
 
-    fn greet(&mut self, worker: u32, incarnation: u32) {
+    fn join(&mut self, worker: u32, incarnation: u32) {
         let (worker, incarnation) = (WorkerNo(worker), u64::from(incarnation));
-        self.tell(Event::Joined { worker, incarnation, slots: 1, node: None });
+        self.deliver(Event::Joined { worker, incarnation, slots: 1, node: None });
     }
 
-    fn beat(&mut self, worker: u32, incarnation: u32) {
-        let machine = &self.machines[worker as usize];
-        if machine.incarnation != incarnation || !machine.alive {
+    fn heartbeat(&mut self, worker: u32, incarnation: u32) {
+        let sim_worker = &self.workers[worker as usize];
+        if sim_worker.incarnation != incarnation || !sim_worker.alive {
             return;
         }
-        if self.now >= machine.paused_until {
+        if self.now >= sim_worker.paused_until {
             let number = WorkerNo(worker);
-            self.greet(worker, incarnation);
-            let held: Vec<_> = self.machines[worker as usize].held.iter().copied().collect();
+            self.join(worker, incarnation);
+            let held: Vec<_> = self.workers[worker as usize].held.iter().copied().collect();
             for (reduce, which, attempt) in held {
                 let end =
                     self.started.get(&(reduce, which, attempt)).copied().unwrap_or(self.now + 1);
                 let thousandths = (1000 * 1000 / end.saturating_sub(self.now).max(1000)) as u32 / 2;
                 let task = task((reduce, which));
-                self.tell(Event::Progress { worker: number, task, attempt, thousandths });
+                self.deliver(Event::Progress { worker: number, task, attempt, thousandths });
             }
         }
-        // Workers must live long enough that all maps can be done at one time.
-        let chances = self.weather.trouble * 12;
-        if chances > 0 && self.dice.one_in(chances) {
-            let machine = &mut self.machines[worker as usize];
-            if self.dice.one_in(2) {
-                machine.alive = false;
-                let when = self.now + 20_000 + self.dice.below(60_000);
-                self.at(when, Thing::Back { worker });
+        // Workers must live long enough for all map outputs to exist at the same time.
+        let chances = self.scenario.fault_rate * 12;
+        if chances > 0 && self.rng.one_in(chances) {
+            let sim_worker = &mut self.workers[worker as usize];
+            if self.rng.one_in(2) {
+                sim_worker.alive = false;
+                let when = self.now + 20_000 + self.rng.below(60_000);
+                self.at(when, SimEvent::Restart { worker });
             } else {
-                machine.paused_until = self.now + 5_000 + self.dice.below(30_000);
+                sim_worker.paused_until = self.now + 5_000 + self.rng.below(30_000);
             }
         }
-        self.at(self.now + 3000, Thing::Beat { worker, incarnation });
+        self.at(self.now + 3000, SimEvent::Heartbeat { worker, incarnation });
     }
 
-    /// An attempt ends on its worker: what it did is now there, and it says so, perhaps late or twice.
+    /// Ends an attempt on its worker and reports the result, possibly late or twice.
     fn end(&mut self, by: (u32, u32), which: (bool, u32), attempt: u32, fails: bool) {
         let (worker, incarnation) = by;
-        let machine = &mut self.machines[worker as usize];
-        if machine.incarnation != incarnation || !machine.alive {
+        let sim_worker = &mut self.workers[worker as usize];
+        if sim_worker.incarnation != incarnation || !sim_worker.alive {
             return;
         }
-        if self.now < machine.paused_until {
-            let thing = Thing::End { worker, incarnation, task: which, attempt, fails };
-            let when = machine.paused_until;
-            return self.at(when, thing);
+        if self.now < sim_worker.paused_until {
+            let sim_event = SimEvent::End { worker, incarnation, task: which, attempt, fails };
+            let when = sim_worker.paused_until;
+            return self.at(when, sim_event);
         }
-        if !machine.held.remove(&(which.0, which.1, attempt)) {
+        if !sim_worker.held.remove(&(which.0, which.1, attempt)) {
             return;
         }
         if which.0 && !self.scheduler.are_maps_done() {
-            // It began early, and waits.
-            self.machines[worker as usize].held.insert((which.0, which.1, attempt));
-            let thing = Thing::End { worker, incarnation, task: which, attempt, fails };
-            return self.at(self.now + 500, thing);
+            // The reduce started early and is still waiting for maps.
+            self.workers[worker as usize].held.insert((which.0, which.1, attempt));
+            let sim_event = SimEvent::End { worker, incarnation, task: which, attempt, fails };
+            return self.at(self.now + 500, sim_event);
         }
         let mut lost = Vec::new();
         if which.0 {
@@ -371,150 +376,162 @@ impl World {
         if fails || !lost.is_empty() {
             let (worker, task) = (WorkerNo(worker), task(which));
             let reason = "trouble".to_owned();
-            return self.tell(Event::Failed { worker, task, attempt, reason, lost, record: None });
+            return self.deliver(Event::Failed {
+                worker,
+                task,
+                attempt,
+                reason,
+                lost,
+                record: None,
+            });
         }
-        let done = Thing::Done { worker, task: which, attempt };
+        let done = SimEvent::Done { worker, task: which, attempt };
         let mut when = self.now;
-        if self.trouble() {
-            when += self.dice.below(20_000);
+        if self.inject_fault() {
+            when += self.rng.below(20_000);
         }
-        if self.trouble() {
-            let again = when + self.dice.below(5_000);
+        if self.inject_fault() {
+            let again = when + self.rng.below(5_000);
             self.at(again, done);
         }
         self.at(when, done);
     }
 
-    /// A reduce fetches what every map has for it, from where the scheduler says; tells what is not there.
+    /// Fetches a reduce's input from the scheduler's locations. Returns the missing outputs.
     fn fetch(&mut self, reduce: u32) -> Vec<(u32, u32)> {
-        let maps = self.weather.maps;
-        let first = self.dice.below(u64::from(maps)) as u32;
-        let looks = (0..maps.min(LOOKS)).map(|step| (first + step * (maps / LOOKS).max(1)) % maps);
-        let sources = self.scheduler.sources_of(looks.clone(), reduce);
+        let maps = self.scenario.maps;
+        let first = self.rng.below(u64::from(maps)) as u32;
+        let checked = (0..maps.min(MAX_CHECKED_MAPS))
+            .map(|step| (first + step * (maps / MAX_CHECKED_MAPS).max(1)) % maps);
+        let sources = self.scheduler.sources_of(checked.clone(), reduce);
         let named = sources.iter().map(|(_, map, ..)| *map);
-        assert!(named.eq(looks.filter(|map| has(*map, reduce))), "reduce {reduce} lacks maps");
+        assert!(
+            named.eq(checked.filter(|map| has_output(*map, reduce))),
+            "reduce {reduce} lacks maps"
+        );
         let is_gone = |(source, map, attempt, _): &(WorkerNo, u32, u32, u64)| {
             let holder = self.outputs.get(&(*map, *attempt)).copied();
             !holder.is_some_and(|(worker, incarnation)| {
-                let machine = &self.machines[worker as usize];
-                worker == source.0 && machine.alive && machine.incarnation == incarnation
+                let sim_worker = &self.workers[worker as usize];
+                worker == source.0 && sim_worker.alive && sim_worker.incarnation == incarnation
             })
         };
         let gone = sources.iter().filter(|source| is_gone(source));
         gone.map(|(_, map, attempt, _)| (*map, *attempt)).collect()
     }
 
-    fn act(&mut self, effect: &Effect) {
+    fn execute(&mut self, effect: &Effect) {
         match *effect {
             Effect::Start { worker, task, attempt, .. } => {
                 let (reduce, number) = of(task);
                 let finished = reduce && self.parts.contains_key(&number);
                 assert!(!finished, "reduce {number} is done and runs again");
-                let machine = &mut self.machines[worker.0 as usize];
-                let incarnation = machine.incarnation;
-                machine.held.insert((reduce, number, attempt));
-                let mut takes = 8_000 + self.dice.below(4_000);
-                let stragglers = self.weather.stragglers;
-                if stragglers > 0 && attempt == 0 && self.dice.one_in(stragglers) {
+                let sim_worker = &mut self.workers[worker.0 as usize];
+                let incarnation = sim_worker.incarnation;
+                sim_worker.held.insert((reduce, number, attempt));
+                let mut takes = 8_000 + self.rng.below(4_000);
+                let stragglers = self.scenario.stragglers;
+                if stragglers > 0 && attempt == 0 && self.rng.one_in(stragglers) {
                     takes *= 10;
                 }
-                let fails = self.trouble();
+                let fails = self.inject_fault();
                 let end = self.now + takes;
                 self.started.insert((reduce, number, attempt), end);
-                let thing = Thing::End {
+                let sim_event = SimEvent::End {
                     worker: worker.0,
                     incarnation,
                     task: (reduce, number),
                     attempt,
                     fails,
                 };
-                self.at(end, thing);
+                self.at(end, sim_event);
             }
             Effect::Cancel { worker, task, attempt } => {
                 let (reduce, number) = of(task);
-                self.machines[worker.0 as usize].held.remove(&(reduce, number, attempt));
+                self.workers[worker.0 as usize].held.remove(&(reduce, number, attempt));
             }
             Effect::Accept { task, .. } => *self.accepted.entry(of(task)).or_default() += 1,
             Effect::Commit { task, attempt } => {
-                let when = self.now + self.dice.below(50);
-                self.at(when, Thing::Committed { task: of(task), attempt });
+                let when = self.now + self.rng.below(50);
+                self.at(when, SimEvent::Committed { task: of(task), attempt });
             }
-            Effect::Finished => self.verdict = Some(true),
-            Effect::GiveUp { .. } => self.verdict = Some(false),
+            Effect::Finished => self.succeeded = Some(true),
+            Effect::GiveUp { .. } => self.succeeded = Some(false),
         }
     }
 
-    /// What must be true when the job is over.
+    /// Checks that each reduce was accepted and committed exactly once.
     fn check(&self) {
-        assert_eq!(self.parts.len() as u32, self.weather.reduces);
-        for reduce in 0..self.weather.reduces {
+        assert_eq!(self.parts.len() as u32, self.scenario.reduces);
+        for reduce in 0..self.scenario.reduces {
             assert_eq!(self.accepted.get(&(true, reduce)), Some(&1), "reduce {reduce}");
         }
     }
 }
 
-fn weather() -> Weather {
+fn scenario() -> Scenario {
     let limits = Limits { attempts: (1000, 1000), early_percent: 5, ..LIMITS };
-    Weather { maps: 60, reduces: 12, workers: 8, trouble: 0, stragglers: 0, limits }
+    Scenario { maps: 60, reduces: 12, workers: 8, fault_rate: 0, stragglers: 0, limits }
 }
 
 #[test]
-fn in_rough_weather_every_part_is_made_once() {
-    // The full count is run by `cargo xtask soak`.
+fn faults_commit_each_part_once() {
+    // `cargo xtask soak` raises the number of seeds.
     let seeds = std::env::var("PLUMERIA_CASES").ok().and_then(|cases| cases.parse().ok());
     for seed in 0..seeds.unwrap_or(400_u64).min(20_000) {
-        let (well, _, world) =
-            World::new(seed, Weather { trouble: 12, stragglers: 20, ..weather() }).run();
-        assert!(well, "seed {seed}: the job failed");
-        world.check();
+        let (succeeded, _, sim) =
+            Simulation::new(seed, Scenario { fault_rate: 12, stragglers: 20, ..scenario() }).run();
+        assert!(succeeded, "seed {seed}: the job failed");
+        sim.check();
     }
 }
 
-/// Runs a small job whose coordinators are lost at the given steps; tells how many steps there were.
-fn with_lost_coordinators(seed: u64, weather: Weather, lost_at: &[u64]) -> u64 {
-    let mut world = World::new(seed, weather);
-    world.coordinators.lost_at = Some(lost_at.iter().copied().collect());
-    let (well, _, world) = world.run();
-    assert!(well, "seed {seed}, coordinators lost at {lost_at:?}: the job failed");
-    world.check();
-    world.coordinators.steps
+/// Runs a job whose coordinator crashes at the given steps. Returns the number of steps.
+fn with_lost_coordinators(seed: u64, scenario: Scenario, lost_at: &[u64]) -> u64 {
+    let mut sim = Simulation::new(seed, scenario);
+    sim.coordinators.lost_at = Some(lost_at.iter().copied().collect());
+    let (succeeded, _, sim) = sim.run();
+    assert!(succeeded, "seed {seed}, coordinators lost at {lost_at:?}: the job failed");
+    sim.check();
+    sim.coordinators.steps
 }
 
 #[test]
-fn a_coordinator_may_be_lost_at_every_step() {
-    let limits = weather().limits;
-    let calm = Weather { maps: 9, reduces: 3, workers: 3, trouble: 0, stragglers: 0, limits };
-    for weather in [calm, Weather { trouble: 40, stragglers: 8, ..calm }] {
+fn failover_at_every_step() {
+    let limits = scenario().limits;
+    let fault_free =
+        Scenario { maps: 9, reduces: 3, workers: 3, fault_rate: 0, stragglers: 0, limits };
+    for scenario in [fault_free, Scenario { fault_rate: 40, stragglers: 8, ..fault_free }] {
         for seed in 0..4 {
-            let steps = with_lost_coordinators(seed, weather, &[]);
+            let steps = with_lost_coordinators(seed, scenario, &[]);
             assert!(steps > 40, "{steps} steps");
             for step in 1..=steps {
-                with_lost_coordinators(seed, weather, &[step]);
-                // And its successor soon after.
-                with_lost_coordinators(seed, weather, &[step, step + 1 + step % 7]);
+                with_lost_coordinators(seed, scenario, &[step]);
+                // The successor crashes soon afterwards.
+                with_lost_coordinators(seed, scenario, &[step, step + 1 + step % 7]);
             }
         }
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn simulation_is_deterministic() {
     let run = |seed| {
-        let (_, took, world) = World::new(seed, Weather { trouble: 12, ..weather() }).run();
-        (took, world.scheduler.tally())
+        let (_, took, sim) = Simulation::new(seed, Scenario { fault_rate: 12, ..scenario() }).run();
+        (took, sim.scheduler.stats())
     };
     assert_eq!(run(5), run(5));
     assert_ne!(run(5).0, run(6).0);
 }
 
 #[test]
-fn backup_attempts_make_stragglers_cheap() {
+fn backups_shorten_stragglers() {
     let took = |backups: bool| {
-        let limits = Limits { backups: (backups, backups), ..weather().limits };
+        let limits = Limits { backups: (backups, backups), ..scenario().limits };
         let mut all = 0;
         for seed in 0..20 {
-            let weather = Weather { stragglers: 40, limits, ..weather() };
-            all += World::new(seed, weather).run().1;
+            let scenario = Scenario { stragglers: 40, limits, ..scenario() };
+            all += Simulation::new(seed, scenario).run().1;
         }
         all
     };
@@ -523,57 +540,62 @@ fn backup_attempts_make_stragglers_cheap() {
 }
 
 #[test]
-fn one_worker_of_twenty_costs_little() {
-    let limits = weather().limits;
-    let big = Weather { maps: 2000, reduces: 40, workers: 20, trouble: 0, stragglers: 0, limits };
-    let (_, calm, _) = World::new(1, big).run();
-    let mut world = World::new(1, big);
-    world.at(calm / 2, Thing::Tick);
-    world.machines[3].paused_until = 0;
-    // It dies in the middle and does not come back.
-    let dies = calm / 2;
+fn losing_one_of_twenty_workers_is_cheap() {
+    let limits = scenario().limits;
+    let big =
+        Scenario { maps: 2000, reduces: 40, workers: 20, fault_rate: 0, stragglers: 0, limits };
+    let (_, fault_free, _) = Simulation::new(1, big).run();
+    let mut sim = Simulation::new(1, big);
+    sim.at(fault_free / 2, SimEvent::Tick);
+    sim.workers[3].paused_until = 0;
+    // Worker 3 dies halfway and does not restart.
+    let dies = fault_free / 2;
     let mut died = false;
     for worker in 0..big.workers {
-        world.at(0, Thing::Back { worker });
+        sim.at(0, SimEvent::Restart { worker });
     }
-    while world.verdict.is_none() {
-        let Some(Reverse((when, _, thing))) = world.queue.pop() else { panic!("nothing happens") };
-        world.now = when;
+    while sim.succeeded.is_none() {
+        let Some(Reverse((when, _, sim_event))) = sim.queue.pop() else {
+            panic!("nothing happens")
+        };
+        sim.now = when;
         if !died && when >= dies {
             died = true;
-            world.machines[3].alive = false;
+            sim.workers[3].alive = false;
         }
-        world.happen(thing);
+        sim.handle(sim_event);
     }
-    let lost = world.now;
-    // A twentieth of the work was lost and the rest was done by nineteen: less than a tenth more, with the detection.
-    assert!(lost < calm + calm / 10 + 20_000, "{lost} ms instead of {calm} ms");
+    let lost = sim.now;
+    // A twentieth of the work is lost and nineteen workers remain, which costs under 10% plus the
+    // detection time.
+    assert!(lost < fault_free + fault_free / 10 + 20_000, "{lost} ms instead of {fault_free} ms");
 }
 
-/// Memory of this process, in KiB.
+/// Resident memory of this process in KiB.
 fn resident() -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "a test looks at its own process")]
+    #[expect(clippy::disallowed_methods, reason = "the test measures its own process")]
     let bytes = std::fs::read("/proc/self/statm").unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4
 }
 
 #[test]
-fn the_paper_s_two_hundred_thousand_maps_on_two_thousand_workers_fit_in_memory() {
+fn paper_scale_job_fits_in_memory() {
     let before = resident();
-    let limits = weather().limits;
-    let paper = Weather {
+    let limits = scenario().limits;
+    let paper = Scenario {
         maps: 200_000,
         reduces: 5_000,
         workers: 2_000,
-        trouble: 0,
+        fault_rate: 0,
         stragglers: 500,
         limits,
     };
-    let (well, _, world) = World::new(1, paper).run();
-    assert!(well);
-    world.check();
+    let (succeeded, _, sim) = Simulation::new(1, paper).run();
+    assert!(succeeded);
+    sim.check();
     let grown = resident().saturating_sub(before);
-    // It was 190 MiB, with the simulated cluster; each map tells sizes for all reduces, of which one in eleven is 0.
+    // Measured: 190 MiB, including the simulated cluster. Each map reports sizes for all reduces,
+    // and one in eleven is 0.
     assert!(grown < 300 << 10, "{grown} KiB");
 }

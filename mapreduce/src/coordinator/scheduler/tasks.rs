@@ -1,5 +1,5 @@
-//! The tasks of one phase: which are idle, running or done, which nodes have their input, what failed. Small for each
-//! task, for there may be hundreds of thousands. Where they run is the scheduler's business.
+//! The task table of one phase: state, input locality and failure counts. Entries are small,
+//! because a job can have hundreds of thousands of tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,48 +9,49 @@ use std::{
 use super::{NodeNo, Sizes, WorkerNo, failures::Blame};
 
 /// Failures on the same record or key group after which it is skipped.
-const BAD_TWICE: u32 = 2;
-/// Durations that are remembered, to know what is slow.
-const DURATIONS: usize = 128;
+const SKIP_AFTER_FAILURES: u32 = 2;
+/// Number of recent task durations kept for detecting stragglers.
+const MAX_DURATIONS: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Idle,
     Running,
-    /// An attempt has written its part, which has not its name yet.
+    /// An attempt has written its output part, which has not been renamed yet.
     Committing {
         attempt: u32,
     },
     Done {
-        /// Where the output of a map lies; none: in the file system.
+        /// The worker that stores a map's output. `None` if the output is in the file system.
         worker: Option<WorkerNo>,
         attempt: u32,
         sizes: Sizes,
     },
 }
 
-/// One task.
+/// The state of one task.
 #[derive(Debug)]
-pub(crate) struct One {
+pub(crate) struct TaskEntry {
     state: State,
-    /// Attempts begun.
-    begun: u32,
-    /// Attempts that failed.
+    /// Number of attempts started.
+    started: u32,
+    /// Number of failed attempts.
     failed: u32,
-    /// Attempts that were lost with their worker.
+    /// Number of attempts lost with their worker.
     lost: u32,
-    /// An attempt was accepted, though its output may be lost by now.
+    /// An attempt has been accepted, although its output may since have been lost.
     accepted: bool,
+    /// The worker and number of each running attempt.
     runners: Vec<(WorkerNo, u32)>,
-    /// Where; another worker is tried first.
+    /// Workers on which the task has failed. Other workers are preferred.
     pub(crate) failed_on: Vec<WorkerNo>,
-    /// Records, or key groups of a reduce, on which attempts failed, and how often.
+    /// Records or key groups on which attempts failed, with failure counts.
     bad: Vec<(u64, u32)>,
 }
 
-impl One {
+impl TaskEntry {
     fn skips(&self) -> impl Iterator<Item = u64> {
-        let bad = self.bad.iter().filter(|(_, times)| *times >= BAD_TWICE);
+        let bad = self.bad.iter().filter(|(_, times)| *times >= SKIP_AFTER_FAILURES);
         bad.map(|(record, _)| *record)
     }
 }
@@ -58,23 +59,25 @@ impl One {
 /// All tasks of a phase.
 #[derive(Debug)]
 pub(crate) struct Tasks {
-    all: Vec<One>,
+    all: Vec<TaskEntry>,
+    /// The hosts that have each task's input.
     hosts: Vec<Vec<NodeNo>>,
     idle: BTreeSet<u32>,
+    /// Idle tasks, by the hosts that have their input.
     idle_at: BTreeMap<NodeNo, BTreeSet<u32>>,
-    /// Idle ones whose input is nowhere in particular.
-    idle_nowhere: BTreeSet<u32>,
+    /// Idle tasks without a preferred host.
+    idle_anywhere: BTreeSet<u32>,
     done: u32,
-    /// How long the latest done attempts took.
+    /// Durations of recent successful attempts, as a ring buffer.
     durations: Vec<Duration>,
     next_duration: usize,
 }
 
 impl Tasks {
     pub(crate) fn new(hosts: Vec<Vec<NodeNo>>) -> Self {
-        let idle = |_| One {
+        let idle = |_| TaskEntry {
             state: State::Idle,
-            begun: 0,
+            started: 0,
             failed: 0,
             lost: 0,
             accepted: false,
@@ -88,7 +91,7 @@ impl Tasks {
             hosts,
             idle: BTreeSet::new(),
             idle_at: BTreeMap::new(),
-            idle_nowhere: BTreeSet::new(),
+            idle_anywhere: BTreeSet::new(),
             done: 0,
             durations: Vec::new(),
             next_duration: 0,
@@ -114,30 +117,30 @@ impl Tasks {
     }
 
     pub(crate) fn state(&self, number: u32) -> Option<&State> {
-        self.all.get(number as usize).map(|one| &one.state)
+        self.all.get(number as usize).map(|task| &task.state)
     }
 
-    /// Whether the task still needs an attempt to be done.
+    /// Whether the task still needs a successful attempt.
     pub(crate) fn is_open(&self, number: u32) -> bool {
         matches!(self.state(number), Some(State::Idle | State::Running))
     }
 
-    /// Whether there was such an attempt.
-    pub(crate) fn was_begun(&self, number: u32, attempt: u32) -> bool {
-        self.all.get(number as usize).is_some_and(|one| attempt < one.begun)
+    /// Whether the attempt was ever started.
+    pub(crate) fn was_started(&self, number: u32, attempt: u32) -> bool {
+        self.all.get(number as usize).is_some_and(|task| attempt < task.started)
     }
 
     /// Whether an attempt was ever accepted.
     pub(crate) fn was_accepted(&self, number: u32) -> bool {
-        self.all.get(number as usize).is_some_and(|one| one.accepted)
+        self.all.get(number as usize).is_some_and(|task| task.accepted)
     }
 
     fn index(&mut self, number: u32, idle: bool) {
-        let Self { idle: all, idle_at, idle_nowhere, hosts, .. } = self;
+        let Self { idle: all, idle_at, idle_anywhere, hosts, .. } = self;
         if idle && hosts[number as usize].is_empty() {
-            idle_nowhere.insert(number);
+            idle_anywhere.insert(number);
         } else {
-            idle_nowhere.remove(&number);
+            idle_anywhere.remove(&number);
         }
         if idle {
             all.insert(number);
@@ -145,153 +148,155 @@ impl Tasks {
             all.remove(&number);
         }
         for node in &hosts[number as usize] {
-            let here = idle_at.entry(*node).or_default();
+            let local = idle_at.entry(*node).or_default();
             if idle {
-                here.insert(number);
+                local.insert(number);
             } else {
-                here.remove(&number);
+                local.remove(&number);
             }
         }
     }
 
     pub(crate) fn set(&mut self, number: u32, state: State) {
-        let Some(one) = self.all.get_mut(number as usize) else { return };
-        let (was_idle, is_idle) = (one.state == State::Idle, state == State::Idle);
+        let Some(task) = self.all.get_mut(number as usize) else { return };
+        let (was_idle, is_idle) = (task.state == State::Idle, state == State::Idle);
         let is_done = |state: &State| u32::from(matches!(state, State::Done { .. }));
-        self.done = self.done + is_done(&state) - is_done(&one.state);
-        one.accepted |= matches!(state, State::Committing { .. } | State::Done { .. });
-        one.state = state;
+        self.done = self.done + is_done(&state) - is_done(&task.state);
+        task.accepted |= matches!(state, State::Committing { .. } | State::Done { .. });
+        task.state = state;
         if was_idle != is_idle {
             self.index(number, is_idle);
         }
     }
 
-    /// A task for a worker on `node`: one whose input is there if possible, another one if it has `waited`. Tells
-    /// whether its input is there, if it is anywhere.
+    /// Picks a task for a worker on `node`, preferring local input. A task with remote input is
+    /// picked only if the worker has `waited`. Also returns whether the input is local, or `None`
+    /// if the task has no preferred host.
     pub(crate) fn pick(
         &self,
         node: Option<NodeNo>,
         waited: bool,
-        may: impl Fn(&One) -> bool,
+        is_eligible: impl Fn(&TaskEntry) -> bool,
     ) -> Option<(u32, Option<bool>)> {
-        let may = |number: &&u32| may(&self.all[**number as usize]);
-        let here = node.and_then(|node| self.idle_at.get(&node));
-        if let Some(number) = here.and_then(|here| here.iter().find(may)) {
+        let is_eligible = |number: &&u32| is_eligible(&self.all[**number as usize]);
+        let local = node.and_then(|node| self.idle_at.get(&node));
+        if let Some(number) = local.and_then(|local| local.iter().find(is_eligible)) {
             return Some((*number, Some(true)));
         }
-        let mut others = if waited { self.idle.iter() } else { self.idle_nowhere.iter() };
-        let number = *others.find(may)?;
-        let anywhere = !self.hosts[number as usize].is_empty();
-        Some((number, anywhere.then_some(false)))
+        let mut others = if waited { self.idle.iter() } else { self.idle_anywhere.iter() };
+        let number = *others.find(is_eligible)?;
+        let has_hosts = !self.hosts[number as usize].is_empty();
+        Some((number, has_hosts.then_some(false)))
     }
 
-    /// Begins an attempt: its number, and the records that it leaves out.
+    /// Starts an attempt. Returns its number and the records that it must skip.
     pub(crate) fn begin(&mut self, number: u32, worker: WorkerNo) -> (u32, Vec<u64>) {
         self.set(number, State::Running);
-        let Some(one) = self.all.get_mut(number as usize) else { return (0, Vec::new()) };
-        let attempt = one.begun;
-        one.begun += 1;
-        one.runners.push((worker, attempt));
-        let mut skip: Vec<_> = one.skips().collect();
+        let Some(task) = self.all.get_mut(number as usize) else { return (0, Vec::new()) };
+        let attempt = task.started;
+        task.started += 1;
+        task.runners.push((worker, attempt));
+        let mut skip: Vec<_> = task.skips().collect();
         skip.sort_unstable();
         (attempt, skip)
     }
 
-    /// Whether attempts that begin now leave a record out.
+    /// Whether new attempts skip `record`.
     pub(crate) fn skips(&self, number: u32, record: u64) -> bool {
-        let one = self.all.get(number as usize);
-        one.is_some_and(|one| one.skips().any(|skipped| skipped == record))
+        let task = self.all.get(number as usize);
+        task.is_some_and(|task| task.skips().any(|skipped| skipped == record))
     }
 
-    /// An attempt is no more.
+    /// Removes a running attempt.
     pub(crate) fn end_attempt(&mut self, number: u32, worker: WorkerNo, attempt: u32) {
-        if let Some(one) = self.all.get_mut(number as usize) {
-            one.runners.retain(|runner| *runner != (worker, attempt));
+        if let Some(task) = self.all.get_mut(number as usize) {
+            task.runners.retain(|runner| *runner != (worker, attempt));
         }
     }
 
-    /// The attempts that ran when the task was done.
+    /// Removes and returns all running attempts of a task.
     pub(crate) fn take_runners(&mut self, number: u32) -> Vec<(WorkerNo, u32)> {
         self.all
             .get_mut(number as usize)
-            .map(|one| std::mem::take(&mut one.runners))
+            .map(|task| std::mem::take(&mut task.runners))
             .unwrap_or_default()
     }
 
     pub(crate) fn runners(&self, number: u32) -> usize {
-        self.all.get(number as usize).map_or(0, |one| one.runners.len())
+        self.all.get(number as usize).map_or(0, |task| task.runners.len())
     }
 
-    pub(crate) fn note_failed_on(&mut self, number: u32, worker: WorkerNo) {
-        if let Some(one) = self.all.get_mut(number as usize)
-            && !one.failed_on.contains(&worker)
+    pub(crate) fn record_failed_on(&mut self, number: u32, worker: WorkerNo) {
+        if let Some(task) = self.all.get_mut(number as usize)
+            && !task.failed_on.contains(&worker)
         {
-            one.failed_on.push(worker);
+            task.failed_on.push(worker);
         }
     }
 
-    /// Remembers a bad record; tells whether the failure is excused, because it will be skipped or may yet be.
-    pub(crate) fn note_bad(&mut self, number: u32, record: u64, most: u32) -> bool {
-        let Some(one) = self.all.get_mut(number as usize) else { return false };
-        if let Some((_, times)) = one.bad.iter_mut().find(|(known, _)| *known == record) {
+    /// Records a failure on `record`. Returns whether the failure is excused because the record is
+    /// or may be skipped.
+    pub(crate) fn record_bad_input(&mut self, number: u32, record: u64, limit: u32) -> bool {
+        let Some(task) = self.all.get_mut(number as usize) else { return false };
+        if let Some((_, times)) = task.bad.iter_mut().find(|(known, _)| *known == record) {
             *times += 1;
-            // It was left out, and yet the attempt failed on it.
-            return *times <= BAD_TWICE;
+            // A failure on a record that was already skipped is not excused.
+            return *times <= SKIP_AFTER_FAILURES;
         }
-        if one.bad.len() >= most as usize {
+        if task.bad.len() >= limit as usize {
             return false;
         }
-        one.bad.push((record, 1));
+        task.bad.push((record, 1));
         true
     }
 
-    /// Counts an attempt that came to nothing; the task is idle again if no other attempt runs. Tells how often the same was
-    /// to blame.
-    pub(crate) fn note_failure(&mut self, number: u32, blame: Blame) -> u32 {
-        let Some(one) = self.all.get_mut(number as usize) else { return 0 };
+    /// Counts an unsuccessful attempt and makes the task idle if no other attempt is running.
+    /// Returns the task's count for this kind of `blame`.
+    pub(crate) fn record_failure(&mut self, number: u32, blame: Blame) -> u32 {
+        let Some(task) = self.all.get_mut(number as usize) else { return 0 };
         let count = match blame {
-            Blame::Task => &mut one.failed,
-            Blame::Worker => &mut one.lost,
+            Blame::Task => &mut task.failed,
+            Blame::Worker => &mut task.lost,
             Blame::Nobody => &mut 0,
         };
         *count += u32::from(blame != Blame::Nobody);
         let count = *count;
-        if one.runners.is_empty() {
+        if task.runners.is_empty() {
             self.set(number, State::Idle);
         }
         count
     }
 
-    /// The task runs no more: it is idle if no other attempt runs.
-    pub(crate) fn note_none(&mut self, number: u32) {
+    /// Makes a running task idle if it has no attempt left.
+    pub(crate) fn idle_if_unassigned(&mut self, number: u32) {
         if self.runners(number) == 0 && self.state(number) == Some(&State::Running) {
             self.set(number, State::Idle);
         }
     }
 
-    /// Tasks whose part has not its name yet, with the attempt that wrote it.
+    /// Tasks whose output is waiting to be renamed, with the attempt that wrote it.
     pub(crate) fn committing(&self) -> impl Iterator<Item = (u32, u32)> {
-        self.all.iter().enumerate().filter_map(|(number, one)| match one.state {
+        self.all.iter().enumerate().filter_map(|(number, task)| match task.state {
             State::Committing { attempt } => Some((number as u32, attempt)),
             _ => None,
         })
     }
 
-    /// Outputs on a worker that is lost are lost.
-    pub(crate) fn forget_outputs_of(&mut self, gone: WorkerNo) {
+    /// Makes the tasks idle whose output was stored on a lost worker.
+    pub(crate) fn forget_outputs_of(&mut self, lost_worker: WorkerNo) {
         for number in 0..self.all.len() as u32 {
-            if matches!(self.state(number), Some(State::Done { worker: Some(at), .. }) if *at == gone)
+            if matches!(self.state(number), Some(State::Done { worker: Some(at), .. }) if *at == lost_worker)
             {
                 self.set(number, State::Idle);
             }
         }
     }
 
-    pub(crate) fn note_duration(&mut self, duration: Duration) {
-        if self.durations.len() < DURATIONS {
+    pub(crate) fn record_duration(&mut self, duration: Duration) {
+        if self.durations.len() < MAX_DURATIONS {
             self.durations.push(duration);
         } else {
-            self.durations[self.next_duration % DURATIONS] = duration;
+            self.durations[self.next_duration % MAX_DURATIONS] = duration;
             self.next_duration += 1;
         }
     }
@@ -300,12 +305,12 @@ impl Tasks {
         &self.durations
     }
 
-    /// Where outputs lie, with about the bytes of `partition`; empty ones left out.
+    /// The locations and approximate sizes of the non-empty outputs for `partition`.
     pub(crate) fn sources(&self, partition: u32) -> Vec<(WorkerNo, u32, u32, u64)> {
         (0..self.all.len() as u32).filter_map(|map| self.source(map, partition)).collect()
     }
 
-    /// Where the output of one map lies, if it is done and has anything for the partition.
+    /// The location of one map's output, if the map is done and has data for `partition`.
     pub(crate) fn source(&self, map: u32, partition: u32) -> Option<(WorkerNo, u32, u32, u64)> {
         match self.state(map)? {
             State::Done { worker: Some(worker), attempt, sizes } => {

@@ -1,4 +1,4 @@
-//! The scheduler under random schedules, and its rules that a transcript does not show.
+//! Scheduler tests: random schedules, and rules that the transcripts do not cover.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,13 +9,13 @@ use super::{Effect, Event, Limits, NodeNo, Scheduler, Sizes, Task, WorkerNo};
 
 pub(super) const LIMITS: Limits = Limits {
     attempts: (4, 4),
-    silence: Duration::from_secs(10),
-    least_silence: Duration::from_secs(10),
-    alone: Duration::from_secs(30),
+    worker_timeout: Duration::from_secs(10),
+    min_worker_timeout: Duration::from_secs(10),
+    no_workers_timeout: Duration::from_secs(30),
     skip: (0, 0),
     backups: (true, true),
-    patience: Duration::from_secs(2),
-    delay: Duration::from_secs(1),
+    backup_delay: Duration::from_secs(2),
+    locality_delay: Duration::from_secs(1),
     early_percent: 101,
 };
 const A: WorkerNo = WorkerNo(0);
@@ -33,8 +33,8 @@ fn done(worker: WorkerNo, task: Task, attempt: u32) -> Event {
     Event::Done { worker, task, attempt, sizes: Sizes::new(&[1; 8]) }
 }
 
-/// Lets time pass as a coordinator does that is well; tells all that was said.
-fn pass(scheduler: &mut Scheduler, from: Time, to: Time) -> Vec<Effect> {
+/// Delivers regular ticks from `from` to `to` and returns all effects.
+fn run_ticks(scheduler: &mut Scheduler, from: Time, to: Time) -> Vec<Effect> {
     let quarters = to.since(from).as_millis() as u32 / 250;
     let tick = |quarter| from + Duration::from_millis(250) * quarter;
     (1..=quarters).flat_map(|quarter| scheduler.handle(tick(quarter), Event::Tick)).collect()
@@ -54,53 +54,53 @@ fn started(effects: &[Effect]) -> Vec<(WorkerNo, Task, u32)> {
 }
 
 #[test]
-fn without_workers_the_job_fails_after_a_while() {
+fn job_without_workers_times_out() {
     let mut scheduler = Scheduler::new(vec![vec![]], 1, LIMITS);
     assert!(scheduler.handle(at(1), Event::Tick).is_empty());
-    assert!(pass(&mut scheduler, at(1), at(30)).is_empty());
-    let over = pass(&mut scheduler, at(30), at(31));
+    assert!(run_ticks(&mut scheduler, at(1), at(30)).is_empty());
+    let over = run_ticks(&mut scheduler, at(30), at(31));
     assert!(matches!(over[..], [Effect::GiveUp { task: None, .. }]));
 }
 
 #[test]
-fn a_young_job_gives_a_silent_worker_up_sooner_than_an_old_one() {
-    let limits = Limits { least_silence: Duration::from_secs(2), ..LIMITS };
-    for (since, patience) in [(1, 2), (20, 5), (100, 10)] {
+fn worker_timeout_grows_with_job_age() {
+    let limits = Limits { min_worker_timeout: Duration::from_secs(2), ..LIMITS };
+    for (since, timeout) in [(1, 2), (20, 5), (100, 10)] {
         let mut scheduler = Scheduler::new(vec![vec![]; 2], 1, limits);
         scheduler.handle(at(since), joined(A, 1));
         scheduler.handle(at(since), joined(B, 1));
-        let last = at(since + patience) - Duration::from_millis(500);
+        let last = at(since + timeout) - Duration::from_millis(500);
         scheduler.handle(last, Event::Heard { worker: B });
         assert_eq!(scheduler.handle(last, Event::Tick), []);
-        // A quarter of the job's time is a little more by now.
-        scheduler.handle(at(since + patience + 2), Event::Heard { worker: B });
-        pass(&mut scheduler, last, at(since + patience + 2));
-        assert_eq!(scheduler.living().collect::<Vec<_>>(), [B], "after {since} s");
+        // The timeout, a quarter of the job's age, has grown a little meanwhile.
+        scheduler.handle(at(since + timeout + 2), Event::Heard { worker: B });
+        run_ticks(&mut scheduler, last, at(since + timeout + 2));
+        assert_eq!(scheduler.live_workers().collect::<Vec<_>>(), [B], "after {since} s");
     }
 }
 
 #[test]
-fn a_coordinator_that_stood_still_does_not_take_its_workers_for_dead() {
-    let limits = Limits { least_silence: Duration::from_secs(2), ..LIMITS };
-    // Long stops and short ones, of young jobs and of old ones.
+fn coordinator_pause_keeps_workers() {
+    let limits = Limits { min_worker_timeout: Duration::from_secs(2), ..LIMITS };
+    // Long and short pauses, in young and old jobs.
     for (since, stop) in [(3, 3600), (3, 2), (3, 1), (100, 3600), (100, 11)] {
         let mut scheduler = Scheduler::new(vec![vec![]; 3], 1, limits);
         scheduler.handle(at(since), joined(A, 1));
         scheduler.handle(at(since), joined(B, 1));
-        pass(&mut scheduler, at(since), at(since + 1));
+        run_ticks(&mut scheduler, at(since), at(since + 1));
         let now = at(since + 1 + stop);
         assert_eq!(scheduler.handle(now, Event::Tick), [], "{stop} s after {since} s");
         assert_eq!(scheduler.workers(), 2, "{stop} s after {since} s");
-        // Whoever says nothing now either is lost all the same.
+        // A worker that stays silent after the pause is still lost.
         let later = now + Duration::from_secs(10);
         scheduler.handle(later, Event::Heard { worker: B });
-        pass(&mut scheduler, now, later);
-        assert_eq!(scheduler.living().collect::<Vec<_>>(), [B], "{stop} s after {since} s");
+        run_ticks(&mut scheduler, now, later);
+        assert_eq!(scheduler.live_workers().collect::<Vec<_>>(), [B], "{stop} s after {since} s");
     }
 }
 
 #[test]
-fn a_job_without_workers_has_its_time_also_when_its_coordinator_stood_still() {
+fn pause_extends_no_workers_timeout() {
     let mut scheduler = Scheduler::new(vec![vec![]], 1, LIMITS);
     scheduler.handle(at(1), Event::Tick);
     assert_eq!(scheduler.handle(at(3600), Event::Tick), []);
@@ -108,7 +108,7 @@ fn a_job_without_workers_has_its_time_also_when_its_coordinator_stood_still() {
 }
 
 #[test]
-fn a_task_may_lose_more_workers_than_it_may_fail_but_not_any_number() {
+fn worker_losses_have_their_own_limit() {
     for gone in [Event::Left { worker: A }, Event::Lost { worker: A }] {
         let mut scheduler = Scheduler::new(vec![vec![]], 1, LIMITS);
         let mut ends = None;
@@ -119,7 +119,7 @@ fn a_task_may_lose_more_workers_than_it_may_fail_but_not_any_number() {
             ends = scheduler.handle(at(time), gone.clone()).pop();
         }
         match (&gone, ends) {
-            // It said so: the task is not to blame.
+            // An orderly shutdown does not count against the task.
             (Event::Left { .. }, ends) => assert_eq!(ends, None),
             (_, Some(Effect::GiveUp { task: Some(Task::Map(0)), attempts: 16, reason })) => {
                 assert!(reason.contains("its worker was lost"), "{reason}");
@@ -127,7 +127,7 @@ fn a_task_may_lose_more_workers_than_it_may_fail_but_not_any_number() {
             (_, ends) => panic!("{ends:?}"),
         }
     }
-    // Those that fail are not counted with them.
+    // Failures are counted separately from losses.
     let mut scheduler = Scheduler::new(vec![vec![]], 1, LIMITS);
     for attempt in 0..7 {
         let time = at(u64::from(attempt));
@@ -146,7 +146,7 @@ fn a_task_may_lose_more_workers_than_it_may_fail_but_not_any_number() {
 }
 
 #[test]
-fn sources_tell_where_outputs_lie_and_leave_empty_ones_out() {
+fn sources_omit_empty_outputs() {
     let mut scheduler = Scheduler::new(vec![vec![]; 2], 2, LIMITS);
     scheduler.handle(at(0), joined(A, 2));
     let sizes = Sizes::new(&[0, 64]);
@@ -157,8 +157,8 @@ fn sources_tell_where_outputs_lie_and_leave_empty_ones_out() {
 }
 
 #[test]
-fn nine_of_ten_maps_run_where_their_input_is_when_workers_are_idle_enough() {
-    // Each input lies on three of eight nodes, each node has a worker with two slots.
+fn most_maps_run_locally() {
+    // Each input is on three of eight hosts, and each host has a worker with two slots.
     let hosts =
         (0..400_u32).map(|map| (0..3).map(|copy| NodeNo((map * 7 + copy * 3) % 8)).collect());
     let mut scheduler = Scheduler::new(hosts.collect(), 1, LIMITS);
@@ -177,12 +177,12 @@ fn nine_of_ten_maps_run_where_their_input_is_when_workers_are_idle_enough() {
         }
         take(&mut running, scheduler.handle(at(second), Event::Tick));
     }
-    let tally = scheduler.tally();
-    assert!(tally.local >= 360, "{tally:?}");
+    let stats = scheduler.stats();
+    assert!(stats.local >= 360, "{stats:?}");
 }
 
 #[test]
-fn a_worker_on_which_one_task_after_the_other_fails_is_set_aside_but_never_a_quarter() {
+fn at_most_a_quarter_is_excluded() {
     let mut scheduler =
         Scheduler::new(vec![vec![]; 40], 1, Limits { attempts: (100, 1), ..LIMITS });
     let mut bad = Vec::new();
@@ -196,31 +196,31 @@ fn a_worker_on_which_one_task_after_the_other_fails_is_set_aside_but_never_a_qua
             bad.extend(started(&scheduler.handle(at(1), failed)).into_iter().filter(|s| s.0.0 < 4));
         }
     }
-    assert_eq!(scheduler.aside().count(), 2);
+    assert_eq!(scheduler.excluded().count(), 2);
 }
 
 #[test]
-fn a_worker_that_was_set_aside_works_again_when_no_other_is_left() {
+fn last_excluded_worker_is_readmitted() {
     let mut scheduler =
         Scheduler::new(vec![vec![]; 40], 1, Limits { attempts: (100, 1), ..LIMITS });
-    let mut given = Vec::new();
+    let mut pushed = Vec::new();
     for worker in 0..4 {
-        given.extend(started(&scheduler.handle(at(0), joined(WorkerNo(worker), 1))));
+        pushed.extend(started(&scheduler.handle(at(0), joined(WorkerNo(worker), 1))));
     }
-    while let Some((_, task, attempt)) = given.iter().copied().find(|start| start.0 == A) {
-        given = started(&scheduler.handle(at(1), failed(A, task, attempt)));
+    while let Some((_, task, attempt)) = pushed.iter().copied().find(|start| start.0 == A) {
+        pushed = started(&scheduler.handle(at(1), failed(A, task, attempt)));
     }
-    assert_eq!(scheduler.aside().collect::<Vec<_>>(), [A]);
+    assert_eq!(scheduler.excluded().collect::<Vec<_>>(), [A]);
     for worker in 1..4 {
         let effects = scheduler.handle(at(2), Event::Lost { worker: WorkerNo(worker) });
         let starts = started(&effects);
         assert_eq!(starts.iter().filter(|start| start.0 == A).count(), usize::from(worker == 3));
     }
-    assert_eq!(scheduler.aside().count(), 0);
+    assert_eq!(scheduler.excluded().count(), 0);
 }
 
 #[test]
-fn a_backup_attempt_goes_to_a_free_worker_that_was_not_slow() {
+fn backup_avoids_slow_workers() {
     const C: WorkerNo = WorkerNo(2);
     for (took, chosen) in [(40, B), (10, A)] {
         let mut scheduler = Scheduler::new(vec![vec![]; 6], 1, LIMITS);
@@ -246,7 +246,7 @@ fn a_backup_attempt_goes_to_a_free_worker_that_was_not_slow() {
 }
 
 #[test]
-fn a_map_that_runs_again_is_known_to_have_been_counted() {
+fn rerun_map_stays_accepted() {
     let mut scheduler = Scheduler::new(vec![vec![]; 2], 1, LIMITS);
     scheduler.handle(at(0), joined(A, 1));
     assert!(!scheduler.was_accepted(Task::Map(0)));
@@ -257,7 +257,7 @@ fn a_map_that_runs_again_is_known_to_have_been_counted() {
 }
 
 #[test]
-fn a_lost_worker_loses_no_part_that_is_written() {
+fn written_part_survives_worker_loss() {
     let mut scheduler = Scheduler::new(vec![vec![]], 1, LIMITS);
     scheduler.handle(at(0), joined(A, 1));
     scheduler.handle(at(0), joined(B, 1));
@@ -270,15 +270,15 @@ fn a_lost_worker_loses_no_part_that_is_written() {
             .all(|s| s.1 != Task::Reduce(0))
     );
     let over = scheduler.handle(at(4), Event::Committed { task: Task::Reduce(0), attempt: 0 });
-    // The lost map is not needed any more.
+    // The lost map is no longer needed.
     assert_eq!(over, [Effect::Finished]);
 }
 
 proptest! {
-    /// Workers come, go and fail at random; as long as some attempts succeed, the job ends, every slot is respected,
-    /// and one attempt of each reduce is accepted and no more.
+    /// Workers join, leave and fail at random. As long as some attempts succeed, the job finishes,
+    /// no worker exceeds its slots, and exactly one attempt of each reduce is accepted.
     #[test]
-    fn under_any_schedule_no_slot_is_overbooked_and_the_job_ends(
+    fn random_schedules_finish_within_slots(
         choices in prop::collection::vec((any::<u8>(), 0_u8..12), 0..300),
     ) {
         let limits = Limits { attempts: (u32::MAX, u32::MAX), ..LIMITS };
@@ -302,11 +302,11 @@ proptest! {
                     Event::Failed { worker, task, attempt, reason: String::new(), lost, record: None }
                 }
                 10 => Event::Tick,
-                // Late, doubled, or about something that never was.
+                // A late or duplicate result, or one for an attempt that never existed.
                 11 => {
                     let (task, attempt) =
                         (Task::Reduce(u32::from(choice) % 4), u32::from(choice) % 5);
-                    // It may also be about one that runs: then that one is over.
+                    // The result may match a running attempt, which then ends.
                     held.retain(|one| *one != (task, attempt));
                     done(worker, task, attempt)
                 }

@@ -1,5 +1,5 @@
-//! Golden transcripts: what the scheduler is told, and what it says, word for word. A line with `>` is told, at a
-//! time in seconds; the lines with `<` below it are all that it says. A first line `= maps 2 reduces 1` begins a job.
+//! Golden transcripts of the scheduler. A line `= maps=2 reduces=1` starts a job. A line with `>`
+//! is an event at a time in seconds, and the `<` lines below it are all of its effects.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn attempt(word: &str) -> (Task, u32) {
     let task = match task.split_at(1) {
         ("m", number) => Task::Map(number.parse().unwrap()),
         ("r", number) => Task::Reduce(number.parse().unwrap()),
-        _ => panic!("{word:?} is no attempt"),
+        _ => panic!("{word:?} is not an attempt"),
     };
     (task, attempt.parse().unwrap())
 }
@@ -30,7 +30,7 @@ fn name(task: Task) -> String {
     }
 }
 
-/// What comes behind `key=`.
+/// The value of `key=value` among `words`.
 fn value<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
@@ -43,7 +43,7 @@ fn list(words: &[&str], key: &str) -> Vec<u32> {
 fn outputs(words: &[&str], key: &str) -> Vec<(u32, u32)> {
     let output = |word| match attempt(word) {
         (Task::Map(map), attempt) => (map, attempt),
-        (Task::Reduce(_), _) => panic!("{word:?} is no map"),
+        (Task::Reduce(_), _) => panic!("{word:?} is not a map"),
     };
     value(words, key).map_or(Vec::new(), |list| list.split(',').map(output).collect())
 }
@@ -89,14 +89,14 @@ fn event(words: &[&str]) -> Event {
             let (task, attempt) = attempt(words[2]);
             let record = value(words, "record").map(|record| u64::from(number(record)));
             let lost = outputs(words, "lost");
-            let reason = "no luck".to_owned();
+            let reason = "task error".to_owned();
             Event::Failed { worker: worker(1), task, attempt, reason, lost, record }
         }
-        other => panic!("{other} is no event"),
+        other => panic!("unknown event {other}"),
     }
 }
 
-fn said(effect: &Effect) -> String {
+fn format_effect(effect: &Effect) -> String {
     match effect {
         Effect::Start { worker, task, attempt, skip } if skip.is_empty() => {
             format!("start w{} {}.{attempt}", worker.0, name(*task))
@@ -116,7 +116,7 @@ fn said(effect: &Effect) -> String {
     }
 }
 
-/// What really happens, in the form of the transcript.
+/// Replays the events of a transcript and returns it with the actual effects.
 fn replay(transcript: &str) -> String {
     let mut scheduler = None;
     let mut lines = Vec::new();
@@ -130,7 +130,9 @@ fn replay(transcript: &str) -> String {
                 let seconds: f64 = rest[0].parse().unwrap();
                 let now = Time::ZERO + Duration::from_secs_f64(seconds);
                 let effects = scheduler.handle(now, event(&rest[1..]));
-                lines.extend(effects.iter().map(|effect| format!("    < {}", said(effect))));
+                lines.extend(
+                    effects.iter().map(|effect| format!("    < {}", format_effect(effect))),
+                );
             }
             _ => {}
         }
@@ -139,27 +141,27 @@ fn replay(transcript: &str) -> String {
 }
 
 fn check(transcript: &str) {
-    let really = replay(transcript);
-    assert!(really == transcript, "the transcript should be:\n{really}");
+    let actual = replay(transcript);
+    assert!(actual == transcript, "the transcript should be:\n{actual}");
 }
 
 #[test]
-fn a_job_without_trouble() {
+fn job_without_failures() {
     check(include_str!("transcripts/plain.txt"));
 }
 
 #[test]
-fn workers_that_are_lost_or_silent() {
+fn lost_and_silent_workers() {
     check(include_str!("transcripts/lost.txt"));
 }
 
 #[test]
-fn another_coordinator_goes_on() {
+fn coordinator_failover() {
     check(include_str!("transcripts/resumed.txt"));
 }
 
 #[test]
-fn attempts_that_fail() {
+fn failed_attempts() {
     check(include_str!("transcripts/failed.txt"));
 }
 
@@ -174,11 +176,11 @@ fn backup_attempts() {
 }
 
 #[test]
-fn input_that_lies_somewhere() {
+fn input_locality() {
     check(include_str!("transcripts/locality.txt"));
 }
 
 #[test]
-fn reduces_that_begin_early() {
+fn early_reduces() {
     check(include_str!("transcripts/early.txt"));
 }

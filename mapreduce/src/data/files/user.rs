@@ -1,5 +1,7 @@
-//! For whom a job works: what it makes is his, and it reads nothing that he may not read. In a mount the kernel sees to
-//! that; between a job and the file system there is no kernel. That a user is who he says he is is not known here.
+//! Permission checks and file ownership for the user who submitted a job.
+//!
+//! Jobs use the file system as a library, so the kernel does not check their access. This module
+//! does, but it trusts the submitted user identity.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,38 +12,37 @@ use serde::{Deserialize, Serialize};
 
 use super::{DirEntry, Files, Stat};
 
-/// What somebody wants to do with a file or directory, as in its permission bits.
+/// Permission bits, as in a file mode.
 pub(crate) const READ: u32 = 4;
 const WRITE: u32 = 2;
 const SEARCH: u32 = 1;
 
-/// Tags in an access control list, as Linux keeps it.
+/// Entry tags in the Linux POSIX ACL encoding.
 const USER: u16 = 0x02;
 const GROUP_OBJ: u16 = 0x04;
 const GROUP: u16 = 0x08;
 
-/// Who submitted a job.
+/// The user who submitted a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct User {
-    /// Root, who may do anything, is 0.
+    /// User ID. Root (0) bypasses all permission checks.
     pub uid: u32,
-    /// The group of what is made.
+    /// Primary group ID, given to new files.
     pub gid: u32,
-    /// Other groups.
+    /// Supplementary group IDs.
     pub groups: Vec<u32>,
-    /// Permission bits that what is made does not get.
+    /// Permission bits to clear on new files.
     pub umask: u32,
 }
 
 impl User {
-    /// Whether the mode and the access list (empty: none) of what `owner` and `group` have let this user do all that he
-    /// `wants`.
+    /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
     pub(super) fn may(
         &self,
         (owner, group): (u32, u32),
         mode: u32,
-        list: &[u8],
+        acl: &[u8],
         wants: u32,
     ) -> bool {
         let allows = |bits: u32| bits & wants == wants;
@@ -51,43 +52,43 @@ impl User {
         if self.uid == owner {
             return allows(mode >> 6);
         }
-        // Behind a version there are entries of tag, permissions and number.
+        // The encoding is a 4-byte version followed by entries of tag, permissions and ID.
         let entry = |raw: &[u8]| {
             let word = |at: usize| u16::from_le_bytes([raw[at], raw[at + 1]]);
             (word(0), u32::from(word(2)), u32::from(word(4)) | u32::from(word(6)) << 16)
         };
-        let entries = || list.get(4..).unwrap_or_default().chunks_exact(8).map(entry);
-        // With a list, the group's bits of the mode are the most that it gives to anybody but the owner and others.
-        let most = mode >> 3;
+        let entries = || acl.get(4..).unwrap_or_default().chunks_exact(8).map(entry);
+        // With an ACL, the mode's group bits are the mask for all entries except owner and other.
+        let mask = mode >> 3;
         if let Some((_, bits, _)) = entries().find(|(tag, _, id)| *tag == USER && *id == self.uid) {
-            return allows(bits & most);
+            return allows(bits & mask);
         }
         let belongs = |group: u32| group == self.gid || self.groups.contains(&group);
-        let own = entries().find(|(tag, ..)| *tag == GROUP_OBJ).map_or(most, |(_, bits, _)| bits);
+        let own = entries().find(|(tag, ..)| *tag == GROUP_OBJ).map_or(mask, |(_, bits, _)| bits);
         let named = entries().filter(|(tag, _, id)| *tag == GROUP && belongs(*id));
         let mut groups = named.map(|(_, bits, _)| bits).collect::<Vec<_>>();
         groups.extend(belongs(group).then_some(own));
         match &groups[..] {
             [] => allows(mode),
-            groups => groups.iter().any(|bits| allows(bits & most)),
+            groups => groups.iter().any(|bits| allows(bits & mask)),
         }
     }
 }
 
-/// The files as `user` has them.
-pub(crate) fn of(files: &Arc<dyn Files>, user: &User) -> Arc<dyn Files> {
+/// Wraps `files` to enforce the permissions of `user` and make `user` the owner of new files.
+pub(crate) fn for_user(files: &Arc<dyn Files>, user: &User) -> Arc<dyn Files> {
     if user.uid == 0 {
         return files.clone();
     }
-    Arc::new(Theirs { files: files.clone(), user: user.clone() })
+    Arc::new(UserFiles { files: files.clone(), user: user.clone() })
 }
 
-struct Theirs {
+struct UserFiles {
     files: Arc<dyn Files>,
     user: User,
 }
 
-impl Theirs {
+impl UserFiles {
     async fn check(&self, ino: InodeNo, wants: u32) -> Result<(), fs::Error> {
         if self.files.may(ino, &self.user, wants).await? {
             Ok(())
@@ -96,13 +97,13 @@ impl Theirs {
         }
     }
 
-    /// The directories above `path` may be searched, and in the last one that is there something may be made, if so
-    /// wanted.
-    async fn reach(&self, path: &str, wants: u32) -> Result<(), fs::Error> {
+    /// Checks search permission on the ancestors of `path`, and `wants` on the deepest existing
+    /// ancestor.
+    async fn check_ancestors(&self, path: &str, wants: u32) -> Result<(), fs::Error> {
         let mut last = None;
         for (end, _) in path.trim_end_matches('/').match_indices('/') {
-            let above = if end == 0 { "/" } else { &path[..end] };
-            let Some(stat) = self.files.stat(above).await? else { break };
+            let ancestor = if end == 0 { "/" } else { &path[..end] };
+            let Some(stat) = self.files.stat(ancestor).await? else { break };
             self.check(stat.ino, SEARCH).await?;
             last = Some(stat.ino);
         }
@@ -114,9 +115,9 @@ impl Theirs {
 }
 
 #[async_trait]
-impl Files for Theirs {
+impl Files for UserFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
-        self.reach(path, 0).await?;
+        self.check_ancestors(path, 0).await?;
         self.files.stat(path).await
     }
     async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
@@ -134,11 +135,11 @@ impl Files for Theirs {
         if self.files.stat(path).await?.is_some() {
             return Ok(());
         }
-        self.reach(path, WRITE).await?;
+        self.check_ancestors(path, WRITE).await?;
         self.files.make_directories_for(path, &self.user).await
     }
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
-        self.reach(path, WRITE).await?;
+        self.check_ancestors(path, WRITE).await?;
         self.files.create_for(path, &self.user).await
     }
     async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), fs::Error> {
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_class_that_a_user_belongs_to_decides_what_he_may() {
+    fn first_matching_class_decides() {
         let reads = |user: User, mode| user.may(OWNED, mode, &[], READ);
         assert!(reads(user(0, 0, &[]), 0));
         assert!(reads(user(7, 1, &[]), 0o400) && !reads(user(7, 70, &[]), 0o044));
@@ -194,22 +195,22 @@ mod tests {
     }
 
     #[test]
-    fn an_access_list_names_users_and_groups_and_its_mask_is_the_most_that_they_get() {
+    fn acl_entries_and_mask_apply() {
         let entry = |(tag, bits, id): (u16, u16, u32)| {
             [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()
         };
         let nobody = u32::MAX;
         let entries = [(1, 6, nobody), (2, 4, 8), (2, 0, 9), (4, 0, nobody), (8, 6, 100_000)];
         let more = [(0x10, 4, nobody), (0x20, 4, nobody)];
-        let list: Vec<u8> = entries.into_iter().chain(more).flat_map(entry).collect();
-        let list = [&2_u32.to_le_bytes()[..], &list].concat();
-        let may = |user: User, wants| user.may(OWNED, 0o644, &list, wants);
+        let acl: Vec<u8> = entries.into_iter().chain(more).flat_map(entry).collect();
+        let acl = [&2_u32.to_le_bytes()[..], &acl].concat();
+        let may = |user: User, wants| user.may(OWNED, 0o644, &acl, wants);
         assert!(may(user(8, 1, &[]), READ) && !may(user(9, 1, &[]), READ));
-        // Its own group has nothing, whatever the mode says.
+        // The owning group's ACL entry grants nothing, regardless of the mode.
         assert!(!may(user(10, 70, &[]), READ));
         assert!(may(user(10, 70, &[100_000]), READ) && !may(user(10, 1, &[100_000]), WRITE));
         assert!(may(user(10, 1, &[]), READ));
-        // What is no list says nothing.
+        // A malformed ACL is ignored.
         assert!(user(10, 1, &[]).may(OWNED, 0o644, &[2, 0, 0, 0, 1], READ));
     }
 }

@@ -1,30 +1,31 @@
-//! The blocks of files that were compressed by bzip2: each can be decompressed by itself, so that such a file can be read
-//! from anywhere, and is split as Hadoop splits it. Pure; which blocks a split has is not known here.
+//! Finds the blocks of a bzip2 file. Each block can be decompressed alone, so bzip2 input can be
+//! split as in Hadoop.
 //!
-//! A block begins with 48 known bits, and so does the end of a stream; neither need begin with a byte. Inside of a block
-//! they could only stand by a chance of one in 2^48 for each bit, which is not provided for (nor is it by Hadoop).
+//! A 48-bit magic number marks the start of a block and the end of a stream, at any bit offset. The
+//! same bits can occur inside a block with probability 2^-48 per bit. Like Hadoop, this module does
+//! not handle that case.
 
 use std::io::{self, Read as _};
 
-/// A block begins: the first digits of pi.
-const BLOCK: u64 = 0x3141_5926_5359;
-/// A stream ends: the first digits of the root of pi.
-const END: u64 = 0x1772_4538_5090;
-const MARK: u64 = (1 << 48) - 1;
-/// A block holds 900 kB, which can hardly take more.
-const LONGEST: usize = 4 << 20;
+/// Start-of-block magic: the first digits of pi.
+const BLOCK_MAGIC: u64 = 0x3141_5926_5359;
+/// End-of-stream magic: the first digits of the square root of pi.
+const END_MAGIC: u64 = 0x1772_4538_5090;
+const MAGIC_MASK: u64 = (1 << 48) - 1;
+/// Upper bound on the compressed size of a block, which holds at most 900 kB of data.
+const MAX_BLOCK_BYTES: usize = 4 << 20;
 
-/// One block.
+/// One compressed block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Block {
-    /// The byte of the file that it begins in.
+    /// File offset of the byte in which the block starts.
     pub(crate) at: u64,
-    /// A whole bzip2 file with nothing but the block.
+    /// A complete bzip2 file that contains only this block.
     packed: Vec<u8>,
 }
 
 impl Block {
-    /// Its text.
+    /// Decompresses the block.
     pub(crate) fn unpack(&self) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
         ::bzip2::read::BzDecoder::new(self.packed.as_slice()).read_to_end(&mut plain)?;
@@ -32,48 +33,48 @@ impl Block {
     }
 }
 
-/// Finds the blocks that begin in what it is given.
+/// Scans a byte stream for blocks.
 pub(crate) struct Blocks {
     /// The last 64 bits.
     window: u64,
-    /// Where the next byte is from.
+    /// File offset of the next input byte.
     position: u64,
-    /// Bits that were seen and may belong to a mark.
+    /// Number of bits scanned so far.
     seen: u64,
-    /// The block under way: its begin in bits of the file, and its bytes from that one on.
+    /// The incomplete block: its bit offset in the file, and its bytes so far.
     open: Option<(u64, Vec<u8>)>,
 }
 
 impl Blocks {
-    /// For the bytes of a file from `position` on.
+    /// Creates a scanner for input that starts at file offset `position`.
     pub(crate) fn new(position: u64) -> Self {
         Self { window: 0, position, seen: 0, open: None }
     }
 
-    /// Takes the next bytes; the blocks that end in them.
+    /// Scans the next bytes and returns the blocks that end in them.
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> io::Result<Vec<Block>> {
         let mut blocks = Vec::new();
-        // What of `bytes` is not yet with the block under way.
+        // Start of the part of `bytes` that has not been added to the incomplete block.
         let mut rest = 0;
         for (at, byte) in bytes.iter().enumerate() {
             self.window = self.window << 8 | u64::from(*byte);
             self.seen += 8;
-            for late in 0..8 {
-                let mark = self.window >> late & MARK;
-                if (mark != BLOCK && mark != END) || self.seen < 48 + late {
+            for shift in 0..8 {
+                let magic = self.window >> shift & MAGIC_MASK;
+                if (magic != BLOCK_MAGIC && magic != END_MAGIC) || self.seen < 48 + shift {
                     continue;
                 }
-                let begin = (self.position + at as u64 + 1) * 8 - late - 48;
+                let begin = (self.position + at as u64 + 1) * 8 - shift - 48;
                 if let Some((from, mut block)) = self.open.take() {
                     block.extend_from_slice(&bytes[rest..=at]);
                     blocks.push(Block {
                         at: from / 8,
-                        packed: alone(&block, from % 8, begin - from)?,
+                        packed: single_block_file(&block, from % 8, begin - from)?,
                     });
                 }
                 rest = at + 1;
-                if mark == BLOCK {
-                    // Its mark ends in this byte: all of it is in the window.
+                if magic == BLOCK_MAGIC {
+                    // The magic ends in this byte, so the window contains all of it.
                     let length = (begin % 8 + 48).div_ceil(8) as usize;
                     self.open = Some((begin, self.window.to_be_bytes()[8 - length..].to_vec()));
                 }
@@ -82,28 +83,28 @@ impl Blocks {
         self.position += bytes.len() as u64;
         if let Some((_, block)) = &mut self.open {
             block.extend_from_slice(&bytes[rest..]);
-            if block.len() > LONGEST {
-                return Err(damaged("a block that does not end"));
+            if block.len() > MAX_BLOCK_BYTES {
+                return Err(corrupt("block is too long"));
             }
         }
         Ok(blocks)
     }
 
-    /// The file has ended.
+    /// Checks that the file does not end inside a block.
     pub(crate) fn finish(&self) -> io::Result<()> {
-        if self.open.is_some() { Err(damaged("it ends within a block")) } else { Ok(()) }
+        if self.open.is_some() { Err(corrupt("file ends inside a block")) } else { Ok(()) }
     }
 }
 
-fn damaged(what: &str) -> io::Error {
+fn corrupt(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// A file of one block: `length` bits of `bytes`, from bit `skip` on.
-fn alone(bytes: &[u8], skip: u64, length: u64) -> io::Result<Vec<u8>> {
-    // The checksum of the block, behind its mark, is that of a stream of one block.
+/// Builds a one-block bzip2 file from `length` bits of `bytes`, starting at bit `skip`.
+fn single_block_file(bytes: &[u8], skip: u64, length: u64) -> io::Result<Vec<u8>> {
+    // For a single block, the stream checksum equals the block checksum that follows the magic.
     if length < 48 + 32 {
-        return Err(damaged("a block without content"));
+        return Err(corrupt("block is too short"));
     }
     let mut out = b"BZh9".to_vec();
     let begin = out.len();
@@ -117,8 +118,8 @@ fn alone(bytes: &[u8], skip: u64, length: u64) -> io::Result<Vec<u8>> {
     let used = (length % 8) as u32;
     out.truncate(begin + (length / 8) as usize + usize::from(used > 0));
     let partial = if used > 0 { out.pop().unwrap_or(0) >> (8 - used) } else { 0 };
-    // The bits of the last byte, the mark of the end and the checksum, filled up with zeros.
-    let tail = u128::from(partial) << 80 | u128::from(END) << 32 | checksum;
+    // Append the last partial byte, the end magic and the checksum, padded with zero bits.
+    let tail = u128::from(partial) << 80 | u128::from(END_MAGIC) << 32 | checksum;
     let bits = used + 80;
     let filled = bits.div_ceil(8) * 8;
     let tail = (tail << (filled - bits)).to_be_bytes();
@@ -139,7 +140,7 @@ mod tests {
         (0..lines).map(line).collect::<String>().into_bytes()
     }
 
-    /// With blocks of 100 kB.
+    /// Compresses with 100 kB blocks.
     fn pack(text: &[u8]) -> Vec<u8> {
         let mut encoder = BzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(text).unwrap();
@@ -147,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn the_blocks_of_a_file_are_its_text_however_it_is_fed() {
+    fn blocks_decode_for_any_chunk_size() {
         let text = text(40_000);
-        // Two streams, as parallel compressors write them, and an empty one.
+        // Two streams, as written by parallel compressors, and an empty stream.
         let file = [pack(&text[..500_000]), pack(b""), pack(&text[500_000..])].concat();
         for piece in [1, 7, 1000, 1 << 20] {
             let mut blocks = Blocks::new(0);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn from_anywhere_in_a_file_the_blocks_that_begin_there_are_found() {
+    fn scan_from_any_offset_finds_blocks() {
         let file = pack(&text(40_000));
         let all = Blocks::new(0).feed(&file).unwrap();
         for from in (0..file.len()).step_by(9973) {
@@ -177,15 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_file_and_a_flipped_bit_are_noticed() {
+    fn truncation_and_bit_flips_are_detected() {
         let file = pack(&text(9000));
         let mut blocks = Blocks::new(0);
         blocks.feed(&file[..file.len() - 20]).unwrap();
         assert!(blocks.finish().is_err());
         for at in (20..file.len() - 20).step_by(4001) {
-            let mut spoiled = file.clone();
-            spoiled[at] ^= 4;
-            let found = Blocks::new(0).feed(&spoiled).unwrap();
+            let mut flipped = file.clone();
+            flipped[at] ^= 4;
+            let found = Blocks::new(0).feed(&flipped).unwrap();
             assert!(found.iter().any(|block| block.unpack().is_err()), "byte {at}");
         }
     }

@@ -1,25 +1,24 @@
-//! Input paths with patterns: `*`, `?`, `[a-z]`, `[^a]` and `{one,two}`, as Hadoop's shell has them. Pure; what
-//! exists is not known here.
+//! Glob patterns in input paths, with Hadoop's syntax: `*`, `?`, `[a-z]`, `[^a]` and `{one,two}`.
 
-/// The most alternatives that braces may stand for.
-const ALTERNATIVES: usize = 1000;
+/// Limit on the number of paths that brace expansion produces.
+const MAX_ALTERNATIVES: usize = 1000;
 
-/// Whether a path has anything to expand.
+/// Whether `path` contains glob syntax.
 pub(crate) fn is_pattern(path: &str) -> bool {
     path.contains(['*', '?', '[', '{'])
 }
 
-/// A path without braces for each alternative, the first ones only if there are far too many.
+/// Expands braces into one path per alternative. Stops early at about [`MAX_ALTERNATIVES`].
 pub(crate) fn alternatives(path: &str) -> Vec<String> {
     let mut done = Vec::new();
     let mut open = vec![path.to_owned()];
     while let Some(path) = open.pop() {
-        let braces = path.find('{').and_then(|begin| Some((begin, closing(&path, begin)?)));
+        let braces = path.find('{').and_then(|begin| Some((begin, closing_brace(&path, begin)?)));
         let Some((begin, end)) = braces else {
             done.push(path);
             continue;
         };
-        if open.len() + done.len() > ALTERNATIVES {
+        if open.len() + done.len() > MAX_ALTERNATIVES {
             break;
         }
         let inside = split_outside_braces(&path[begin + 1..end]);
@@ -30,7 +29,7 @@ pub(crate) fn alternatives(path: &str) -> Vec<String> {
     done
 }
 
-fn closing(path: &str, begin: usize) -> Option<usize> {
+fn closing_brace(path: &str, begin: usize) -> Option<usize> {
     let mut depth = 0;
     for (at, byte) in path.bytes().enumerate().skip(begin) {
         match byte {
@@ -43,7 +42,7 @@ fn closing(path: &str, begin: usize) -> Option<usize> {
     None
 }
 
-/// The parts of a text between commas that are not within braces.
+/// Splits `text` at the commas that are outside braces.
 pub(crate) fn split_outside_braces(text: &str) -> Vec<&str> {
     let (mut depth, mut begin, mut parts) = (0_u32, 0, Vec::new());
     for (at, byte) in text.bytes().enumerate() {
@@ -63,13 +62,13 @@ pub(crate) fn split_outside_braces(text: &str) -> Vec<&str> {
 
 /// Whether a name matches a pattern without braces.
 pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    // Where to go on if the rest does not fit: one byte more for the last star.
+    // On a mismatch, backtrack to the last star and let it match one more byte.
     let (mut at, mut pos, mut star) = (0, 0, None);
     while pos < name.len() {
         if pattern.get(at) == Some(&b'*') {
             at += 1;
             star = Some((at, pos));
-        } else if let Some(next) = one(pattern, at, name[pos]) {
+        } else if let Some(next) = match_byte(pattern, at, name[pos]) {
             at = next;
             pos += 1;
         } else if let Some((after, from)) = star {
@@ -83,8 +82,8 @@ pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern[at..].iter().all(|byte| *byte == b'*')
 }
 
-/// The place in the pattern behind what matches `byte` at `at`, if it does.
-fn one(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
+/// If the pattern element at `at` matches `byte`, returns the index of the next element.
+fn match_byte(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),
         b'[' => {
@@ -117,7 +116,7 @@ mod tests {
     use super::{alternatives, matches};
 
     #[test]
-    fn stars_questions_and_sets_match_as_a_shell_s() {
+    fn wildcards_match_like_a_shell() {
         for (pattern, name, expected) in [
             ("*.txt", "a.txt", true),
             ("*.txt", "a.txt.gz", false),
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn braces_stand_for_each_of_their_parts() {
+    fn braces_expand() {
         assert_eq!(alternatives("/a/{b,c{d,e}}/f"), ["/a/b/f", "/a/cd/f", "/a/ce/f"]);
         assert_eq!(alternatives("/plain"), ["/plain"]);
         assert_eq!(alternatives("/{open"), ["/{open"]);

@@ -1,5 +1,5 @@
-//! Cutting the input of a job into map tasks: large files into splits, small files together where the job allows
-//! it. Pure, but for walking the directories. What is done with the pieces is not known here.
+//! Finds the input files of a job and plans its splits. Large files are divided, and small files
+//! are combined if the job allows it.
 
 use std::collections::BTreeSet;
 
@@ -18,27 +18,28 @@ use crate::{
     proto::Piece,
 };
 
-/// The last split of a file may be this much larger than asked for, rather than leave a crumb.
+/// The last split of a file may be this percentage of the target size, which avoids a tiny
+/// remainder.
 const SLOP_PERCENT: u64 = 110;
-/// Many tiny files cost more than their bytes.
+/// Fixed overhead charged per file, in bytes, so that many tiny files fill a split.
 const FILE_COST: u64 = 64 << 10;
-/// Tasks that a worker has at least, so that all end at about the same time.
-const TASKS: u64 = 8;
-/// Less input is not worth a task of its own.
-const LEAST: u64 = 1 << 20;
+/// Target number of map tasks per worker on large inputs, so that workers finish together.
+const TASKS_PER_WORKER: u64 = 8;
+/// Minimum size of an automatically sized split.
+const MIN_SPLIT_BYTES: u64 = 1 << 20;
 
-/// What one map task reads.
+/// The input of one map task. Serialized in the job journal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Split {
     pub(crate) pieces: Vec<Piece>,
     pub(crate) bytes: u64,
-    /// How many of them each machine with workers keeps, if that makes a difference.
+    /// Bytes of the split stored on each worker host. Empty if locality does not matter.
     pub(crate) held: Vec<(NodeNo, u64)>,
 }
 
 impl Split {
-    /// The machines that it is best read on: those that keep at least half of it.
-    pub(crate) fn near(&self) -> Vec<NodeNo> {
+    /// The hosts that store at least half of the split.
+    pub(crate) fn preferred_hosts(&self) -> Vec<NodeNo> {
         let most = self.held.iter().filter(|(_, bytes)| *bytes * 2 >= self.bytes.max(1));
         most.map(|(node, _)| *node).collect()
     }
@@ -52,37 +53,38 @@ pub(crate) struct InputFile {
     pub(crate) path: String,
 }
 
-/// Which files are input.
+/// Options for selecting input files.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Choice<'a> {
-    /// Names that begin with `.` or `_` too.
+pub(crate) struct InputOptions<'a> {
+    /// Include names that start with `.` or `_`.
     pub(crate) hidden: bool,
-    /// What is below directories within the input; without it they are refused.
+    /// Descend into subdirectories. Otherwise a subdirectory is an error.
     pub(crate) nested: bool,
-    /// Absolute links into the file system begin with it.
+    /// The prefix of absolute link targets that point into the file system.
     pub(crate) mountpoint: &'a str,
 }
 
-/// Every input file below `inputs`, in the order of names.
+/// Lists all input files under `inputs`, sorted by name within each directory.
 pub(crate) async fn input_files(
     files: &dyn Files,
     inputs: &[String],
-    choice: Choice<'_>,
+    options: InputOptions<'_>,
 ) -> Result<Vec<InputFile>, Error> {
     let mut found = Vec::new();
     for input in inputs {
         if !is_pattern(input) {
-            let stat = follow(files, choice.mountpoint, input).await?;
+            let stat = follow(files, options.mountpoint, input).await?;
             let stat = stat.ok_or_else(|| Error::NoInput(input.clone()))?;
-            walk(files, (input.trim_end_matches('/').to_owned(), stat), choice, &mut found).await?;
+            walk(files, (input.trim_end_matches('/').to_owned(), stat), options, &mut found)
+                .await?;
             continue;
         }
         let mut any = false;
         for pattern in alternatives(input) {
-            for path in expand(files, &pattern, choice).await? {
-                let Some(stat) = follow(files, choice.mountpoint, &path).await? else { continue };
+            for path in expand(files, &pattern, options).await? {
+                let Some(stat) = follow(files, options.mountpoint, &path).await? else { continue };
                 any = true;
-                walk(files, (path, stat), choice, &mut found).await?;
+                walk(files, (path, stat), options, &mut found).await?;
             }
         }
         if !any {
@@ -92,47 +94,49 @@ pub(crate) async fn input_files(
     Ok(found)
 }
 
-/// Adds the files at and below a path.
+/// Appends the files at or under `root` to `found`.
 async fn walk(
     files: &dyn Files,
     root: (String, Stat),
-    choice: Choice<'_>,
+    options: InputOptions<'_>,
     found: &mut Vec<InputFile>,
 ) -> Result<(), Error> {
-    // Depth first; the stack holds what is still to be visited, the next on top.
+    // Depth-first traversal with an explicit stack.
     let mut stack = vec![(root, 0)];
-    // The directories that the present one is in.
-    let mut above = Vec::new();
+    // Ancestors of the current entry, for detecting link loops.
+    let mut ancestors = Vec::new();
     while let Some(((path, Stat { ino, kind, size }), depth)) = stack.pop() {
-        above.truncate(depth);
+        ancestors.truncate(depth);
         let broken = |reason: &str| Error::Input { path: path.clone(), reason: reason.to_owned() };
         match kind {
             Kind::File => found.push(InputFile { ino, size, path }),
-            Kind::Directory if depth > 0 && !choice.nested => {
+            Kind::Directory if depth > 0 && !options.nested => {
                 return Err(Error::Spec(format!(
-                    "the input {path} is a directory in a directory: name it itself, use a pattern, or say -D mapreduce.input.fileinputformat.input.dir.recursive=true"
+                    "the input {path} is a directory inside an input directory; list it as an \
+                     input, use a pattern, or set -D \
+                     mapreduce.input.fileinputformat.input.dir.recursive=true"
                 )));
             }
-            Kind::Directory if above.contains(&ino) => {
-                return Err(broken("a link that it is reached by leads back to it"));
+            Kind::Directory if ancestors.contains(&ino) => {
+                return Err(broken("symbolic link loop"));
             }
             Kind::Directory => {
-                above.push(ino);
+                ancestors.push(ino);
                 let failed = |error| Error::files(format!("listing the input {path}"), error);
-                let mut lines = files.list(ino).await.map_err(failed)?;
-                lines.retain(|line| choice.hidden || !is_hidden(line));
-                lines.sort_by(|a, b| b.name.cmp(&a.name));
-                for line in lines {
-                    let name = String::from_utf8_lossy(&line.name);
-                    stack.push(((format!("{path}/{name}"), line.stat), depth + 1));
+                let mut entries = files.list(ino).await.map_err(failed)?;
+                entries.retain(|entry| options.hidden || !is_hidden(entry));
+                entries.sort_by(|a, b| b.name.cmp(&a.name));
+                for entry in entries {
+                    let name = String::from_utf8_lossy(&entry.name);
+                    stack.push(((format!("{path}/{name}"), entry.stat), depth + 1));
                 }
             }
             Kind::Symlink => {
-                let stat = follow(files, choice.mountpoint, &path).await?;
-                let stat = stat.ok_or_else(|| broken("it is a link that leads nowhere"))?;
+                let stat = follow(files, options.mountpoint, &path).await?;
+                let stat = stat.ok_or_else(|| broken("dangling symbolic link"))?;
                 stack.push(((path, stat), depth));
             }
-            // Pipes and devices are no input.
+            // Pipes and devices are ignored.
             _ => {}
         }
     }
@@ -143,7 +147,7 @@ async fn walk(
 async fn expand(
     files: &dyn Files,
     pattern: &str,
-    choice: Choice<'_>,
+    options: InputOptions<'_>,
 ) -> Result<Vec<String>, Error> {
     let mut paths = vec![String::new()];
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
@@ -153,24 +157,25 @@ async fn expand(
                 next.push(format!("{path}/{part}"));
                 continue;
             }
-            let above = if path.is_empty() { "/" } else { path.as_str() };
-            let found = follow(files, choice.mountpoint, above).await?;
+            let parent = if path.is_empty() { "/" } else { path.as_str() };
+            let found = follow(files, options.mountpoint, parent).await?;
             let Some(Stat { ino, kind: Kind::Directory, .. }) = found else { continue };
-            let failed = |error| Error::files(format!("listing {above}"), error);
-            let mut lines = files.list(ino).await.map_err(failed)?;
-            lines.retain(|line| {
-                (choice.hidden || !is_hidden(line)) && matches(part.as_bytes(), &line.name)
+            let failed = |error| Error::files(format!("listing {parent}"), error);
+            let mut entries = files.list(ino).await.map_err(failed)?;
+            entries.retain(|entry| {
+                (options.hidden || !is_hidden(entry)) && matches(part.as_bytes(), &entry.name)
             });
-            lines.sort_by(|a, b| a.name.cmp(&b.name));
-            let name = |line: &DirEntry| format!("{path}/{}", String::from_utf8_lossy(&line.name));
-            next.extend(lines.iter().map(name));
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            let name =
+                |entry: &DirEntry| format!("{path}/{}", String::from_utf8_lossy(&entry.name));
+            next.extend(entries.iter().map(name));
         }
         paths = next;
     }
     Ok(paths)
 }
 
-/// Where the names of files begin in their paths, from the directory that all inputs are in.
+/// Returns the length of the path prefix that names the common parent directory of all inputs.
 pub(crate) fn named_from(inputs: &[String], files: &[InputFile]) -> usize {
     let paths: BTreeSet<_> = files.iter().map(|file| file.path.as_str()).collect();
     let directory = |input: &String| {
@@ -186,32 +191,32 @@ pub(crate) fn named_from(inputs: &[String], files: &[InputFile]) -> usize {
     common.iter().map(|part| part.len() + 1).sum()
 }
 
-fn is_hidden(line: &DirEntry) -> bool {
-    line.name.starts_with(b".") || line.name.starts_with(b"_")
+fn is_hidden(entry: &DirEntry) -> bool {
+    entry.name.starts_with(b".") || entry.name.starts_with(b"_")
 }
 
-/// How files are cut.
+/// Options for dividing files into splits.
 #[derive(Clone, Debug)]
-pub(crate) struct Cutting {
-    /// Bytes of a split, about.
+pub(crate) struct SplitOptions {
+    /// Approximate split size in bytes.
     pub(crate) target: u64,
-    /// What the records are.
+    /// The record format.
     pub(crate) rule: RecordFormat,
     /// Small files may share a task.
     pub(crate) together: bool,
 }
 
-/// How a file is compressed, by its name.
+/// The compression of a file, determined by its extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compressed {
+pub(crate) enum Compression {
     No,
-    /// To be read from its begin to its end.
+    /// Must be read from start to end.
     Gzip,
-    /// In blocks that can be read by themselves.
+    /// Consists of independently readable blocks.
     Bzip2,
 }
 
-impl Compressed {
+impl Compression {
     pub(crate) fn of(path: &str) -> Self {
         match path.rsplit('.').next() {
             Some("gz") => Self::Gzip,
@@ -220,41 +225,41 @@ impl Compressed {
         }
     }
 
-    /// Whether files can be cut that have such records.
+    /// Whether a file with this compression and record format can be split.
     fn is_splittable(self, rule: &RecordFormat) -> bool {
         match self {
             Self::No => rule.is_splittable(),
             Self::Gzip => false,
-            // Where its text is cut is known only when it is there.
+            // Offsets in the decompressed data are unknown when planning, so only lines work.
             Self::Bzip2 => *rule == RecordFormat::Lines,
         }
     }
 }
 
-/// The size of splits with which every one of `workers` has something to do, if there is enough. Where there is much, they
-/// may be twice as large as `wanted`: what is sorted and merged together costs less.
-pub(crate) fn spread(files: &[InputFile], workers: usize, wanted: u64) -> u64 {
+/// Chooses a split size that gives every worker a task if there is enough input. For large inputs
+/// the size may reach twice `wanted`, because fewer, larger sorts cost less.
+pub(crate) fn choose_split_size(files: &[InputFile], workers: usize, wanted: u64) -> u64 {
     let cost: u64 = files.iter().map(|file| file.size + FILE_COST).sum();
     let each = cost.div_ceil(workers.max(1) as u64);
-    // What is left of a small file would else be a split of its own.
-    let least = (each + FILE_COST).max(LEAST).min(wanted);
-    least.max((each / TASKS).min(wanted.saturating_mul(2)))
+    // Without the extra `FILE_COST`, the remainder of a small file would become its own split.
+    let least = (each + FILE_COST).max(MIN_SPLIT_BYTES).min(wanted);
+    least.max((each / TASKS_PER_WORKER).min(wanted.saturating_mul(2)))
 }
 
-/// Cuts and groups files into splits.
-pub(crate) fn splits(files: &[InputFile], cutting: &Cutting) -> Vec<Split> {
-    let target = cutting.target.max(1);
+/// Divides and combines files into splits.
+pub(crate) fn splits(files: &[InputFile], options: &SplitOptions) -> Vec<Split> {
+    let target = options.target.max(1);
     let mut splits = Vec::new();
     let mut group = Split::default();
     let mut group_cost = 0;
-    // Without records there is nothing to share a task; alone, an empty file has its map, as in Hadoop.
-    let counts = |file: &&InputFile| {
-        file.size > 0 || !cutting.together || cutting.rule == RecordFormat::Whole
+    // When files are combined, empty files are dropped. Otherwise each gets a map, as in Hadoop.
+    let needs_map = |file: &&InputFile| {
+        file.size > 0 || !options.together || options.rule == RecordFormat::Whole
     };
-    for file in files.iter().filter(counts) {
-        let whole = !Compressed::of(&file.path).is_splittable(&cutting.rule);
-        if !cutting.together || file.size > target / 2 {
-            cut(file, if whole { u64::MAX } else { target }, &cutting.rule, &mut splits);
+    for file in files.iter().filter(needs_map) {
+        let whole = !Compression::of(&file.path).is_splittable(&options.rule);
+        if !options.together || file.size > target / 2 {
+            split_file(file, if whole { u64::MAX } else { target }, &options.rule, &mut splits);
             continue;
         }
         if group_cost > 0 && group_cost + file.size + FILE_COST > target {
@@ -276,13 +281,13 @@ fn piece(file: &InputFile, offset: u64, length: u64) -> Piece {
     Piece { ino: file.ino.0, offset, length, last, path: file.path.clone() }
 }
 
-fn cut(file: &InputFile, target: u64, rule: &RecordFormat, splits: &mut Vec<Split>) {
+fn split_file(file: &InputFile, target: u64, rule: &RecordFormat, splits: &mut Vec<Split>) {
     let mut offset = 0;
     loop {
         let left = file.size - offset;
         let slop = target.saturating_add(target / 100 * (SLOP_PERCENT - 100));
         let length = if left <= slop { left } else { rule.align(offset + target) - offset };
-        // A record that is longer than a split.
+        // The record is longer than a split.
         let length = if length == 0 { left } else { length };
         let pieces = vec![piece(file, offset, length)];
         splits.push(Split { pieces, bytes: length, held: Vec::new() });
@@ -300,7 +305,7 @@ mod tests {
     use fs::InodeNo;
     use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
-    use super::{Cutting, InputFile, splits};
+    use super::{InputFile, SplitOptions, splits};
     use crate::data::input::record::RecordFormat;
 
     fn files(sizes: &[u64]) -> Vec<InputFile> {
@@ -314,7 +319,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_byte_of_every_file_is_in_exactly_one_piece(
+        fn pieces_cover_each_byte_once(
             sizes in prop::collection::vec(0_u64..5_000_000, 0..40),
             target in 1_000_u64..2_000_000,
             together in any::<bool>(),
@@ -322,7 +327,7 @@ mod tests {
         ) {
             let rule = if fixed { RecordFormat::Fixed(100) } else { RecordFormat::Lines };
             let mut covered: BTreeMap<u64, u64> = BTreeMap::new();
-            for split in splits(&files(&sizes), &Cutting { target, rule, together }) {
+            for split in splits(&files(&sizes), &SplitOptions { target, rule, together }) {
                 prop_assert!(!split.pieces.is_empty());
                 prop_assert!(together || split.pieces.len() == 1);
                 prop_assert_eq!(split.bytes, split.pieces.iter().map(|piece| piece.length).sum::<u64>());
@@ -341,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_named_from_the_directory_that_all_inputs_are_in() {
+    fn names_are_relative_to_common_parent() {
         let names = |inputs: &[&str], paths: &[&'static str]| -> Vec<&'static str> {
             let inputs: Vec<_> = inputs.iter().map(|input| (*input).to_owned()).collect();
             let file =
@@ -358,32 +363,32 @@ mod tests {
     }
 
     #[test]
-    fn every_worker_has_a_task_and_none_is_too_large_to_share_the_end() {
+    fn split_size_adapts_to_input_size() {
         let size = |megabytes: u64, workers| {
-            super::spread(&files(&[megabytes << 20]), workers, 32 << 20) >> 20
+            super::choose_split_size(&files(&[megabytes << 20]), workers, 32 << 20) >> 20
         };
-        // Little, enough, much.
+        // Small inputs first, then medium and large ones.
         assert_eq!([size(1, 2), size(10, 2), size(40, 2)], [1, 5, 20]);
         assert_eq!([size(100, 2), size(1024, 4), size(1024, 2), size(9999, 2)], [32, 32, 64, 64]);
     }
 
     #[test]
-    fn small_files_share_a_task_and_a_large_one_is_cut() {
-        let cutting = Cutting { target: 32 << 20, rule: RecordFormat::Lines, together: true };
-        let splits = splits(&files(&[10, 20, 99 << 20]), &cutting);
+    fn small_files_combine_large_files_split() {
+        let options = SplitOptions { target: 32 << 20, rule: RecordFormat::Lines, together: true };
+        let splits = splits(&files(&[10, 20, 99 << 20]), &options);
         let sizes: Vec<_> = splits.iter().map(|split| (split.pieces.len(), split.bytes)).collect();
         assert_eq!(sizes, [(1, 32 << 20), (1, 32 << 20), (1, 35 << 20), (2, 30)]);
     }
 
     #[test]
-    fn a_compressed_file_is_cut_only_where_it_can_be_read_from() {
-        let cut = |path: &str, rule| {
+    fn compressed_files_split_only_if_able() {
+        let count_splits = |path: &str, rule| {
             let mut files = files(&[99 << 20]);
             files[0].path = path.to_owned();
-            splits(&files, &Cutting { target: 33 << 20, rule, together: false }).len()
+            splits(&files, &SplitOptions { target: 33 << 20, rule, together: false }).len()
         };
-        assert_eq!(cut("/big.gz", RecordFormat::Lines), 1);
-        assert_eq!(cut("/big.bz2", RecordFormat::Lines), 3);
-        assert_eq!(cut("/big.bz2", RecordFormat::Delimited(b";".to_vec())), 1);
+        assert_eq!(count_splits("/big.gz", RecordFormat::Lines), 1);
+        assert_eq!(count_splits("/big.bz2", RecordFormat::Lines), 3);
+        assert_eq!(count_splits("/big.bz2", RecordFormat::Delimited(b";".to_vec())), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! Reading the pieces of a split, some ahead, into a bounded queue: plain files in parallel reads, compressed ones
-//! through their decompressor. What the bytes mean is not known here.
+//! Reads the pieces of a split into a bounded queue. Plain files use concurrent read-ahead, and
+//! compressed files go through a decompressor.
 
 use std::{io::Write as _, sync::Arc, sync::atomic::AtomicU64, sync::atomic::Ordering};
 
@@ -12,32 +12,33 @@ use world::World;
 
 use super::{
     bzip2::Blocks,
-    plan::Compressed,
-    record::{RecordFormat, Tail},
+    plan::Compression,
+    record::{RecordFormat, TailScanner},
 };
 use crate::{data::files::Files, error::Error, proto::Piece};
 
-/// What is read at once.
-const CHUNK: u64 = 1 << 20;
-/// Reads under way at once: small files are waited for together, large ones are read ahead.
-const ABREAST: usize = 8;
-/// Compressed bytes that are decompressed at once: they may become a thousand times as many.
-const SLICE: usize = 64 << 10;
+/// Size of one read.
+const READ_BYTES: u64 = 1 << 20;
+/// Maximum concurrent reads. The reads overlap across small files and act as read-ahead in large
+/// ones.
+const MAX_CONCURRENT_READS: usize = 8;
+/// Compressed bytes decompressed per step. The output can be a thousand times larger.
+const DECOMPRESS_STEP_BYTES: usize = 64 << 10;
 
-/// What comes out of the queue, for each piece in order.
-pub(crate) enum Feed {
-    /// A piece begins.
+/// The queue items, produced for each piece in order.
+pub(crate) enum ReadEvent {
+    /// Start of the piece with this index.
     Open(usize),
-    /// The text of a compressed piece is at its end; what follows is behind it.
+    /// End of a compressed piece's own data. The following bytes belong to the next piece.
     End,
-    /// Its next bytes, also from behind its end as far as its last record may reach. In as many parts as they came: one
-    /// message for each page of a file would cost more than the page.
+    /// More data, including bytes past the end of the piece that complete the last record. The
+    /// buffers are batched because one message per page would cost more than the page.
     Bytes(Vec<Bytes>),
-    /// It is all there.
+    /// All data of the piece has been sent.
     Close,
 }
 
-/// How many [`Feed`]s wait in the queue at most.
+/// Capacity of the queue of [`ReadEvent`] items.
 pub(crate) const QUEUE: usize = 8;
 
 /// Reads the input of one attempt.
@@ -46,22 +47,22 @@ pub(crate) struct Reader {
     pub(crate) files: Arc<dyn Files>,
     pub(crate) rule: RecordFormat,
     pub(crate) pieces: Vec<Piece>,
-    pub(crate) to: mpsc::Sender<Result<Feed, Error>>,
-    /// Bytes of the split that were read, for whoever watches.
+    pub(crate) to: mpsc::Sender<Result<ReadEvent, Error>>,
+    /// Bytes of the split read so far, for progress reports.
     pub(crate) read: Arc<AtomicU64>,
 }
 
-/// The consumer is gone: nothing is left to do.
-struct Gone;
+/// The consumer dropped the queue, so reading can stop.
+struct ConsumerGone;
 
 enum Stop {
-    Gone,
+    ConsumerGone,
     Failed(Error),
 }
 
-impl From<Gone> for Stop {
-    fn from(_: Gone) -> Self {
-        Self::Gone
+impl From<ConsumerGone> for Stop {
+    fn from(_: ConsumerGone) -> Self {
+        Self::ConsumerGone
     }
 }
 
@@ -71,7 +72,7 @@ impl From<Error> for Stop {
     }
 }
 
-/// A read to be made.
+/// One planned read.
 #[derive(Clone, Copy)]
 struct Chunk {
     piece: usize,
@@ -82,82 +83,82 @@ struct Chunk {
 }
 
 impl Reader {
-    /// Reads everything; an error goes into the queue.
+    /// Reads all pieces. Errors are delivered through the queue.
     pub(crate) async fn run(self) {
-        if let Err(Stop::Failed(error)) = self.all().await {
+        if let Err(Stop::Failed(error)) = self.read_all().await {
             let _ = self.to.send(Err(error)).await;
         }
     }
 
-    async fn all(&self) -> Result<(), Stop> {
+    async fn read_all(&self) -> Result<(), Stop> {
         let mut chunks = Vec::new();
         for (at, piece) in self.pieces.iter().enumerate() {
-            let compressed = Compressed::of(&piece.path);
-            // Nothing at all is no damaged archive.
-            if compressed == Compressed::No || piece.length == 0 {
+            let compressed = Compression::of(&piece.path);
+            // An empty file is not a corrupt archive.
+            if compressed == Compression::No || piece.length == 0 {
                 chunks.extend(self.chunks(at, piece));
                 continue;
             }
-            self.plain(std::mem::take(&mut chunks)).await?;
+            self.read_plain(std::mem::take(&mut chunks)).await?;
             match compressed {
-                Compressed::Bzip2 => self.blocks(at, piece).await?,
-                _ => self.compressed(at, piece).await?,
+                Compression::Bzip2 => self.read_bzip2(at, piece).await?,
+                _ => self.read_gzip(at, piece).await?,
             }
         }
-        self.plain(chunks).await
+        self.read_plain(chunks).await
     }
 
     fn chunks(&self, at: usize, piece: &Piece) -> impl Iterator<Item = Chunk> + use<> {
-        let begin = self.rule.from(piece.offset);
+        let begin = self.rule.read_start(piece.offset);
         let end = piece.offset + piece.length;
-        let count = (end - begin).div_ceil(CHUNK).max(1);
+        let count = (end - begin).div_ceil(READ_BYTES).max(1);
         (0..count).map(move |number| {
-            let offset = begin + number * CHUNK;
-            let length = CHUNK.min(end - offset);
+            let offset = begin + number * READ_BYTES;
+            let length = READ_BYTES.min(end - offset);
             Chunk { piece: at, offset, length, first: number == 0, last: number + 1 == count }
         })
     }
 
-    async fn send(&self, feed: Feed) -> Result<(), Gone> {
-        self.to.send(Ok(feed)).await.map_err(|_| Gone)
+    async fn send(&self, feed: ReadEvent) -> Result<(), ConsumerGone> {
+        self.to.send(Ok(feed)).await.map_err(|_| ConsumerGone)
     }
 
-    async fn plain(&self, chunks: Vec<Chunk>) -> Result<(), Stop> {
+    async fn read_plain(&self, chunks: Vec<Chunk>) -> Result<(), Stop> {
         let reads = stream::iter(chunks).map(|chunk| async move {
             (chunk, self.read(&self.pieces[chunk.piece], chunk.offset, chunk.length).await)
         });
-        let mut reads = reads.buffered(ABREAST);
+        let mut reads = reads.buffered(MAX_CONCURRENT_READS);
         while let Some((chunk, parts)) = reads.next().await {
             if chunk.first {
-                self.send(Feed::Open(chunk.piece)).await?;
+                self.send(ReadEvent::Open(chunk.piece)).await?;
             }
             let parts = parts?;
             let got: u64 = parts.iter().map(|part| part.len() as u64).sum();
             self.read.fetch_add(got, Ordering::Relaxed);
-            self.send(Feed::Bytes(parts)).await?;
+            self.send(ReadEvent::Bytes(parts)).await?;
             let piece = &self.pieces[chunk.piece];
             if got < chunk.length {
                 return Err(Stop::Failed(Error::Input {
                     path: piece.path.clone(),
                     reason: format!(
-                        "it ends at byte {}: it was cut while the job ran",
+                        "the file ends at byte {}; it was truncated while the job was running",
                         chunk.offset + got
                     ),
                 }));
             }
             if chunk.last {
                 if !piece.last {
-                    self.tail(piece).await?;
+                    self.read_tail(piece).await?;
                 }
-                self.send(Feed::Close).await?;
+                self.send(ReadEvent::Close).await?;
             }
         }
         Ok(())
     }
 
-    /// Reads on behind a piece, as far as its last record may reach.
-    async fn tail(&self, piece: &Piece) -> Result<(), Stop> {
-        let mut tail = Tail::new(&self.rule);
+    /// Reads past the end of a piece until its last record is complete.
+    async fn read_tail(&self, piece: &Piece) -> Result<(), Stop> {
+        let mut tail = TailScanner::new(&self.rule);
         if matches!(self.rule, RecordFormat::Fixed(_)) {
             return Ok(());
         }
@@ -168,7 +169,7 @@ impl Reader {
             for part in self.read(piece, offset, length).await? {
                 got += part.len() as u64;
                 let enough = tail.is_enough(&part);
-                self.send(Feed::Bytes(vec![part])).await?;
+                self.send(ReadEvent::Bytes(vec![part])).await?;
                 if enough {
                     return Ok(());
                 }
@@ -177,7 +178,7 @@ impl Reader {
                 return Ok(());
             }
             offset += got;
-            length = (length * 4).min(CHUNK);
+            length = (length * 4).min(READ_BYTES);
         }
     }
 
@@ -190,12 +191,12 @@ impl Reader {
         self.files.read(InodeNo(piece.ino), offset, length).await.map_err(failed)
     }
 
-    async fn compressed(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
-        self.send(Feed::Open(at)).await?;
+    async fn read_gzip(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
+        self.send(ReadEvent::Open(at)).await?;
         let mut decoder = MultiGzDecoder::new(Vec::new());
         let mut offset = 0;
         while offset < piece.length {
-            let parts = self.read(piece, offset, CHUNK.min(piece.length - offset)).await?;
+            let parts = self.read(piece, offset, READ_BYTES.min(piece.length - offset)).await?;
             let got: u64 = parts.iter().map(|part| part.len() as u64).sum();
             if got == 0 {
                 break;
@@ -203,57 +204,59 @@ impl Reader {
             offset += got;
             for part in parts {
                 self.read.fetch_add(part.len() as u64, Ordering::Relaxed);
-                for begin in (0..part.len()).step_by(SLICE) {
-                    let slice = part.slice(begin..part.len().min(begin + SLICE));
+                for begin in (0..part.len()).step_by(DECOMPRESS_STEP_BYTES) {
+                    let slice = part.slice(begin..part.len().min(begin + DECOMPRESS_STEP_BYTES));
                     let (back, plain) = self.decompress(decoder, slice, piece).await?;
                     decoder = back;
-                    self.send(Feed::Bytes(vec![plain])).await?;
+                    self.send(ReadEvent::Bytes(vec![plain])).await?;
                 }
             }
         }
-        decoder.try_finish().map_err(|error| broken(piece, &error))?;
+        decoder.try_finish().map_err(|error| corrupt(piece, &error))?;
         let rest = std::mem::take(decoder.get_mut());
-        self.send(Feed::Bytes(vec![rest.into()])).await?;
-        self.send(Feed::Close).await?;
+        self.send(ReadEvent::Bytes(vec![rest.into()])).await?;
+        self.send(ReadEvent::Close).await?;
         Ok(())
     }
 
-    /// The text of the blocks that begin in a piece, and behind it as far as its last line may reach.
-    async fn blocks(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
-        self.send(Feed::Open(at)).await?;
+    /// Decompresses the bzip2 blocks that start in a piece, and further blocks until the last line
+    /// is complete.
+    async fn read_bzip2(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
+        self.send(ReadEvent::Open(at)).await?;
         let end = piece.offset + piece.length;
         let (mut blocks, mut offset) = (Blocks::new(piece.offset), piece.offset);
-        let (mut is_first, mut behind) = (true, None);
+        let (mut is_first, mut overrun) = (true, None);
         loop {
-            let parts = self.read(piece, offset, CHUNK).await?;
+            let parts = self.read(piece, offset, READ_BYTES).await?;
             if parts.iter().all(Bytes::is_empty) {
-                blocks.finish().map_err(|error| broken(piece, &error))?;
-                return Ok(self.send(Feed::Close).await?);
+                blocks.finish().map_err(|error| corrupt(piece, &error))?;
+                return Ok(self.send(ReadEvent::Close).await?);
             }
             if offset == 0 && !parts[0].starts_with(b"BZh") {
-                let error = std::io::Error::other("it is not of bzip2");
-                return Err(Stop::Failed(broken(piece, &error)));
+                let error = std::io::Error::other("not a bzip2 file");
+                return Err(Stop::Failed(corrupt(piece, &error)));
             }
             for part in parts {
                 let own = end.saturating_sub(offset).min(part.len() as u64);
                 self.read.fetch_add(own, Ordering::Relaxed);
                 offset += part.len() as u64;
-                for block in blocks.feed(&part).map_err(|error| broken(piece, &error))? {
-                    if block.at >= end && behind.is_none() {
-                        // Without a block of its own it has nothing, but for the begin of the file.
+                for block in blocks.feed(&part).map_err(|error| corrupt(piece, &error))? {
+                    if block.at >= end && overrun.is_none() {
+                        // A piece in which no block starts has no records, unless it is first in
+                        // the file.
                         if is_first && piece.offset > 0 {
-                            return Ok(self.send(Feed::Close).await?);
+                            return Ok(self.send(ReadEvent::Close).await?);
                         }
-                        self.send(Feed::End).await?;
-                        behind = Some(Tail::new(&self.rule));
+                        self.send(ReadEvent::End).await?;
+                        overrun = Some(TailScanner::new(&self.rule));
                     }
                     is_first = false;
                     let unpacked = self.world.blocking(move || block.unpack()).await;
-                    let plain = Bytes::from(unpacked.map_err(|error| broken(piece, &error))?);
-                    let enough = behind.as_mut().is_some_and(|tail| tail.is_enough(&plain));
-                    self.send(Feed::Bytes(vec![plain])).await?;
+                    let plain = Bytes::from(unpacked.map_err(|error| corrupt(piece, &error))?);
+                    let enough = overrun.as_mut().is_some_and(|tail| tail.is_enough(&plain));
+                    self.send(ReadEvent::Bytes(vec![plain])).await?;
                     if enough {
-                        return Ok(self.send(Feed::Close).await?);
+                        return Ok(self.send(ReadEvent::Close).await?);
                     }
                 }
             }
@@ -271,13 +274,10 @@ impl Reader {
             let plain = std::mem::take(decoder.get_mut());
             written.map(|()| (decoder, Bytes::from(plain)))
         };
-        self.world.blocking(work).await.map_err(|error| broken(piece, &error))
+        self.world.blocking(work).await.map_err(|error| corrupt(piece, &error))
     }
 }
 
-fn broken(piece: &Piece, error: &std::io::Error) -> Error {
-    Error::Input {
-        path: piece.path.clone(),
-        reason: format!("its compressed bytes are damaged: {error}"),
-    }
+fn corrupt(piece: &Piece, error: &std::io::Error) -> Error {
+    Error::Input { path: piece.path.clone(), reason: format!("corrupt compressed data: {error}") }
 }

@@ -1,46 +1,48 @@
-//! Cutting the bytes of a split into records. Pure; where the bytes come from is not known here.
+//! Parses the bytes of a split into records.
 //!
-//! The rule of lines is Hadoop's (LineRecordReader): a split that does not begin a file throws away its first,
-//! perhaps partial, line, and every split takes each line that begins at or before its end. So the records of all
-//! splits are exactly those of the file, however it is cut. A line ends with LF, CR, or CR LF; the end of the file
-//! ends the last one.
+//! Line handling follows Hadoop's `LineRecordReader`. A split that does not start a file discards
+//! its first, possibly partial, line, and every split takes each line that starts at or before its
+//! end. The splits therefore yield each record exactly once, wherever the boundaries fall. A line
+//! ends at LF, CR, CR LF or the end of the file.
 
 use memchr::{memchr2, memmem::Finder};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Longer records are refused: one must fit in memory.
-const RECORD_LIMIT: usize = 1 << 30;
-/// The byte order mark of UTF-8, which Hadoop leaves out at the begin of a file.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+/// Maximum record size. A record must fit in memory.
+const MAX_RECORD_BYTES: usize = 1 << 30;
+/// The UTF-8 byte order mark, which Hadoop skips at the start of a file.
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// What a record is.
+/// How input files are divided into records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordFormat {
-    /// A line, without its end.
+    /// Lines, without their terminators.
     #[default]
     Lines,
-    /// What lies between occurrences of these bytes (at least one).
+    /// Records separated by this non-empty byte string.
     Delimited(Vec<u8>),
-    /// This many bytes (at least one).
+    /// Records of this many bytes (at least one).
     Fixed(u64),
     /// The whole file.
     Whole,
 }
 
 impl RecordFormat {
-    /// Whether a file may be cut anywhere.
+    /// Whether a file in this format can be split.
     pub(crate) fn is_splittable(&self) -> bool {
         match self {
             Self::Lines | Self::Fixed(_) => true,
-            // A delimiter that overlaps itself is found elsewhere when the search begins elsewhere.
-            Self::Delimited(mark) => !(1..mark.len()).any(|border| mark.ends_with(&mark[..border])),
+            // Matches of a self-overlapping delimiter depend on where the search starts.
+            Self::Delimited(delimiter) => {
+                !(1..delimiter.len()).any(|border| delimiter.ends_with(&delimiter[..border]))
+            }
             Self::Whole => false,
         }
     }
 
-    /// Where to cut near `offset`.
+    /// Rounds `offset` down to a valid split boundary.
     pub(crate) fn align(&self, offset: u64) -> u64 {
         match self {
             Self::Fixed(length) => offset - offset % (*length).max(1),
@@ -48,47 +50,48 @@ impl RecordFormat {
         }
     }
 
-    /// Where reading must begin for a split that begins at `offset`.
-    pub(crate) fn from(&self, offset: u64) -> u64 {
+    /// The offset at which reading must start for a split that starts at `offset`.
+    pub(crate) fn read_start(&self, offset: u64) -> u64 {
         match self {
-            Self::Delimited(mark) => offset.saturating_sub(mark.len() as u64 - 1),
+            Self::Delimited(delimiter) => offset.saturating_sub(delimiter.len() as u64 - 1),
             _ => offset,
         }
     }
 }
 
-/// A record and where in its file it begins.
+/// A record and its offset in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cut<'a> {
+pub(crate) struct ParsedRecord<'a> {
     pub(crate) offset: u64,
     pub(crate) bytes: &'a [u8],
 }
 
-/// Cuts one split of one file, fed from [`RecordFormat::from`] its begin on, past its end for as long as it asks.
-pub(crate) struct Cutter {
+/// Parses one piece of a file. The caller feeds bytes starting at [`RecordFormat::read_start`], and
+/// continues past the end of the piece until the parser is done.
+pub(crate) struct RecordParser {
     rule: RecordFormat,
     finder: Option<Finder<'static>>,
     begin: u64,
     end: u64,
-    /// Of the next byte to be fed.
+    /// File offset of the next byte to be fed.
     position: u64,
-    /// Of the record under way.
+    /// File offset of the current record.
     start: u64,
-    /// Its bytes from earlier chunks.
+    /// Bytes of the current record from earlier chunks.
     carry: Vec<u8>,
-    /// The chunk ended with a CR: the line is complete, but an LF may belong to its end.
+    /// The last chunk ended with CR. The line is complete, but an LF may follow in the next chunk.
     after_cr: bool,
-    over: bool,
+    done: bool,
 }
 
-impl Cutter {
-    /// For the bytes from `begin` to `end` of a file; `end` may be [`u64::MAX`].
+impl RecordParser {
+    /// Creates a parser for the byte range `begin..end`. `end` may be [`u64::MAX`].
     pub(crate) fn new(rule: &RecordFormat, begin: u64, end: u64) -> Self {
         let finder = match rule {
-            RecordFormat::Delimited(mark) => Some(Finder::new(mark).into_owned()),
+            RecordFormat::Delimited(delimiter) => Some(Finder::new(delimiter).into_owned()),
             _ => None,
         };
-        let position = rule.from(begin);
+        let position = rule.read_start(begin);
         Self {
             rule: rule.clone(),
             finder,
@@ -98,56 +101,58 @@ impl Cutter {
             start: position,
             carry: Vec::new(),
             after_cr: false,
-            over: begin >= end,
+            done: begin >= end,
         }
     }
 
-    /// The split ends with what was fed: only the line is still taken that goes on, or begins, there.
+    /// Ends the piece at the current position. Only the line that spans or starts at this position
+    /// is still emitted.
     pub(crate) fn end_here(&mut self) {
         self.end = self.position;
     }
 
-    /// Takes the next bytes; tells whether it wants more.
+    /// Parses the next bytes. Returns whether more input is needed.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
-        if self.over {
+        if self.done {
             return Ok(false);
         }
         match self.rule {
             RecordFormat::Lines => self.lines(bytes, emit)?,
             RecordFormat::Delimited(_) => self.delimited(bytes, emit)?,
             RecordFormat::Fixed(length) => self.fixed(bytes, length as usize, emit)?,
-            RecordFormat::Whole => self.keep(bytes)?,
+            RecordFormat::Whole => self.carry_over(bytes)?,
         }
-        Ok(!self.over)
+        Ok(!self.done)
     }
 
-    /// The file has ended.
+    /// Emits the last record at the end of the file.
     pub(crate) fn finish(
         mut self,
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if self.over {
+        if self.done {
             return Ok(());
         }
         if let RecordFormat::Fixed(length) = self.rule
             && !self.carry.is_empty()
         {
             return Err(Error::Spec(format!(
-                "the input ends within a record: its length is no multiple of {length} bytes"
+                "the input ends inside a record: the file length is not a multiple of \
+                 {length} bytes"
             )));
         }
         let begun = self.after_cr || !self.carry.is_empty() || self.rule == RecordFormat::Whole;
         if begun { self.complete(&[], self.position, emit) } else { Ok(()) }
     }
 
-    fn keep(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if self.carry.len() + bytes.len() > RECORD_LIMIT {
+    fn carry_over(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.carry.len() + bytes.len() > MAX_RECORD_BYTES {
             return Err(Error::Spec(format!(
-                "the record that begins at byte {} is longer than 1 GiB",
+                "the record at byte {} is longer than 1 GiB",
                 self.start
             )));
         }
@@ -156,39 +161,39 @@ impl Cutter {
         Ok(())
     }
 
-    /// The record under way ends with `rest`; the next begins at `next`.
+    /// Completes the current record with `rest`. The next record starts at offset `next`.
     fn complete(
         &mut self,
         rest: &[u8],
         next: u64,
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        // The record at the very begin of a later split belongs to the split before it.
+        // A record at the very start of a later split belongs to the previous split.
         if self.start > self.begin || self.begin == 0 {
             let offset = self.start;
             if self.carry.is_empty() {
-                emit(Cut { offset, bytes: rest })?;
+                emit(ParsedRecord { offset, bytes: rest })?;
             } else {
                 self.carry.extend_from_slice(rest);
-                emit(Cut { offset, bytes: &self.carry })?;
+                emit(ParsedRecord { offset, bytes: &self.carry })?;
             }
         }
         self.carry.clear();
         self.after_cr = false;
         self.start = next;
-        self.over = next > self.end;
+        self.done = next > self.end;
         Ok(())
     }
 
     fn lines(
         &mut self,
         bytes: &[u8],
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let base = self.position;
         let mut at = 0;
-        if base == 0 && bytes.starts_with(MARK) {
-            (at, self.start) = (MARK.len(), MARK.len() as u64);
+        if base == 0 && bytes.starts_with(UTF8_BOM) {
+            (at, self.start) = (UTF8_BOM.len(), UTF8_BOM.len() as u64);
         }
         if self.after_cr
             && let Some(first) = bytes.first()
@@ -196,17 +201,17 @@ impl Cutter {
             at = usize::from(*first == b'\n');
             self.complete(&[], base + at as u64, emit)?;
         }
-        while !self.over {
+        while !self.done {
             let rest = &bytes[at..];
             let Some(length) = memchr2(b'\n', b'\r', rest) else {
                 self.position = base + at as u64;
-                return self.keep(rest);
+                return self.carry_over(rest);
             };
             let line = &rest[..length];
             let next = match (rest[length], rest.get(length + 1)) {
                 (b'\r', None) => {
                     self.position = base + at as u64;
-                    self.keep(line)?;
+                    self.carry_over(line)?;
                     self.position += 1;
                     self.after_cr = true;
                     return Ok(());
@@ -223,29 +228,29 @@ impl Cutter {
     fn delimited(
         &mut self,
         bytes: &[u8],
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let Some(finder) = self.finder.take() else { return Ok(()) };
-        let mark = finder.needle().len();
-        // What is carried may end with a part of the delimiter: search a little of it again.
+        let delimiter_len = finder.needle().len();
+        // The carried bytes may end with a partial delimiter, so search their last bytes again.
         let before = self.carry.len();
-        self.keep(bytes)?;
+        self.carry_over(bytes)?;
         let carry = std::mem::take(&mut self.carry);
         let base = self.position - carry.len() as u64;
-        let (mut from, mut search) = (0, before.saturating_sub(mark - 1));
-        while !self.over
+        let (mut from, mut search) = (0, before.saturating_sub(delimiter_len - 1));
+        while !self.done
             && let Some(found) = finder.find(&carry[search..])
         {
             let end = search + found;
             from = if end < from {
                 from
             } else {
-                self.piece(&carry[from..end], base, end + mark, emit)?
+                self.piece(&carry[from..end], base, end + delimiter_len, emit)?
             };
             search = from;
         }
         self.finder = Some(finder);
-        if !self.over {
+        if !self.done {
             self.carry = carry;
             self.carry.drain(..from);
         }
@@ -257,7 +262,7 @@ impl Cutter {
         record: &[u8],
         base: u64,
         next: usize,
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<usize, Error> {
         self.complete(record, base + next as u64, emit)?;
         Ok(next)
@@ -267,46 +272,45 @@ impl Cutter {
         &mut self,
         mut bytes: &[u8],
         length: usize,
-        emit: &mut impl FnMut(Cut<'_>) -> Result<(), Error>,
+        emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        // Splits are aligned: a record belongs to the split that it lies in.
+        // Splits are aligned to records, so no record crosses a boundary.
         while !bytes.is_empty() && self.start < self.end {
             let want = length - self.carry.len();
             if bytes.len() < want {
-                return self.keep(bytes);
+                return self.carry_over(bytes);
             }
             let (record, rest) = bytes.split_at(want);
-            let cut = Cut { offset: self.start, bytes: record };
+            let parsed = ParsedRecord { offset: self.start, bytes: record };
             if self.carry.is_empty() {
-                emit(cut)?;
+                emit(parsed)?;
             } else {
                 self.carry.extend_from_slice(record);
-                emit(Cut { bytes: &self.carry, ..cut })?;
+                emit(ParsedRecord { bytes: &self.carry, ..parsed })?;
                 self.carry.clear();
             }
             self.start += length as u64;
             self.position = self.start;
             bytes = rest;
         }
-        self.over = self.start >= self.end;
+        self.done = self.start >= self.end;
         Ok(())
     }
 }
 
-/// How far behind the end of a split its last record reaches, looked for in what is read there: tells whether
-/// enough was seen.
-pub(crate) struct Tail {
+/// Scans the bytes after the end of a split to detect when its last record is complete.
+pub(crate) struct TailScanner {
     rule: RecordFormat,
     seen: Vec<u8>,
     after_cr: bool,
 }
 
-impl Tail {
+impl TailScanner {
     pub(crate) fn new(rule: &RecordFormat) -> Self {
         Self { rule: rule.clone(), seen: Vec::new(), after_cr: false }
     }
 
-    /// Takes the next bytes from behind the end.
+    /// Scans the next bytes past the split. Returns true when no more bytes are needed.
     pub(crate) fn is_enough(&mut self, bytes: &[u8]) -> bool {
         match &self.rule {
             RecordFormat::Fixed(_) => true,
@@ -316,16 +320,16 @@ impl Tail {
                     return true;
                 }
                 let found = memchr2(b'\n', b'\r', bytes);
-                // After a CR one byte more tells whether an LF belongs to it.
+                // After a CR, one more byte is needed to check for an LF.
                 self.after_cr =
                     found == Some(bytes.len().wrapping_sub(1)) && bytes.ends_with(b"\r");
                 found.is_some() && !self.after_cr
             }
-            RecordFormat::Delimited(mark) => {
-                // One that begins at or behind the end is surely behind it.
+            RecordFormat::Delimited(delimiter) => {
+                // A delimiter that starts at or after the end of the split completes the record.
                 self.seen.extend_from_slice(bytes);
-                let found = memchr::memmem::find(&self.seen, mark).is_some();
-                let kept = self.seen.len().saturating_sub(mark.len() - 1);
+                let found = memchr::memmem::find(&self.seen, delimiter).is_some();
+                let kept = self.seen.len().saturating_sub(delimiter.len() - 1);
                 self.seen.drain(..kept);
                 found
             }

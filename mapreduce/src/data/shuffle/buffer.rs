@@ -1,22 +1,25 @@
-//! A buffer of records that are sorted by partition and key, equal keys in the order in which they came. Pure.
+//! An in-memory buffer that stably sorts records by partition and key.
 
 use std::ops::Range;
 
 use super::{order::Order, sorted::Sorted};
 use crate::error::Error;
 
-/// A record in the arena. Sorting moves these, not the bytes.
+/// Index entry of a record in the arena. Sorting moves the entries, not the record bytes.
 #[derive(Clone, Copy)]
 struct Entry {
-    /// Decides most comparisons.
+    /// Key prefix that decides most comparisons.
     prefix: u64,
     partition: u32,
+    /// Offset of the key in the arena. The value follows the key.
     at: u32,
+    /// Key length in bytes.
     key: u32,
+    /// Value length in bytes.
     value: u32,
 }
 
-/// The buffer.
+/// An arena of record bytes with a sortable index.
 pub(crate) struct SortBuffer {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
@@ -28,12 +31,12 @@ impl SortBuffer {
         Self { bytes: Vec::new(), entries: Vec::new(), order: order.clone() }
     }
 
-    /// Whether a record of `length` bytes still fits into what the entries can address.
+    /// Whether `length` more bytes fit in the range that 32-bit offsets can address.
     pub(crate) fn has_room(&self, length: usize) -> bool {
         self.bytes.len() + length <= u32::MAX as usize
     }
 
-    /// Adds a record. One that [`SortBuffer::has_room`] denies must not be added.
+    /// Adds a record. The caller must check [`SortBuffer::has_room`] first.
     pub(crate) fn put(&mut self, partition: u32, key: &[u8], value: &[u8]) {
         let prefix = self.order.prefix(key);
         let at = self.bytes.len() as u32;
@@ -43,7 +46,7 @@ impl SortBuffer {
         self.entries.push(Entry { prefix, partition, at, key, value });
     }
 
-    /// Memory in use, about.
+    /// Approximate memory use in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.bytes.len() + self.entries.len() * size_of::<Entry>()
     }
@@ -57,7 +60,7 @@ impl SortBuffer {
         self.entries.clear();
     }
 
-    /// Sorts; the records of a partition can then be read.
+    /// Sorts the records by partition and key, keeping equal keys in insertion order.
     pub(crate) fn sort(&mut self) {
         let Self { bytes, entries, order } = self;
         let key = |entry: &Entry| &bytes[entry.at as usize..(entry.at + entry.key) as usize];
@@ -66,12 +69,12 @@ impl SortBuffer {
                 .cmp(&(b.partition, b.prefix))
                 .then_with(|| order.compare(key(a), key(b)))
                 .then(a.at.cmp(&b.at))
-                // Records without bytes share their place.
+                // An empty record has the same offset as its successor.
                 .then_with(|| (a.key + a.value).cmp(&(b.key + b.value)))
         });
     }
 
-    /// The records of a partition; sorted only after [`SortBuffer::sort`].
+    /// Iterates over one partition. Call [`SortBuffer::sort`] first.
     pub(crate) fn partition(&self, number: u32) -> Cursor<'_> {
         let begin = self.entries.partition_point(|entry| entry.partition < number);
         let end = begin + self.entries[begin..].partition_point(|entry| entry.partition == number);
@@ -115,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_partition_is_a_stable_sort_of_its_records(
+        fn partitions_are_stably_sorted(
             records in prop::collection::vec((0_u32..3, prop::collection::vec(0_u8..3, 0..10), any::<u8>()), 0..200),
         ) {
             let mut buffer = SortBuffer::new(&Order::Bytes);

@@ -1,10 +1,11 @@
-//! Adding up numbers by key while they come: open-addressing tables with fixed hashes. The standard map is slower and
-//! begins each run with another seed. Most keys are short words: they lie in their slots, where one look finds key
-//! and count together. What is counted is not known here.
+//! A hash table that sums counts by key, with open addressing and fixed hash functions.
+//!
+//! The standard `HashMap` is slower and uses a random seed. Most keys are short words, which are
+//! stored inline, so one memory access finds both key and count.
 
 use crate::error::Error;
 
-/// A hash that is the same in every process: it also chooses the partition of a key.
+/// A hash that is identical in every process, because it also selects the partition of a key.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
     let mut state = (bytes.len() as u64).wrapping_mul(MULTIPLIER);
@@ -31,27 +32,27 @@ fn mix(state: u64, word: u64) -> u64 {
     (product as u64) ^ ((product >> 64) as u64) ^ state.rotate_left(17)
 }
 
-/// The partition of a key with hash `hash`. The table uses the low bits; this uses the high ones.
+/// Maps a hash to a partition. Uses the high bits, because the count table uses the low bits.
 pub(crate) fn partition(hash: u64, partitions: u32) -> u32 {
     ((u128::from(hash) * u128::from(partitions)) >> 64) as u32
 }
 
-/// A short key as two numbers. The last byte is its length and one more; all 0: there is none.
+/// A short key packed into two words. The last byte is the length plus one; all zeros means empty.
 type Packed = [u64; 2];
 
-/// A key of up to 15 bytes, as most words are, with its count.
+/// A slot with an inline key of up to 15 bytes, and its count.
 #[derive(Clone, Copy)]
-struct Short {
+struct ShortSlot {
     key: [[u8; 8]; 2],
     count: u64,
 }
 
-const NONE: Short = Short { key: [[0; 8]; 2], count: 0 };
+const EMPTY_SHORT: ShortSlot = ShortSlot { key: [[0; 8]; 2], count: 0 };
 
-/// Short keys that are looked up at once: the memory is then asked for all of their slots before it answers for the first.
-const ABREAST: usize = 32;
+/// Number of short keys looked up per batch. Batching overlaps the cache misses of their slots.
+const BATCH_SIZE: usize = 32;
 
-/// A short key as numbers.
+/// Packs a short key, or returns `None` if the key has more than 15 bytes.
 #[inline]
 fn pack(key: &[u8]) -> Option<Packed> {
     let length = key.len();
@@ -59,11 +60,11 @@ fn pack(key: &[u8]) -> Option<Packed> {
     let one = |at: usize| u64::from(key[at]) << (at * 8);
     let mark = (length as u64 + 1) << 56;
     if let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk()) {
-        // Of the last eight bytes those that are not among the first.
+        // Keep only those of the last eight bytes that do not overlap the first eight.
         let rest = (length <= 15).then(|| u64::from_le_bytes(*last) >> ((15 - length) * 8) >> 8)?;
         return Some([u64::from_le_bytes(*first), rest | mark]);
     }
-    // What is read twice is the same in both places.
+    // Overlapping reads put the same byte in the same position, so OR is safe.
     let packed = match (key.first_chunk(), key.last_chunk()) {
         (Some(first), Some(last)) => four(first) | four(last) << ((length - 4) * 8),
         _ if length > 0 => one(0) | one(length / 2) | one(length - 1),
@@ -72,7 +73,7 @@ fn pack(key: &[u8]) -> Option<Packed> {
     Some([packed, mark])
 }
 
-impl Short {
+impl ShortSlot {
     fn new([first, second]: Packed, count: u64) -> Self {
         Self { key: [first.to_le_bytes(), second.to_le_bytes()], count }
     }
@@ -91,37 +92,41 @@ impl Short {
     }
 }
 
-/// Where the search for a short key begins.
+/// The hash that selects the first slot to probe for a short key.
 #[inline]
-fn spread([first, second]: Packed) -> usize {
+fn short_hash([first, second]: Packed) -> usize {
     let product =
         u128::from(first ^ 0x9E37_79B9_7F4A_7C15) * u128::from(second ^ 0xE703_7ED1_A0B4_28DB);
     (product as u64 ^ (product >> 64) as u64) as usize
 }
 
-/// A longer one.
+/// A slot for a longer key, whose bytes are in the key arena.
 #[derive(Clone, Copy)]
-struct Slot {
+struct LongSlot {
     hash: u64,
     count: u64,
-    /// Where the key lies; [`FREE`]: nowhere.
+    /// Offset of the key in the arena, or [`FREE`] for an empty slot.
     at: u32,
     length: u32,
 }
 
 const FREE: u32 = u32::MAX;
-const EMPTY: Slot = Slot { hash: 0, count: 0, at: FREE, length: 0 };
+const EMPTY_LONG: LongSlot = LongSlot { hash: 0, count: 0, at: FREE, length: 0 };
 
-/// Keys, each with the sum of what was added.
+/// Maps each key to the sum of its counts.
 #[derive(Clone)]
-pub(crate) struct Tally {
-    /// Short keys that are not in the table yet, and how many.
-    waiting: [(Packed, u64); ABREAST],
-    wait: usize,
-    short: Vec<Short>,
+pub(crate) struct CountTable {
+    /// Short keys and amounts that have not been inserted yet.
+    pending: [(Packed, u64); BATCH_SIZE],
+    /// Number of used entries in `pending`.
+    pending_len: usize,
+    /// The table of short keys.
+    short: Vec<ShortSlot>,
     used_short: usize,
-    slots: Vec<Slot>,
+    /// The table of long keys.
+    slots: Vec<LongSlot>,
     used: usize,
+    /// The arena of long keys.
     keys: Vec<u8>,
 }
 
@@ -132,47 +137,48 @@ pub(crate) struct Counted<'a> {
     pub(crate) count: u64,
 }
 
-impl Default for Tally {
+impl Default for CountTable {
     fn default() -> Self {
         Self {
-            waiting: [([0; 2], 0); ABREAST],
-            wait: 0,
-            short: vec![NONE; 1 << 12],
+            pending: [([0; 2], 0); BATCH_SIZE],
+            pending_len: 0,
+            short: vec![EMPTY_SHORT; 1 << 12],
             used_short: 0,
-            slots: vec![EMPTY; 1 << 10],
+            slots: vec![EMPTY_LONG; 1 << 10],
             used: 0,
             keys: Vec::new(),
         }
     }
 }
 
-impl Tally {
-    /// Adds `amount` to what `key` has. Keys may take up to 4 GiB, less one byte: see [`Tally::bytes`].
+impl CountTable {
+    /// Adds `amount` to the count of `key`. The caller must keep the total key size below 4 GiB;
+    /// see [`CountTable::bytes`].
     #[inline(always)]
     pub(crate) fn add(&mut self, key: &[u8], amount: u64) {
         match pack(key) {
             Some(packed) => {
-                self.waiting[self.wait] = (packed, amount);
-                self.wait += 1;
-                if self.wait == ABREAST {
-                    self.settle();
+                self.pending[self.pending_len] = (packed, amount);
+                self.pending_len += 1;
+                if self.pending_len == BATCH_SIZE {
+                    self.flush_pending();
                 }
             }
             None => self.add_long(key, amount),
         }
     }
 
-    /// Puts what waits into the table.
-    fn settle(&mut self) {
+    /// Inserts the pending batch into the table.
+    fn flush_pending(&mut self) {
         let mask = self.short.len() - 1;
-        let mut seen = [(0, [0; 2]); ABREAST];
-        for (seen, (key, _)) in seen.iter_mut().zip(&self.waiting) {
-            let at = spread(*key) & mask;
+        let mut seen = [(0, [0; 2]); BATCH_SIZE];
+        for (seen, (key, _)) in seen.iter_mut().zip(&self.pending) {
+            let at = short_hash(*key) & mask;
             *seen = (at, self.short[at].packed());
         }
-        let (waiting, count) = (self.waiting, std::mem::take(&mut self.wait));
-        for ((key, amount), (at, found)) in waiting.into_iter().zip(seen).take(count) {
-            // The table may have grown meanwhile.
+        let (pending, count) = (self.pending, std::mem::take(&mut self.pending_len));
+        for ((key, amount), (at, found)) in pending.into_iter().zip(seen).take(count) {
+            // The table may have grown since the slot was read.
             match self.short.get_mut(at) {
                 Some(slot) if found == key && slot.packed() == key => {
                     slot.count = slot.count.saturating_add(amount);
@@ -182,7 +188,7 @@ impl Tally {
         }
     }
 
-    /// Adds a key; tells whether it is new.
+    /// Adds `key` and returns whether the key is new.
     pub(crate) fn is_new(&mut self, key: &[u8]) -> bool {
         let before = self.used + self.used_short;
         match pack(key) {
@@ -194,7 +200,7 @@ impl Tally {
 
     fn add_short(&mut self, key: Packed, amount: u64) {
         let mask = self.short.len() - 1;
-        let mut at = spread(key) & mask;
+        let mut at = short_hash(key) & mask;
         loop {
             let slot = &mut self.short[at];
             if slot.packed() == key {
@@ -206,19 +212,19 @@ impl Tally {
             }
             at = (at + 1) & mask;
         }
-        self.short[at] = Short::new(key, amount);
+        self.short[at] = ShortSlot::new(key, amount);
         self.used_short += 1;
-        // Neighbours lie in one line of the processor's cache: a table may be rather full.
+        // Adjacent slots share a cache line, so a high load factor is acceptable.
         if self.used_short * 4 > self.short.len() * 3 {
             self.grow_short();
         }
     }
 
     fn grow_short(&mut self) {
-        let mut short = vec![NONE; self.short.len() * 2];
+        let mut short = vec![EMPTY_SHORT; self.short.len() * 2];
         let mask = short.len() - 1;
         for slot in self.short.iter().filter(|slot| !slot.is_free()) {
-            let mut at = spread(slot.packed()) & mask;
+            let mut at = short_hash(slot.packed()) & mask;
             while !short[at].is_free() {
                 at = (at + 1) & mask;
             }
@@ -246,7 +252,7 @@ impl Tally {
             at = (at + 1) & mask;
         }
         self.slots[at] =
-            Slot { hash, count: amount, at: self.keys.len() as u32, length: key.len() as u32 };
+            LongSlot { hash, count: amount, at: self.keys.len() as u32, length: key.len() as u32 };
         self.keys.extend_from_slice(key);
         self.used += 1;
         if self.used * 2 > self.slots.len() {
@@ -255,7 +261,7 @@ impl Tally {
     }
 
     fn grow(&mut self) {
-        let mut slots = vec![EMPTY; self.slots.len() * 2];
+        let mut slots = vec![EMPTY_LONG; self.slots.len() * 2];
         let mask = slots.len() - 1;
         for slot in self.slots.iter().filter(|slot| slot.at != FREE) {
             let mut at = slot.hash as usize & mask;
@@ -267,31 +273,32 @@ impl Tally {
         self.slots = slots;
     }
 
-    /// Whether nothing waits: only then may it have grown.
+    /// Whether the pending batch is empty. Memory use needs checking only then.
     #[inline]
-    pub(crate) fn is_settled(&self) -> bool {
-        self.wait == 0
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.pending_len == 0
     }
 
-    /// Memory in use.
+    /// Memory use in bytes.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        let slots = self.slots.len() * size_of::<Slot>();
-        self.keys.len() + slots + self.short.len() * size_of::<Short>()
+        let slots = self.slots.len() * size_of::<LongSlot>();
+        self.keys.len() + slots + self.short.len() * size_of::<ShortSlot>()
     }
 
     pub(crate) fn len(&mut self) -> usize {
-        self.settle();
+        self.flush_pending();
         self.used + self.used_short
     }
 
-    /// The keys of each of `partitions` partitions, as `of` spreads them by key and hash; each sorted by bytes.
+    /// Returns the entries of each partition, sorted by key. `of` maps a key and its hash to a
+    /// partition.
     pub(crate) fn sorted(
         &mut self,
         partitions: u32,
         of: impl Fn(&[u8], u64) -> Result<u32, Error>,
     ) -> Result<Vec<Vec<Counted<'_>>>, Error> {
-        self.settle();
+        self.flush_pending();
         let mut parts = vec![Vec::new(); partitions as usize];
         for slot in self.slots.iter().filter(|slot| slot.at != FREE) {
             let from = slot.at as usize;
@@ -304,7 +311,7 @@ impl Tally {
             let counted = Counted { key, count: slot.count };
             parts[of(key, hash(key))? as usize].push((prefix(key), counted));
         }
-        // Most comparisons are decided by the first eight bytes, without going to the key.
+        // The 8-byte prefix decides most comparisons without dereferencing the key.
         for part in &mut parts {
             part.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key.cmp(b.1.key)));
         }
@@ -313,7 +320,7 @@ impl Tally {
     }
 }
 
-/// The first eight bytes as a number that is ordered as they are.
+/// The first eight bytes of `key` as an integer with the same ordering.
 pub(crate) fn prefix(key: &[u8]) -> u64 {
     let mut eight = [0; 8];
     let length = key.len().min(8);
@@ -327,19 +334,19 @@ mod tests {
 
     use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, prop_oneof, proptest};
 
-    use super::{Tally, hash, partition};
+    use super::{CountTable, hash, partition};
 
     proptest! {
         #[test]
-        fn it_counts_what_a_simple_map_counts_and_sorts_each_partition(
+        fn counts_match_btree_map(
             words in prop::collection::vec(
-                // Some of few bytes, so that there are the same ones again.
+                // A small alphabet produces repeated keys.
                 prop::collection::vec(prop_oneof![0_u8..2, any::<u8>()], 0..20),
                 0..400,
             ),
             partitions in 1_u32..5,
         ) {
-            let mut tally = Tally::default();
+            let mut tally = CountTable::default();
             let mut simple = BTreeMap::new();
             for word in &words {
                 tally.add(word, 1);
@@ -359,8 +366,8 @@ mod tests {
     }
 
     #[test]
-    fn many_different_words_are_all_counted_and_spread_evenly() {
-        let mut tally = Tally::default();
+    fn many_keys_spread_evenly() {
+        let mut tally = CountTable::default();
         for round in 0..2 {
             for number in 0..200_000_u32 {
                 tally.add(format!("word-{number}").as_bytes(), 1);

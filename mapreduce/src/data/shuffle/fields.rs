@@ -1,5 +1,5 @@
-//! Parts of a key in the manner of sort(1): `-k2,2nr`, as Hadoop's KeyFieldBasedComparator and
-//! KeyFieldBasedPartitioner take them. Pure; which job uses them is not known here.
+//! Key field options in the style of sort(1), such as `-k2,2nr`, as used by Hadoop's
+//! `KeyFieldBasedComparator` and `KeyFieldBasedPartitioner`.
 
 use std::cmp::Ordering;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// One `-k` option: from a byte of a field to a byte of a field. Numbers count from 1.
+/// One `-k` option: a range from a byte of one field to a byte of another. Positions are 1-based.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
     from_field: usize,
@@ -20,7 +20,7 @@ pub(crate) struct Part {
     reverse: bool,
 }
 
-/// The parts of a key that count, in their order; none: all of it.
+/// The significant parts of a key, in order of precedence. Serialized in the job spec.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fields {
     separator: Vec<u8>,
@@ -28,11 +28,12 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Reads options such as `-k1,2 -k3.2,3nr` or `-nr`; fields are separated by `separator`.
+    /// Parses options such as `-k1,2 -k3.2,3nr` or `-nr`, for fields separated by `separator`.
     pub(crate) fn parse(options: &str, separator: &str) -> Result<Self, Error> {
         let bad = |word: &str| {
             Error::Spec(format!(
-                "{word:?} in {options:?} is no key option: write -k2,2nr, -n or -r"
+                "invalid key option {word:?} in {options:?}; expected a form such as -k2,2nr, \
+                 -n or -r"
             ))
         };
         let mut parts = Vec::new();
@@ -57,12 +58,12 @@ impl Fields {
         if parts.is_empty() {
             parts.push(Part { from_field: 1, from_byte: 1, ..Part::default() });
         }
-        // Options without a key hold for the keys that have none of their own.
+        // Global flags apply to the keys that have no flags of their own.
         for part in parts.iter_mut().filter(|part| !part.numeric && !part.reverse) {
             (part.numeric, part.reverse) = (numeric, reverse);
         }
         if separator.is_empty() {
-            return Err(Error::Spec("the separator of key fields is empty".to_owned()));
+            return Err(Error::Spec("the key field separator is empty".to_owned()));
         }
         Ok(Self { separator: separator.as_bytes().to_vec(), parts })
     }
@@ -96,7 +97,7 @@ impl Fields {
         hash
     }
 
-    /// The bytes of a part; none if the key has not that many fields.
+    /// The bytes of `part`, or `None` if the key has too few fields.
     fn take<'a>(&self, part: &Part, key: &'a [u8]) -> Option<&'a [u8]> {
         let (begin, end) = self.field(part.from_field, key)?;
         let from = begin + part.from_byte - 1;
@@ -115,7 +116,7 @@ impl Fields {
         Some(&key[from..to.max(from)])
     }
 
-    /// Where field `number` lies.
+    /// The byte range of field `number`.
     fn field(&self, number: usize, key: &[u8]) -> Option<(usize, usize)> {
         let mut begin = 0;
         for _ in 1..number {
@@ -152,7 +153,7 @@ fn position(text: &str, part: &mut Part) -> Option<(usize, usize)> {
     }
 }
 
-/// Compares decimal numbers of any length; what does not begin as a number counts as 0.
+/// Compares decimal numbers of any length. Text that does not start with a number counts as 0.
 fn numeric(one: &[u8], other: &[u8]) -> Ordering {
     let (a, b) = (Decimal::of(one), Decimal::of(other));
     match (a.is_negative(), b.is_negative()) {
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_taken_as_sort_takes_them() {
+    fn key_ranges_follow_sort() {
         let taken = |options: &str, key: &str| {
             let fields = fields(options);
             fields
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn secondary_sort_orders_by_one_field_and_then_another() {
+    fn secondary_sort_order() {
         let order = fields("-k1,1 -k2,2nr");
         assert_eq!(order.compare(b"a.10", b"a.9"), Ordering::Less);
         assert_eq!(order.compare(b"a.1", b"b.2"), Ordering::Less);
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_hadoop_s() {
+    fn hash_matches_hadoop() {
         // 'a' = 97, 'b' = 98: (97 * 31 + 98).
         assert_eq!(fields("-k1,1").hash(b"ab.c"), 97 * 31 + 98);
         assert_eq!(fields("-k1,1").hash(b"ab.other"), 97 * 31 + 98);
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_by_name() {
+    fn invalid_options_are_reported() {
         for options in ["-x", "k2", "-ka", "-k0,1", "-k"] {
             let error = Fields::parse(options, "\t").unwrap_err().to_string();
             assert!(error.contains(options.split_whitespace().next().unwrap()), "{error}");
@@ -256,14 +257,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_are_compared_as_numbers(a in -100_000_i64..100_000, b in -100_000_i64..100_000) {
+        fn numeric_comparison(a in -100_000_i64..100_000, b in -100_000_i64..100_000) {
             let text = |n: i64| format!("{}{}.{:03}", if n < 0 { "-" } else { "" }, n.abs() / 1000, n.abs() % 1000);
             prop_assert_eq!(numeric(text(a).as_bytes(), text(b).as_bytes()), a.cmp(&b));
         }
     }
 
     #[test]
-    fn long_odd_and_empty_numbers_have_an_order() {
+    fn long_padded_and_empty_numbers_compare() {
         assert_eq!(numeric(b"123456789012345678901234567890", b"9"), Ordering::Greater);
         assert_eq!(numeric(b"007", b"7.0"), Ordering::Equal);
         assert_eq!(numeric(b"-0", b""), Ordering::Equal);

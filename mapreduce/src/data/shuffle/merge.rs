@@ -1,5 +1,5 @@
-//! Merging sorted runs: a heap of readers, the smallest key on top, equal keys in the order of the runs. So the
-//! result is the same whatever was spilled when. What the records mean is not known here.
+//! K-way merge of sorted runs with a binary heap. Equal keys come out in run order, so the result
+//! does not depend on when the records were spilled.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ struct Head {
     reader: Reader,
 }
 
-/// Several runs as one.
+/// A sorted stream over several runs.
 pub(crate) struct Merge {
     order: Order,
     heads: Vec<Head>,
@@ -25,7 +25,7 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// Begins before the first record.
+    /// Creates a merge positioned before the first record.
     pub(crate) fn new(places: Vec<Segment>, order: &Order) -> Result<Self, Error> {
         let heads: Vec<_> = places
             .into_iter()
@@ -43,7 +43,7 @@ impl Merge {
         Ok(merge)
     }
 
-    /// The next record of one reader; `false` at its end.
+    /// Advances one reader. Returns false at the end of its run.
     fn pull(&mut self, at: usize) -> Result<bool, Error> {
         let head = &mut self.heads[at];
         let more = head.reader.advance()?;
@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merged_runs_are_one_stable_sort_of_all_records(
+        fn merge_is_a_stable_sort(
             runs in prop::collection::vec(
                 prop::collection::vec((prop::collection::vec(0_u8..4, 0..12), any::<u8>()), 0..40), 0..9),
             reverse in any::<bool>(),

@@ -1,4 +1,4 @@
-//! Which key comes first, and which partition a key belongs to. Pure.
+//! Key ordering and partitioning.
 
 use std::{cmp::Ordering, sync::Arc};
 
@@ -10,10 +10,10 @@ use crate::error::Error;
 /// The order of keys within a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// As their bytes.
+    /// Lexicographic byte order.
     #[default]
     Bytes,
-    /// By parts of them.
+    /// Order by key fields.
     Fields(Fields),
 }
 
@@ -25,7 +25,7 @@ impl Order {
         }
     }
 
-    /// A number that never contradicts the order: most comparisons are decided by it.
+    /// A number whose order never contradicts the key order. The prefix decides most comparisons.
     pub(crate) fn prefix(&self, key: &[u8]) -> u64 {
         match self {
             Self::Bytes => count_table::prefix(key),
@@ -39,7 +39,7 @@ pub(crate) trait Partition: Send + Sync {
     /// The partition of a key, below `partitions` (at least one).
     fn of(&self, key: &[u8], partitions: u32) -> Result<u32, Error>;
 
-    /// The same if [`count_table::hash`] of the key is known.
+    /// Like [`Self::of`], for a key whose hash is already known.
     fn of_hashed(&self, key: &[u8], hash: u64, partitions: u32) -> Result<u32, Error> {
         let _ = hash;
         self.of(key, partitions)
@@ -59,25 +59,25 @@ impl Partition for Partitioner {
     }
 }
 
-/// How records get from maps to reduces, on a worker.
+/// The key order and partitioner that a worker uses for a job's shuffle.
 #[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) order: Order,
     pub(crate) partition: Arc<dyn Partition>,
 }
 
-/// Which partition a key belongs to.
+/// The partitioning schemes that a job spec can select.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Partitioner {
-    /// By a good hash of the key.
+    /// By the crate's own key hash.
     #[default]
     Hash,
-    /// By Hadoop's hash of a Text key: the same partitions as Hadoop makes.
+    /// By Hadoop's hash of a `Text` key, which gives the same partitions as Hadoop.
     Hadoop,
-    /// By Hadoop's hash of parts of the key (KeyFieldBasedPartitioner).
+    /// By Hadoop's hash of key fields (`KeyFieldBasedPartitioner`).
     Fields(Fields),
-    /// By ranges: the keys with which the second and later partitions begin, sorted. The parts are then in
-    /// total order.
+    /// By key range, for totally ordered output. Holds the sorted first keys of the second and
+    /// later partitions.
     Ranges(Vec<Vec<u8>>),
 }
 
@@ -95,8 +95,9 @@ impl Partitioner {
                 modulo(key.iter().fold(1, next))
             }
             Self::Fields(fields) => modulo(fields.hash(key)),
-            Self::Ranges(begins) => {
-                (begins.partition_point(|begin| begin.as_slice() <= key) as u32).min(partitions - 1)
+            Self::Ranges(boundaries) => {
+                (boundaries.partition_point(|boundary| boundary.as_slice() <= key) as u32)
+                    .min(partitions - 1)
             }
         }
     }
@@ -109,17 +110,17 @@ mod tests {
     use super::{Order, Partitioner};
 
     #[test]
-    fn the_hadoop_partitioner_gives_hadoop_s_partitions() {
+    fn hadoop_partitioner_matches_hadoop() {
         // Text("hello").hashCode() in Java: WritableComparator.hashBytes.
         let expected = b"hello".iter().fold(1_i32, |hash, byte| hash * 31 + i32::from(*byte));
         assert_eq!(Partitioner::Hadoop.choose(b"hello", 7), expected as u32 % 7);
-        // Bytes are signed there.
+        // Java bytes are signed.
         let negative = 31_i32 - 1;
         assert_eq!(Partitioner::Hadoop.choose(&[0xff], 7), negative as u32 % 7);
     }
 
     #[test]
-    fn ranges_put_smaller_keys_in_smaller_partitions() {
+    fn range_partitions_follow_key_order() {
         let ranges = Partitioner::Ranges(vec![b"f".to_vec(), b"m".to_vec()]);
         let of = |key: &str| ranges.choose(key.as_bytes(), 3);
         assert_eq!([of("a"), of("f"), of("g"), of("m"), of("z")], [0, 1, 1, 2, 2]);
@@ -127,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_partition_exists_and_prefixes_agree_with_the_order(
+        fn partitions_and_prefixes_are_valid(
             one in prop::collection::vec(any::<u8>(), 0..20),
             other in prop::collection::vec(any::<u8>(), 0..20),
             partitions in 1_u32..50,

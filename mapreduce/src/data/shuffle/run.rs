@@ -1,10 +1,10 @@
-//! Runs: sorted records, partition after partition, in checksummed and perhaps compressed blocks; how they
-//! are written and read back. Whose records they are is not known here.
+//! The format of a run: sorted records, stored partition by partition in checksummed and optionally
+//! compressed blocks.
 //!
-//! A block is a head of twelve bytes (stored length, plain length, CRC-32C of what is stored; little endian) and
-//! its bytes, compressed by LZ4 if that made them fewer. A partition is a whole number of blocks, and the
-//! plain bytes of its blocks, one after the other, are its records: length of the key, length of the value (as
-//! variable-length numbers), key, value.
+//! A block has a 12-byte header (stored length, uncompressed length and CRC-32C of the stored
+//! bytes, all little-endian) followed by the data, which is LZ4-compressed if that makes it
+//! smaller. A partition is a whole number of blocks. The concatenated uncompressed blocks hold the
+//! records: key length and value length as varints, then key and value.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use world::File;
 
 use crate::error::Error;
 
-/// Plain bytes of a block, about.
-const BLOCK: usize = 128 << 10;
-/// More are not believed.
-const BLOCK_LIMIT: usize = 1 << 20;
-const HEAD: usize = 12;
-/// The longest key or value that is believed.
-const RECORD_LIMIT: u64 = 1 << 31;
-/// How much of a run on disk is read at once.
-const READ: u64 = 256 << 10;
+/// Target uncompressed block size.
+const BLOCK_BYTES: usize = 128 << 10;
+/// Maximum uncompressed block size. A larger size in a header means corruption.
+const MAX_BLOCK_BYTES: usize = 1 << 20;
+const HEADER_BYTES: usize = 12;
+/// Maximum key or value length. A larger length means corruption.
+const MAX_RECORD_BYTES: u64 = 1 << 31;
+/// Size of one read from a run on disk.
+const READ_BYTES: u64 = 256 << 10;
 
 fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
@@ -31,7 +31,7 @@ fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// The number at the start of `bytes` and its length; `None` if it is cut off.
+/// Decodes a varint and returns it with its length, or `None` if `bytes` ends too early.
 fn varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, Error> {
     let mut number = 0_u64;
     for (at, byte) in bytes.iter().take(10).enumerate() {
@@ -40,15 +40,15 @@ fn varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, Error> {
             return Ok(Some((number, at + 1)));
         }
     }
-    if bytes.len() >= 10 { Err(Error::Damaged("a number that does not end")) } else { Ok(None) }
+    if bytes.len() >= 10 { Err(Error::Damaged("varint is too long")) } else { Ok(None) }
 }
 
-/// Makes blocks of records.
+/// Encodes records into blocks.
 pub(crate) struct Packer {
     compress: bool,
     plain: Vec<u8>,
     packed: Vec<u8>,
-    /// For the compressor, kept from block to block.
+    /// Compression buffer, reused across blocks.
     scratch: Vec<u8>,
 }
 
@@ -63,15 +63,15 @@ impl Packer {
         put_varint(value.len() as u64, &mut self.plain);
         self.plain.extend_from_slice(key);
         self.plain.extend_from_slice(value);
-        if self.plain.len() >= BLOCK {
+        if self.plain.len() >= BLOCK_BYTES {
             self.end_block();
         }
     }
 
-    /// Completes the block: the next record begins another.
+    /// Completes the current block. The next record starts a new one.
     pub(crate) fn end_block(&mut self) {
         let plain = std::mem::take(&mut self.plain);
-        for piece in plain.chunks(BLOCK_LIMIT) {
+        for piece in plain.chunks(MAX_BLOCK_BYTES) {
             self.pack(piece);
         }
         self.plain = plain;
@@ -95,32 +95,32 @@ impl Packer {
         self.packed.extend_from_slice(stored);
     }
 
-    /// The complete blocks, to be taken away.
+    /// The completed blocks, which the caller may drain.
     pub(crate) fn packed(&mut self) -> &mut Vec<u8> {
         &mut self.packed
     }
 }
 
-/// Where a partition of a run lies.
+/// The storage of one partition of a run.
 #[derive(Clone)]
 pub(crate) enum Segment {
     /// In memory.
     Memory(Bytes),
     /// In a file.
     File {
-        /// The file.
+        /// The run file.
         file: Arc<dyn File>,
-        /// Where the partition begins in it.
+        /// Byte offset of the partition in the file.
         offset: u64,
-        /// Its bytes.
+        /// Length of the partition in bytes.
         length: u64,
     },
 }
 
-/// Reads a partition record by record. Reading blocks if it lies in a file.
+/// Decodes a partition record by record. Calls block on disk I/O for a file segment.
 pub(crate) struct Reader {
-    place: Segment,
-    /// Bytes of blocks, not yet unpacked.
+    segment: Segment,
+    /// Encoded blocks that have not been decoded yet.
     packed: Bytes,
     plain: Vec<u8>,
     at: usize,
@@ -129,12 +129,12 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(place: Segment) -> Self {
-        let (place, packed) = match place {
+    pub(crate) fn new(segment: Segment) -> Self {
+        let (segment, packed) = match segment {
             Segment::Memory(bytes) => (Segment::Memory(Bytes::new()), bytes),
             file @ Segment::File { .. } => (file, Bytes::new()),
         };
-        Self { place, packed, plain: Vec::new(), at: 0, key: (0, 0), value: (0, 0) }
+        Self { segment, packed, plain: Vec::new(), at: 0, key: (0, 0), value: (0, 0) }
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -145,7 +145,7 @@ impl Reader {
         &self.plain[self.value.0..self.value.1]
     }
 
-    /// Goes to the next record; `false` at the end.
+    /// Moves to the next record. Returns false at the end.
     pub(crate) fn advance(&mut self) -> Result<bool, Error> {
         loop {
             if self.parse()? {
@@ -153,7 +153,7 @@ impl Reader {
             }
             let left = self.plain.len() - self.at;
             if !self.unpack()? {
-                let torn = Error::Damaged("it ends within a record");
+                let torn = Error::Damaged("run ends inside a record");
                 return if left == 0 { Ok(false) } else { Err(torn) };
             }
         }
@@ -163,8 +163,8 @@ impl Reader {
         let bytes = &self.plain[self.at..];
         let Some((key, first)) = varint(bytes)? else { return Ok(false) };
         let Some((value, second)) = varint(&bytes[first..])? else { return Ok(false) };
-        if key > RECORD_LIMIT || value > RECORD_LIMIT {
-            return Err(Error::Damaged("a record that is too long"));
+        if key > MAX_RECORD_BYTES || value > MAX_RECORD_BYTES {
+            return Err(Error::Damaged("record is too long"));
         }
         let begin = self.at + first + second;
         let middle = begin + key as usize;
@@ -176,9 +176,9 @@ impl Reader {
         Ok(true)
     }
 
-    /// Appends the next block to what is left; `false` at the end.
+    /// Decodes the next block and appends it to the unread data. Returns false at the end.
     fn unpack(&mut self) -> Result<bool, Error> {
-        if !self.have(HEAD)? {
+        if !self.fill(HEADER_BYTES)? {
             return Ok(false);
         }
         let word = |at: usize| {
@@ -187,15 +187,15 @@ impl Reader {
             u32::from_le_bytes(four)
         };
         let (stored, length, crc) = (word(0) as usize, word(4) as usize, word(8));
-        if length > BLOCK_LIMIT || stored > length {
-            return Err(Error::Damaged("a block that is too long"));
+        if length > MAX_BLOCK_BYTES || stored > length {
+            return Err(Error::Damaged("block is too long"));
         }
-        if !self.have(HEAD + stored)? {
-            return Err(Error::Damaged("it ends within a block"));
+        if !self.fill(HEADER_BYTES + stored)? {
+            return Err(Error::Damaged("run ends inside a block"));
         }
-        let block = self.packed.split_to(HEAD + stored).slice(HEAD..);
+        let block = self.packed.split_to(HEADER_BYTES + stored).slice(HEADER_BYTES..);
         if crc_fast::crc32_iscsi(&block) != crc {
-            return Err(Error::Damaged("a block fails its checksum"));
+            return Err(Error::Damaged("block checksum mismatch"));
         }
         self.plain.drain(..self.at);
         self.at = 0;
@@ -207,20 +207,22 @@ impl Reader {
         self.plain.resize(begin + length, 0);
         match lz4_flex::block::decompress_into(&block, &mut self.plain[begin..]) {
             Ok(got) if got == length => Ok(true),
-            _ => Err(Error::Damaged("a block that does not unpack")),
+            _ => Err(Error::Damaged("block cannot be decompressed")),
         }
     }
 
-    /// Makes `want` packed bytes ready; `false` if nothing at all is left.
-    fn have(&mut self, want: usize) -> Result<bool, Error> {
+    /// Buffers at least `want` encoded bytes. Returns false if the partition has no bytes left.
+    fn fill(&mut self, want: usize) -> Result<bool, Error> {
         if self.packed.len() >= want {
             return Ok(true);
         }
         let kept = self.packed.len();
-        let Segment::File { file, offset, length } = &mut self.place else { return short(kept) };
-        let take = READ.max((want - kept) as u64).min(*length);
+        let Segment::File { file, offset, length } = &mut self.segment else {
+            return end_of_input(kept);
+        };
+        let take = READ_BYTES.max((want - kept) as u64).min(*length);
         if kept as u64 + take < want as u64 {
-            return short(kept + take as usize);
+            return end_of_input(kept + take as usize);
         }
         let mut bytes = vec![0; kept + take as usize];
         bytes[..kept].copy_from_slice(&self.packed);
@@ -233,8 +235,8 @@ impl Reader {
     }
 }
 
-fn short(left: usize) -> Result<bool, Error> {
-    if left == 0 { Ok(false) } else { Err(Error::Damaged("it ends within a block")) }
+fn end_of_input(left: usize) -> Result<bool, Error> {
+    if left == 0 { Ok(false) } else { Err(Error::Damaged("run ends inside a block")) }
 }
 
 #[cfg(test)]
@@ -266,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_packed_is_read_back(
+        fn records_round_trip(
             records in prop::collection::vec(
                 (prop::collection::vec(any::<u8>(), 0..30), prop::collection::vec(0_u8..3, 0..300)), 0..200),
             compress in any::<bool>(),
@@ -275,7 +277,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused_without_a_panic(
+        fn corrupt_input_fails_without_panic(
             bytes in prop::collection::vec(any::<u8>(), 0..100),
             flip in 0_usize..5000,
         ) {
@@ -283,12 +285,12 @@ mod tests {
             let mut packed = pack(&vec![(b"key".to_vec(), vec![7; 3000]); 3], true).to_vec();
             let at = flip % packed.len();
             packed[at] ^= 1 << (flip % 8);
-            assert!(unpack(packed.into()).is_err(), "a flipped bit at {at} was not noticed");
+            assert!(unpack(packed.into()).is_err(), "a flipped bit at {at} was not detected");
         }
     }
 
     #[test]
-    fn a_value_longer_than_any_block_is_whole() {
+    fn value_may_span_blocks() {
         let records = vec![
             (b"a".to_vec(), vec![1; 5_000_000]),
             (
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_off_bytes_are_damage_not_an_end() {
+    fn truncation_is_an_error() {
         let packed = pack(&vec![(b"key".to_vec(), b"value".to_vec()); 50], false);
         for length in 1..packed.len() {
             assert!(unpack(packed.slice(..length)).is_err(), "{length}");

@@ -1,5 +1,4 @@
-//! Sorted records, one group of equal keys after the other, and who reduces them. What a reducer does with a group
-//! is not known here.
+//! The interface of sorted record streams, and a filter that skips bad key groups.
 
 use std::{cmp::Ordering, collections::VecDeque};
 
@@ -10,69 +9,70 @@ use crate::{
         raw::{RawOutput, RawReducer},
     },
     error::Error,
-    worker::watchdog::Turns,
+    worker::watchdog::Watchdog,
 };
 
-/// Records in order.
+/// A cursor over sorted records.
 pub(crate) trait Sorted {
-    /// Goes to the next record, at first to the first; `false` at the end.
+    /// Moves to the next record, or to the first one on the first call. Returns false at the end.
     fn advance(&mut self) -> Result<bool, Error>;
-    /// The key of the record.
+    /// The key of the current record.
     fn key(&self) -> &[u8];
-    /// Its value.
+    /// The value of the current record.
     fn value(&self) -> &[u8];
 }
 
-/// Sorted records without some groups of equal keys.
-pub(crate) struct Without<S> {
+/// Filters selected key groups out of a sorted stream.
+pub(crate) struct SkipGroups<S> {
     source: S,
     order: Order,
-    /// The numbers of the groups that are still to be left out, counted from 0.
+    /// 0-based indexes of the remaining groups to skip, in ascending order.
     skip: VecDeque<u64>,
-    /// The present group: its key, and whether it is left out.
+    /// Key of the current group.
     key: Option<Vec<u8>>,
-    is_out: bool,
-    /// Of the next group.
+    /// Whether the current group is skipped.
+    skipping: bool,
+    /// Index of the next group.
     next: u64,
-    /// Groups and records that were left out.
+    /// Number of groups and of records skipped so far.
     pub(crate) skipped: (u64, u64),
 }
 
-impl<S: Sorted> Without<S> {
+impl<S: Sorted> SkipGroups<S> {
     pub(crate) fn new(source: S, order: &Order, mut skip: Vec<u64>) -> Self {
         skip.sort_unstable();
         skip.dedup();
         let (order, skip) = (order.clone(), skip.into());
-        Self { source, order, skip, key: None, is_out: false, next: 0, skipped: (0, 0) }
+        Self { source, order, skip, key: None, skipping: false, next: 0, skipped: (0, 0) }
     }
 
-    /// Looks at the next record.
-    fn is_left_out(&mut self) -> bool {
+    /// Tracks group boundaries and returns whether the current record is skipped.
+    fn should_skip(&mut self) -> bool {
         let Self { source, order, key, .. } = self;
-        let is_in = |key: &Vec<u8>| order.compare(key, source.key()) == Ordering::Equal;
-        if !key.as_ref().is_some_and(is_in) {
+        let same_group = |key: &Vec<u8>| order.compare(key, source.key()) == Ordering::Equal;
+        if !key.as_ref().is_some_and(same_group) {
             *key = Some(source.key().to_vec());
-            if self.is_out {
+            if self.skipping {
                 self.skip.pop_front();
             }
-            self.is_out = self.skip.front() == Some(&self.next);
+            self.skipping = self.skip.front() == Some(&self.next);
             self.next += 1;
-            if self.is_out {
+            if self.skipping {
                 self.skipped.0 += 1;
             }
         }
-        self.is_out
+        self.skipping
     }
 }
 
-impl<S: Sorted> Sorted for Without<S> {
+impl<S: Sorted> Sorted for SkipGroups<S> {
     fn advance(&mut self) -> Result<bool, Error> {
         while self.source.advance()? {
-            // Behind the last one there is nothing to look for.
+            // After the last skipped group, keys no longer need comparing.
             if self.skip.is_empty() {
                 return Ok(true);
             }
-            if !self.is_left_out() {
+            if !self.should_skip() {
                 return Ok(true);
             }
             self.skipped.1 += 1;
@@ -90,81 +90,82 @@ impl<S: Sorted> Sorted for Without<S> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum At {
-    /// The first value was not yet taken.
+enum Position {
+    /// The first value has not been returned yet.
     First,
     Within,
-    /// At the first record of the next group.
+    /// The source is at the first record of the next group.
     Next,
     End,
 }
 
-/// The values of one key, one after the other; only the present one is in memory.
+/// Streams the values of one key. Only the current value is held in memory.
 struct Group<'a> {
     source: &'a mut dyn Sorted,
     order: &'a Order,
     key: &'a [u8],
-    at: At,
+    at: Position,
     taken: u64,
-    turns: &'a Turns,
+    watchdog: &'a Watchdog,
 }
 
 impl Group<'_> {
-    /// Goes to the next value; `false` if there is none.
+    /// Moves to the next value. Returns false at the end of the group.
     fn advance(&mut self) -> Result<bool, Error> {
         match self.at {
-            At::Next | At::End => return Ok(false),
-            At::First => self.at = At::Within,
-            At::Within => {
+            Position::Next | Position::End => return Ok(false),
+            Position::First => self.at = Position::Within,
+            Position::Within => {
                 if !self.source.advance()? {
-                    self.at = At::End;
+                    self.at = Position::End;
                 } else if self.order.compare(self.source.key(), self.key) != Ordering::Equal {
-                    self.at = At::Next;
+                    self.at = Position::Next;
                 }
             }
         }
-        let is_one = self.at == At::Within;
-        self.taken += u64::from(is_one);
-        Ok(is_one)
+        let has_value = self.at == Position::Within;
+        self.taken += u64::from(has_value);
+        Ok(has_value)
     }
 }
 
 impl NextValue for Group<'_> {
     fn next_value(&mut self) -> Result<Option<&[u8]>, Error> {
-        let turns = self.turns;
-        Ok(turns.pass_to(|| self.advance())?.then(|| self.source.value()))
+        let watchdog = self.watchdog;
+        Ok(watchdog.switch(|| self.advance())?.then(|| self.source.value()))
     }
 }
 
-/// What was seen while reducing.
+/// Input counts of a reducer run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ReduceStats {
     pub(crate) records: u64,
     pub(crate) groups: u64,
 }
 
-/// Gives every group of `source` to `reducer`, whose turns are told to `turns`.
+/// Calls `reducer` on every key group of `source`. `watchdog` times the calls.
 pub(crate) fn reduce(
     source: &mut dyn Sorted,
     order: &Order,
     reducer: &mut dyn RawReducer,
     out: &mut dyn RawOutput,
-    turns: &Turns,
-) -> Result<Seen, Error> {
-    let mut seen = Seen::default();
+    watchdog: &Watchdog,
+) -> Result<ReduceStats, Error> {
+    let mut stats = ReduceStats::default();
     let mut more = source.advance()?;
     let mut key = Vec::new();
     while more {
         key.clear();
         key.extend_from_slice(source.key());
-        let mut values = Group { source, order, key: &key, at: At::First, taken: 0, turns };
-        turns.pass_to(|| reducer.reduce(&key, &mut values, out))?;
-        // What it did not want to see.
+        let mut values =
+            Group { source, order, key: &key, at: Position::First, taken: 0, watchdog };
+        watchdog.switch(|| reducer.reduce(&key, &mut values, out))?;
+        // Skip the values that the reducer did not read.
         while values.advance()? {}
-        more = values.at == At::Next;
-        seen.records += values.taken;
-        seen.groups += 1;
+        more = values.at == Position::Next;
+        stats.records += values.taken;
+        stats.groups += 1;
     }
-    turns.pass_to(|| reducer.finish(out))?;
-    Ok(seen)
+    watchdog.switch(|| reducer.finish(out))?;
+    Ok(stats)
 }

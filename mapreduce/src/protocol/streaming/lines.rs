@@ -1,17 +1,17 @@
-//! Lines as keys and values: cutting what programs write, and making what they read. Pure.
+//! Converts between lines and key-value records for streaming programs.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    data::input::record::{Cutter, RecordFormat},
+    data::input::record::{RecordFormat, RecordParser},
     error::Error,
 };
 
-/// Where the key of a line ends.
+/// Defines where the key of a line ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Format {
     pub(crate) separator: String,
-    /// Fields of the key.
+    /// Number of fields in the key.
     pub(crate) fields: usize,
 }
 
@@ -22,7 +22,7 @@ impl Default for Format {
 }
 
 impl Format {
-    /// The key and the value, which is empty if there is no separator.
+    /// Splits a line into key and value. The value is empty if there are too few separators.
     pub(crate) fn split<'a>(&self, line: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let separator = self.separator.as_bytes();
         let mut from = 0;
@@ -38,17 +38,18 @@ impl Format {
     }
 }
 
-/// A line of key and value. The separator is there for an empty value too, as in Hadoop: programs may rely on it.
+/// The parts of a line. As in Hadoop, the separator is present even for an empty value, and
+/// programs may rely on that.
 pub(crate) fn line<'a>(key: &'a [u8], value: &'a [u8], separator: &'a str) -> [&'a [u8]; 4] {
     [key, separator.as_bytes(), value, b"\n"]
 }
 
-/// Cuts what a program writes into lines.
-pub(crate) struct Said(Cutter);
+/// Splits a program's output into lines.
+pub(crate) struct LineSplitter(RecordParser);
 
-impl Said {
+impl LineSplitter {
     pub(crate) fn new() -> Self {
-        Self(Cutter::new(&RecordFormat::Delimited(b"\n".to_vec()), 0, u64::MAX))
+        Self(RecordParser::new(&RecordFormat::Delimited(b"\n".to_vec()), 0, u64::MAX))
     }
 
     pub(crate) fn feed(
@@ -56,20 +57,20 @@ impl Said {
         bytes: &[u8],
         emit: &mut impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.0.feed(bytes, &mut |cut| emit(cut.bytes)).map(|_| ())
+        self.0.feed(bytes, &mut |parsed| emit(parsed.bytes)).map(|_| ())
     }
 
     pub(crate) fn finish(
         self,
         emit: &mut impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.0.finish(&mut |cut| emit(cut.bytes))
+        self.0.finish(&mut |parsed| emit(parsed.bytes))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Format, Said, line};
+    use super::{Format, LineSplitter, line};
 
     fn split<'a>(format: &Format, text: &'a str) -> (&'a str, &'a str) {
         let (key, value) = format.split(text.as_bytes());
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_goes_up_to_the_first_tab_and_a_line_without_one_has_an_empty_value() {
+    fn key_ends_at_first_tab() {
         let format = Format::default();
         assert_eq!(split(&format, "a\tb\tc"), ("a", "b\tc"));
         assert_eq!(split(&format, "abc"), ("abc", ""));
@@ -86,30 +87,30 @@ mod tests {
     }
 
     #[test]
-    fn another_separator_and_more_fields_make_a_longer_key() {
+    fn custom_separator_and_key_fields() {
         let format = Format { separator: ".".to_owned(), fields: 4 };
         assert_eq!(split(&format, "11.12.1.2.rest.x"), ("11.12.1.2", "rest.x"));
         assert_eq!(split(&format, "11.12.1"), ("11.12.1", ""));
     }
 
     #[test]
-    fn an_empty_value_has_its_separator() {
+    fn empty_value_keeps_separator() {
         assert_eq!(line(b"k", b"", "=").concat(), b"k=\n");
         assert_eq!(line(b"k", b"v", "=").concat(), b"k=v\n");
     }
 
     #[test]
-    fn the_last_line_needs_no_end() {
+    fn last_line_needs_no_newline() {
         let mut lines = Vec::new();
-        let mut said = Said::new();
+        let mut splitter = LineSplitter::new();
         let mut take = |line: &[u8]| {
             lines.push(String::from_utf8_lossy(line).into_owned());
             Ok(())
         };
         for bytes in [&b"a\nb"[..], b"c\n\n", b"d"] {
-            said.feed(bytes, &mut take).unwrap();
+            splitter.feed(bytes, &mut take).unwrap();
         }
-        said.finish(&mut take).unwrap();
+        splitter.finish(&mut take).unwrap();
         assert_eq!(lines, ["a", "bc", "", "d"]);
     }
 }

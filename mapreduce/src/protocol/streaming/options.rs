@@ -1,6 +1,5 @@
-//! The command line of Hadoop Streaming: `-input ... -output ... -mapper ...`, with the generic options `-D`,
-//! `-files` and `-archives`, turned into a job. Files are named by host paths here; where they lie in the file
-//! system is the caller's business.
+//! Parses a Hadoop Streaming command line (`-input`, `-output`, `-mapper`, `-D`, `-files` and so
+//! on) into a job spec. Paths stay as typed; the caller maps them into the file system.
 
 use std::{
     cell::RefCell,
@@ -18,40 +17,40 @@ use crate::{
     protocol::spec::{JobSpec, Program, Shuffle},
 };
 
-/// A file or archive to be given along, as it was named.
+/// A file or archive that the command line asks to ship with the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileToShip {
-    /// The host path.
+    /// Path on the submitter's host.
     pub path: String,
-    /// What it is called in the tasks' directory.
+    /// Name in the tasks' working directory.
     pub name: String,
-    /// To be unpacked.
+    /// Whether to unpack the file.
     pub archive: bool,
 }
 
-/// A command line, understood.
+/// A parsed streaming command line.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// The job; inputs and output are as they were typed.
+    /// The job spec, with input and output paths as typed.
     pub spec: JobSpec,
-    /// Files to be given along.
+    /// Files to ship with the job.
     pub give: Vec<FileToShip>,
-    /// On any local path, without a cluster.
+    /// Run on local paths without a cluster.
     pub local: bool,
-    /// The cluster, if one was named.
+    /// The value of `--cluster`.
     pub cluster: Option<String>,
     /// Print JSON.
     pub json: bool,
-    /// The port of a status page.
+    /// Port of the status page.
     pub page: Option<u16>,
-    /// Say more.
+    /// Print more details.
     pub verbose: bool,
-    /// Properties of Hadoop that change nothing here.
+    /// Hadoop properties that were set but have no effect.
     pub ignored: Vec<String>,
 }
 
 impl Options {
-    /// The job, with what is given along where it was put.
+    /// Completes the spec with the resolved input, output and shipped file paths.
     #[must_use]
     pub fn into_spec(
         self,
@@ -67,9 +66,9 @@ impl Options {
     }
 }
 
-/// What was typed, before it is put together.
+/// The raw option values.
 #[derive(Default)]
-struct Typed {
+struct RawOptions {
     inputs: Vec<String>,
     output: Option<String>,
     mapper: Option<String>,
@@ -90,78 +89,78 @@ struct Typed {
     lazy: bool,
     map_debug: Option<String>,
     reduce_debug: Option<String>,
-    /// Properties that were looked for.
-    known: RefCell<BTreeSet<String>>,
+    /// Names of the properties that the parser has looked up.
+    looked_up: RefCell<BTreeSet<String>>,
 }
 
-/// What the names of Hadoop's own properties begin with; all others are the programs'.
-const HADOOP: [&str; 8] =
+/// Prefixes of Hadoop's own properties. All other properties belong to the user's programs.
+const HADOOP_PREFIXES: [&str; 8] =
     ["mapreduce.", "mapred.", "stream.", "dfs.", "fs.", "io.", "yarn.", "ipc."];
 
-/// How the command is used.
+/// The usage text, appended to parse errors.
 const USAGE: &str = "\
 usage: plumeria mr streaming [generic options] -input PATH -output DIR -mapper CMD [options]
 
-  -input PATH           file, directory or pattern; may be given several times
-  -output DIR           made by the job; must not exist yet
-  -mapper CMD           reads lines, writes lines: key, tab, value (default: the lines as they are)
-  -reducer CMD|NONE     reads the sorted lines; NONE: the maps' output is the result; aggregate: no program but Hadoop's
-                        aggregators, for keys such as LongValueSum:NAME
-  -combiner CMD         run on each map's sorted output
+  -input PATH           file, directory or pattern; may be repeated
+  -output DIR           output directory; must not exist
+  -mapper CMD           reads lines and writes key<TAB>value lines (default: pass through)
+  -reducer CMD|NONE     reads the sorted lines; NONE skips the reduce phase; `aggregate` uses
+                        Hadoop's aggregators, for keys such as LongValueSum:NAME
+  -combiner CMD         runs on each map's sorted output
   -partitioner CLASS    HashPartitioner or KeyFieldBasedPartitioner
-  -numReduceTasks N     parts of the output (default 1)
+  -numReduceTasks N     number of output parts (default 1)
   -inputformat CLASS    TextInputFormat, KeyValueTextInputFormat, FixedLengthInputFormat, WholeFileInputFormat
   -outputformat CLASS   TextOutputFormat
-  -cmdenv NAME=VALUE    in the environment of the programs
-  -file PATH            given along with the job, found in the tasks' directory
-  -lazyOutput           parts without any record are left out
-  -mapdebug CMD         run when a map has failed, with the names of four files: its standard output (empty) and error, a
-                        log (empty) and the properties; what it says is told with the failure
-  -reducedebug CMD      the same for reduces
-  -verbose              say more
+  -cmdenv NAME=VALUE    set an environment variable for the programs
+  -file PATH            ship a file to the tasks' working directory
+  -lazyOutput           omit empty output parts
+  -mapdebug CMD         runs after a failed map with four file arguments: stdout (empty), stderr,
+                        syslog (empty) and job properties; its output is added to the error
+  -reducedebug CMD      like -mapdebug, for reduces
+  -verbose              print more details
 generic options
-  -D NAME=VALUE         a property; see docs/mapreduce.md for those that matter
-  -files A,B#NAME       as -file, separated by commas
-  -archives A,B#NAME    tar, zip and jar archives, unpacked into directories
-of Plumeria
-  --local               on any local path, without a cluster
-  --cluster CLUSTER     if it is not to be found by the paths
-  --page PORT           show the job in a browser of this machine
-  --json                the result as JSON";
+  -D NAME=VALUE         set a property; see docs/mapreduce.md for the supported ones
+  -files A,B#NAME       like -file, for a comma-separated list
+  -archives A,B#NAME    ship tar, zip or jar archives and unpack them into directories
+Plumeria options
+  --local               run on local paths, without a cluster
+  --cluster CLUSTER     the cluster to use, if the paths do not identify it
+  --page PORT           serve a status page on localhost
+  --json                print the result as JSON";
 
 fn usage(text: impl std::fmt::Display) -> Error {
     Error::Spec(format!("{text}\n{USAGE}"))
 }
 
-/// Understands a command line.
+/// Parses a streaming command line.
 ///
 /// # Errors
-/// What is wrong with it, and how it is used.
+/// [`Error::Spec`] with the problem and the usage text.
 pub fn parse(arguments: &[String]) -> Result<Options, Error> {
-    let mut typed = Typed::default();
+    let mut raw = RawOptions::default();
     let mut rest = arguments.iter();
     while let Some(option) = rest.next() {
-        // `-Dname=value` is as good as `-D name=value`.
+        // `-Dname=value` is equivalent to `-D name=value`.
         if let Some(property) = option.strip_prefix("-D").filter(|rest| !rest.is_empty()) {
-            typed.property(property)?;
+            raw.property(property)?;
             continue;
         }
         match option.as_str() {
-            "--local" => typed.local = true,
-            "--json" => typed.json = true,
-            "-verbose" => typed.verbose = true,
-            "-lazyOutput" => typed.lazy = true,
+            "--local" => raw.local = true,
+            "--json" => raw.json = true,
+            "-verbose" => raw.verbose = true,
+            "-lazyOutput" => raw.lazy = true,
             _ => {
                 let value =
                     rest.next().ok_or_else(|| usage(format_args!("{option} needs a value")));
-                typed.take(option, value)?;
+                raw.take(option, value)?;
             }
         }
     }
-    typed.options()
+    raw.options()
 }
 
-impl Typed {
+impl RawOptions {
     fn take(&mut self, option: &str, value: Result<&String, Error>) -> Result<(), Error> {
         let once = match option {
             "-input" => {
@@ -172,19 +171,19 @@ impl Typed {
             "-cmdenv" => {
                 let value = value?;
                 let pair = value.split_once('=');
-                let (name, value) =
-                    pair.ok_or_else(|| usage(format_args!("-cmdenv {value} has no =")))?;
+                let (name, value) = pair
+                    .ok_or_else(|| usage(format_args!("-cmdenv {value}: expected NAME=VALUE")))?;
                 self.environment.insert(name.to_owned(), value.to_owned());
                 return Ok(());
             }
             "-D" => return self.property(value?),
             "-file" => {
-                self.give(value?, false);
+                self.ship(value?, false);
                 return Ok(());
             }
             "-files" | "-archives" | "-cacheFile" | "-cacheArchive" => {
                 let archive = option == "-archives" || option == "-cacheArchive";
-                value?.split(',').for_each(|path| self.give(path, archive));
+                value?.split(',').for_each(|path| self.ship(path, archive));
                 return Ok(());
             }
             "-output" => &mut self.output,
@@ -199,7 +198,7 @@ impl Typed {
             "-numReduceTasks" | "-numreducetasks" => &mut self.reduces,
             "--cluster" => &mut self.cluster,
             "--page" => &mut self.page,
-            _ => return Err(usage(format_args!("{option} is no option of a streaming job"))),
+            _ => return Err(usage(format_args!("unknown streaming option {option}"))),
         };
         let value = value?;
         if once.replace(value.clone()).is_some() {
@@ -209,46 +208,49 @@ impl Typed {
     }
 
     fn property(&mut self, text: &str) -> Result<(), Error> {
-        let (name, value) =
-            text.split_once('=').ok_or_else(|| usage(format_args!("-D {text} has no =")))?;
+        let (name, value) = text
+            .split_once('=')
+            .ok_or_else(|| usage(format_args!("-D {text}: expected NAME=VALUE")))?;
         self.properties.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
 
-    fn give(&mut self, path: &str, archive: bool) {
+    fn ship(&mut self, path: &str, archive: bool) {
         let (path, name) = path.split_once('#').unwrap_or((path, ""));
         let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         let name = if name.is_empty() { last } else { name };
         self.give.push(FileToShip { path: path.to_owned(), name: name.to_owned(), archive });
     }
 
-    /// The first property of `names` that is set: new names before old ones.
+    /// The value of the first property in `names` that is set. List current names before deprecated
+    /// ones.
     fn get(&self, names: &[&str]) -> Option<&str> {
-        self.known.borrow_mut().extend(names.iter().map(|name| (*name).to_owned()));
+        self.looked_up.borrow_mut().extend(names.iter().map(|name| (*name).to_owned()));
         names.iter().find_map(|name| self.properties.get(*name)).map(String::as_str)
     }
 
-    /// Properties that nobody has looked for, although they are not the programs' own.
+    /// Hadoop properties that were set but never looked up.
     fn ignored(&self) -> Vec<String> {
-        let known = self.known.borrow();
-        let is_hadoop_s = |name: &&String| HADOOP.iter().any(|begin| name.starts_with(begin));
-        let names = self.properties.keys().filter(is_hadoop_s);
-        names.filter(|name| !known.contains(*name)).cloned().collect()
+        let looked_up = self.looked_up.borrow();
+        let is_hadoop =
+            |name: &&String| HADOOP_PREFIXES.iter().any(|begin| name.starts_with(begin));
+        let names = self.properties.keys().filter(is_hadoop);
+        names.filter(|name| !looked_up.contains(*name)).cloned().collect()
     }
 
     fn number<T: std::str::FromStr>(&self, names: &[&str]) -> Result<Option<T>, Error> {
         let Some(text) = self.get(names) else { return Ok(None) };
-        let bad = || usage(format_args!("{}={text} is no number that fits", names[0]));
+        let bad = || usage(format_args!("{}={text} is not a valid number", names[0]));
         text.trim().parse().map(Some).map_err(|_| bad())
     }
 
-    /// As Hadoop reads it: what is neither true nor false says nothing.
-    fn flag(&self, names: &[&str], usual: bool) -> bool {
+    /// Reads a boolean. As in Hadoop, an invalid value gives the default.
+    fn flag(&self, names: &[&str], default: bool) -> bool {
         let text = self.get(names).unwrap_or_default().trim().to_ascii_lowercase();
-        text.parse().unwrap_or(usual)
+        text.parse().unwrap_or(default)
     }
 
-    /// A size that is told in MiB, in bytes; Hadoop's -1 is none.
+    /// Reads a size in MiB and returns bytes. Hadoop's -1 means no limit.
     fn memory(&self, names: &[&str]) -> Result<Option<u64>, Error> {
         let megabytes = self.number::<i64>(names)?.and_then(|size| u64::try_from(size).ok());
         Ok(megabytes.filter(|size| *size > 0).map(|size| size << 20))
@@ -256,21 +258,21 @@ impl Typed {
 
     fn command(&self, text: Option<&str>) -> Result<Option<Vec<String>>, Error> {
         let Some(text) = text else { return Ok(None) };
-        // Hadoop's classes for "as it is", by any of their names.
+        // Hadoop's identity classes, in any package.
         if matches!(text.rsplit('.').next(), Some("IdentityMapper" | "IdentityReducer")) {
             return Ok(None);
         }
         if self.flag(&["plumeria.shell"], false) {
             return Ok(Some(vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()]));
         }
-        let words = words::split(text)
-            .ok_or_else(|| usage(format_args!("a quote is not closed in {text:?}")))?;
+        let words =
+            words::split(text).ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?;
         if words.is_empty() {
             return Err(usage("a command is empty"));
         }
         if words.iter().any(|word| word == "|") {
             return Err(usage(format_args!(
-                "a pipe in {text:?} needs a shell: say -D plumeria.shell=true, or put it into a script"
+                "the pipe in {text:?} needs a shell; set -D plumeria.shell=true or use a script"
             )));
         }
         Ok(Some(words))
@@ -298,11 +300,13 @@ impl Typed {
                 let name = "fixedlengthinputformat.record.length";
                 let length = self.number(&[name])?;
                 let length = length.filter(|length| *length > 0);
-                let length = length.ok_or_else(|| usage(format_args!("say -D {name}=BYTES")))?;
+                let length = length.ok_or_else(|| {
+                    usage(format_args!("FixedLengthInputFormat needs -D {name}=BYTES"))
+                })?;
                 Ok((RecordFormat::Fixed(length), None))
             }
             "WholeFileInputFormat" => Ok((RecordFormat::Whole, None)),
-            _ => Err(usage(format_args!("there is no input format {format}"))),
+            _ => Err(usage(format_args!("unsupported input format {format}"))),
         }
     }
 
@@ -324,7 +328,7 @@ impl Typed {
                 ]);
                 shuffle.sort_by(Fields::parse(options.unwrap_or_default(), separator)?);
             }
-            Some(other) => return Err(usage(format_args!("there is no comparator {other}"))),
+            Some(other) => return Err(usage(format_args!("unsupported comparator {other}"))),
         }
         let class = self
             .partitioner
@@ -339,14 +343,15 @@ impl Typed {
                 ]);
                 let count = self.number::<usize>(&["num.key.fields.for.partition"])?;
                 match (options, count) {
-                    (Some(options), _) => shuffle.spread_by(Fields::parse(options, separator)?),
-                    (None, Some(count)) => shuffle.spread_by(Fields::first(count, separator)?),
+                    (Some(options), _) => shuffle.partition_by(Fields::parse(options, separator)?),
+                    (None, Some(count)) => shuffle.partition_by(Fields::first(count, separator)?),
                     (None, None) => shuffle.partitioner = Partitioner::Hadoop,
                 }
             }
             Some(other) => {
                 return Err(usage(format_args!(
-                    "there is no partitioner {other}: HashPartitioner and KeyFieldBasedPartitioner are"
+                    "unsupported partitioner {other}; use HashPartitioner or \
+                     KeyFieldBasedPartitioner"
                 )));
             }
         }
@@ -368,9 +373,9 @@ impl Typed {
             return Ok(0);
         }
         match &self.reduces {
-            Some(text) => {
-                text.parse().map_err(|_| usage(format_args!("-numReduceTasks {text} is no number")))
-            }
+            Some(text) => text
+                .parse()
+                .map_err(|_| usage(format_args!("-numReduceTasks {text} is not a valid number"))),
             None => {
                 Ok(self.number(&["mapreduce.job.reduces", "mapred.reduce.tasks"])?.unwrap_or(1))
             }
@@ -378,26 +383,26 @@ impl Typed {
     }
 
     fn split_bytes(&self) -> Result<u64, Error> {
-        let least = self
+        let min = self
             .number(&["mapreduce.input.fileinputformat.split.minsize", "mapred.min.split.size"])?;
-        let most = self
+        let max = self
             .number(&["mapreduce.input.fileinputformat.split.maxsize", "mapred.max.split.size"])?;
         let block = self.number(&["dfs.blocksize"])?.unwrap_or(32 << 20);
-        Ok(most.unwrap_or(u64::MAX).min(block).max(least.unwrap_or(1)).max(1))
+        Ok(max.unwrap_or(u64::MAX).min(block).max(min.unwrap_or(1)).max(1))
     }
 
-    /// Bad records of a split that may be skipped, and bad key groups of a partition.
+    /// The limits on skipped records per split and skipped key groups per partition.
     fn skip(&self) -> Result<(u32, u32), Error> {
-        let most = |names: [&str; 2]| {
+        let max = |names: [&str; 2]| {
             Ok::<_, Error>(self.number::<u64>(&names)?.unwrap_or(0).min(1_000_000) as u32)
         };
         Ok((
-            most(["mapreduce.map.skip.maxrecords", "mapred.skip.map.max.skip.records"])?,
-            most(["mapreduce.reduce.skip.maxgroups", "mapred.skip.reduce.max.skip.groups"])?,
+            max(["mapreduce.map.skip.maxrecords", "mapred.skip.map.max.skip.records"])?,
+            max(["mapreduce.reduce.skip.maxgroups", "mapred.skip.reduce.max.skip.groups"])?,
         ))
     }
 
-    /// Told as a part of 1.
+    /// Converts the slow-start fraction to a percentage.
     fn early_percent(&self) -> Result<u32, Error> {
         let names = [
             "mapreduce.job.reduce.slowstart.completedmaps",
@@ -406,14 +411,14 @@ impl Typed {
         let Some(text) = self.get(&names) else { return Ok(JobSpec::default().early_percent) };
         let part = text.parse::<f64>().ok().filter(|part| (0.0..=1.0).contains(part));
         let percent = part.map(|part| (part * 100.0).ceil() as u32);
-        percent.ok_or_else(|| usage(format_args!("{}={text} is no part of 1", names[0])))
+        percent.ok_or_else(|| usage(format_args!("{}={text} must be between 0 and 1", names[0])))
     }
 
     fn weight(&self) -> Result<u32, Error> {
         match self.get(&["mapreduce.job.priority", "mapred.job.priority"]) {
             None => Ok(crate::protocol::spec::weight("NORMAL").unwrap_or(4)),
             Some(text) => crate::protocol::spec::weight(text)
-                .ok_or_else(|| usage(format_args!("there is no priority {text}"))),
+                .ok_or_else(|| usage(format_args!("unknown priority {text}"))),
         }
     }
 
@@ -427,17 +432,17 @@ impl Typed {
         match codec.map(|codec| codec.rsplit('.').next().unwrap_or(codec)) {
             None | Some("GzipCodec" | "DefaultCodec") => Ok(on),
             Some(other) if on => {
-                Err(usage(format_args!("there is no codec {other}: GzipCodec is")))
+                Err(usage(format_args!("unsupported codec {other}; use GzipCodec")))
             }
             Some(_) => Ok(false),
         }
     }
 
-    /// What is run when a task of a kind has failed.
-    fn debug(&self, typed: Option<&str>, kind: &str) -> Result<Option<Vec<String>>, Error> {
+    /// The debug script for tasks of `kind` (`map` or `reduce`).
+    fn debug(&self, raw: Option<&str>, kind: &str) -> Result<Option<Vec<String>>, Error> {
         let new = format!("mapreduce.{kind}.debug.script");
         let old = format!("mapred.{kind}.task.debug.script");
-        self.command(typed.or_else(|| self.get(&[&new, &old])))
+        self.command(raw.or_else(|| self.get(&[&new, &old])))
     }
 
     fn backups(&self) -> (bool, bool) {
@@ -499,7 +504,7 @@ impl Typed {
         }
         match self.output_format.as_deref().map(|class| class.rsplit('.').next().unwrap_or(class)) {
             None | Some("TextOutputFormat") => {}
-            Some(other) => return Err(usage(format_args!("there is no output format {other}"))),
+            Some(other) => return Err(usage(format_args!("unsupported output format {other}"))),
         }
         let (records, key_value) = self.records()?;
         let name = self.get(&["mapreduce.job.name", "mapred.job.name"]).unwrap_or("streaming");
@@ -510,7 +515,7 @@ impl Typed {
         let mut give = self.give.clone();
         let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = &mut programs;
         for command in [mapper, combiner, reducer, map_debug, reduce_debug] {
-            give_along(command, &mut give);
+            ship_program(command, &mut give);
         }
         let (skip, skip_groups) = self.skip()?;
         let spec = JobSpec {
@@ -522,7 +527,7 @@ impl Typed {
             records,
             shuffle: Some(self.shuffle()?),
             split_bytes: self.split_bytes()?,
-            // One file a task: its name is in the environment.
+            // Each task reads one file, because the file name is in its environment.
             together: false,
             hidden: false,
             nested: self.flag(&nested, false),
@@ -539,30 +544,30 @@ impl Typed {
             ..JobSpec::default()
         };
         let page = self.page.as_deref().map(str::parse).transpose();
-        let page = page.map_err(|_| usage("--page takes the number of a port"))?;
+        let page = page.map_err(|_| usage("--page needs a port number"))?;
         let ignored = self.ignored();
         let Self { local, cluster, json, verbose, .. } = self;
         Ok(Options { spec, give, local, cluster, page, json, verbose, ignored })
     }
 }
 
-/// A program that is named by a relative path is given along, and found in the tasks' directory; one that is in something
-/// given along, as in an archive, is there already.
-fn give_along(command: &mut Option<Vec<String>>, give: &mut Vec<FileToShip>) {
+/// Ships a program that is named by a relative path, and rewrites the command to run the shipped
+/// copy. Does nothing if the program is inside a shipped file, such as an archive.
+fn ship_program(command: &mut Option<Vec<String>>, give: &mut Vec<FileToShip>) {
     let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
     let first = program.trim_start_matches("./").split('/').next();
-    let is_there = give.iter().any(|given| Some(given.name.as_str()) == first);
-    if program.starts_with('/') || !program.contains('/') || is_there {
+    let is_shipped = give.iter().any(|file| Some(file.name.as_str()) == first);
+    if program.starts_with('/') || !program.contains('/') || is_shipped {
         return;
     }
     let name = program.rsplit('/').next().unwrap_or(program).to_owned();
-    if !give.iter().any(|given| given.name == name) {
+    if !give.iter().any(|file| file.name == name) {
         give.push(FileToShip { path: program.clone(), name: name.clone(), archive: false });
     }
     *program = format!("./{name}");
 }
 
-/// `\n`, `\t`, `\r`, `\0` and `\\` in a delimiter.
+/// Decodes `\n`, `\t`, `\r`, `\0` and `\\` in a delimiter.
 fn unescape(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = text.bytes();

@@ -1,12 +1,12 @@
-//! `-reducer aggregate`: Hadoop's reducer that needs no program. With each key the mapper says how its values are put
-//! together: `LongValueSum:visits`, tab, `1` becomes `visits`, tab, and the sum. Where the lines are from is not known here.
+//! Hadoop's built-in `-reducer aggregate`. Each key names its aggregator as a prefix: lines
+//! `LongValueSum:visits TAB 1` produce the line `visits TAB sum`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::pipe::Heard;
+use super::pipe::OutputParser;
 use crate::{
     data::shuffle::order::Order,
     error::Error,
@@ -15,36 +15,36 @@ use crate::{
         lines::{Format, line},
     },
     worker::{
-        monitor::Gauge,
-        task::{Bench, among_all},
+        monitor::AttemptMonitor,
+        task::{TaskContext, original_index},
     },
 };
 
-/// What stands for a program.
+/// The reducer name that selects the aggregators.
 pub(crate) const NAME: &str = "aggregate";
 
-/// What the values of one key have come to.
+/// The running aggregate of one key.
 #[derive(Debug)]
-enum Total {
+enum Aggregator {
     Sum(i64),
     Float(f64),
-    Most(i64),
-    Least(i64),
+    Max(i64),
+    Min(i64),
     Last(Vec<u8>),
     First(Option<Vec<u8>>),
     Unique(BTreeSet<Vec<u8>>),
-    /// How often each value came.
+    /// Occurrences of each value.
     Histogram(BTreeMap<Vec<u8>, i64>),
 }
 
-impl Total {
-    /// Of no value yet; `kind` is one of Hadoop's names, in whatever case.
+impl Aggregator {
+    /// Creates the aggregator with this Hadoop name, ignoring case.
     fn of(kind: &str) -> Option<Self> {
         Some(match kind.to_ascii_lowercase().as_str() {
             "longvaluesum" => Self::Sum(0),
             "doublevaluesum" => Self::Float(0.0),
-            "longvaluemax" => Self::Most(i64::MIN),
-            "longvaluemin" => Self::Least(i64::MAX),
+            "longvaluemax" => Self::Max(i64::MIN),
+            "longvaluemin" => Self::Min(i64::MAX),
             "stringvaluemax" => Self::Last(Vec::new()),
             "stringvaluemin" => Self::First(None),
             "uniqvaluecount" => Self::Unique(BTreeSet::new()),
@@ -53,14 +53,14 @@ impl Total {
         })
     }
 
-    /// One more value; `None` if it is no number where there should be one.
+    /// Adds a value. Returns `None` if a number is required and cannot be parsed.
     fn add(&mut self, value: &[u8]) -> Option<()> {
         match self {
-            // As Java's numbers do.
+            // Wraps on overflow, like Java.
             Self::Sum(sum) => *sum = sum.wrapping_add(number(value)?),
             Self::Float(sum) => *sum += number::<f64>(value)?,
-            Self::Most(most) => *most = number::<i64>(value)?.max(*most),
-            Self::Least(least) => *least = number::<i64>(value)?.min(*least),
+            Self::Max(max) => *max = number::<i64>(value)?.max(*max),
+            Self::Min(min) => *min = number::<i64>(value)?.min(*min),
             Self::Last(last) if last.as_slice() < value => *last = value.to_vec(),
             Self::First(first) if first.as_deref().is_none_or(|first| first > value) => {
                 *first = Some(value.to_vec());
@@ -68,7 +68,7 @@ impl Total {
             Self::Last(_) | Self::First(_) => {}
             Self::Unique(values) => drop(values.insert(value.to_vec())),
             Self::Histogram(counts) => {
-                // A value may bring a number with it: so often it came.
+                // A value may end with a tab and its number of occurrences.
                 let tab = memchr::memrchr(b'\t', value);
                 let times = tab.map_or(Some(1), |tab| number(&value[tab + 1..]))?;
                 *counts.entry(value[..tab.unwrap_or(value.len())].to_vec()).or_default() += times;
@@ -77,11 +77,9 @@ impl Total {
         Some(())
     }
 
-    fn told(self) -> Vec<u8> {
+    fn result(self) -> Vec<u8> {
         match self {
-            Self::Sum(number) | Self::Most(number) | Self::Least(number) => {
-                number.to_string().into()
-            }
+            Self::Sum(number) | Self::Max(number) | Self::Min(number) => number.to_string().into(),
             Self::Float(number) => float(number).into(),
             Self::Last(text) => text,
             Self::First(text) => text.unwrap_or_default(),
@@ -95,7 +93,8 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.trim().parse().ok()
 }
 
-/// As Java writes it: always with a point, and with an exponent where it is very large or small.
+/// Formats a float like Java: always with a decimal point, and with an exponent if very large or
+/// small.
 fn float(number: f64) -> String {
     if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
         return format!("{number:?}");
@@ -109,68 +108,69 @@ fn float(number: f64) -> String {
     }
 }
 
-/// How many different values there were, and of how often they came the least, the median, the most, the average and the
-/// standard deviation.
+/// The number of distinct values, followed by the minimum, median, maximum, mean and standard
+/// deviation of their occurrence counts.
 fn histogram(mut counts: Vec<i64>) -> String {
     counts.sort_unstable();
-    let (Some(least), Some(most)) = (counts.first(), counts.last()) else { return "0".to_owned() };
+    let (Some(min), Some(max)) = (counts.first(), counts.last()) else { return "0".to_owned() };
     let values = counts.len() as f64;
     let average = counts.iter().sum::<i64>() as f64 / values;
     let squares: f64 = counts.iter().map(|count| (*count as f64 - average).powi(2)).sum();
     let [average, deviation] = [average, (squares / values).sqrt()].map(float);
     let median = counts[counts.len() / 2];
-    format!("{}\t{least}\t{median}\t{most}\t{average}\t{deviation}", counts.len())
+    format!("{}\t{min}\t{median}\t{max}\t{average}\t{deviation}", counts.len())
 }
 
-/// The key that is at its turn.
+/// The state of the aggregate reducer.
 struct Aggregate<'a> {
-    gauge: &'a Gauge,
+    monitor: &'a AttemptMonitor,
     order: Order,
-    /// Key groups that it does not see.
+    /// Indexes of the skipped key groups.
     skip: &'a [u64],
-    /// Of the next group that it sees.
+    /// Index of the next group among those that are not skipped.
     number: u64,
-    /// As the mapper wrote it: kind, colon, key.
+    /// The current key, including its aggregator prefix.
     key: Vec<u8>,
-    total: Option<Total>,
+    aggregator: Option<Aggregator>,
     lines: Vec<u8>,
 }
 
 impl Aggregate<'_> {
     fn take(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        let current = &self.gauge.current;
-        let wrong = |what: &str| {
+        let current = &self.monitor.current;
+        let invalid = |what: &str| {
             let line = line(key, value, "\t").concat();
             current.group_failed(format!("aggregate: {what}: {}", line.escape_ascii()))
         };
-        if self.total.is_none() || self.key != key {
-            if self.total.is_none() || self.order.compare(&self.key, key).is_ne() {
-                current.begin_group(among_all(self.number, self.skip), key);
+        if self.aggregator.is_none() || self.key != key {
+            if self.aggregator.is_none() || self.order.compare(&self.key, key).is_ne() {
+                current.begin_group(original_index(self.number, self.skip), key);
                 self.number += 1;
             }
             self.end();
-            let colon = memchr::memchr(b':', key).ok_or_else(|| wrong("a key without a kind"))?;
-            let kind = std::str::from_utf8(&key[..colon]).ok().and_then(Total::of);
-            self.total = Some(kind.ok_or_else(|| wrong("no such kind of total"))?);
+            let colon =
+                memchr::memchr(b':', key).ok_or_else(|| invalid("key has no aggregator prefix"))?;
+            let kind = std::str::from_utf8(&key[..colon]).ok().and_then(Aggregator::of);
+            self.aggregator = Some(kind.ok_or_else(|| invalid("unknown aggregator"))?);
             self.key = key.to_vec();
         }
-        let added = self.total.as_mut().and_then(|total| total.add(value));
-        added.ok_or_else(|| wrong("no number"))
+        let added = self.aggregator.as_mut().and_then(|aggregator| aggregator.add(value));
+        added.ok_or_else(|| invalid("value is not a number"))
     }
 
-    /// No more values of this key come.
+    /// Emits the result for the current key.
     fn end(&mut self) {
-        let Some(total) = self.total.take() else { return };
+        let Some(aggregator) = self.aggregator.take() else { return };
         let colon = memchr::memchr(b':', &self.key).unwrap_or_default();
-        for part in line(&self.key[colon + 1..], &total.told(), "\t") {
+        for part in line(&self.key[colon + 1..], &aggregator.result(), "\t") {
             self.lines.extend_from_slice(part);
         }
     }
 }
 
-/// Takes the place of a reducer's program: reads sorted lines, writes one for each key.
-pub(crate) async fn all(
-    bench: &Bench,
+/// Runs in place of a reducer program: reads sorted lines and writes one line per key.
+pub(crate) async fn run(
+    ctx: &TaskContext,
     program: &Streaming,
     skip: &[u64],
     mut from: mpsc::Receiver<Result<Bytes, Error>>,
@@ -178,37 +178,37 @@ pub(crate) async fn all(
 ) -> Result<(), Error> {
     let format =
         Format { separator: program.reduce_input.clone(), fields: program.map_output.fields };
-    let mut heard = Heard::new(&format);
-    let (gauge, order) = (bench.gauge.as_ref(), bench.route().order);
-    let (key, total, lines) = Default::default();
-    let mut aggregate = Aggregate { gauge, order, skip, number: 0, key, total, lines };
+    let mut parser = OutputParser::new(&format);
+    let (monitor, order) = (ctx.monitor.as_ref(), ctx.route().order);
+    let (key, aggregator, lines) = Default::default();
+    let mut aggregate = Aggregate { monitor, order, skip, number: 0, key, aggregator, lines };
     while let Some(bytes) = from.recv().await {
-        heard.feed(&bytes?, &mut |key, value| aggregate.take(key, value))?;
+        parser.feed(&bytes?, &mut |key, value| aggregate.take(key, value))?;
         let lines = std::mem::take(&mut aggregate.lines);
         if !lines.is_empty() && to.send(lines.into()).await.is_err() {
             return Ok(());
         }
     }
-    heard.finish(&mut |key, value| aggregate.take(key, value))?;
+    parser.finish(&mut |key, value| aggregate.take(key, value))?;
     aggregate.end();
-    // Whoever does not listen any more says why itself.
+    // A receiver that has gone away reports its own error.
     let _ = to.send(aggregate.lines.into()).await;
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Total, float};
+    use super::{Aggregator, float};
 
-    fn total(kind: &str, values: &[&str]) -> String {
-        let mut total = Total::of(kind).unwrap();
-        values.iter().for_each(|value| total.add(value.as_bytes()).unwrap());
-        String::from_utf8(total.told()).unwrap()
+    fn aggregator(kind: &str, values: &[&str]) -> String {
+        let mut aggregator = Aggregator::of(kind).unwrap();
+        values.iter().for_each(|value| aggregator.add(value.as_bytes()).unwrap());
+        String::from_utf8(aggregator.result()).unwrap()
     }
 
     #[test]
-    fn every_kind_of_total_is_told_as_by_hadoop() {
-        for (kind, told) in [
+    fn aggregators_match_hadoop() {
+        for (kind, result) in [
             ("LongValueSum", "24"),
             ("longvaluesum", "24"),
             ("DoubleValueSum", "24.0"),
@@ -219,15 +219,15 @@ mod tests {
             ("UniqValueCount", "3"),
             ("ValueHistogram", "3\t1\t1\t2\t1.3333333333333333\t0.4714045207910317"),
         ] {
-            assert_eq!(total(kind, &["10", "-5", "9", "10"]), told, "{kind}");
+            assert_eq!(aggregator(kind, &["10", "-5", "9", "10"]), result, "{kind}");
         }
-        assert_eq!(total("ValueHistogram", &["a\t3", "a\t1", "b"]), "2\t1\t4\t4\t2.5\t1.5");
-        assert!(Total::of("Sum").is_none());
-        assert!(Total::Sum(0).add(b"1.5").is_none());
+        assert_eq!(aggregator("ValueHistogram", &["a\t3", "a\t1", "b"]), "2\t1\t4\t4\t2.5\t1.5");
+        assert!(Aggregator::of("Sum").is_none());
+        assert!(Aggregator::Sum(0).add(b"1.5").is_none());
     }
 
     #[test]
-    fn numbers_with_a_point_look_as_in_java() {
+    fn floats_are_formatted_like_java() {
         for (number, text) in [
             (0.0, "0.0"),
             (1_234_567.0, "1234567.0"),

@@ -1,5 +1,4 @@
-//! A program as combiner: run once for each partition of each spill, on its sorted lines. Where the
-//! lines come from is not known here.
+//! Runs a streaming program as a combiner, once per partition of each spill.
 
 use std::sync::Arc;
 
@@ -7,27 +6,27 @@ use tokio::{runtime::Handle, sync::mpsc};
 use world::{Command, World};
 
 use super::{
-    pipe::{CHUNK, Emit, Heard},
-    process::{self, Run},
+    pipe::{CHUNK_BYTES, Emit, OutputParser},
+    process::{self, ProgramRun},
 };
 use crate::{
     data::shuffle::sorted::Sorted,
     error::Error,
     protocol::streaming::{Streaming, lines::line},
-    worker::monitor::Gauge,
+    worker::monitor::AttemptMonitor,
 };
 
-/// How to run it.
+/// A combiner program and the settings to run it with.
 pub(crate) struct ProcessCombiner {
     pub(crate) world: World,
-    pub(crate) gauge: Arc<Gauge>,
+    pub(crate) monitor: Arc<AttemptMonitor>,
     pub(crate) program: Streaming,
     pub(crate) command: Command,
 }
 
 impl ProcessCombiner {
-    /// Runs the program on `source`; what it writes goes to `emit`, as key and value. Blocks: to be called on a thread
-    /// for blocking work.
+    /// Runs the program on `source` and passes its output records to `emit`. Blocks, so call it on
+    /// a blocking thread.
     pub(crate) fn run(
         &mut self,
         source: &mut dyn Sorted,
@@ -37,10 +36,10 @@ impl ProcessCombiner {
             return Ok(());
         }
         let (to_program, from_source) = mpsc::channel(process::QUEUE);
-        let (said, mut hear) = mpsc::channel::<bytes::Bytes>(process::QUEUE);
-        let run = Run {
+        let (stdout_tx, mut stdout_rx) = mpsc::channel::<bytes::Bytes>(process::QUEUE);
+        let run = ProgramRun {
             world: &self.world,
-            gauge: &self.gauge,
+            monitor: &self.monitor,
             command: self.command.clone(),
             timeout: self.program.timeout,
             exit_counts: self.program.exit_counts,
@@ -54,7 +53,7 @@ impl ProcessCombiner {
                     lines.extend_from_slice(part);
                 }
                 let more = source.advance()?;
-                if !more || lines.len() >= CHUNK {
+                if !more || lines.len() >= CHUNK_BYTES {
                     let bytes = std::mem::take(&mut lines).into();
                     // A program may stop reading.
                     if to_program.send(Ok(bytes)).await.is_err() || !more {
@@ -64,16 +63,17 @@ impl ProcessCombiner {
                 }
             }
         };
-        let hearing = async {
-            let mut heard = Heard::new(&self.program.map_output);
-            while let Some(bytes) = hear.recv().await {
-                heard.feed(&bytes, emit)?;
+        let parsing = async {
+            let mut parser = OutputParser::new(&self.program.map_output);
+            while let Some(bytes) = stdout_rx.recv().await {
+                parser.feed(&bytes, emit)?;
             }
-            heard.finish(emit)
+            parser.finish(emit)
         };
         let all = async {
-            let (fed, ran, heard) = tokio::join!(feeding, run.all(from_source, said), hearing);
-            ran.and(fed).and(heard)
+            let (fed, ran, parsed) =
+                tokio::join!(feeding, run.run(from_source, stdout_tx), parsing);
+            ran.and(fed).and(parsed)
         };
         Handle::current().block_on(all)
     }

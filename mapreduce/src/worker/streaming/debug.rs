@@ -1,66 +1,66 @@
-//! What is run when the program of a task has failed (`-mapdebug`, `-reducedebug`), so that it can look at what is left,
-//! and tell more than the program did. What failed, and why, is not known here.
+//! Runs the `-mapdebug` or `-reducedebug` script after a program fails. The script can inspect the
+//! working directory, and its output is added to the error.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::{
     environment::Task,
-    process::{self, Run},
-    workdir::Workplace,
+    process::{self, ProgramRun},
+    workdir::WorkDir,
 };
 use crate::{
     error::Error,
     protocol::streaming::{CommandLine, Streaming},
-    worker::task::Bench,
+    worker::task::TaskContext,
 };
 
-/// Bytes of what it says that are told.
-const TOLD: usize = 4 << 10;
+/// Maximum script output included in the error.
+const MAX_OUTPUT_BYTES: usize = 4 << 10;
 
-/// The failure, with what the script `words` has to say about it.
-pub(crate) async fn ask(
-    bench: &Bench,
+/// Appends the output of the debug script `words` to a program failure.
+pub(crate) async fn annotate_failure(
+    ctx: &TaskContext,
     (program, words): (&Streaming, Option<&CommandLine>),
-    at: (&Task, &Workplace),
+    at: (&Task, &WorkDir),
     failed: Error,
 ) -> Error {
     let Some(words) = words else { return failed };
     let Error::Program { program: name, end, said } = failed else { return failed };
-    let told = match run(bench, (program, words), at).await {
-        Ok(told) => format!("the debug script says:\n{told}"),
-        Err(error) => format!("the debug script: {error}"),
+    let output = match run(ctx, (program, words), at).await {
+        Ok(output) => format!("debug script output:\n{output}"),
+        Err(error) => format!("debug script failed: {error}"),
     };
-    Error::Program { program: name, end, said: format!("{said}\n{told}") }
+    Error::Program { program: name, end, said: format!("{said}\n{output}") }
 }
 
 async fn run(
-    bench: &Bench,
+    ctx: &TaskContext,
     (program, words): (&Streaming, &CommandLine),
-    (task, place): (&Task, &Workplace),
+    (task, workdir): (&Task, &WorkDir),
 ) -> Result<String, Error> {
     let mut words = words.clone();
-    words.extend(place.evidence(&bench.spec.properties).await?);
-    // It reads nothing.
+    words.extend(workdir.debug_files(&ctx.spec.properties).await?);
+    // The script's standard input is empty.
     let (_, input) = mpsc::channel::<Result<Bytes, Error>>(1);
-    let (said, mut hear) = mpsc::channel::<Bytes>(process::QUEUE);
-    let run = Run {
-        world: &bench.world,
-        gauge: &bench.gauge,
-        command: task.command(&words, program, place.dir())?,
+    let (stdout_tx, mut stdout_rx) = mpsc::channel::<Bytes>(process::QUEUE);
+    let run = ProgramRun {
+        world: &ctx.world,
+        monitor: &ctx.monitor,
+        command: task.command(&words, program, workdir.dir())?,
         timeout: program.timeout,
         exit_counts: false,
         log: None,
     };
-    let hearing = async {
+    let collecting = async {
         let mut text = Vec::new();
-        while let Some(bytes) = hear.recv().await {
-            let room = TOLD.saturating_sub(text.len());
-            text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        while let Some(bytes) = stdout_rx.recv().await {
+            let remaining = MAX_OUTPUT_BYTES.saturating_sub(text.len());
+            text.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
         }
         text
     };
-    let (ran, text) = tokio::join!(run.all(input, said), hearing);
+    let (ran, text) = tokio::join!(run.run(input, stdout_tx), collecting);
     ran?;
     Ok(String::from_utf8_lossy(&text).trim_end().to_owned())
 }

@@ -1,5 +1,4 @@
-//! What a program finds in its environment about its task, under Hadoop's names, and where it runs. What the program
-//! is, is not known here.
+//! The environment of a streaming attempt's programs, with Hadoop's variable names.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -7,20 +6,20 @@ use crate::{
     coordinator::scheduler,
     error::Error,
     protocol::streaming::{CommandLine, Streaming},
-    worker::task::{Bench, MapWork, ReduceWork},
+    worker::task::{MapWork, ReduceWork, TaskContext},
 };
 
-/// The identity of an attempt, for its programs.
+/// The identity and environment variables of an attempt.
 pub(crate) struct Task {
     is_map: bool,
-    /// `m-00003-0`: also names its directory and log.
+    /// For example `m-00003-0`. Also names the working directory and the log.
     pub(crate) label: String,
     environment: BTreeMap<String, String>,
 }
 
 impl Task {
-    pub(crate) fn map(bench: &Bench, work: &MapWork) -> Self {
-        let mut task = Self::new(bench, scheduler::Task::Map(work.map), work.attempt);
+    pub(crate) fn map(ctx: &TaskContext, work: &MapWork) -> Self {
+        let mut task = Self::new(ctx, scheduler::Task::Map(work.map), work.attempt);
         if let Some(piece) = work.pieces.first() {
             let (start, length) = (piece.offset.to_string(), piece.length.to_string());
             task.set("mapreduce.map.input.file", &piece.path);
@@ -33,53 +32,53 @@ impl Task {
         task
     }
 
-    pub(crate) fn reduce(bench: &Bench, work: &ReduceWork) -> Self {
-        Self::new(bench, scheduler::Task::Reduce(work.reduce), work.attempt)
+    pub(crate) fn reduce(ctx: &TaskContext, work: &ReduceWork) -> Self {
+        Self::new(ctx, scheduler::Task::Reduce(work.reduce), work.attempt)
     }
 
-    fn new(bench: &Bench, task: scheduler::Task, attempt: u32) -> Self {
+    fn new(ctx: &TaskContext, task: scheduler::Task, attempt: u32) -> Self {
         let (is_map, kind, number) = match task {
             scheduler::Task::Map(number) => (true, 'm', number),
             scheduler::Task::Reduce(number) => (false, 'r', number),
         };
         let mut task = Self { is_map, label: task.label(attempt), environment: BTreeMap::new() };
-        for (name, value) in &bench.spec.properties {
+        for (name, value) in &ctx.spec.properties {
             task.set(name, value);
         }
-        let job = format!("{:016x}", bench.number);
+        let job = format!("{:016x}", ctx.job_id);
         let job_id = format!("job_{job}_0001");
         let task_id = format!("task_{job}_0001_{kind}_{number:06}");
         let attempt_id = format!("attempt_{job}_0001_{kind}_{number:06}_{attempt}");
-        let reduces = bench.spec.reduces.to_string();
+        let reduces = ctx.spec.reduces.to_string();
         let is_map = is_map.to_string();
         for (name, value) in [
             ("mapreduce.job.id", job_id.as_str()),
-            ("mapreduce.job.name", &bench.spec.name),
+            ("mapreduce.job.name", &ctx.spec.name),
             ("mapreduce.task.id", &task_id),
             ("mapreduce.task.attempt.id", &attempt_id),
             ("mapreduce.task.partition", &number.to_string()),
             ("mapreduce.task.ismap", &is_map),
             ("mapreduce.job.reduces", &reduces),
-            ("mapreduce.output.fileoutputformat.outputdir", &bench.spec.output),
+            ("mapreduce.output.fileoutputformat.outputdir", &ctx.spec.output),
             ("mapred.job.id", &job_id),
             ("mapred.tip.id", &task_id),
             ("mapred.task.id", &attempt_id),
             ("mapred.task.partition", &number.to_string()),
             ("mapred.task.is.map", &is_map),
             ("mapred.reduce.tasks", &reduces),
-            ("mapred.output.dir", &bench.spec.output),
+            ("mapred.output.dir", &ctx.spec.output),
         ] {
             task.set(name, value);
         }
         task
     }
 
-    /// A property, with everything that is no letter or digit turned into an underscore.
+    /// Sets the environment variable for a property.
     fn set(&mut self, name: &str, value: &str) {
         self.environment.insert(variable(name), value.to_owned());
     }
 
-    /// How to run a program of this task in `directory`.
+    /// Builds the command that runs a program of this attempt in `directory`.
     pub(crate) fn command(
         &self,
         words: &CommandLine,
@@ -87,10 +86,10 @@ impl Task {
         directory: PathBuf,
     ) -> Result<world::Command, Error> {
         let (name, arguments) =
-            words.split_first().ok_or_else(|| Error::Spec("an empty command".to_owned()))?;
+            words.split_first().ok_or_else(|| Error::Spec("a command is empty".to_owned()))?;
         let mut environment = self.environment.clone();
         environment.extend(program.environment.clone());
-        // Shipped programs are found without their directory.
+        // Put the working directory on PATH, so that shipped programs are found by name.
         let path = environment.get("PATH").cloned();
         let path = path.or_else(|| std::env::var("PATH").ok()).unwrap_or_default();
         environment.insert("PATH".to_owned(), format!("{}:{path}", directory.display()));
@@ -104,7 +103,7 @@ impl Task {
     }
 }
 
-/// The environment variable of a property.
+/// The variable name for a property: every non-alphanumeric character becomes an underscore.
 pub(crate) fn variable(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
 }

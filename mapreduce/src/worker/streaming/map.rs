@@ -1,5 +1,5 @@
-//! A map attempt of a streaming job: lines of the split go to the program, what it writes is cut into keys and
-//! values on a thread of its own. Where the split is from and where the output goes is not known here.
+//! A streaming map attempt. The split's records go to the program as lines, and a separate thread
+//! parses the program's output into keys and values.
 
 use std::sync::atomic::Ordering;
 
@@ -10,15 +10,15 @@ use super::{
     combine::ProcessCombiner,
     debug,
     environment::Task,
-    pipe::{self, CHUNK, Heard},
+    pipe::{self, CHUNK_BYTES, OutputParser},
     process,
-    workdir::Workplace,
+    workdir::WorkDir,
 };
 use crate::{
     api::OutputFormat,
     data::{
         counters::{Counters, name},
-        input::{read::Feed, record::Cut},
+        input::{read::ReadEvent, record::ParsedRecord},
     },
     error::Error,
     protocol::streaming::{
@@ -26,76 +26,77 @@ use crate::{
         lines::{Format, line},
     },
     worker::{
-        monitor::Gauge,
+        monitor::AttemptMonitor,
         store::Output,
         task::{
-            Bench, MapWork, among_all,
+            MapWork, TaskContext,
             collect::{Collector, Combiner},
-            map::{self, Out},
+            map::{self, MapSink},
+            original_index,
             sink::Sink,
         },
     },
 };
 
-/// Runs the attempt on what comes through `inbox`.
+/// Runs the attempt on the input that arrives through `inbox`.
 pub(crate) async fn run(
-    bench: &Bench,
+    ctx: &TaskContext,
     program: &Streaming,
     task: &Task,
     work: &MapWork,
-    inbox: mpsc::Receiver<Result<Feed, Error>>,
+    inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     part: Option<Sink>,
 ) -> Result<(Option<Output>, Counters), Error> {
-    let place = Workplace::prepare(bench, program, &task.label).await?;
+    let workdir = WorkDir::prepare(ctx, program, &task.label).await?;
     let combiner = match &program.combiner {
         None => Combiner::No,
         Some(words) => Combiner::Process(Box::new(ProcessCombiner {
-            world: bench.world.clone(),
-            gauge: bench.gauge.clone(),
+            world: ctx.world.clone(),
+            monitor: ctx.monitor.clone(),
             program: program.clone(),
-            command: task.command(words, program, place.dir())?,
+            command: task.command(words, program, workdir.dir())?,
         })),
     };
     let out = match part {
-        Some(sink) => Out::Part(Box::new(sink), OutputFormat::LINES),
-        None => Out::Collect(Box::new(Collector::new(map::setup(bench), combiner))),
+        Some(sink) => MapSink::Part(Box::new(sink), OutputFormat::LINES),
+        None => MapSink::Collect(Box::new(Collector::new(map::config(ctx), combiner))),
     };
     let (to_program, from_split) = mpsc::channel(process::QUEUE);
-    let (said, hear) = mpsc::channel(process::QUEUE);
-    let feeding = feed(bench, program, work, inbox, to_program);
+    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE);
+    let feeding = feed(ctx, program, work, inbox, to_program);
     let mapper = (program, program.mapper.as_ref());
-    let running = pipe::through(bench, mapper, (task, &place), from_split, said);
+    let running = pipe::through(ctx, mapper, (task, &workdir), from_split, stdout_tx);
     let (format, separator) = (program.map_output.clone(), program.output.clone());
-    let collecting = bench.world.blocking(move || collect(out, hear, &format, &separator));
+    let collecting = ctx.world.blocking(move || collect(out, stdout_rx, &format, &separator));
     let (records, ran, collected) = tokio::join!(feeding, running, collecting);
-    // The thread's error is the cause when the program only found nobody listening.
+    // A collector error is the cause if the program only failed on a closed pipe.
     let out = match (ran, collected) {
         (Err(error), Ok(_)) => {
             let script = (program, program.map_debug.as_ref());
-            let error = debug::ask(bench, script, (task, &place), error).await;
-            return Err(blame(&bench.gauge, work, error));
+            let error = debug::annotate_failure(ctx, script, (task, &workdir), error).await;
+            return Err(attribute_failure(&ctx.monitor, work, error));
         }
         (_, Err(error)) => return Err(error),
         (Ok(()), Ok(out)) => out,
     };
-    // The combiner still runs in the directory.
-    let finished = bench.world.blocking(move || out.finish()).await;
-    place.leave().await;
+    // The combiner may still need the working directory.
+    let finished = ctx.world.blocking(move || out.finish()).await;
+    workdir.remove().await;
     let (output, mut counters) = finished?;
-    counters.merge(&bench.gauge.counters.lock());
+    counters.merge(&ctx.monitor.counters.lock());
     let (taken, skipped) = records;
     counters.count(name::MAP_INPUT_RECORDS, taken);
     counters.count(name::SKIPPED, skipped);
     Ok((output, counters))
 }
 
-/// Names the record if the program told how far it was.
-fn blame(gauge: &Gauge, work: &MapWork, error: Error) -> Error {
-    let done = gauge.counters.lock().processed("MapProcessedRecords");
+/// Attributes a program failure to the split, and to a record if the program reported progress.
+fn attribute_failure(monitor: &AttemptMonitor, work: &MapWork, error: Error) -> Error {
+    let done = monitor.counters.lock().processed("MapProcessedRecords");
     match (&error, work.pieces.first()) {
         (Error::Program { .. }, Some(piece)) if done.is_some() || work.pieces.len() == 1 => {
-            // Skipped records are not among the processed ones.
-            let number = done.map(|done| among_all(done, &work.skip));
+            // The program's count excludes skipped records.
+            let number = done.map(|done| original_index(done, &work.skip));
             Error::Split {
                 path: piece.path.clone(),
                 offset: piece.offset,
@@ -108,57 +109,57 @@ fn blame(gauge: &Gauge, work: &MapWork, error: Error) -> Error {
     }
 }
 
-/// Makes lines of the split's records; tells how many were given and how many skipped.
+/// Sends the split's records to the program as lines. Returns the numbers sent and skipped.
 async fn feed(
-    bench: &Bench,
+    ctx: &TaskContext,
     program: &Streaming,
     work: &MapWork,
-    mut inbox: mpsc::Receiver<Result<Feed, Error>>,
+    mut inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     to: mpsc::Sender<Result<Bytes, Error>>,
 ) -> (u64, u64) {
     let mut lines = Vec::new();
     let (mut number, mut skipped) = (0, 0);
-    let mut cutter = None;
+    let mut parser = None;
     while let Some(feed) = inbox.recv().await {
-        let mut take = |cut: Cut<'_>| {
+        let mut take = |parsed: ParsedRecord<'_>| {
             let skip = work.skip.contains(&number);
             number += 1;
             if skip {
                 skipped += 1;
                 return Ok(());
             }
-            put(program, &cut, &mut lines);
+            put(program, &parsed, &mut lines);
             Ok(())
         };
-        let cut = match feed {
+        let parsed = match feed {
             Err(error) => Err(error),
-            Ok(Feed::Open(piece)) => {
-                cutter = Some(map::cutter(&bench.spec.records, &work.pieces[piece]));
+            Ok(ReadEvent::Open(piece)) => {
+                parser = Some(map::parser(&ctx.spec.records, &work.pieces[piece]));
                 Ok(())
             }
-            Ok(Feed::Bytes(parts)) => match &mut cutter {
-                Some(cutter) => {
-                    parts.iter().try_for_each(|bytes| cutter.feed(bytes, &mut take).map(|_| ()))
+            Ok(ReadEvent::Bytes(parts)) => match &mut parser {
+                Some(parser) => {
+                    parts.iter().try_for_each(|bytes| parser.feed(bytes, &mut take).map(|_| ()))
                 }
                 None => Ok(()),
             },
-            Ok(Feed::End) => {
-                if let Some(cutter) = &mut cutter {
-                    cutter.end_here();
+            Ok(ReadEvent::End) => {
+                if let Some(parser) = &mut parser {
+                    parser.end_here();
                 }
                 Ok(())
             }
-            Ok(Feed::Close) => match cutter.take() {
-                Some(cutter) => cutter.finish(&mut take),
+            Ok(ReadEvent::Close) => match parser.take() {
+                Some(parser) => parser.finish(&mut take),
                 None => Ok(()),
             },
         };
-        bench.gauge.records.store(number, Ordering::Relaxed);
-        if let Err(error) = cut {
+        ctx.monitor.records.store(number, Ordering::Relaxed);
+        if let Err(error) = parsed {
             let _ = to.send(Err(error)).await;
             break;
         }
-        if lines.len() >= CHUNK {
+        if lines.len() >= CHUNK_BYTES {
             let bytes = Bytes::from(std::mem::take(&mut lines));
             // The program has stopped reading.
             if to.send(Ok(bytes)).await.is_err() {
@@ -172,36 +173,36 @@ async fn feed(
     (number - skipped, skipped)
 }
 
-/// Appends a record as the program reads it.
-fn put(program: &Streaming, cut: &Cut<'_>, lines: &mut Vec<u8>) {
+/// Appends a record in the program's input format.
+fn put(program: &Streaming, parsed: &ParsedRecord<'_>, lines: &mut Vec<u8>) {
     if program.with_offset {
-        lines.extend_from_slice(cut.offset.to_string().as_bytes());
+        lines.extend_from_slice(parsed.offset.to_string().as_bytes());
         lines.extend_from_slice(program.map_input.as_bytes());
     }
     match &program.key_value {
         Some(format) => {
-            let (key, value) = format.split(cut.bytes);
+            let (key, value) = format.split(parsed.bytes);
             for part in line(key, value, &program.map_input) {
                 lines.extend_from_slice(part);
             }
         }
         None => {
-            lines.extend_from_slice(cut.bytes);
+            lines.extend_from_slice(parsed.bytes);
             lines.push(b'\n');
         }
     }
 }
 
-/// Takes what the program writes.
+/// Parses the program's output into `out`.
 fn collect(
-    mut out: Out,
-    hear: mpsc::Receiver<Bytes>,
+    mut out: MapSink,
+    stdout_rx: mpsc::Receiver<Bytes>,
     format: &Format,
     separator: &str,
-) -> Result<Out, Error> {
-    Heard::new(format).all(hear, &mut |key, value| match &mut out {
-        Out::Collect(collector) => collector.put(key, value),
-        Out::Part(sink, _) => sink.record(&line(key, value, separator)),
+) -> Result<MapSink, Error> {
+    OutputParser::new(format).drain(stdout_rx, &mut |key, value| match &mut out {
+        MapSink::Collect(collector) => collector.put(key, value),
+        MapSink::Part(sink, _) => sink.record(&line(key, value, separator)),
     })?;
     Ok(out)
 }

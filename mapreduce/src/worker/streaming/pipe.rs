@@ -1,44 +1,44 @@
-//! What maps, combiners and reduces have in common: records go to a program as lines, or past it if there is none,
-//! and what it writes is cut into records again. Which kind of task it is is not known here.
+//! Plumbing shared by streaming maps, combiners and reduces: pipes lines through an optional
+//! program and parses the output into records.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{environment::Task, process::Run, workdir::Workplace};
+use super::{environment::Task, process::ProgramRun, workdir::WorkDir};
 use crate::{
     error::Error,
     protocol::streaming::{
         CommandLine, Streaming,
-        lines::{Format, Said},
+        lines::{Format, LineSplitter},
     },
-    worker::task::Bench,
+    worker::task::TaskContext,
 };
 
-/// Bytes of lines that are given to a program at once.
-pub(crate) const CHUNK: usize = 64 << 10;
+/// Bytes of input sent to a program at once.
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Takes a record: key and value.
+/// Receives a record as key and value.
 pub(crate) type Emit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + Send + 'a;
 
-/// Runs the program `words` of a task on everything that comes `from` the split or the merge; without a program each
-/// line is passed on.
+/// Pipes the lines in `from` through the program `words`. Without a program, forwards them
+/// unchanged.
 pub(crate) async fn through(
-    bench: &Bench,
+    ctx: &TaskContext,
     (program, words): (&Streaming, Option<&CommandLine>),
-    (task, place): (&Task, &Workplace),
+    (task, workdir): (&Task, &WorkDir),
     mut from: mpsc::Receiver<Result<Bytes, Error>>,
     to: mpsc::Sender<Bytes>,
 ) -> Result<(), Error> {
     if let Some(words) = words {
-        let run = Run {
-            world: &bench.world,
-            gauge: &bench.gauge,
-            command: task.command(words, program, place.dir())?,
+        let run = ProgramRun {
+            world: &ctx.world,
+            monitor: &ctx.monitor,
+            command: task.command(words, program, workdir.dir())?,
             timeout: program.timeout,
             exit_counts: program.exit_counts,
-            log: place.log().await,
+            log: workdir.log().await,
         };
-        return run.all(from, to).await;
+        return run.run(from, to).await;
     }
     while let Some(bytes) = from.recv().await {
         if to.send(bytes?).await.is_err() {
@@ -48,36 +48,36 @@ pub(crate) async fn through(
     Ok(())
 }
 
-/// Cuts what a program writes into records.
-pub(crate) struct Heard<'a> {
-    said: Said,
+/// Parses a program's output into records.
+pub(crate) struct OutputParser<'a> {
+    splitter: LineSplitter,
     format: &'a Format,
 }
 
-impl<'a> Heard<'a> {
+impl<'a> OutputParser<'a> {
     pub(crate) fn new(format: &'a Format) -> Self {
-        Self { said: Said::new(), format }
+        Self { splitter: LineSplitter::new(), format }
     }
 
-    /// Takes its next bytes.
+    /// Parses the next bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8], emit: &mut Emit<'_>) -> Result<(), Error> {
-        let Self { said, format } = self;
-        said.feed(bytes, &mut |text| record(format, text, emit))
+        let Self { splitter, format } = self;
+        splitter.feed(bytes, &mut |text| record(format, text, emit))
     }
 
-    /// It has written everything.
+    /// Parses the last line at the end of the output.
     pub(crate) fn finish(self, emit: &mut Emit<'_>) -> Result<(), Error> {
-        let Self { said, format } = self;
-        said.finish(&mut |text| record(format, text, emit))
+        let Self { splitter, format } = self;
+        splitter.finish(&mut |text| record(format, text, emit))
     }
 
-    /// Takes all that comes through `hear`. Blocks: to be called on a thread for blocking work.
-    pub(crate) fn all(
+    /// Parses everything that `output` delivers. Blocks, so call it on a blocking thread.
+    pub(crate) fn drain(
         mut self,
-        mut hear: mpsc::Receiver<Bytes>,
+        mut output: mpsc::Receiver<Bytes>,
         emit: &mut Emit<'_>,
     ) -> Result<(), Error> {
-        while let Some(bytes) = hear.blocking_recv() {
+        while let Some(bytes) = output.blocking_recv() {
             self.feed(&bytes, emit)?;
         }
         self.finish(emit)

@@ -1,5 +1,5 @@
-//! A reduce attempt of a streaming job: sorted lines go to the program, what it writes becomes the output. Where
-//! the lines are from and where the output goes is not known here.
+//! A streaming reduce attempt. The sorted records go to the program as lines, and the program's
+//! output becomes the task's output.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -9,16 +9,16 @@ use tokio::sync::mpsc;
 use super::{
     aggregate, debug,
     environment::Task,
-    pipe::{self, CHUNK, Heard},
+    pipe::{self, CHUNK_BYTES, OutputParser},
     process,
-    workdir::Workplace,
+    workdir::WorkDir,
 };
 use crate::{
     data::{
         counters::{Counters, name},
         shuffle::{
             order::Order,
-            sorted::{Sorted as _, Without},
+            sorted::{SkipGroups, Sorted as _},
         },
     },
     error::Error,
@@ -27,128 +27,136 @@ use crate::{
         lines::{Format, line},
     },
     worker::{
-        monitor::{Gauge, cut, shown},
-        task::{Bench, among_all, merge::Merge, sink::Sink},
+        monitor::{AttemptMonitor, display_key, truncate_key},
+        task::{TaskContext, merge::Merge, original_index, sink::Sink},
     },
 };
 
-/// Bytes of keys that are remembered: a few times what lies between here and the program.
-const LATEST: usize = 4 << 20;
+/// Memory for recent keys: a few times the data that can be buffered on the way to the program.
+const MAX_RECENT_KEY_BYTES: usize = 4 << 20;
 
 /// Runs the attempt.
 pub(crate) async fn run(
-    bench: &Bench,
+    ctx: &TaskContext,
     program: &Streaming,
     (task, skip): (&Task, &[u64]),
-    merge: Without<Merge>,
+    merge: SkipGroups<Merge>,
     sink: Sink,
 ) -> Result<Counters, Error> {
-    let place = Workplace::prepare(bench, program, &task.label).await?;
+    let workdir = WorkDir::prepare(ctx, program, &task.label).await?;
     let (to_program, from_merge) = mpsc::channel(process::QUEUE);
-    let (said, hear) = mpsc::channel(process::QUEUE);
-    let (separator, order) = (program.reduce_input.clone(), bench.route().order);
-    let gauge = bench.gauge.clone();
+    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE);
+    let (separator, order) = (program.reduce_input.clone(), ctx.route().order);
+    let monitor = ctx.monitor.clone();
     let feeding =
-        bench.world.blocking(move || feed(merge, &order, &separator, &gauge, &to_program));
+        ctx.world.blocking(move || feed(merge, &order, &separator, &monitor, &to_program));
     let running = async {
         match program.reducer.as_ref() {
             Some(words) if *words == [aggregate::NAME] => {
-                aggregate::all(bench, program, skip, from_merge, said).await
+                aggregate::run(ctx, program, skip, from_merge, stdout_tx).await
             }
-            words => pipe::through(bench, (program, words), (task, &place), from_merge, said).await,
+            words => {
+                pipe::through(ctx, (program, words), (task, &workdir), from_merge, stdout_tx).await
+            }
         }
     };
     let format = program.reduce_output.clone();
     let separator = program.output.clone();
-    let writing = bench.world.blocking(move || write(sink, hear, &format, &separator));
-    let (fed, ran, written) = tokio::join!(feeding, running, writing);
+    let writing = ctx.world.blocking(move || write(sink, stdout_rx, &format, &separator));
+    let (input, ran, written) = tokio::join!(feeding, running, writing);
     let ran = match ran {
         Err(error) => {
             let script = (program, program.reduce_debug.as_ref());
-            let error = debug::ask(bench, script, (task, &place), error).await;
-            Err(blame(&bench.gauge, skip, fed.as_ref().ok(), error))
+            let error = debug::annotate_failure(ctx, script, (task, &workdir), error).await;
+            Err(attribute_failure(&ctx.monitor, skip, input.as_ref().ok(), error))
         }
         done => done,
     };
-    place.leave().await;
+    workdir.remove().await;
     ran?;
     let mut counters = Counters::default();
     counters.count(name::OUTPUT_RECORDS, written?);
-    let fed = fed?;
-    counters.count(name::REDUCE_RECORDS, fed.records);
-    counters.count(name::REDUCE_GROUPS, fed.groups);
-    counters.count(name::SKIPPED_GROUPS, fed.skipped.0);
-    counters.count(name::SKIPPED_VALUES, fed.skipped.1);
-    counters.merge(&bench.gauge.counters.lock());
+    let input = input?;
+    counters.count(name::REDUCE_RECORDS, input.records);
+    counters.count(name::REDUCE_GROUPS, input.groups);
+    counters.count(name::SKIPPED_GROUPS, input.skipped.0);
+    counters.count(name::SKIPPED_VALUES, input.skipped.1);
+    counters.merge(&ctx.monitor.counters.lock());
     Ok(counters)
 }
 
-/// What there was for a program.
+/// Statistics of the input sent to the program.
 #[derive(Default)]
-struct Fed {
+struct InputStats {
     records: u64,
     groups: u64,
-    /// Groups and records that were left out.
+    /// Number of skipped groups and of skipped records.
     skipped: (u64, u64),
-    latest: Latest,
+    recent_keys: RecentKeys,
 }
 
-/// The keys of the groups that a program was given last: when it says how many it has done, it may have been given more.
+/// The keys of the most recently sent groups. The program's progress count can lag behind its
+/// input, so the failing key may not be the last one sent.
 #[derive(Default)]
-struct Latest {
-    /// Of groups whose keys are not known any more.
-    before: u64,
-    /// The begins of keys, one behind the other, and their lengths.
+struct RecentKeys {
+    /// Number of groups whose keys have been evicted.
+    evicted: u64,
+    /// Concatenated key prefixes. `lengths` holds the length of each.
     keys: VecDeque<u8>,
     lengths: VecDeque<u8>,
 }
 
-impl Latest {
+impl RecentKeys {
     fn add(&mut self, key: &[u8]) {
-        let key = cut(key);
+        let key = truncate_key(key);
         self.keys.extend(key);
         self.lengths.push_back(u8::try_from(key.len()).unwrap_or(u8::MAX));
-        while self.keys.len() + self.lengths.len() > LATEST {
+        while self.keys.len() + self.lengths.len() > MAX_RECENT_KEY_BYTES {
             let length = self.lengths.pop_front().unwrap_or_default();
             self.keys.drain(..usize::from(length).min(self.keys.len()));
-            self.before += 1;
+            self.evicted += 1;
         }
     }
 
-    /// The key of a group, by its number among those that the program was given.
+    /// The key of a group, by its index among the groups sent.
     fn key(&self, number: u64) -> Option<String> {
-        let at = usize::try_from(number.checked_sub(self.before)?).ok()?;
+        let at = usize::try_from(number.checked_sub(self.evicted)?).ok()?;
         let length = usize::from(*self.lengths.get(at)?);
         let begin = self.lengths.iter().take(at).map(|length| usize::from(*length)).sum();
         let key: Vec<_> = self.keys.iter().skip(begin).take(length).copied().collect();
-        Some(shown(&key))
+        Some(display_key(&key))
     }
 }
 
-/// Names the key group if the program told how far it was.
-fn blame(gauge: &Gauge, skip: &[u64], fed: Option<&Fed>, error: Error) -> Error {
-    let done = gauge.counters.lock().processed("ReduceProcessedGroups");
-    match (&error, done, fed) {
-        // One that has done all groups fails on none of them.
-        (Error::Program { .. }, Some(done), Some(fed)) if done < fed.groups => {
-            let (key, number) = (fed.latest.key(done), among_all(done, skip));
+/// Attributes a program failure to a key group if the program reported its progress.
+fn attribute_failure(
+    monitor: &AttemptMonitor,
+    skip: &[u64],
+    input: Option<&InputStats>,
+    error: Error,
+) -> Error {
+    let done = monitor.counters.lock().processed("ReduceProcessedGroups");
+    match (&error, done, input) {
+        // If all groups were processed, the failure belongs to none of them.
+        (Error::Program { .. }, Some(done), Some(input)) if done < input.groups => {
+            let (key, number) = (input.recent_keys.key(done), original_index(done, skip));
             Error::Group { key, number, reason: error.to_string() }
         }
         _ => error,
     }
 }
 
-/// Gives the sorted records to the program as lines.
+/// Sends the sorted records to the program as lines.
 fn feed(
-    mut merge: Without<Merge>,
+    mut merge: SkipGroups<Merge>,
     order: &Order,
     separator: &str,
-    gauge: &Arc<Gauge>,
+    monitor: &Arc<AttemptMonitor>,
     to: &mpsc::Sender<Result<Bytes, Error>>,
-) -> Result<Fed, Error> {
-    let (mut fed, mut listens) = (Fed::default(), true);
+) -> Result<InputStats, Error> {
+    let (mut input, mut is_reading) = (InputStats::default(), true);
     let mut key: Option<Vec<u8>> = None;
-    let mut lines = Vec::with_capacity(CHUNK + 1024);
+    let mut lines = Vec::with_capacity(CHUNK_BYTES + 1024);
     loop {
         let more = match merge.advance() {
             Ok(more) => more,
@@ -158,20 +166,20 @@ fn feed(
                 return Err(Error::Spec(reason));
             }
         };
-        if !more || lines.len() >= CHUNK {
-            gauge.check()?;
-            // The program has stopped reading: the rest is counted all the same.
-            listens &= to.blocking_send(Ok(std::mem::take(&mut lines).into())).is_ok();
+        if !more || lines.len() >= CHUNK_BYTES {
+            monitor.check()?;
+            // If the program has stopped reading, still count the remaining records.
+            is_reading &= to.blocking_send(Ok(std::mem::take(&mut lines).into())).is_ok();
         }
         if !more {
-            fed.skipped = merge.skipped;
-            return Ok(fed);
+            input.skipped = merge.skipped;
+            return Ok(input);
         }
-        fed.records += 1;
+        input.records += 1;
         if key.as_deref().is_none_or(|key| order.compare(key, merge.key()).is_ne()) {
-            fed.groups += 1;
-            if listens {
-                fed.latest.add(merge.key());
+            input.groups += 1;
+            if is_reading {
+                input.recent_keys.add(merge.key());
             }
             key.get_or_insert_default().clear();
             key.get_or_insert_default().extend_from_slice(merge.key());
@@ -182,14 +190,14 @@ fn feed(
     }
 }
 
-/// Takes what the program writes.
+/// Parses the program's output and writes it to `sink`.
 fn write(
     mut sink: Sink,
-    hear: mpsc::Receiver<Bytes>,
+    stdout_rx: mpsc::Receiver<Bytes>,
     format: &Format,
     separator: &str,
 ) -> Result<u64, Error> {
     let mut take = |key: &[u8], value: &[u8]| sink.record(&line(key, value, separator));
-    Heard::new(format).all(hear, &mut take)?;
+    OutputParser::new(format).drain(stdout_rx, &mut take)?;
     sink.finish()
 }

@@ -1,5 +1,5 @@
-//! Archives that are given along with a job, unpacked on the local disk: tar by its program, which undoes every
-//! compression that it knows, zip and jar here. What is in them is not known here.
+//! Unpacks shipped archives on the local disk. Zip and jar files are unpacked in process. All other
+//! archives go to `tar`, which detects the compression.
 
 use std::{
     io::{self, BufReader, Read, Seek, SeekFrom},
@@ -10,17 +10,17 @@ use std::{
 use world::{Disk, Exit, File, OpenMode};
 use zip::ZipArchive;
 
-use crate::{error::Error, worker::task::Bench};
+use crate::{error::Error, worker::task::TaskContext};
 
-/// What is written at once.
-const PIECE: usize = 256 << 10;
-/// How a zip archive begins: with a file, or with its end if it is empty.
+/// Size of one write.
+const WRITE_BYTES: usize = 256 << 10;
+/// Zip signatures: a file header, or the end record of an empty archive.
 const ZIP: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 /// Unpacks `packed` into the new directory `to`.
-pub(super) async fn unpack(bench: &Bench, packed: &Path, to: &Path) -> Result<(), Error> {
+pub(super) async fn unpack(ctx: &TaskContext, packed: &Path, to: &Path) -> Result<(), Error> {
     let failed = |error| Error::disk(format!("unpacking {}", packed.display()), error);
-    let (disk, from, dir) = (bench.world.disk.clone(), packed.to_owned(), to.to_owned());
+    let (disk, from, dir) = (ctx.world.disk.clone(), packed.to_owned(), to.to_owned());
     let work = move || {
         disk.create_dir_all(&dir)?;
         let archive = Archive::open(disk.as_ref(), &from)?;
@@ -30,7 +30,7 @@ pub(super) async fn unpack(bench: &Bench, packed: &Path, to: &Path) -> Result<()
             Ok(false)
         }
     };
-    if bench.world.blocking(work).await.map_err(failed)? {
+    if ctx.world.blocking(work).await.map_err(failed)? {
         return Ok(());
     }
     let command = world::Command {
@@ -39,18 +39,18 @@ pub(super) async fn unpack(bench: &Bench, packed: &Path, to: &Path) -> Result<()
         directory: to.to_owned(),
         ..world::Command::default()
     };
-    let mut process = bench.world.tasks.process(&command).map_err(failed)?;
+    let mut process = ctx.world.tasks.process(&command).map_err(failed)?;
     drop(process.input.take());
     match process.wait().await.map_err(failed)? {
         Exit::Code(0) => Ok(()),
         end => Err(Error::Spec(format!(
-            "the archive {} cannot be unpacked: tar ended with {end}",
+            "cannot unpack the archive {}: tar failed with {end}",
             packed.display()
         ))),
     }
 }
 
-/// A file as its readers want it.
+/// Adapts a [`File`] to [`Read`] and [`Seek`].
 struct Archive {
     file: Arc<dyn File>,
     size: u64,
@@ -96,10 +96,11 @@ impl Seek for Archive {
 
 fn unzip(disk: &dyn Disk, archive: Archive, to: &Path) -> io::Result<()> {
     let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(io::Error::other)?;
-    let mut piece = vec![0; PIECE];
-    for place in 0..archive.len() {
-        let mut entry = archive.by_index(place).map_err(io::Error::other)?;
-        let outside = || io::Error::other(format!("{:?} leads out of the archive", entry.name()));
+    let mut buffer = vec![0; WRITE_BYTES];
+    for index in 0..archive.len() {
+        let mut entry = archive.by_index(index).map_err(io::Error::other)?;
+        let outside =
+            || io::Error::other(format!("{:?} is outside the archive's directory", entry.name()));
         let path = to.join(entry.enclosed_name().ok_or_else(outside)?);
         if entry.is_dir() {
             disk.create_dir_all(&path)?;
@@ -113,11 +114,11 @@ fn unzip(disk: &dyn Disk, archive: Archive, to: &Path) -> io::Result<()> {
         let file = disk.open(&path, OpenMode::Create)?;
         let mut at = 0;
         loop {
-            let length = entry.read(&mut piece)?;
+            let length = entry.read(&mut buffer)?;
             if length == 0 {
                 break;
             }
-            file.write_all_at(&piece[..length], at)?;
+            file.write_all_at(&buffer[..length], at)?;
             at += length as u64;
         }
         if entry.unix_mode().is_some_and(|mode| mode & 0o100 != 0) {

@@ -1,5 +1,5 @@
-//! The working directory of an attempt: made with links to the job's shipped files, and removed with all that its
-//! programs left in it. What the files are is not known here.
+//! The working directory of a streaming attempt. It starts with links to the job's shipped files
+//! and is removed with all its contents afterwards.
 
 use std::{
     collections::BTreeMap,
@@ -13,62 +13,63 @@ use super::unpack::unpack;
 use crate::{
     error::Error,
     protocol::streaming::{ShippedFile, Streaming},
-    worker::task::Bench,
+    worker::task::TaskContext,
 };
 
-/// What is copied at once.
-const PIECE: u64 = 1 << 20;
+/// Size of one read when copying a shipped file.
+const COPY_BYTES: u64 = 1 << 20;
 
-/// A directory that is removed when it is left or dropped.
-pub(crate) struct Workplace {
+/// A working directory that is deleted by `remove` or on drop.
+pub(crate) struct WorkDir {
     world: World,
     dir: PathBuf,
     log: PathBuf,
-    left: bool,
+    removed: bool,
 }
 
-impl Workplace {
-    /// Makes the directory of the attempt called `label`, with the job's files, which the first attempt of a worker
-    /// brings there.
+impl WorkDir {
+    /// Creates the directory for the attempt `label`. The job's first attempt on a worker also
+    /// copies the shipped files to the local disk.
     pub(crate) async fn prepare(
-        bench: &Bench,
+        ctx: &TaskContext,
         program: &Streaming,
         label: &str,
     ) -> Result<Self, Error> {
-        let home = bench.store.home(bench.number);
-        let files = home.join("files");
-        bench.job.shipped.get_or_try_init(|| ship(bench, &program.files, &files)).await?;
-        let (dir, log) = (home.join("work").join(label), home.join("logs").join(label));
+        let job_dir = ctx.store.job_dir(ctx.job_id);
+        let files = job_dir.join("files");
+        ctx.job.shipped.get_or_try_init(|| ship(ctx, &program.files, &files)).await?;
+        let (dir, log) = (job_dir.join("work").join(label), job_dir.join("logs").join(label));
         let names: Vec<_> = program.files.iter().map(|file| file.name.clone()).collect();
-        let (disk, made) = (bench.world.disk.clone(), dir.clone());
-        let logs = home.join("logs");
+        let (disk, work_dir) = (ctx.world.disk.clone(), dir.clone());
+        let logs = job_dir.join("logs");
         let work = move || {
-            disk.create_dir_all(&made)?;
+            disk.create_dir_all(&work_dir)?;
             disk.create_dir_all(&logs)?;
             for name in names {
-                disk.link(&files.join(&name), &made.join(&name))?;
+                disk.link(&files.join(&name), &work_dir.join(&name))?;
             }
             Ok(())
         };
-        let place = Self { world: bench.world.clone(), dir, log, left: false };
+        let workdir = Self { world: ctx.world.clone(), dir, log, removed: false };
         let failed =
-            |error| Error::disk(format!("making the directory {}", place.dir.display()), error);
-        bench.world.blocking(work).await.map_err(failed)?;
-        Ok(place)
+            |error| Error::disk(format!("creating the directory {}", workdir.dir.display()), error);
+        ctx.world.blocking(work).await.map_err(failed)?;
+        Ok(workdir)
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
         self.dir.clone()
     }
 
-    /// Where standard error goes; none if the disk does not let.
+    /// Opens the standard error log, or returns `None` on a disk error.
     pub(crate) async fn log(&self) -> Option<Arc<dyn File>> {
         let (disk, log) = (self.world.disk.clone(), self.log.clone());
         self.world.blocking(move || disk.open(&log, OpenMode::Create)).await.ok()
     }
 
-    /// Names of the files that a debug script is given, as by Hadoop: standard output, standard error, log, properties.
-    pub(crate) async fn evidence(
+    /// Creates and returns Hadoop's debug script arguments: the stdout, stderr, syslog and job
+    /// configuration files.
+    pub(crate) async fn debug_files(
         &self,
         properties: &BTreeMap<String, String>,
     ) -> Result<Vec<String>, Error> {
@@ -95,16 +96,16 @@ impl Workplace {
     }
 
     /// Removes the directory.
-    pub(crate) async fn leave(mut self) {
-        self.left = true;
+    pub(crate) async fn remove(mut self) {
+        self.removed = true;
         let (disk, dir) = (self.world.disk.clone(), self.dir.clone());
         self.world.blocking(move || remove(disk.as_ref(), &dir)).await;
     }
 }
 
-impl Drop for Workplace {
+impl Drop for WorkDir {
     fn drop(&mut self) {
-        if !self.left {
+        if !self.removed {
             let (disk, dir) = (self.world.disk.clone(), self.dir.clone());
             self.world.tasks.blocking(Box::new(move || remove(disk.as_ref(), &dir)));
         }
@@ -115,33 +116,33 @@ fn remove(disk: &dyn world::Disk, dir: &Path) {
     if let Err(error) = disk.remove_all(dir)
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::warn!(dir = %dir.display(), %error, "a working directory stays behind");
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove a working directory");
     }
 }
 
-/// Brings the job's files from the file system to the local disk.
-async fn ship(bench: &Bench, shipped: &[ShippedFile], to: &Path) -> Result<(), Error> {
+/// Copies the shipped files to the local disk and unpacks the archives.
+async fn ship(ctx: &TaskContext, shipped: &[ShippedFile], to: &Path) -> Result<(), Error> {
     let failed = |error| Error::disk(format!("copying the job's files to {}", to.display()), error);
-    let (disk, dir) = (bench.world.disk.clone(), to.to_owned());
-    bench.world.blocking(move || disk.create_dir_all(&dir)).await.map_err(failed)?;
+    let (disk, dir) = (ctx.world.disk.clone(), to.to_owned());
+    ctx.world.blocking(move || disk.create_dir_all(&dir)).await.map_err(failed)?;
     for file in shipped {
         let target = to.join(&file.name);
         if !file.archive {
-            copy(bench, &file.path, &target).await?;
+            copy(ctx, &file.path, &target).await?;
             continue;
         }
         let packed = to.join(format!("{}.packed", file.name));
-        copy(bench, &file.path, &packed).await?;
-        unpack(bench, &packed, &target).await?;
+        copy(ctx, &file.path, &packed).await?;
+        unpack(ctx, &packed, &target).await?;
     }
     Ok(())
 }
 
-async fn copy(bench: &Bench, from: &str, to: &Path) -> Result<(), Error> {
+async fn copy(ctx: &TaskContext, from: &str, to: &Path) -> Result<(), Error> {
     let failed = |error| Error::files(format!("reading the job's file {from}"), error);
-    let stat = bench.files.stat(from).await.map_err(failed)?;
+    let stat = ctx.files.stat(from).await.map_err(failed)?;
     let stat = stat.ok_or_else(|| Error::NoInput(from.to_owned()))?;
-    let disk = bench.world.disk.clone();
+    let disk = ctx.world.disk.clone();
     let target = to.to_owned();
     let write_failed = |error| Error::disk(format!("writing {}", to.display()), error);
     let open = move || {
@@ -150,17 +151,17 @@ async fn copy(bench: &Bench, from: &str, to: &Path) -> Result<(), Error> {
         disk.make_executable(&target)?;
         Ok(file)
     };
-    let file = bench.world.blocking(open).await.map_err(write_failed)?;
+    let file = ctx.world.blocking(open).await.map_err(write_failed)?;
     let mut offset = 0;
     while offset < stat.size {
-        let length = PIECE.min(stat.size - offset);
-        let parts = bench.files.read(stat.ino, offset, length).await.map_err(failed)?;
+        let length = COPY_BYTES.min(stat.size - offset);
+        let parts = ctx.files.read(stat.ino, offset, length).await.map_err(failed)?;
         let before = offset;
         for part in parts {
             let (file, at) = (file.clone(), offset);
             offset += part.len() as u64;
             let write = move || file.write_all_at(&part, at);
-            bench.world.blocking(write).await.map_err(write_failed)?;
+            ctx.world.blocking(write).await.map_err(write_failed)?;
         }
         if offset == before {
             break;

@@ -1,5 +1,5 @@
-//! The output of a map: collected in memory, sorted and combined when the memory is full, spilled, and merged
-//! into one run with an index of its partitions. What the records mean is not known here.
+//! Collects the output of a map. Records are buffered, then sorted, combined and spilled when the
+//! buffer is full. The spills are finally merged into one run with a partition index.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
         counters::{Counters, name},
         shuffle::{
             buffer::SortBuffer,
-            count_table::Tally,
+            count_table::CountTable,
             merge::Merge,
             order::{Order, Route},
             sorted::{self, Sorted},
@@ -22,19 +22,19 @@ use crate::{
     worker::{
         store::{Output, Store, Writer},
         streaming::combine::ProcessCombiner,
-        watchdog::Turns,
+        watchdog::Watchdog,
     },
 };
 
-/// Runs that are merged at once: each has a buffer.
-pub(crate) const FACTOR: usize = 64;
-/// The output of a map has so many spills before its combiner program runs once more while they are merged.
-const COMBINE_AGAIN: usize = 3;
+/// Maximum number of runs merged at once. Each run needs a read buffer.
+pub(crate) const MERGE_FACTOR: usize = 64;
+/// Minimum number of spills for which a combiner program runs again in the final merge.
+const MIN_SPILLS_TO_RECOMBINE: usize = 3;
 
-/// How the output is combined.
+/// The combiner of a map attempt.
 pub(crate) enum Combiner {
     No,
-    /// By adding up numbers, in a table where the order allows.
+    /// Sums integers, in a hash table if keys are in byte order.
     Sum(Box<dyn RawReducer>),
     Native(Box<dyn RawReducer>),
     Process(Box<ProcessCombiner>),
@@ -52,25 +52,25 @@ impl From<&Combine> for Combiner {
 
 enum Table {
     Sort(SortBuffer),
-    Tally(Box<Tally>),
+    CountTable(Box<CountTable>),
 }
 
-/// What a collector needs to know.
+/// The configuration of a [`Collector`].
 #[derive(Clone)]
-pub(crate) struct Setup {
+pub(crate) struct CollectorConfig {
     pub(crate) store: Arc<Store>,
     pub(crate) job: u64,
     pub(crate) reduces: u32,
     pub(crate) route: Route,
     pub(crate) compress: bool,
-    /// Memory of the table.
+    /// Memory budget of the buffer in bytes.
     pub(crate) memory: usize,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) watchdog: Arc<Watchdog>,
 }
 
-/// Takes the records of one attempt.
+/// Collects the output records of one map attempt.
 pub(crate) struct Collector {
-    setup: Setup,
+    config: CollectorConfig,
     combiner: Combiner,
     table: Table,
     spills: Vec<Output>,
@@ -80,59 +80,60 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    pub(crate) fn new(setup: Setup, combiner: Combiner) -> Self {
-        let table = match (&combiner, &setup.route.order) {
-            (Combiner::Sum(_), Order::Bytes) => Table::Tally(Box::default()),
+    pub(crate) fn new(config: CollectorConfig, combiner: Combiner) -> Self {
+        let table = match (&combiner, &config.route.order) {
+            (Combiner::Sum(_), Order::Bytes) => Table::CountTable(Box::default()),
             (_, order) => Table::Sort(SortBuffer::new(order)),
         };
         let (spills, counters) = (Vec::new(), Counters::default());
-        Self { setup, combiner, table, spills, records: 0, bytes: 0, counters }
+        Self { config, combiner, table, spills, records: 0, bytes: 0, counters }
     }
 
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let length = key.len() + value.len();
         let Table::Sort(buffer) = &mut self.table else {
-            let amount = number(value).ok_or(Error::Damaged("a number that is none"))?;
+            let amount = number(value)
+                .ok_or(Error::Damaged("sum combiner value is not a 64-bit integer"))?;
             return self.add(key, amount);
         };
         if !buffer.has_room(length) {
             if length > u32::MAX as usize {
-                return Err(Error::Spec("a record of more than 4 GiB".to_owned()));
+                return Err(Error::Spec("a record is larger than 4 GiB".to_owned()));
             }
             self.spill()?;
         }
         let Table::Sort(buffer) = &mut self.table else { return Ok(()) };
         self.records += 1;
         self.bytes += length as u64;
-        let partition = self.setup.route.partition.of(key, self.setup.reduces)?;
+        let partition = self.config.route.partition.of(key, self.config.reduces)?;
         buffer.put(partition, key, value);
-        if buffer.memory() >= self.setup.memory { self.spill() } else { Ok(()) }
+        if buffer.memory() >= self.config.memory { self.spill() } else { Ok(()) }
     }
 
-    /// Takes a record whose value is a number.
+    /// Adds a record with an integer value.
     #[inline(always)]
     pub(crate) fn add(&mut self, key: &[u8], amount: u64) -> Result<(), Error> {
-        let Table::Tally(tally) = &mut self.table else {
+        let Table::CountTable(tally) = &mut self.table else {
             return self.put(key, &amount.to_be_bytes());
         };
         tally.add(key, amount);
         self.records += 1;
         self.bytes += (key.len() + size_of::<u64>()) as u64;
-        if tally.is_settled() && tally.bytes() >= self.setup.memory {
+        if tally.is_flushed() && tally.bytes() >= self.config.memory {
             return self.spill();
         }
         Ok(())
     }
 
-    /// Writes what is in memory to a run of its own.
+    /// Writes the buffered records to a new run.
     fn spill(&mut self) -> Result<(), Error> {
-        let Setup { store, job, reduces, route, compress, .. } = &self.setup;
+        let CollectorConfig { store, job, reduces, route, compress, .. } = &self.config;
         let mut writer = store.writer(*job, *compress)?;
         let mut spilled = 0;
         match &mut self.table {
-            Table::Tally(full) => {
+            Table::CountTable(table) => {
                 let of = |key: &[u8], hash| route.partition.of_hashed(key, hash, *reduces);
-                for part in full.sorted(*reduces, of)? {
+                for part in table.sorted(*reduces, of)? {
                     for counted in part {
                         writer.put(counted.key, &counted.count.to_be_bytes())?;
                         spilled += 1;
@@ -140,13 +141,14 @@ impl Collector {
                     writer.end_partition();
                 }
                 self.counters.count(name::COMBINE_OUTPUT, spilled);
-                **full = Tally::default();
+                **table = CountTable::default();
             }
             Table::Sort(buffer) => {
                 buffer.sort();
                 for number in 0..*reduces {
                     let (writer, counters) = (&mut writer, &mut self.counters);
-                    let mut run = Run { setup: &self.setup, writer, counters, records: 0 };
+                    let mut run =
+                        PartitionWriter { config: &self.config, writer, counters, records: 0 };
                     run.write(&mut buffer.partition(number), &mut self.combiner)?;
                     spilled += run.records;
                     writer.end_partition();
@@ -159,21 +161,21 @@ impl Collector {
         Ok(())
     }
 
-    /// Several runs as one; `last` says that the result is the output of the map.
+    /// Merges runs into one. `last` means that the result is the map's final output.
     fn merge(&mut self, spills: &[Output], last: bool) -> Result<Output, Error> {
-        let Setup { store, job, reduces, route, compress, .. } = &self.setup;
+        let CollectorConfig { store, job, reduces, route, compress, .. } = &self.config;
         let mut writer = store.writer(*job, *compress)?;
-        let again = last && spills.len() >= COMBINE_AGAIN;
+        let recombine = last && spills.len() >= MIN_SPILLS_TO_RECOMBINE;
         let mut no = Combiner::No;
         for number in 0..*reduces as usize {
-            let places = spills.iter().map(|spill| spill.place(number)).collect();
-            let mut merge = Merge::new(places, &route.order)?;
+            let segments = spills.iter().map(|spill| spill.segment(number)).collect();
+            let mut merge = Merge::new(segments, &route.order)?;
             let combiner = match &mut self.combiner {
-                Combiner::Process(_) if !again => &mut no,
+                Combiner::Process(_) if !recombine => &mut no,
                 combiner => combiner,
             };
             let (writer, counters) = (&mut writer, &mut self.counters);
-            let mut run = Run { setup: &self.setup, writer, counters, records: 0 };
+            let mut run = PartitionWriter { config: &self.config, writer, counters, records: 0 };
             run.write(&mut merge, combiner)?;
             let records = run.records;
             self.counters.count(name::SPILLED, records);
@@ -182,25 +184,25 @@ impl Collector {
         writer.finish()
     }
 
-    /// The output, and what was counted.
+    /// Returns the map's output and counters.
     pub(crate) fn finish(mut self) -> Result<(Output, Counters), Error> {
         let is_empty = match &mut self.table {
-            Table::Tally(tally) => tally.len() == 0,
+            Table::CountTable(tally) => tally.len() == 0,
             Table::Sort(buffer) => buffer.len() == 0,
         };
         if !is_empty || self.spills.is_empty() {
             self.spill()?;
         }
-        // Neighbours are merged, so that equal keys keep the order in which they came.
-        while self.spills.len() > FACTOR {
-            let mut fewer = Vec::new();
+        // Merge adjacent runs, so that equal keys keep their order.
+        while self.spills.len() > MERGE_FACTOR {
+            let mut merged = Vec::new();
             let mut spills = std::mem::take(&mut self.spills);
             while !spills.is_empty() {
-                let rest = spills.split_off(spills.len().min(FACTOR));
-                fewer.push(self.merge(&spills, false)?);
+                let rest = spills.split_off(spills.len().min(MERGE_FACTOR));
+                merged.push(self.merge(&spills, false)?);
                 spills = rest;
             }
-            self.spills = fewer;
+            self.spills = merged;
         }
         let mut spills = std::mem::take(&mut self.spills);
         let output = match spills.pop() {
@@ -209,7 +211,7 @@ impl Collector {
                 spills.push(last);
                 self.merge(&spills, true)?
             }
-            None => return Err(Error::Damaged("a map without output")),
+            None => return Err(Error::Damaged("the map produced no output file")),
         };
         if !matches!(self.combiner, Combiner::No) {
             self.counters.count(name::COMBINE_INPUT, self.records);
@@ -221,8 +223,8 @@ impl Collector {
         Ok((output, self.counters))
     }
 
-    /// Hands the records of the only partition on in order, from memory if they are all there; returns how many went to
-    /// the disk meanwhile.
+    /// Passes the sorted records of the only partition to `take`, straight from memory if nothing
+    /// was spilled. Returns the number of spilled records.
     fn drain(
         mut self,
         take: impl FnOnce(&mut dyn Sorted) -> Result<(), Error>,
@@ -234,38 +236,38 @@ impl Collector {
             take(&mut buffer.partition(0))?;
             return Ok(0);
         }
-        let order = self.setup.route.order.clone();
+        let order = self.config.route.order.clone();
         let (output, counters) = self.finish()?;
-        take(&mut Merge::new(vec![output.place(0)], &order)?)?;
+        take(&mut Merge::new(vec![output.segment(0)], &order)?)?;
         Ok(counters.framework(name::SPILLED))
     }
 }
 
-/// One partition of a run under way.
-struct Run<'a> {
-    setup: &'a Setup,
+/// Writes one partition of a run.
+struct PartitionWriter<'a> {
+    config: &'a CollectorConfig,
     writer: &'a mut Writer,
     counters: &'a mut Counters,
     records: u64,
 }
 
-impl Run<'_> {
-    /// Writes sorted records, combined.
+impl PartitionWriter<'_> {
+    /// Writes sorted records through the combiner.
     fn write(&mut self, source: &mut dyn Sorted, combiner: &mut Combiner) -> Result<(), Error> {
         match combiner {
             Combiner::No => return self.copy(source),
             Combiner::Sum(reducer) | Combiner::Native(reducer) => {
-                let (order, turns) = (&self.setup.route.order, self.setup.turns.as_ref());
-                let mut out = InOrder { run: self, last: Vec::new(), order, turns };
-                sorted::reduce(source, order, reducer.as_mut(), &mut out, turns)?;
+                let (order, watchdog) = (&self.config.route.order, self.config.watchdog.as_ref());
+                let mut out = SortedOutput { run: self, last: Vec::new(), order, watchdog };
+                sorted::reduce(source, order, reducer.as_mut(), &mut out, watchdog)?;
             }
             Combiner::Process(process) => {
-                // A program may say its lines in any order, and more of them than it was given.
-                let memory = self.setup.memory / 4;
-                let setup = Setup { reduces: 1, memory, ..self.setup.clone() };
-                let mut said = Collector::new(setup, Combiner::No);
-                process.run(source, &mut |key, value| said.put(key, value))?;
-                let spilled = said.drain(|sorted| self.copy(sorted))?;
+                // A program may emit lines in any order, and more lines than it read.
+                let memory = self.config.memory / 4;
+                let config = CollectorConfig { reduces: 1, memory, ..self.config.clone() };
+                let mut collector = Collector::new(config, Combiner::No);
+                process.run(source, &mut |key, value| collector.put(key, value))?;
+                let spilled = collector.drain(|sorted| self.copy(sorted))?;
                 self.counters.count(name::SPILLED, spilled);
             }
         }
@@ -282,19 +284,20 @@ impl Run<'_> {
     }
 }
 
-/// Takes what a combiner emits, which must stay sorted.
-struct InOrder<'a, 'b> {
-    run: &'a mut Run<'b>,
+/// Receives a native combiner's output and checks that it stays sorted.
+struct SortedOutput<'a, 'b> {
+    run: &'a mut PartitionWriter<'b>,
     last: Vec<u8>,
     order: &'a Order,
-    turns: &'a Turns,
+    watchdog: &'a Watchdog,
 }
 
-impl InOrder<'_, '_> {
+impl SortedOutput<'_, '_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         if self.run.records > 0 && self.order.compare(&self.last, key).is_gt() {
             return Err(Error::Spec(format!(
-                "the combiner emitted the key {:?} out of order: it may only emit the key that it was given",
+                "the combiner emitted the key {:?} out of order; a combiner may only emit its \
+                 input key",
                 String::from_utf8_lossy(key)
             )));
         }
@@ -305,12 +308,12 @@ impl InOrder<'_, '_> {
     }
 }
 
-impl RawOutput for InOrder<'_, '_> {
+impl RawOutput for SortedOutput<'_, '_> {
     fn emit(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.turns.pass_to(|| self.put(key, value))
+        self.watchdog.switch(|| self.put(key, value))
     }
 
     fn count(&mut self, group: &str, name: &str, amount: u64) {
-        self.turns.pass_to(|| self.run.counters.add(group, name, amount));
+        self.watchdog.switch(|| self.run.counters.add(group, name, amount));
     }
 }

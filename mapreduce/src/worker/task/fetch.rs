@@ -1,5 +1,5 @@
-//! Bringing the parts of map output that a reduce needs to it, as it is told of them: into memory as long as there is room, then
-//! onto the local disk. What they hold is not known here.
+//! Fetches a reduce's partition from each map output as the locations arrive. Parts stay in memory
+//! while there is room, and then spill to the local disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
 use super::{
-    Bench,
-    collect::FACTOR,
+    TaskContext,
+    collect::MERGE_FACTOR,
     merge::{Merge, Meter},
 };
 use crate::{
@@ -20,325 +20,329 @@ use crate::{
     proto::{FetchReply, FetchRequest, MapOutput, Source},
     protocol::peers,
     worker::{
-        monitor::Gauge,
+        monitor::AttemptMonitor,
         store::{Output, Store, Writer},
     },
 };
 
-/// Parts fetched at once, and as long as the reduce waits.
-const ABREAST: usize = 5;
-const ABREAST_WAITING: usize = 2;
-/// A reduce that waits, for maps or for a slot, has this part of its memory: others work with it.
-const WAITING: u64 = 4;
-/// Bytes of one answer.
-const PIECE: u64 = 4 << 20;
-/// A part that needs more than one of so many shares of the memory goes to the disk as it comes: others come beside it.
-const SHARE: u64 = 2 * ABREAST as u64;
+/// Concurrent fetches of a reduce that holds a slot, and of one that is waiting.
+const MAX_CONCURRENT_FETCHES: usize = 5;
+const MAX_CONCURRENT_FETCHES_WAITING: usize = 2;
+/// A reduce that waits for maps or a slot gets its memory budget divided by this number, because
+/// running attempts need the rest.
+const WAITING_MEMORY_DIVISOR: u64 = 4;
+/// Bytes requested per fetch RPC.
+const FETCH_BYTES: u64 = 4 << 20;
+/// A part larger than the memory budget divided by this number streams to disk, which leaves room
+/// for concurrent fetches.
+const LARGE_PART_DIVISOR: u64 = 2 * MAX_CONCURRENT_FETCHES as u64;
 
-/// Some parts could not be had: the maps that made them must run again.
+/// Map outputs that could not be fetched. Their maps must run again.
 pub(crate) struct Lost {
     pub(crate) maps: Vec<MapOutput>,
     pub(crate) reason: String,
 }
 
-/// The part of one map, here.
+/// The fetched partition of one map's output.
 enum Part {
     Memory(Bytes),
     Disk(Output),
 }
 
-/// The parts of all maps, here.
+/// All fetched parts.
 #[derive(Default)]
 pub(crate) struct Parts {
-    /// By map, so that equal keys come in the order of the maps whatever came first.
-    places: Vec<(u32, Segment)>,
-    /// Parts in memory, by their place in `places`.
+    /// Tagged with the map number, so that equal keys merge in map order regardless of arrival.
+    segments: Vec<(u32, Segment)>,
+    /// Indexes into `segments` of the parts in memory.
     memory: Vec<usize>,
+    /// Bytes held in memory.
     bytes: u64,
-    /// Bytes that were fetched.
+    /// Total bytes fetched.
     pub(crate) fetched: u64,
-    /// Files that places lie in.
+    /// Keeps the files of the on-disk parts alive.
     spilled: Vec<Output>,
 }
 
 impl Parts {
     fn add(&mut self, map: u32, part: Part) {
-        let place = match part {
+        let segment = match part {
             Part::Memory(bytes) => {
                 self.bytes += bytes.len() as u64;
                 self.fetched += bytes.len() as u64;
-                self.memory.push(self.places.len());
+                self.memory.push(self.segments.len());
                 Segment::Memory(bytes)
             }
             Part::Disk(output) => {
                 self.fetched += output.index.iter().map(|(_, length)| length).sum::<u64>();
-                let place = output.place(0);
+                let segment = output.segment(0);
                 self.spilled.push(output);
-                place
+                segment
             }
         };
-        self.places.push((map, place));
+        self.segments.push((map, segment));
     }
 
-    /// Writes what is in memory to one file, part after part.
+    /// Writes the in-memory parts to one file, as one partition each.
     fn spill(mut self, mut writer: Writer) -> Result<Self, Error> {
         for at in &self.memory {
-            if let Segment::Memory(bytes) = &self.places[*at].1 {
+            if let Segment::Memory(bytes) = &self.segments[*at].1 {
                 writer.append(bytes)?;
             }
             writer.end_partition();
         }
         let output = writer.finish()?;
         for (number, at) in self.memory.drain(..).enumerate() {
-            self.places[at].1 = output.place(number);
+            self.segments[at].1 = output.segment(number);
         }
         self.bytes = 0;
         self.spilled.push(output);
         Ok(self)
     }
 
-    /// The runs to be merged, at most [`FACTOR`]; neighbours are merged before if there are more.
-    pub(crate) fn merge(mut self, setup: &Runs<'_>) -> Result<(Merge, Vec<Output>), Error> {
-        self.places.sort_by_key(|(map, _)| *map);
-        let mut places: Vec<_> = self.places.into_iter().map(|(_, place)| place).collect();
-        let fewer = |runs: &usize| (*runs > FACTOR).then(|| runs.div_ceil(FACTOR));
-        let times = std::iter::successors(Some(places.len()), fewer).count() as u64;
-        let meter = Meter::new(setup.gauge, &places, (self.fetched, times));
-        while places.len() > FACTOR {
-            let mut fewer = Vec::new();
-            for some in places.chunks(FACTOR) {
-                let mut merge = Merge::new(some.to_vec(), setup.order, &meter)?;
-                let mut writer = setup.store.writer(setup.job, setup.compress)?;
+    /// Starts the final merge, after first merging adjacent runs until at most [`MERGE_FACTOR`] remain.
+    pub(crate) fn merge(mut self, config: &MergeConfig<'_>) -> Result<(Merge, Vec<Output>), Error> {
+        self.segments.sort_by_key(|(map, _)| *map);
+        let mut segments: Vec<_> = self.segments.into_iter().map(|(_, segment)| segment).collect();
+        let merged = |runs: &usize| (*runs > MERGE_FACTOR).then(|| runs.div_ceil(MERGE_FACTOR));
+        let passes = std::iter::successors(Some(segments.len()), merged).count() as u64;
+        let meter = Meter::new(config.monitor, &segments, (self.fetched, passes));
+        while segments.len() > MERGE_FACTOR {
+            let mut merged = Vec::new();
+            for group in segments.chunks(MERGE_FACTOR) {
+                let mut merge = Merge::new(group.to_vec(), config.order, &meter)?;
+                let mut writer = config.store.writer(config.job, config.compress)?;
                 while merge.advance()? {
                     writer.put(merge.key(), merge.value())?;
                 }
                 writer.end_partition();
                 let output = writer.finish()?;
-                fewer.push(output.place(0));
+                merged.push(output.segment(0));
                 self.spilled.push(output);
             }
-            places = fewer;
+            segments = merged;
         }
-        Ok((Merge::new(places, setup.order, &meter)?, self.spilled))
+        Ok((Merge::new(segments, config.order, &meter)?, self.spilled))
     }
 }
 
-/// What merging needs.
-pub(crate) struct Runs<'a> {
+/// The parameters of a merge.
+pub(crate) struct MergeConfig<'a> {
     pub(crate) store: &'a Store,
     pub(crate) job: u64,
     pub(crate) compress: bool,
     pub(crate) order: &'a Order,
-    pub(crate) gauge: &'a Arc<Gauge>,
+    pub(crate) monitor: &'a Arc<AttemptMonitor>,
 }
 
-/// The memory that an attempt has now, and the parts that it may fetch at once.
-fn room(bench: &Bench) -> (u64, usize) {
-    match bench.gauge.has_slot() {
-        true => (bench.memory, ABREAST),
-        false => (bench.memory / WAITING, ABREAST_WAITING),
+/// The attempt's current memory budget and fetch concurrency.
+fn budget(ctx: &TaskContext) -> (u64, usize) {
+    match ctx.monitor.has_slot() {
+        true => (ctx.memory, MAX_CONCURRENT_FETCHES),
+        false => (ctx.memory / WAITING_MEMORY_DIVISOR, MAX_CONCURRENT_FETCHES_WAITING),
     }
 }
 
-/// What is known of the output of maps, and what was fetched of it.
-struct Fetching<'a> {
-    bench: &'a Bench,
-    /// The latest that was told of maps whose part is not here.
+/// The fetch state of each map's output.
+struct FetchState<'a> {
+    ctx: &'a TaskContext,
+    /// The latest location of each part that has not been fetched.
     latest: BTreeMap<u32, Source>,
-    /// Maps whose part is here.
-    here: BTreeSet<u32>,
-    /// To be fetched.
+    /// Maps whose part has been fetched.
+    completed: BTreeSet<u32>,
+    /// Locations waiting to be fetched.
     next: VecDeque<Source>,
-    /// Being fetched.
-    asked: BTreeMap<u32, Source>,
-    /// Fetches under way of what lies elsewhere by now: they keep nothing else from being fetched.
-    vain: usize,
-    /// Maps whose part could not be had, and why, until more is told of them.
+    /// Fetches in flight, by map.
+    in_flight: BTreeMap<u32, Source>,
+    /// In-flight fetches from superseded locations. They do not count against the concurrency
+    /// limit.
+    superseded: usize,
+    /// Maps whose fetch failed, with the error. A new location clears the entry.
     missing: BTreeMap<u32, String>,
 }
 
-impl Fetching<'_> {
-    /// Takes what was told: a map that is told of again was done again, because its output was lost.
+impl FetchState<'_> {
+    /// Adds locations. A map that appears again was re-executed because its output was lost.
     fn take(&mut self, sources: Vec<Source>) {
         for source in sources {
             let map = source.map;
-            if self.here.contains(&map) {
+            if self.completed.contains(&map) {
                 continue;
             }
-            if self.asked.get(&map).is_some_and(|asked| *asked != source) {
-                self.asked.remove(&map);
-                self.vain += 1;
+            if self.in_flight.get(&map).is_some_and(|in_flight| *in_flight != source) {
+                self.in_flight.remove(&map);
+                self.superseded += 1;
             }
             let before = self.latest.insert(map, source.clone());
             if before.is_none() {
-                // Fetching is half of the work, reducing the other.
-                self.bench.gauge.all.fetch_add(source.size * 2, Ordering::Relaxed);
+                // Fetching counts as one half of the progress, and reducing as the other.
+                self.ctx.monitor.all.fetch_add(source.size * 2, Ordering::Relaxed);
             }
-            // Who was asked before may be frozen, and never answer.
+            // Fetch the new location at once, because the previous worker may never reply.
             if self.missing.remove(&map).is_some() || before.as_ref() != Some(&source) {
                 self.next.push_back(source);
             }
         }
     }
 
-    /// The next to be fetched.
-    fn ask(&mut self) -> Option<Source> {
+    /// Takes the next location to fetch and marks it in flight.
+    fn start_next(&mut self) -> Option<Source> {
         let source = self.next.pop_front()?;
-        self.asked.insert(source.map, source.clone());
+        self.in_flight.insert(source.map, source.clone());
         Some(source)
     }
 
-    /// A fetch has ended.
-    fn asked(&mut self, source: &Source) {
-        if self.asked.get(&source.map) == Some(source) {
-            self.asked.remove(&source.map);
+    /// Marks a fetch as finished.
+    fn finish(&mut self, source: &Source) {
+        if self.in_flight.get(&source.map) == Some(source) {
+            self.in_flight.remove(&source.map);
         } else {
-            self.vain -= 1;
+            self.superseded -= 1;
         }
     }
 
-    /// Notes that a part could not be had; it is tried again if its map was done again meanwhile.
+    /// Records a failed fetch, unless the location has been superseded.
     fn fail(&mut self, source: &Source, error: &Error) {
         let map = source.map;
         match self.latest.get(&map) {
-            // It is being fetched from elsewhere, or was.
+            // A newer location is being fetched, or the part has already arrived.
             Some(latest) if latest != source => {}
             None => {}
             Some(_) => {
-                let reason = format!("the output of map {map} cannot be had: {error}");
+                let reason = format!("cannot fetch the output of map {map}: {error}");
                 self.missing.insert(map, reason);
             }
         }
     }
 }
 
-/// Fetches the parts of all maps that the attempt is told of, until it was told of all.
-pub(crate) async fn all(bench: &Bench, partition: u32) -> Result<Result<Parts, Lost>, Error> {
-    let mut fetching = Fetching {
-        bench,
+/// Fetches parts as their locations arrive, until the list of locations is complete.
+pub(crate) async fn all(ctx: &TaskContext, partition: u32) -> Result<Result<Parts, Lost>, Error> {
+    let mut state = FetchState {
+        ctx,
         latest: BTreeMap::new(),
-        here: BTreeSet::new(),
+        completed: BTreeSet::new(),
         next: VecDeque::new(),
-        asked: BTreeMap::new(),
-        vain: 0,
+        in_flight: BTreeMap::new(),
+        superseded: 0,
         missing: BTreeMap::new(),
     };
     let mut parts = Parts::default();
-    let mut under_way = FuturesUnordered::new();
+    let mut fetches = FuturesUnordered::new();
     let mut complete = false;
     loop {
-        while under_way.len() - fetching.vain < room(bench).1
-            && let Some(source) = fetching.ask()
+        while fetches.len() - state.superseded < budget(ctx).1
+            && let Some(source) = state.start_next()
         {
-            under_way.push(fetch(bench, partition, source));
+            fetches.push(fetch(ctx, partition, source));
         }
-        if complete && fetching.next.is_empty() && fetching.latest.len() == fetching.missing.len() {
+        if complete && state.next.is_empty() && state.latest.len() == state.missing.len() {
             break;
         }
         let fetched = tokio::select! {
             biased;
-            () = bench.gauge.cancelled() => return Err(Error::Cancelled),
-            feed = bench.gauge.fed() => {
+            () = ctx.monitor.cancelled() => return Err(Error::Cancelled),
+            feed = ctx.monitor.next_sources() => {
                 complete = feed.complete;
-                fetching.take(feed.sources);
+                state.take(feed.sources);
                 continue;
             }
-            Some(fetched) = under_way.next(), if !under_way.is_empty() => fetched?,
+            Some(fetched) = fetches.next(), if !fetches.is_empty() => fetched?,
         };
-        fetching.asked(&fetched.0);
+        state.finish(&fetched.0);
         match fetched {
-            // Another was faster.
-            (source, Ok(_)) if fetching.here.contains(&source.map) => continue,
+            // A fetch from another location finished first.
+            (source, Ok(_)) if state.completed.contains(&source.map) => continue,
             (source, Ok(part)) => {
-                fetching.latest.remove(&source.map);
-                fetching.here.insert(source.map);
+                state.latest.remove(&source.map);
+                state.completed.insert(source.map);
                 parts.add(source.map, part);
             }
-            (source, Err(error)) => fetching.fail(&source, &error),
+            (source, Err(error)) => state.fail(&source, &error),
         }
-        if parts.bytes > room(bench).0 {
-            let writer = bench.store.writer(bench.number, false)?;
-            parts = bench.world.blocking(move || parts.spill(writer)).await?;
+        if parts.bytes > budget(ctx).0 {
+            let writer = ctx.store.writer(ctx.job_id, false)?;
+            parts = ctx.world.blocking(move || parts.spill(writer)).await?;
         }
     }
-    let missing = fetching.missing.keys().filter_map(|map| fetching.latest.get(map));
+    let missing = state.missing.keys().filter_map(|map| state.latest.get(map));
     let maps: Vec<_> = missing
         .map(|Source { map, attempt, .. }| MapOutput { map: *map, attempt: *attempt })
         .collect();
-    let reason = fetching.missing.into_values().next_back().unwrap_or_default();
+    let reason = state.missing.into_values().next_back().unwrap_or_default();
     Ok(if maps.is_empty() { Ok(parts) } else { Err(Lost { maps, reason }) })
 }
 
-/// Fetches the part of a map. The outer error is of this machine's disk: no map is to blame for it.
+/// Fetches one map's part. The outer error is a local disk failure, which is not the map's fault.
 async fn fetch(
-    bench: &Bench,
+    ctx: &TaskContext,
     partition: u32,
     source: Source,
 ) -> Result<(Source, Result<Part, Error>), Error> {
-    let mut coming = Coming::default();
-    // Only about as many were said to be there; none at all is exact.
+    let mut partial = PartialPart::default();
+    // The reported size is approximate, except that 0 is exact.
     let mut total = source.size.min(1);
-    while coming.length < total {
-        match piece(bench, (partition, coming.length), &source).await {
+    while partial.length < total {
+        match fetch_range(ctx, (partition, partial.length), &source).await {
             Ok(reply) => {
                 total = reply.total;
-                coming.take(bench, reply).await?;
+                partial.take(ctx, reply).await?;
             }
             Err(error) => return Ok((source, Err(error))),
         }
     }
-    Ok((source, Ok(coming.finish(bench).await?)))
+    Ok((source, Ok(partial.finish(ctx).await?)))
 }
 
-async fn piece(
-    bench: &Bench,
+async fn fetch_range(
+    ctx: &TaskContext,
     (partition, offset): (u32, u64),
     source: &Source,
 ) -> Result<FetchReply, Error> {
-    let peer = bench.peers.get(&peers::WorkerAddress(source.place.clone()))?;
-    let (job, map, attempt) = (bench.number, source.map, source.attempt);
-    let request = FetchRequest { job, map, attempt, partition, offset, length: PIECE };
+    let peer = ctx.peers.get(&peers::WorkerAddress(source.place.clone()))?;
+    let (job, map, attempt) = (ctx.job_id, source.map, source.attempt);
+    let request = FetchRequest { job, map, attempt, partition, offset, length: FETCH_BYTES };
     let reply = peer.fetch(request).await?;
     if reply.data.is_empty() && offset < reply.total {
-        return Err(Error::Damaged("it is shorter than was said"));
+        return Err(Error::Damaged("shorter than its reported size"));
     }
-    bench.gauge.read.fetch_add(reply.data.len() as u64, Ordering::Relaxed);
+    ctx.monitor.read.fetch_add(reply.data.len() as u64, Ordering::Relaxed);
     Ok(reply)
 }
 
-/// A part of which some pieces are here.
+/// A partly fetched part.
 #[derive(Default)]
-struct Coming {
+struct PartialPart {
     length: u64,
     pieces: Vec<Vec<u8>>,
-    /// Where it goes instead if it is large.
+    /// Set if the part is large and streams to disk.
     file: Option<Writer>,
 }
 
-impl Coming {
+impl PartialPart {
     async fn take(
         &mut self,
-        bench: &Bench,
+        ctx: &TaskContext,
         FetchReply { data, total }: FetchReply,
     ) -> Result<(), Error> {
         self.length += data.len() as u64;
-        if total <= bench.memory / SHARE {
+        if total <= ctx.memory / LARGE_PART_DIVISOR {
             self.pieces.push(data);
             return Ok(());
         }
         let mut writer = match self.file.take() {
             Some(writer) => writer,
-            None => bench.store.writer(bench.number, false)?,
+            None => ctx.store.writer(ctx.job_id, false)?,
         };
-        let written = bench.world.blocking(move || writer.append(&data).map(|()| writer)).await?;
+        let written = ctx.world.blocking(move || writer.append(&data).map(|()| writer)).await?;
         self.file = Some(written);
         Ok(())
     }
 
-    async fn finish(mut self, bench: &Bench) -> Result<Part, Error> {
+    async fn finish(mut self, ctx: &TaskContext) -> Result<Part, Error> {
         if let Some(mut writer) = self.file {
             writer.end_partition();
-            return Ok(Part::Disk(bench.world.blocking(move || writer.finish()).await?));
+            return Ok(Part::Disk(ctx.world.blocking(move || writer.finish()).await?));
         }
         Ok(Part::Memory(match self.pieces.pop() {
             Some(only) if self.pieces.is_empty() => only.into(),

@@ -1,6 +1,5 @@
-//! A map attempt: reads its pieces, some ahead, cuts them into records, maps them on a thread of its own, and leaves
-//! one sorted output on the local disk, or, in a job without reduces, a part of the job's output. Who asked
-//! for it is not known here.
+//! The map side of an attempt: the destination of map output, and the loop that feeds records to a
+//! native mapper on its own thread.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,8 +9,8 @@ use std::{
 use tokio::sync::mpsc;
 
 use super::{
-    Bench, MapWork, Struck,
-    collect::{Collector, Combiner, Setup},
+    Aborted, MapWork, TaskContext,
+    collect::{Collector, CollectorConfig, Combiner},
     sink::{self, PartFile, Sink},
 };
 use crate::{
@@ -22,36 +21,36 @@ use crate::{
     data::{
         counters::{BYTES, Counters, name},
         input::{
-            plan::Compressed,
-            read::{Feed, QUEUE, Reader},
-            record::{Cutter, RecordFormat},
+            plan::Compression,
+            read::{QUEUE, ReadEvent, Reader},
+            record::{RecordFormat, RecordParser},
         },
     },
     error::Error,
     proto::Piece,
     worker::{
-        monitor::Gauge,
+        monitor::AttemptMonitor,
         store::Output,
         streaming::{environment, map as streaming},
     },
 };
 
-/// What a map attempt leaves.
+/// The result of a map attempt.
 pub(crate) struct MapDone {
-    /// Bytes of each partition; none in a job without reduces.
+    /// Size of each partition in bytes. Empty in a job without reduces.
     pub(crate) sizes: Vec<u64>,
     pub(crate) counters: Counters,
 }
 
-/// Where the records of a map go.
-pub(crate) enum Out {
-    /// To the reduces.
+/// The destination of a map's records.
+pub(crate) enum MapSink {
+    /// The shuffle.
     Collect(Box<Collector>),
-    /// Straight to the job's output.
+    /// The job's output, in a job without reduces.
     Part(Box<Sink>, OutputFormat),
 }
 
-impl Out {
+impl MapSink {
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         match self {
             Self::Collect(collector) => collector.put(key, value),
@@ -74,31 +73,31 @@ impl Out {
     }
 }
 
-/// Runs the attempt. Its output is kept in the store under the attempt's number.
-pub(crate) async fn run(bench: &Bench, work: MapWork) -> Result<MapDone, Error> {
+/// Runs a map attempt and adds its output to the store.
+pub(crate) async fn run(ctx: &TaskContext, work: MapWork) -> Result<MapDone, Error> {
     let (to, inbox) = mpsc::channel(QUEUE);
-    bench.gauge.all.store(work.pieces.iter().map(|piece| piece.length).sum(), Ordering::Relaxed);
+    ctx.monitor.all.store(work.pieces.iter().map(|piece| piece.length).sum(), Ordering::Relaxed);
     let reader = Reader {
-        world: bench.world.clone(),
-        files: bench.files.clone(),
-        rule: bench.spec.records.clone(),
+        world: ctx.world.clone(),
+        files: ctx.files.clone(),
+        rule: ctx.spec.records.clone(),
         pieces: work.pieces.clone(),
         to,
-        read: bench.gauge.read.clone(),
+        read: ctx.monitor.read.clone(),
     };
-    let (part, writer) = match bench.spec.reduces {
+    let (part, writer) = match ctx.spec.reduces {
         0 => {
-            let (sink, file) = sink::part(&bench.files, &work.temporary, &bench.spec);
+            let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
             (Some(sink), Some(file))
         }
         _ => (None, None),
     };
     let mapping = async {
-        match bench.streaming() {
-            None => native(bench, &work, inbox, part).await,
+        match ctx.streaming() {
+            None => native(ctx, &work, inbox, part).await,
             Some(program) => {
-                let place = environment::Task::map(bench, &work);
-                Ok(streaming::run(bench, program, &place, &work, inbox, part).await)
+                let place = environment::Task::map(ctx, &work);
+                Ok(streaming::run(ctx, program, &place, &work, inbox, part).await)
             }
         }
     };
@@ -108,10 +107,10 @@ pub(crate) async fn run(bench: &Bench, work: MapWork) -> Result<MapDone, Error> 
     };
     let ((), mapped, written) =
         tokio::try_join!(reading, mapping, async { Ok(write(writer).await) }).map_err(
-            |struck: Struck| bench.gauge.current.failed(&work.pieces, struck.to_string()),
+            |aborted: Aborted| ctx.monitor.current.failed(&work.pieces, aborted.to_string()),
         )?;
     let (output, mut counters) = match (mapped, written) {
-        // The thread that could not hand its lines over only knows that the writer was gone.
+        // A write error is the cause; the mapper only saw its output queue close.
         (Err(Error::Cancelled), Err(error)) => return Err(error),
         (Err(error), _) => return Err(error),
         (Ok(_), Err(error)) => return Err(error),
@@ -127,7 +126,7 @@ pub(crate) async fn run(bench: &Bench, work: MapWork) -> Result<MapDone, Error> 
     let sizes = output.as_ref().map(|output| output.index.iter().map(|(_, length)| *length));
     let sizes = sizes.map(Iterator::collect).unwrap_or_default();
     if let Some(output) = output {
-        bench.job.add(work.map, work.attempt, output);
+        ctx.job.add(work.map, work.attempt, output);
     }
     Ok(MapDone { sizes, counters })
 }
@@ -139,128 +138,134 @@ async fn write(file: Option<PartFile>) -> Result<u64, Error> {
     }
 }
 
-/// How much memory the records of a map may take.
-pub(crate) fn setup(bench: &Bench) -> Setup {
-    let wanted = if bench.spec.sort_bytes == 0 { u64::MAX } else { bench.spec.sort_bytes };
-    Setup {
-        store: bench.store.clone(),
-        job: bench.number,
-        reduces: bench.spec.reduces,
-        route: bench.route(),
-        compress: bench.spec.compress,
-        memory: wanted.min(bench.memory) as usize,
-        turns: bench.gauge.turns.clone(),
+/// The collector configuration for this attempt.
+pub(crate) fn config(ctx: &TaskContext) -> CollectorConfig {
+    let wanted = if ctx.spec.sort_bytes == 0 { u64::MAX } else { ctx.spec.sort_bytes };
+    CollectorConfig {
+        store: ctx.store.clone(),
+        job: ctx.job_id,
+        reduces: ctx.spec.reduces,
+        route: ctx.route(),
+        compress: ctx.spec.compress,
+        memory: wanted.min(ctx.memory) as usize,
+        watchdog: ctx.monitor.watchdog.clone(),
     }
 }
 
 async fn native(
-    bench: &Bench,
+    ctx: &TaskContext,
     work: &MapWork,
-    inbox: mpsc::Receiver<Result<Feed, Error>>,
+    inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     part: Option<Sink>,
-) -> Result<Result<(Option<Output>, Counters), Error>, Struck> {
-    let Some(job) = &bench.native else { return Ok(Err(Error::Cancelled)) };
+) -> Result<Result<(Option<Output>, Counters), Error>, Aborted> {
+    let Some(job) = &ctx.native else { return Ok(Err(Error::Cancelled)) };
     let is_output = part.is_some();
     let out = match part {
-        Some(sink) => Out::Part(Box::new(sink), job.format),
+        Some(sink) => MapSink::Part(Box::new(sink), job.format),
         None => {
             let combiner = Combiner::from(&job.combine);
-            Out::Collect(Box::new(Collector::new(setup(bench), combiner)))
+            MapSink::Collect(Box::new(Collector::new(config(ctx), combiner)))
         }
     };
-    let mapping = Mapping {
+    let mapping = NativeMap {
         mapper: (job.mapper)(is_output),
-        out: Counted { out, counters: Counters::default(), gauge: bench.gauge.clone() },
-        rule: bench.spec.records.clone(),
+        out: MapperOutput { out, counters: Counters::default(), monitor: ctx.monitor.clone() },
+        rule: ctx.spec.records.clone(),
         pieces: work.pieces.clone(),
         skip: work.skip.clone(),
-        named_from: bench.spec.named_from,
-        gauge: bench.gauge.clone(),
+        named_from: ctx.spec.named_from,
+        monitor: ctx.monitor.clone(),
         number: 0,
         skipped: 0,
     };
-    bench.foreign(move || mapping.all(inbox)).await
+    ctx.run_user_code(move || mapping.run(inbox)).await
 }
 
-/// The output with the counters of the job's own functions.
-struct Counted {
-    out: Out,
+/// The output that a native mapper writes to, with the mapper's own counters.
+struct MapperOutput {
+    out: MapSink,
     counters: Counters,
-    gauge: Arc<Gauge>,
+    monitor: Arc<AttemptMonitor>,
 }
 
-impl RawOutput for Counted {
+impl RawOutput for MapperOutput {
     fn emit(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.gauge.check()?;
-        self.gauge.turns.pass_to(|| self.out.put(key, value))
+        self.monitor.check()?;
+        self.monitor.watchdog.switch(|| self.out.put(key, value))
     }
 
     fn emit_number(&mut self, key: &[u8], value: u64) -> Result<(), Error> {
-        self.gauge.check()?;
-        self.gauge.turns.pass_to(|| match &mut self.out {
-            Out::Collect(collector) => collector.add(key, value),
-            part @ Out::Part(..) => part.put(key, &value.to_be_bytes()),
+        self.monitor.check()?;
+        self.monitor.watchdog.switch(|| match &mut self.out {
+            MapSink::Collect(collector) => collector.add(key, value),
+            part @ MapSink::Part(..) => part.put(key, &value.to_be_bytes()),
         })
     }
 
     fn count(&mut self, group: &str, name: &str, amount: u64) {
-        self.gauge.turns.pass_to(|| self.counters.add(group, name, amount));
+        self.monitor.watchdog.switch(|| self.counters.add(group, name, amount));
     }
 }
 
-/// A native map on its thread.
-struct Mapping {
+/// The state of a native map attempt, owned by its thread.
+struct NativeMap {
     mapper: Box<dyn RawMapper>,
-    out: Counted,
+    out: MapperOutput,
     rule: RecordFormat,
     pieces: Vec<Piece>,
     skip: Vec<u64>,
     named_from: usize,
-    gauge: Arc<Gauge>,
-    /// Of the next record in the split.
+    monitor: Arc<AttemptMonitor>,
+    /// Index of the next record in the split.
     number: u64,
     skipped: u64,
 }
 
-impl Mapping {
-    fn all(
+impl NativeMap {
+    fn run(
         mut self,
-        mut inbox: mpsc::Receiver<Result<Feed, Error>>,
+        mut inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     ) -> Result<(Option<Output>, Counters), Error> {
-        let mut open: Option<(usize, Cutter)> = None;
+        let mut open: Option<(usize, RecordParser)> = None;
         let mut closed = 0;
         while let Some(feed) = inbox.blocking_recv() {
-            self.gauge.check()?;
+            self.monitor.check()?;
             match feed? {
-                Feed::Open(piece) => open = Some((piece, cutter(&self.rule, &self.pieces[piece]))),
-                Feed::Bytes(parts) => {
-                    if let Some((piece, cutter)) = &mut open {
+                ReadEvent::Open(piece) => {
+                    open = Some((piece, parser(&self.rule, &self.pieces[piece])))
+                }
+                ReadEvent::Bytes(parts) => {
+                    if let Some((piece, parser)) = &mut open {
                         self.guarded(|this| {
                             parts.iter().try_for_each(|bytes| {
-                                cutter.feed(bytes, &mut |cut| this.one(*piece, &cut)).map(|_| ())
+                                parser
+                                    .feed(bytes, &mut |parsed| this.map_record(*piece, &parsed))
+                                    .map(|_| ())
                             })
                         })?;
                     }
                 }
-                Feed::End => {
-                    if let Some((_, cutter)) = &mut open {
-                        cutter.end_here();
+                ReadEvent::End => {
+                    if let Some((_, parser)) = &mut open {
+                        parser.end_here();
                     }
                 }
-                Feed::Close => {
+                ReadEvent::Close => {
                     closed += 1;
-                    if let Some((piece, cutter)) = open.take() {
-                        self.guarded(|this| cutter.finish(&mut |cut| this.one(piece, &cut)))?;
+                    if let Some((piece, parser)) = open.take() {
+                        self.guarded(|this| {
+                            parser.finish(&mut |parsed| this.map_record(piece, &parsed))
+                        })?;
                     }
                 }
             }
-            self.gauge.records.store(self.number, Ordering::Relaxed);
-            self.gauge.counters.lock().clone_from(&self.out.counters);
+            self.monitor.records.store(self.number, Ordering::Relaxed);
+            self.monitor.counters.lock().clone_from(&self.out.counters);
         }
         if closed < self.pieces.len() {
             return Err(Error::Cancelled);
         }
-        self.guarded(|this| this.gauge.turns.pass_to(|| this.mapper.finish(&mut this.out)))?;
+        self.guarded(|this| this.monitor.watchdog.switch(|| this.mapper.finish(&mut this.out)))?;
         let (output, mut counters) = self.out.out.finish()?;
         counters.merge(&self.out.counters);
         counters.count(name::MAP_INPUT_RECORDS, self.number - self.skipped);
@@ -268,10 +273,10 @@ impl Mapping {
         Ok((output, counters))
     }
 
-    fn one(
+    fn map_record(
         &mut self,
         piece: usize,
-        cut: &crate::data::input::record::Cut<'_>,
+        parsed: &crate::data::input::record::ParsedRecord<'_>,
     ) -> Result<(), Error> {
         let number = self.number;
         self.number += 1;
@@ -279,41 +284,44 @@ impl Mapping {
             self.skipped += 1;
             return Ok(());
         }
-        self.gauge.current.begin(number, piece, cut.offset);
+        self.monitor.current.begin(number, piece, parsed.offset);
         let path = &self.pieces[piece].path;
         let named_from = self.named_from;
-        let record = RawRecord { path, named_from, offset: cut.offset, bytes: cut.bytes };
-        let mapped = self.gauge.turns.pass_to(|| self.mapper.map(&record, &mut self.out));
+        let record = RawRecord { path, named_from, offset: parsed.offset, bytes: parsed.bytes };
+        let mapped = self.monitor.watchdog.switch(|| self.mapper.map(&record, &mut self.out));
         if mapped.is_ok() {
-            self.gauge.current.end();
+            self.monitor.current.end();
         }
         mapped
     }
 
-    /// Runs the job's functions; a failure or panic names the record.
+    /// Runs user code and attributes a failure or panic to the current record.
     fn guarded(&mut self, work: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let reason = match catch_unwind(AssertUnwindSafe(|| work(self))) {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) if error.is_ours() => return Err(error),
+            Ok(Err(error)) if error.is_framework_error() => return Err(error),
             Ok(Err(error)) => error.to_string(),
             Err(panic) => panic_text(panic.as_ref()),
         };
-        Err(self.gauge.current.failed(&self.pieces, reason))
+        Err(self.monitor.current.failed(&self.pieces, reason))
     }
 }
 
-/// What a panic said.
+/// Formats a panic payload.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     format!("the function panicked: {}", text.unwrap_or_default())
 }
 
-/// For a piece. Where the text of a compressed one ends is told on the way ([`Feed::End`]).
-pub(crate) fn cutter(rule: &RecordFormat, piece: &Piece) -> Cutter {
-    match Compressed::of(&piece.path) {
-        Compressed::No => Cutter::new(rule, piece.offset, (piece.offset + piece.length).max(1)),
-        // Behind the begin of the file its first line belongs to the piece before.
-        _ => Cutter::new(rule, piece.offset.min(1), u64::MAX),
+/// Creates the record parser for a piece. The end of a compressed piece is only known when
+/// [`ReadEvent::End`] arrives.
+pub(crate) fn parser(rule: &RecordFormat, piece: &Piece) -> RecordParser {
+    match Compression::of(&piece.path) {
+        Compression::No => {
+            RecordParser::new(rule, piece.offset, (piece.offset + piece.length).max(1))
+        }
+        // Except at the start of the file, the first line belongs to the previous piece.
+        _ => RecordParser::new(rule, piece.offset.min(1), u64::MAX),
     }
 }

@@ -1,75 +1,81 @@
-//! The merged records of a reduce, counted as they are read, so that its gauge tells how far it is. What becomes of the
-//! records is not known here.
+//! A merge that reports a reduce's progress as its records are read.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     data::shuffle::{merge, order::Order, run::Segment, sorted::Sorted},
     error::Error,
-    worker::monitor::Gauge,
+    worker::monitor::AttemptMonitor,
 };
 
-/// Bytes of records that are counted at once.
-const STEP: u64 = 64 << 10;
-/// Runs that are looked at to know how well they are packed.
-const LOOKS: usize = 64;
+/// Progress is updated after this many record bytes.
+const REPORT_BYTES: u64 = 64 << 10;
+/// Number of runs sampled to estimate the compression ratio.
+const SAMPLED_RUNS: usize = 64;
 
-/// Counts records that are read as the bytes that were fetched for them.
+/// Converts record bytes read into fetched (compressed) bytes, the unit of progress.
 #[derive(Clone)]
 pub(crate) struct Meter {
-    gauge: Arc<Gauge>,
-    /// Bytes of blocks, and of the records in them.
+    monitor: Arc<AttemptMonitor>,
+    /// Stored and uncompressed bytes of the sampled blocks.
     packed: (u64, u64),
-    /// Bytes of records that were not counted yet.
-    ahead: u64,
+    /// Record bytes not yet reported.
+    unreported: u64,
 }
 
 impl Meter {
-    /// For runs of `bytes` that were fetched and are now read `times` over.
-    pub(crate) fn new(gauge: &Arc<Gauge>, runs: &[Segment], (bytes, times): (u64, u64)) -> Self {
-        gauge.all.store(bytes * (1 + times), Ordering::Relaxed);
-        gauge.read.store(bytes, Ordering::Relaxed);
-        let looks = runs.iter().step_by(runs.len() / LOOKS + 1).filter_map(first_block);
-        let packed = looks.fold((0, 0), |(stored, plain), one| (stored + one.0, plain + one.1));
-        Self { gauge: gauge.clone(), packed, ahead: 0 }
+    /// Creates a meter for `bytes` of fetched runs that will be read `passes` times.
+    pub(crate) fn new(
+        monitor: &Arc<AttemptMonitor>,
+        runs: &[Segment],
+        (bytes, passes): (u64, u64),
+    ) -> Self {
+        monitor.all.store(bytes * (1 + passes), Ordering::Relaxed);
+        monitor.read.store(bytes, Ordering::Relaxed);
+        let samples = runs.iter().step_by(runs.len() / SAMPLED_RUNS + 1).filter_map(first_block);
+        let packed =
+            samples.fold((0, 0), |(stored, plain), sample| (stored + sample.0, plain + sample.1));
+        Self { monitor: monitor.clone(), packed, unreported: 0 }
     }
 
     fn count(&mut self, record: usize) {
-        self.ahead += record as u64;
-        if self.ahead >= STEP {
-            self.tell();
+        self.unreported += record as u64;
+        if self.unreported >= REPORT_BYTES {
+            self.report();
         }
     }
 
-    fn tell(&mut self) {
+    fn report(&mut self) {
         let (stored, plain) = self.packed;
-        let read = std::mem::take(&mut self.ahead) * stored / plain.max(1);
-        self.gauge.read.fetch_add(read, Ordering::Relaxed);
+        let read = std::mem::take(&mut self.unreported) * stored / plain.max(1);
+        self.monitor.read.fetch_add(read, Ordering::Relaxed);
     }
 }
 
-/// The bytes of a run's first block, as they are stored and as records (`shuffle::run` has its head).
+/// The stored and uncompressed size of a run's first block, read from the block header.
 fn first_block(run: &Segment) -> Option<(u64, u64)> {
-    let mut head = [0; 8];
+    let mut header = [0; 8];
     match run {
-        Segment::Memory(bytes) => head.copy_from_slice(bytes.get(..8)?),
+        Segment::Memory(bytes) => header.copy_from_slice(bytes.get(..8)?),
         Segment::File { length: 0..8, .. } => return None,
-        Segment::File { file, offset, .. } => file.read_exact_at(&mut head, *offset).ok()?,
+        Segment::File { file, offset, .. } => file.read_exact_at(&mut header, *offset).ok()?,
     }
-    let [stored, plain] =
-        [[head[0], head[1], head[2], head[3]], [head[4], head[5], head[6], head[7]]]
-            .map(|word| u64::from(u32::from_le_bytes(word)));
+    let [stored, plain] = [
+        [header[0], header[1], header[2], header[3]],
+        [header[4], header[5], header[6], header[7]],
+    ]
+    .map(|word| u64::from(u32::from_le_bytes(word)));
     Some((stored, plain))
 }
 
-/// Several runs as one.
+/// A sorted stream over several runs that updates a [`Meter`].
 pub(crate) struct Merge {
     merge: merge::Merge,
     meter: Meter,
 }
 
 impl Merge {
-    /// Begins before the first record.
+    /// Creates a merge positioned before the first record.
     pub(crate) fn new(runs: Vec<Segment>, order: &Order, meter: &Meter) -> Result<Self, Error> {
         Ok(Self { merge: merge::Merge::new(runs, order)?, meter: meter.clone() })
     }
@@ -79,10 +85,10 @@ impl Sorted for Merge {
     fn advance(&mut self) -> Result<bool, Error> {
         let more = self.merge.advance()?;
         if more {
-            // And their lengths.
+            // Two more bytes approximate the length prefixes.
             self.meter.count(self.key().len() + self.value().len() + 2);
         } else {
-            self.meter.tell();
+            self.meter.report();
         }
         Ok(more)
     }
@@ -100,7 +106,7 @@ impl Sorted for Merge {
 mod tests {
     use std::sync::{Arc, atomic::Ordering};
 
-    use super::{Gauge, Merge, Meter};
+    use super::{AttemptMonitor, Merge, Meter};
     use crate::data::shuffle::{
         order::Order,
         run::{Packer, Segment},
@@ -108,7 +114,7 @@ mod tests {
     };
 
     #[test]
-    fn a_reduce_is_half_done_when_all_is_fetched_and_done_when_all_is_read() {
+    fn progress_covers_fetch_then_merge() {
         for compress in [false, true] {
             let run = |number: u32| {
                 let mut packer = Packer::new(compress);
@@ -125,11 +131,11 @@ mod tests {
                 Segment::File { length, .. } => *length,
             };
             let fetched = runs.iter().map(bytes).sum();
-            let gauge = Arc::<Gauge>::default();
-            let meter = Meter::new(&gauge, &runs, (fetched, 1));
+            let monitor = Arc::<AttemptMonitor>::default();
+            let meter = Meter::new(&monitor, &runs, (fetched, 1));
             let mut merge = Merge::new(runs, &Order::Bytes, &meter).unwrap();
             let percent = || {
-                let (read, all) = (&gauge.read, &gauge.all);
+                let (read, all) = (&monitor.read, &monitor.all);
                 read.load(Ordering::Relaxed) * 100 / all.load(Ordering::Relaxed)
             };
             let mut seen = vec![percent()];

@@ -1,5 +1,4 @@
-//! A reduce attempt: fetches its partition of every map, merges, reduces, and writes its part of the output under a
-//! temporary name. Giving it its name is the coordinator's. Who asked for it is not known here.
+//! The reduce side of an attempt: calls a native reducer on its own thread and writes its output.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -7,10 +6,11 @@ use std::{
 };
 
 use super::{
-    Bench, ReduceWork, Struck, among_all,
-    fetch::{self, Lost, Parts, Runs},
+    Aborted, ReduceWork, TaskContext,
+    fetch::{self, Lost, MergeConfig, Parts},
     map::panic_text,
     merge::Merge,
+    original_index,
     sink::{self, Sink},
 };
 use crate::{
@@ -22,17 +22,17 @@ use crate::{
         counters::{BYTES, Counters, name},
         shuffle::{
             order::Order,
-            sorted::{self, Without},
+            sorted::{self, SkipGroups},
         },
     },
     error::Error,
     worker::{
-        monitor::Gauge,
+        monitor::AttemptMonitor,
         streaming::{environment, reduce as streaming},
     },
 };
 
-/// Why a reduce did not work.
+/// Why a reduce attempt failed.
 pub(crate) enum Failed {
     Lost(Lost),
     Other(Error),
@@ -44,38 +44,42 @@ impl From<Error> for Failed {
     }
 }
 
-/// Brings the parts of all maps here.
-pub(crate) async fn fetch(bench: &Bench, reduce: u32) -> Result<Parts, Failed> {
-    fetch::all(bench, reduce).await?.map_err(Failed::Lost)
+/// Fetches this reduce's partition from all maps.
+pub(crate) async fn fetch(ctx: &TaskContext, reduce: u32) -> Result<Parts, Failed> {
+    fetch::all(ctx, reduce).await?.map_err(Failed::Lost)
 }
 
-/// Reduces what was fetched.
-pub(crate) async fn run(bench: &Bench, work: ReduceWork, parts: Parts) -> Result<Counters, Failed> {
+/// Merges and reduces the fetched parts into a temporary file, which the coordinator commits.
+pub(crate) async fn run(
+    ctx: &TaskContext,
+    work: ReduceWork,
+    parts: Parts,
+) -> Result<Counters, Failed> {
     let shuffled = parts.fetched;
-    let order = bench.route().order;
-    let (store, number, compress) = (bench.store.clone(), bench.number, bench.spec.compress);
-    let (by, gauge) = (order.clone(), bench.gauge.clone());
+    let order = ctx.route().order;
+    let (store, number, compress) = (ctx.store.clone(), ctx.job_id, ctx.spec.compress);
+    let (merge_order, monitor) = (order.clone(), ctx.monitor.clone());
     let merging = move || {
-        let (store, order, gauge) = (&store, &by, &gauge);
-        parts.merge(&Runs { store, job: number, compress, order, gauge })
+        let (store, order, monitor) = (&store, &merge_order, &monitor);
+        parts.merge(&MergeConfig { store, job: number, compress, order, monitor })
     };
-    let (merge, kept) = bench.world.blocking(merging).await?;
-    let merge = Without::new(merge, &order, work.skip.clone());
-    let (sink, file) = sink::part(&bench.files, &work.temporary, &bench.spec);
+    let (merge, spill_files) = ctx.world.blocking(merging).await?;
+    let merge = SkipGroups::new(merge, &order, work.skip.clone());
+    let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
     let reducing = async {
-        match bench.streaming() {
-            None => native(bench, &work, merge, order, sink).await,
+        match ctx.streaming() {
+            None => native(ctx, &work, merge, order, sink).await,
             Some(program) => {
-                let place = environment::Task::reduce(bench, &work);
-                Ok(streaming::run(bench, program, (&place, &work.skip), merge, sink).await)
+                let place = environment::Task::reduce(ctx, &work);
+                Ok(streaming::run(ctx, program, (&place, &work.skip), merge, sink).await)
             }
         }
     };
     let (reduced, written) = tokio::try_join!(reducing, async { Ok(file.write().await) })
-        .map_err(|struck: Struck| bench.gauge.current.group_failed(struck.to_string()))?;
-    drop(kept);
+        .map_err(|aborted: Aborted| ctx.monitor.current.group_failed(aborted.to_string()))?;
+    drop(spill_files);
     let mut counters = match (reduced, written) {
-        // The thread that could not hand its lines over only knows that the writer was gone.
+        // A write error is the cause; the reducer only saw its output queue close.
         (Err(Error::Cancelled), Err(error)) => return Err(error.into()),
         (Err(error), _) => return Err(error.into()),
         (Ok(_), Err(error)) => return Err(error.into()),
@@ -89,56 +93,56 @@ pub(crate) async fn run(bench: &Bench, work: ReduceWork, parts: Parts) -> Result
 }
 
 async fn native(
-    bench: &Bench,
+    ctx: &TaskContext,
     work: &ReduceWork,
-    mut merge: Without<Merge>,
+    mut merge: SkipGroups<Merge>,
     order: Order,
     sink: Sink,
-) -> Result<Result<Counters, Error>, Struck> {
-    let Some(job) = &bench.native else { return Ok(Err(Error::Cancelled)) };
-    let (reducer, skip, gauge) = ((job.reducer)(), work.skip.clone(), bench.gauge.clone());
-    let (mut reducer, turns) =
-        (Named { reducer, skip, gauge, number: 0 }, bench.gauge.turns.clone());
-    let mut lines = Lines {
+) -> Result<Result<Counters, Error>, Aborted> {
+    let Some(job) = &ctx.native else { return Ok(Err(Error::Cancelled)) };
+    let (reducer, skip, monitor) = ((job.reducer)(), work.skip.clone(), ctx.monitor.clone());
+    let (mut reducer, watchdog) =
+        (TrackedReducer { reducer, skip, monitor, number: 0 }, ctx.monitor.watchdog.clone());
+    let mut output = ReducerOutput {
         sink,
         format: job.format,
         counters: Counters::default(),
-        gauge: bench.gauge.clone(),
+        monitor: ctx.monitor.clone(),
     };
     let work = move || {
-        let reduce = || sorted::reduce(&mut merge, &order, &mut reducer, &mut lines, &turns);
-        let seen = catch_unwind(AssertUnwindSafe(reduce))
+        let reduce = || sorted::reduce(&mut merge, &order, &mut reducer, &mut output, &watchdog);
+        let stats = catch_unwind(AssertUnwindSafe(reduce))
             .map_err(|panic| Error::Spec(panic_text(panic.as_ref())))??;
-        let mut counters = lines.counters;
-        counters.count(name::REDUCE_RECORDS, seen.records);
-        counters.count(name::REDUCE_GROUPS, seen.groups);
+        let mut counters = output.counters;
+        counters.count(name::REDUCE_RECORDS, stats.records);
+        counters.count(name::REDUCE_GROUPS, stats.groups);
         counters.count(name::SKIPPED_GROUPS, merge.skipped.0);
         counters.count(name::SKIPPED_VALUES, merge.skipped.1);
-        counters.count(name::OUTPUT_RECORDS, lines.sink.finish()?);
+        counters.count(name::OUTPUT_RECORDS, output.sink.finish()?);
         Ok(counters)
     };
-    bench.foreign(work).await
+    ctx.run_user_code(work).await
 }
 
-/// A reducer whose failures name the key group that it was at.
-struct Named {
+/// Wraps a reducer to attribute failures to the current key group.
+struct TrackedReducer {
     reducer: Box<dyn RawReducer>,
-    /// Groups that it does not see.
+    /// Indexes of the skipped groups.
     skip: Vec<u64>,
-    gauge: Arc<Gauge>,
-    /// Of the next group that it sees.
+    monitor: Arc<AttemptMonitor>,
+    /// Index of the next group among those that are not skipped.
     number: u64,
 }
 
-impl RawReducer for Named {
+impl RawReducer for TrackedReducer {
     fn reduce(
         &mut self,
         key: &[u8],
         values: &mut dyn NextValue,
         out: &mut dyn RawOutput,
     ) -> Result<(), Error> {
-        let current = &self.gauge.current;
-        current.begin_group(among_all(self.number, &self.skip), key);
+        let current = &self.monitor.current;
+        current.begin_group(original_index(self.number, &self.skip), key);
         self.number += 1;
         let reason = match catch_unwind(AssertUnwindSafe(|| self.reducer.reduce(key, values, out)))
         {
@@ -157,21 +161,21 @@ impl RawReducer for Named {
     }
 }
 
-/// Writes what a reducer emits.
-struct Lines {
+/// Writes a reducer's output records.
+struct ReducerOutput {
     sink: Sink,
     format: OutputFormat,
     counters: Counters,
-    gauge: Arc<Gauge>,
+    monitor: Arc<AttemptMonitor>,
 }
 
-impl RawOutput for Lines {
+impl RawOutput for ReducerOutput {
     fn emit(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.gauge.check()?;
-        self.gauge.turns.pass_to(|| self.sink.record(&self.format.record(key, value)))
+        self.monitor.check()?;
+        self.monitor.watchdog.switch(|| self.sink.record(&self.format.record(key, value)))
     }
 
     fn count(&mut self, group: &str, name: &str, amount: u64) {
-        self.gauge.turns.pass_to(|| self.counters.add(group, name, amount));
+        self.monitor.watchdog.switch(|| self.counters.add(group, name, amount));
     }
 }

@@ -1,5 +1,5 @@
-//! The output file of a task: lines are made on the thread that has the records and written by a task that waits
-//! for the file system, with a bounded queue between. What the lines say is not known here.
+//! The output file of a task. The record thread formats the data, and an async task writes it to
+//! the file system. A bounded queue connects the two.
 
 use std::{io::Write as _, sync::Arc};
 
@@ -9,49 +9,49 @@ use tokio::sync::mpsc;
 
 use crate::{data::files::Files, error::Error, protocol::spec::JobSpec};
 
-/// What is written at once.
-const PIECE: usize = 1 << 20;
-/// Pieces that wait to be written.
-const QUEUE: usize = 4;
+/// Size of one write.
+const WRITE_BYTES: usize = 1 << 20;
+/// Maximum number of queued writes.
+const QUEUE_CAPACITY: usize = 4;
 
-/// The end that makes lines. Its calls block: it belongs on a thread of its own.
+/// The producer side. Its calls block, so it must run on its own thread.
 pub(crate) struct Sink {
     buffer: Vec<u8>,
     gzip: Option<GzEncoder<Vec<u8>>>,
-    /// Without records there is nothing in it, not even the frame of a compressed file.
+    /// Write nothing, not even a gzip header, if there are no records.
     lazy: bool,
     to: mpsc::Sender<Bytes>,
     /// Records written.
     pub(crate) records: u64,
 }
 
-/// The end that writes.
+/// The consumer side, which writes the file.
 pub(crate) struct PartFile {
     files: Arc<dyn Files>,
     path: String,
     from: mpsc::Receiver<Bytes>,
 }
 
-/// Both ends of the output at `path`.
+/// Creates both sides for the output file at `path`.
 pub(crate) fn part(files: &Arc<dyn Files>, path: &str, spec: &JobSpec) -> (Sink, PartFile) {
-    let (to, from) = mpsc::channel(QUEUE);
+    let (to, from) = mpsc::channel(QUEUE_CAPACITY);
     let gzip = spec.gzip.then(|| GzEncoder::new(Vec::new(), Compression::default()));
     let sink = Sink { buffer: Vec::new(), gzip, lazy: spec.lazy, to, records: 0 };
     (sink, PartFile { files: files.clone(), path: path.to_owned(), from })
 }
 
 impl Sink {
-    /// Writes a record, given in parts.
+    /// Writes one record, given as the byte strings to concatenate.
     pub(crate) fn record(&mut self, parts: &[&[u8]]) -> Result<(), Error> {
         for part in parts {
             self.buffer.extend_from_slice(part);
         }
         self.records += 1;
-        if self.buffer.len() >= PIECE { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), Error> {
-        let piece = match &mut self.gzip {
+        let chunk = match &mut self.gzip {
             None => std::mem::take(&mut self.buffer),
             Some(encoder) => {
                 encoder
@@ -61,18 +61,18 @@ impl Sink {
                 std::mem::take(encoder.get_mut())
             }
         };
-        self.send(piece)
+        self.send(chunk)
     }
 
-    fn send(&self, piece: Vec<u8>) -> Result<(), Error> {
-        if piece.is_empty() {
+    fn send(&self, chunk: Vec<u8>) -> Result<(), Error> {
+        if chunk.is_empty() {
             return Ok(());
         }
-        // The writer is gone: it tells why.
-        self.to.blocking_send(piece.into()).map_err(|_| Error::Cancelled)
+        // The writer has failed and reports the cause itself.
+        self.to.blocking_send(chunk.into()).map_err(|_| Error::Cancelled)
     }
 
-    /// Hands over the rest; tells how many records there were.
+    /// Flushes the remaining data and returns the number of records.
     pub(crate) fn finish(mut self) -> Result<u64, Error> {
         if self.lazy && self.records == 0 {
             return Ok(0);
@@ -88,15 +88,15 @@ impl Sink {
 }
 
 impl PartFile {
-    /// Writes until the other end is done or dropped; the file is then durable. Tells its bytes.
+    /// Writes until the [`Sink`] is finished or dropped, then syncs the file. Returns its size.
     pub(crate) async fn write(mut self) -> Result<u64, Error> {
         let failed = |error| Error::files(format!("writing {}", self.path), error);
         let ino = self.files.create(&self.path).await.map_err(failed)?;
         let mut size = 0;
         let mut written = Ok(());
-        while let Some(piece) = self.from.recv().await {
-            let length = piece.len() as u64;
-            written = self.files.write(ino, size, piece).await.map_err(failed);
+        while let Some(chunk) = self.from.recv().await {
+            let length = chunk.len() as u64;
+            written = self.files.write(ino, size, chunk).await.map_err(failed);
             if written.is_err() {
                 break;
             }

@@ -1,15 +1,15 @@
-//! The records of all splits are the records of the file, however it is cut and fed.
+//! Checks that splitting and chunking never change the records of a file.
 
 use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert_eq, prop_oneof, proptest,
 };
 
-use super::{Cutter, RecordFormat, Tail};
+use super::{RecordFormat, RecordParser, TailScanner};
 
 type Records = Vec<(u64, Vec<u8>)>;
 
-/// The records of a file, found in the simplest way.
-fn simple(file: &[u8], rule: &RecordFormat) -> Records {
+/// Reference parser for a whole file.
+fn reference_parse(file: &[u8], rule: &RecordFormat) -> Records {
     let mut records = Records::new();
     let mut start = 0;
     let mut at = 0;
@@ -32,32 +32,32 @@ fn simple(file: &[u8], rule: &RecordFormat) -> Records {
     records
 }
 
-/// As a map task reads it: up to the end of the split, then behind it until the tail is enough.
+/// Parses a split as a map task does: to its end, then onwards until the last record is complete.
 fn split(file: &[u8], rule: &RecordFormat, (begin, end): (usize, usize), chunk: usize) -> Records {
     let mut records = Records::new();
-    let mut emit = |cut: super::Cut<'_>| {
-        records.push((cut.offset, cut.bytes.to_vec()));
+    let mut emit = |parsed: super::ParsedRecord<'_>| {
+        records.push((parsed.offset, parsed.bytes.to_vec()));
         Ok(())
     };
-    let mut cutter = Cutter::new(rule, begin as u64, end as u64);
-    let from = rule.from(begin as u64) as usize;
+    let mut parser = RecordParser::new(rule, begin as u64, end as u64);
+    let from = rule.read_start(begin as u64) as usize;
     let mut more = true;
     for bytes in file[from..end].chunks(chunk) {
-        more = cutter.feed(bytes, &mut emit).unwrap();
+        more = parser.feed(bytes, &mut emit).unwrap();
     }
-    let mut tail = Tail::new(rule);
+    let mut tail = TailScanner::new(rule);
     let mut enough = false;
     for bytes in file[end..].chunks(chunk) {
         if enough {
             break;
         }
-        more = cutter.feed(bytes, &mut emit).unwrap();
+        more = parser.feed(bytes, &mut emit).unwrap();
         enough = tail.is_enough(bytes);
     }
     if enough {
-        assert!(!more, "the tail was said to be enough, but the cutter wants more");
+        assert!(!more, "the tail scanner stopped, but the parser needs more input");
     } else {
-        cutter.finish(&mut emit).unwrap();
+        parser.finish(&mut emit).unwrap();
     }
     records
 }
@@ -69,7 +69,7 @@ fn in_splits(file: &[u8], rule: &RecordFormat, size: usize, chunk: usize) -> Rec
         .collect()
 }
 
-/// The full count is run by `cargo xtask soak`.
+/// `cargo xtask soak` raises the number of cases.
 fn cases() -> u32 {
     std::env::var("PLUMERIA_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(4000)
 }
@@ -87,26 +87,26 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), max_shrink_iters: 10_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_records_of_all_splits_are_those_of_the_file(
+    fn splits_yield_all_records_once(
         rule in rule(),
         file in prop::collection::vec(prop::sample::select(b"ab\n\n\r\r\0x".to_vec()), 0..120),
         size in 1_usize..50,
         chunk in 1_usize..50,
     ) {
-        prop_assert_eq!(in_splits(&file, &rule, size, chunk), simple(&file, &rule));
+        prop_assert_eq!(in_splits(&file, &rule, size, chunk), reference_parse(&file, &rule));
     }
 
     #[test]
-    fn any_bytes_are_cut_alike(
+    fn arbitrary_bytes_split_into_same_lines(
         file in prop::collection::vec(any::<u8>(), 0..600),
         size in 1_usize..200,
         chunk in 1_usize..90,
     ) {
-        prop_assert_eq!(in_splits(&file, &RecordFormat::Lines, size, chunk), simple(&file, &RecordFormat::Lines));
+        prop_assert_eq!(in_splits(&file, &RecordFormat::Lines, size, chunk), reference_parse(&file, &RecordFormat::Lines));
     }
 
     #[test]
-    fn fixed_records_are_cut_where_they_should_be(
+    fn fixed_records_split_at_boundaries(
         records in prop::collection::vec(any::<[u8; 5]>(), 0..60),
         size in 1_u64..60,
         chunk in 1_usize..30,
@@ -121,8 +121,8 @@ proptest! {
 }
 
 #[test]
-fn empty_lines_and_all_line_ends_are_kept_apart() {
-    let lines: Vec<_> = simple(b"\na\r\n\r\nb\rc\n\n", &RecordFormat::Lines);
+fn empty_lines_and_all_line_endings() {
+    let lines: Vec<_> = reference_parse(b"\na\r\n\r\nb\rc\n\n", &RecordFormat::Lines);
     let text: Vec<_> = lines.iter().map(|(_, line)| line.as_slice()).collect();
     assert_eq!(text, [&b""[..], b"a", b"", b"b", b"c", b""]);
     for size in 1..12 {
@@ -135,7 +135,7 @@ fn empty_lines_and_all_line_ends_are_kept_apart() {
 }
 
 #[test]
-fn a_byte_order_mark_is_no_part_of_the_first_line() {
+fn byte_order_mark_is_skipped() {
     assert_eq!(
         in_splits(b"\xef\xbb\xbfa\nb", &RecordFormat::Lines, 100, 100),
         [(3, b"a".to_vec()), (5, b"b".to_vec())]
@@ -144,7 +144,7 @@ fn a_byte_order_mark_is_no_part_of_the_first_line() {
 }
 
 #[test]
-fn a_line_of_ten_megabytes_belongs_to_the_first_of_its_splits() {
+fn long_line_belongs_to_first_split() {
     let mut file = b"short\n".to_vec();
     file.extend(vec![b'x'; 10 << 20]);
     file.extend(b"\nlast");
@@ -155,17 +155,17 @@ fn a_line_of_ten_megabytes_belongs_to_the_first_of_its_splits() {
 }
 
 #[test]
-fn a_whole_file_is_one_record_and_a_torn_fixed_record_is_refused() {
+fn whole_file_and_partial_fixed_record() {
     let whole = split(b"a\nb\n", &RecordFormat::Whole, (0, 4), 3);
     assert_eq!(whole, [(0, b"a\nb\n".to_vec())]);
-    let mut cutter = Cutter::new(&RecordFormat::Fixed(4), 0, 6);
-    assert!(cutter.feed(b"abcdef", &mut |_| Ok(())).unwrap());
-    let error = cutter.finish(&mut |_| Ok(())).unwrap_err();
+    let mut parser = RecordParser::new(&RecordFormat::Fixed(4), 0, 6);
+    assert!(parser.feed(b"abcdef", &mut |_| Ok(())).unwrap());
+    let error = parser.finish(&mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("multiple of 4"), "{error}");
 }
 
 #[test]
-fn a_delimiter_that_overlaps_itself_is_not_split() {
+fn self_overlapping_delimiter_is_not_split() {
     assert!(!RecordFormat::Delimited(b"aa".to_vec()).is_splittable());
     assert!(!RecordFormat::Delimited(b"aba".to_vec()).is_splittable());
     assert!(RecordFormat::Delimited(b"ab".to_vec()).is_splittable());
