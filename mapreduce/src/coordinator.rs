@@ -8,4 +8,4 @@ mod locality;
 mod machine;
 pub(crate) mod output;
 mod sample;
-pub(crate) mod scheduler;
+mod scheduler;

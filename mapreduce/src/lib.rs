@@ -20,13 +20,13 @@
 //! coordinators together.
 
 mod api;
+mod assembly;
 pub mod bug;
 mod builtin;
 mod compat;
 mod coordinator;
 mod data;
 mod error;
-mod local;
 mod protocol;
 mod ui;
 mod worker;
@@ -53,28 +53,34 @@ pub use api::{
     JobFactory, JobRegistry, Key, KeyValueLines, Lines, Mapper, NextValue, OutputFormat,
     Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
-pub use coordinator::job::{
-    Cluster, Submission, Summary, Upload, Watch, WorkerSet, run, upload_path,
+pub use assembly::{check_local_workers, run_local, start_local_workers};
+pub use coordinator::{
+    job::{Submission, Summary, Watch, WorkerSet, run, upload_path},
+    output::Upload,
 };
-pub use data::counters::Counters;
-pub use data::files::{DirEntry, Files, Stat, User};
-pub use data::input::record::RecordFormat;
+pub use data::{
+    counters::Counters,
+    files::{DirEntry, Files, Stat, User, local::LocalFiles},
+    input::record::RecordFormat,
+};
 pub use error::Error;
-pub use local::{LocalFiles, check_local_workers, run_local, start_local_workers};
-pub use protocol::election::{Candidacy, Election, Orphan, Term};
-pub use protocol::peers::{Peers, WorkerAddress};
-pub use protocol::progress::{
-    Attempt, EXCLUDED_WORKER_REASON, Failure, JobStatus, LostWorker, Phase, Progress, Skip,
-};
-pub use protocol::query::{JobInfo, Log, find, history, jobs, kill, logs};
-pub use protocol::service::{Server, server};
-pub use protocol::spec::{JobSpec, Program, Shuffle, weight};
-pub use protocol::streaming::{
-    ShippedFile, Streaming,
+pub use protocol::{
+    cluster::Cluster,
+    election::{Candidacy, Election, Orphan, Term},
     options::{FileToShip, Options, parse as streaming_options},
+    peers::{Peers, WorkerAddress},
+    progress::{
+        Attempt, EXCLUDED_WORKER_REASON, Failure, JobStatus, LostWorker, Phase, Progress, Skip,
+    },
+    query::{JobInfo, Log, find, history, jobs, kill, logs},
+    spec::{JobSpec, Program, Shuffle, weight},
+    streaming::{ShippedFile, Streaming},
 };
 pub use ui::server::StatusPage;
-pub use worker::{Config, Worker};
+pub use worker::{
+    Config, Worker,
+    server::{Server, server},
+};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports the deprecated aliases")]

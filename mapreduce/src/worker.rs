@@ -2,12 +2,14 @@
 //! queries.
 
 mod abandoned;
-pub(crate) mod monitor;
+mod execute;
+mod monitor;
+pub(crate) mod server;
 mod slots;
 mod store;
 mod streaming;
-pub(crate) mod task;
-pub(crate) mod watchdog;
+mod task;
+mod watchdog;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,12 +19,6 @@ use world::World;
 
 use crate::{
     api::JobRegistry,
-    coordinator::{
-        failover::standby::{Followed, Standbys},
-        job::Cluster,
-        output,
-        scheduler::Task,
-    },
     data::files::user,
     error::Error,
     proto::{
@@ -31,12 +27,15 @@ use crate::{
         ReduceReply, ReduceRequest,
     },
     protocol::{
+        cluster::Cluster,
         election::Term,
         history::History,
+        markers,
         peers::WorkerAddress,
         query::JobInfo,
         service::Service,
         spec::{JobSpec, Program},
+        task::Task,
     },
     worker::{
         abandoned::UserThreads,
@@ -53,6 +52,16 @@ const MAX_STATUS_BYTES: usize = 1 << 20;
 
 /// How long a kill request waits for the kill marker to be written.
 const KILL_MARKER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs standby coordinators on behalf of a worker. The coordinator layer implements the trait.
+pub(crate) trait StandbyHost: Send + Sync {
+    /// Starts or advances the standby of `job` at its coordinator's request, and returns the
+    /// standby's replay position.
+    fn follow(self: Arc<Self>, job: u64, term: Term, request: &proto::Standby) -> proto::Followed;
+
+    /// Stops the standby of a job that is over.
+    fn leave(&self, job: u64);
+}
 
 /// The configuration of a worker.
 #[derive(Clone, Debug)]
@@ -74,7 +83,7 @@ pub struct Config {
 pub struct Worker {
     world: World,
     cluster: Cluster,
-    standbys: Arc<Standbys>,
+    standbys: Arc<dyn StandbyHost>,
     /// Map outputs and other per-job state on the local disk.
     store: Arc<Store>,
     history: History,
@@ -90,15 +99,12 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts a worker that uses the file system of `cluster`, and registers it with the cluster's
-    /// peers as `config.place`.
-    ///
-    /// # Errors
-    /// If `config.dir` cannot be prepared.
-    pub async fn open(
+    /// Implements [`Self::open`]. `standbys` is called once the worker's directory is ready.
+    pub(crate) async fn with_standbys<S: StandbyHost + 'static>(
         world: &World,
         cluster: &Cluster,
         config: Config,
+        standbys: impl FnOnce() -> Arc<S>,
     ) -> Result<Arc<Self>, Error> {
         let (disk, dir) = (world.clone(), config.dir.clone());
         let store = Arc::new(world.blocking(move || Store::open(&disk, &dir)).await?);
@@ -107,7 +113,7 @@ impl Worker {
         let threads = UserThreads::new(world, config.slots);
         let worker = Arc::new(Self {
             world: world.clone(),
-            standbys: Standbys::new(world, cluster, &place.0),
+            standbys: standbys(),
             history: History::new(world, &cluster.files),
             cluster: cluster.clone(),
             store,
@@ -118,7 +124,7 @@ impl Worker {
             leaving: watch::Sender::default(),
             incarnation: world.dice.roll(),
         });
-        cluster.peers.add(&place, &worker);
+        cluster.peers.add(&place, Arc::<Self>::downgrade(&worker));
         Ok(worker)
     }
 
@@ -239,7 +245,7 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let done = task::map::run(&ctx, work).await?;
+        let done = execute::run_map(&ctx, work).await?;
         let counters = Some((&done.counters).into());
         Ok(MapReply { sizes: done.sizes, counters, ..MapReply::default() })
     }
@@ -265,7 +271,7 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let counters = task::reduce::run(&ctx, work, parts).await?;
+        let counters = execute::run_reduce(&ctx, work, parts).await?;
         Ok(ReduceReply { counters: Some((&counters).into()), ..ReduceReply::default() })
     }
 
@@ -364,11 +370,8 @@ impl Service for Worker {
         if !view.is_empty() && view.len() <= MAX_STATUS_BYTES {
             store.set_status(view);
         }
-        let followed = standby.map(|standby| {
-            let followed = self.standbys.follow(job, Term(term), &standby);
-            let Followed { term: Term(term), length, diverged } = followed;
-            proto::Followed { term, length, diverged }
-        });
+        let followed =
+            standby.map(|standby| self.standbys.clone().follow(job, Term(term), &standby));
         Ok(PingReply { attempts: store.attempts(), killed: store.is_killed(), term, followed })
     }
 
@@ -395,7 +398,7 @@ impl Service for Worker {
         if let (Some(known), Some(_)) = (known, &self.cluster.ballots) {
             let output = &known.view.output;
             // The marker preserves the kill request if this worker and the coordinator both die.
-            let written = output::write_kill_marker(self.cluster.files.as_ref(), output, job);
+            let written = markers::write_kill_marker(self.cluster.files.as_ref(), output, job);
             match self.world.until(self.world.clock.now() + KILL_MARKER_TIMEOUT, written).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
@@ -430,10 +433,10 @@ mod tests {
     use super::{Config, Worker};
     use crate::{
         api::JobRegistry,
-        coordinator::job::Cluster,
-        local::LocalFiles,
+        data::files::local::LocalFiles,
         proto::{FeedRequest, ReduceReply, ReduceRequest, Source},
         protocol::{
+            cluster::Cluster,
             peers::{Peers, WorkerAddress},
             service::Service as _,
             spec::JobSpec,

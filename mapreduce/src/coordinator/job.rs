@@ -11,9 +11,8 @@ mod feed;
 mod standbys;
 mod status;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use world::World;
 
@@ -21,7 +20,8 @@ use super::{
     journal::{Begin, Entry, Journal},
     locality::HostList,
     machine::Machine,
-    output, sample,
+    output::{self, Upload},
+    sample,
     scheduler::Event,
 };
 use crate::{
@@ -36,7 +36,8 @@ use crate::{
     },
     error::Error,
     protocol::{
-        election::{Candidacy, Election, Term},
+        cluster::Cluster,
+        election::{Candidacy, Term},
         peers::{Peers, WorkerAddress},
         progress::{JobStatus, Phase, Progress, Skip},
         spec::{JobSpec, Program},
@@ -44,15 +45,6 @@ use crate::{
 };
 pub(crate) use cleanup::notify_workers_of_end;
 use driver::JobDriver;
-
-/// A file that is copied into the file system for the duration of the job.
-#[derive(Clone, Debug)]
-pub struct Upload {
-    /// File name in the job's temporary directory.
-    pub name: String,
-    /// The file's contents.
-    pub bytes: Bytes,
-}
 
 /// Everything needed to submit a job.
 #[derive(Clone, Debug)]
@@ -63,17 +55,6 @@ pub struct Submission {
     pub uploads: Vec<Upload>,
     /// The native jobs that the spec may refer to.
     pub programs: JobRegistry,
-}
-
-/// The services that coordinators and workers use. Cheap to clone.
-#[derive(Clone)]
-pub struct Cluster {
-    /// The file system.
-    pub files: Arc<dyn Files>,
-    /// Connections to the workers.
-    pub peers: Peers,
-    /// The coordinator election. Without one, a job dies with the process that submitted it.
-    pub ballots: Option<Arc<dyn Election>>,
 }
 
 /// The workers of a job.

@@ -386,8 +386,8 @@ impl JournalReader {
 mod tests {
     use super::{Begin, Entry};
     use crate::{
-        coordinator::scheduler::{Event, Sizes, Task, WorkerNo},
-        protocol::election::Term,
+        coordinator::scheduler::{Event, Sizes, WorkerNo},
+        protocol::{election::Term, task::Task},
     };
 
     fn entries() -> Vec<Entry> {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use fs::InodeNo;
 
-use super::scheduler::NodeNo;
 use crate::{
-    data::{files::Files, input::plan::Split},
+    data::{
+        files::Files,
+        input::plan::{NodeNo, Split},
+    },
     error::Error,
     protocol::peers::WorkerAddress,
 };

@@ -9,15 +9,16 @@ use std::{
 
 use world::Time;
 
-use super::scheduler::{Effect, Event, Limits, NodeNo, Scheduler, Task, WorkerNo};
+use super::scheduler::{Effect, Event, Limits, Scheduler, WorkerNo};
 use crate::{
     data::{
         counters::{Counters, JOB, name},
-        input::plan::Split,
+        input::plan::{NodeNo, Split},
     },
     protocol::{
         progress::{Failure, LostWorker, Skip},
         spec::JobSpec,
+        task::Task,
     },
 };
 
@@ -260,9 +261,12 @@ mod tests {
 
     use super::Machine;
     use crate::{
-        coordinator::scheduler::{Event, NodeNo, Sizes, Task, WorkerNo},
-        data::{counters::Counters, input::plan::Split},
-        protocol::spec::JobSpec,
+        coordinator::scheduler::{Event, Sizes, WorkerNo},
+        data::{
+            counters::Counters,
+            input::plan::{NodeNo, Split},
+        },
+        protocol::{spec::JobSpec, task::Task},
     };
 
     #[test]

@@ -14,15 +14,25 @@
 
 use bytes::Bytes;
 
-use super::{job::Upload, journal, scheduler::Task};
+use super::journal;
 use crate::{
     data::files::Files,
     error::Error,
-    protocol::spec::{JobSpec, Program},
+    protocol::{
+        markers::{TEMPORARY, is_owned_by, job_dir},
+        spec::{JobSpec, Program},
+        task::Task,
+    },
 };
 
-/// The directory for uncommitted attempt output.
-const TEMPORARY: &str = "_temporary";
+/// A file that is copied into the file system for the duration of the job.
+#[derive(Clone, Debug)]
+pub struct Upload {
+    /// File name in the job's temporary directory.
+    pub name: String,
+    /// The file's contents.
+    pub bytes: Bytes,
+}
 
 /// The placeholder path of an upload in a submitted spec, before the job has an ID.
 pub(super) fn upload_path(output: &str, name: &str) -> String {
@@ -34,28 +44,9 @@ fn success(output: &str) -> String {
     format!("{output}/_SUCCESS")
 }
 
-/// The job's temporary directory, which marks the output directory as owned by the job.
-fn job_dir(output: &str, job: u64) -> String {
-    format!("{output}/{TEMPORARY}/{job:016x}")
-}
-
 /// The directory of the job's uploads.
 fn uploads(output: &str, job: u64) -> String {
     format!("{}/files", job_dir(output, job))
-}
-
-/// Whether the output directory still belongs to the job.
-pub(crate) async fn is_owned_by(
-    files: &dyn Files,
-    output: &str,
-    job: u64,
-) -> Result<bool, fs::Error> {
-    match files.stat(&job_dir(output, job)).await {
-        Ok(found) => Ok(found.is_some()),
-        // The output path is now a regular file.
-        Err(fs::Error::NotDirectory) => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 /// Whether the job may have files that still need cleanup or resumption.
@@ -67,34 +58,6 @@ pub(crate) async fn has_leftovers(files: &dyn Files, output: &str, job: u64) -> 
 /// Whether the output is complete.
 pub(crate) async fn is_complete(files: &dyn Files, output: &str) -> Result<bool, fs::Error> {
     Ok(files.stat(&success(output)).await?.is_some())
-}
-
-/// The file that records a kill request.
-fn kill_marker(output: &str, job: u64) -> String {
-    format!("{}/killed", job_dir(output, job))
-}
-
-/// Durably records a kill request, so that it survives the loss of all of the job's processes.
-pub(crate) async fn write_kill_marker(
-    files: &dyn Files,
-    output: &str,
-    job: u64,
-) -> Result<(), fs::Error> {
-    let marker = kill_marker(output, job);
-    if !is_owned_by(files, output, job).await? || files.stat(&marker).await?.is_some() {
-        return Ok(());
-    }
-    let ino = files.create(&marker).await?;
-    files.finish(ino).await
-}
-
-/// Whether a kill request has been recorded.
-pub(crate) async fn has_kill_marker(
-    files: &dyn Files,
-    output: &str,
-    job: u64,
-) -> Result<bool, fs::Error> {
-    Ok(files.stat(&kill_marker(output, job)).await?.is_some())
 }
 
 /// Creates the ownership marker for a job started by an older release, which had no markers.

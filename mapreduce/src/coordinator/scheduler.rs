@@ -33,6 +33,8 @@ use failures::{Departure, FailureInfo};
 pub(crate) use sizes::Sizes;
 use tasks::{State, Tasks};
 
+use crate::{data::input::plan::NodeNo, protocol::task::Task};
+
 /// The worker timeout is the job's age divided by this number, within the configured bounds.
 const JOB_AGE_DIVISOR: u32 = 4;
 /// Ticks arrive four times a second. A gap longer than this means that the coordinator itself was
@@ -43,37 +45,6 @@ const MAX_TICK_GAP: Duration = Duration::from_millis(750);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct WorkerNo(pub(crate) u32);
-
-/// A host that stores input or runs workers, by its index in the job's sorted host list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct NodeNo(pub(crate) u32);
-
-/// A map or reduce task. The names are part of the journal format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Task {
-    Map(u32),
-    Reduce(u32),
-}
-
-impl Task {
-    /// The name of an attempt's working directory and log, such as `m-00003-0`.
-    pub(crate) fn label(self, attempt: u32) -> String {
-        match self {
-            Self::Map(number) => format!("m-{number:05}-{attempt}"),
-            Self::Reduce(number) => format!("r-{number:05}-{attempt}"),
-        }
-    }
-}
-
-impl std::fmt::Display for Task {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Map(number) => write!(f, "map {number}"),
-            Self::Reduce(number) => write!(f, "reduce {number}"),
-        }
-    }
-}
 
 /// An input to the scheduler. The variant and field names are part of the journal format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

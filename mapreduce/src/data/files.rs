@@ -1,6 +1,7 @@
 //! The file system interface that jobs use, and its implementation for [`Fs`]. The trait is small
 //! so that tests can implement it.
 
+pub(crate) mod local;
 pub(crate) mod user;
 
 use std::collections::BTreeMap;

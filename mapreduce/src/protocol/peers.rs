@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use world::{Address, World};
 
 use super::{client::Client, service::Service};
-use crate::{error::Error, worker::Worker};
+use crate::error::Error;
 
 /// The address of a worker: `unix:/path`, `host:port`, or a name for an in-process worker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +44,7 @@ pub struct Peers {
 struct Inner {
     world: World,
     identity: Option<wire::Identity>,
-    local: Mutex<BTreeMap<WorkerAddress, Weak<Worker>>>,
+    local: Mutex<BTreeMap<WorkerAddress, Weak<dyn Service>>>,
     clients: Mutex<BTreeMap<WorkerAddress, Arc<Client>>>,
 }
 
@@ -62,10 +62,12 @@ impl Peers {
         Self { inner: Arc::new(inner) }
     }
 
-    pub(crate) fn add(&self, place: &WorkerAddress, worker: &Arc<Worker>) {
-        self.inner.local.lock().insert(place.clone(), Arc::downgrade(worker));
+    /// Registers an in-process worker.
+    pub(crate) fn add(&self, place: &WorkerAddress, worker: Weak<dyn Service>) {
+        self.inner.local.lock().insert(place.clone(), worker);
     }
 
+    /// The in-process worker at `place`, or else a cached gRPC client for it.
     pub(crate) fn get(&self, place: &WorkerAddress) -> Result<Arc<dyn Service>, Error> {
         if let Some(worker) = self.inner.local.lock().get(place).and_then(Weak::upgrade) {
             return Ok(worker);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::streaming::Streaming;
+use super::{streaming::Streaming, task::default_timeout};
 use crate::{
     data::{
         files::User,
@@ -108,7 +108,7 @@ pub struct JobSpec {
     /// A native function fails if it does not return, read, write or count for this long. Zero
     /// disables the timeout. Streaming programs have their own. Absent in specs from older
     /// releases.
-    #[serde(default = "timeout")]
+    #[serde(default = "default_timeout")]
     pub timeout: Duration,
     /// Reduces start fetching once this percentage of maps is done and no map is waiting for a
     /// worker. Above 100, reduces start after all maps.
@@ -152,7 +152,7 @@ impl Default for JobSpec {
             attempts: (4, 4),
             skip: 0,
             skip_groups: 0,
-            timeout: timeout(),
+            timeout: default_timeout(),
             early_percent: 5,
             backups: (true, true),
             weight: 4,
@@ -164,11 +164,6 @@ impl Default for JobSpec {
             properties: BTreeMap::new(),
         }
     }
-}
-
-/// Hadoop's default task timeout.
-pub(crate) fn timeout() -> Duration {
-    Duration::from_secs(600)
 }
 
 /// Converts a Hadoop priority name, such as `HIGH`, to a [`JobSpec::weight`].

@@ -3,13 +3,12 @@
 //! an empty value.
 
 pub(crate) mod lines;
-pub(crate) mod options;
-mod words;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+use super::task::default_timeout;
 use lines::Format;
 
 /// A program and its arguments.
@@ -81,7 +80,7 @@ impl Default for Streaming {
             key_value: None,
             with_offset: false,
             exit_counts: true,
-            timeout: crate::protocol::spec::timeout(),
+            timeout: default_timeout(),
             memory: (None, None),
             map_debug: None,
             reduce_debug: None,

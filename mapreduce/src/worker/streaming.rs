@@ -1,7 +1,7 @@
 //! Runs Hadoop Streaming programs as the mappers, combiners and reducers of an attempt.
 
 mod aggregate;
-pub(crate) mod combine;
+mod combine;
 mod debug;
 pub(crate) mod environment;
 pub(crate) mod map;

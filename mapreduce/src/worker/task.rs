@@ -3,6 +3,7 @@
 
 pub(crate) mod collect;
 pub(crate) mod fetch;
+mod groups;
 pub(crate) mod map;
 pub(crate) mod merge;
 pub(crate) mod reduce;

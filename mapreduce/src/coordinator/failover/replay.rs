@@ -7,11 +7,10 @@ use crate::{
     coordinator::{
         journal::{self, Begin, Entry, JournalReader},
         machine::Machine,
-        output,
     },
     data::files::Files,
     error::Error,
-    protocol::{election::Term, spec::JobSpec},
+    protocol::{election::Term, markers, spec::JobSpec},
 };
 
 /// Upper bound on the size of an [`Entry::Continued`].
@@ -164,7 +163,7 @@ impl Replica {
     /// which means that the job is over.
     pub(crate) async fn catch_up(&mut self, term: Term) -> Result<Option<()>, Error> {
         let check_failed = |error| Error::files(format!("checking {}", self.output), error);
-        if !output::is_owned_by(self.files.as_ref(), &self.output, self.job)
+        if !markers::is_owned_by(self.files.as_ref(), &self.output, self.job)
             .await
             .map_err(check_failed)?
         {
@@ -216,9 +215,11 @@ mod tests {
             machine::Machine,
             scheduler::{Event, WorkerNo},
         },
-        data::{files::Files, input::plan::Split},
+        data::{
+            files::{Files, local::LocalFiles},
+            input::plan::Split,
+        },
         error::Error,
-        local::LocalFiles,
         protocol::{election::Term, spec::JobSpec},
     };
 

@@ -17,10 +17,14 @@ use super::{
     takeover::{Decision, Takeover},
 };
 use crate::{
-    coordinator::job::{self, Cluster},
+    coordinator::job,
     error::Error,
-    proto,
-    protocol::election::{Candidacy, Term},
+    proto::{self, Followed},
+    protocol::{
+        cluster::Cluster,
+        election::{Candidacy, Term},
+    },
+    worker::StandbyHost,
 };
 
 /// Timeout of one wait for leadership.
@@ -29,15 +33,6 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of attempts to take over a job before this worker gives up.
 const MAX_TAKEOVER_ATTEMPTS: u32 = 120;
-
-/// The replay position of a standby.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Followed {
-    pub(crate) term: Term,
-    pub(crate) length: u64,
-    /// Error message if the replay diverged; otherwise empty.
-    pub(crate) diverged: String,
-}
 
 /// The handle of a running standby.
 struct StandbyHandle {
@@ -78,28 +73,6 @@ impl Standbys {
         standbys
     }
 
-    /// Starts or advances the standby of `job` at its coordinator's request, and returns the
-    /// standby's position.
-    pub(crate) fn follow(
-        self: &Arc<Self>,
-        job: u64,
-        term: Term,
-        target: &proto::Standby,
-    ) -> Followed {
-        let mut jobs = self.jobs.lock();
-        let handle =
-            jobs.entry(job).or_insert_with(|| self.begin((job, term), &target.output, None));
-        if !target.entries.is_empty() {
-            let (from, entries) = (target.from, target.entries.clone());
-            *handle.pushed.lock() = Some(PushedEntries { term, from, entries });
-        }
-        handle.target.send_if_modified(|known| {
-            let next = (term, target.length).max(*known);
-            std::mem::replace(known, next) != next
-        });
-        handle.followed.lock().clone()
-    }
-
     /// Starts a standby for a job that has been an orphan since `found`. The standby takes over
     /// unless another candidate is elected.
     pub(super) fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
@@ -131,9 +104,25 @@ impl Standbys {
         let task = self.world.spawn("job-standby", standby.run());
         StandbyHandle { target: sender, pushed, followed, task }
     }
+}
 
-    /// Stops the standby of a job that is over or no longer needs this standby.
-    pub(crate) fn leave(&self, job: u64) {
+impl StandbyHost for Standbys {
+    fn follow(self: Arc<Self>, job: u64, term: Term, target: &proto::Standby) -> Followed {
+        let mut jobs = self.jobs.lock();
+        let handle =
+            jobs.entry(job).or_insert_with(|| self.begin((job, term), &target.output, None));
+        if !target.entries.is_empty() {
+            let (from, entries) = (target.from, target.entries.clone());
+            *handle.pushed.lock() = Some(PushedEntries { term, from, entries });
+        }
+        handle.target.send_if_modified(|known| {
+            let next = (term, target.length).max(*known);
+            std::mem::replace(known, next) != next
+        });
+        handle.followed.lock().clone()
+    }
+
+    fn leave(&self, job: u64) {
         // The standby's task resigns the candidacy.
         if let Some(handle) = self.jobs.lock().get(&job) {
             handle.target.send_replace((Term(u64::MAX), 0));
@@ -245,7 +234,7 @@ impl Standby {
             }
         };
         let mut followed = self.followed.lock();
-        (followed.term, followed.length) = at;
+        (followed.term, followed.length) = (at.0.0, at.1);
         match done {
             Ok(()) => {}
             // The coordinator stops the job when it receives this error.
@@ -321,13 +310,9 @@ mod tests {
 
     use super::{Decision, Replica, Standby, Takeover, Term};
     use crate::{
-        coordinator::{
-            job::Cluster,
-            journal::{Begin, Entry, Journal, path},
-        },
-        data::files::Files,
-        local::LocalFiles,
-        protocol::{peers::Peers, spec::JobSpec},
+        coordinator::journal::{Begin, Entry, Journal, path},
+        data::files::{Files, local::LocalFiles},
+        protocol::{cluster::Cluster, peers::Peers, spec::JobSpec},
     };
 
     #[tokio::test]

@@ -11,14 +11,16 @@ use world::{Time, World};
 use super::replay::Replica;
 use crate::{
     coordinator::{
-        job::{self, Cluster},
+        job,
         journal::{self, Begin},
         output,
     },
     error::Error,
     protocol::{
+        cluster::Cluster,
         election::Term,
         history::{self, History},
+        markers,
         peers::WorkerAddress,
         progress::{JobStatus, Phase, Progress},
         spec::JobSpec,
@@ -68,13 +70,13 @@ impl Takeover<'_> {
             return self.clean_up().await;
         }
         let is_framework_error =
-            output::is_owned_by(files, output, job).await.map_err(check_failed)?;
+            markers::is_owned_by(files, output, job).await.map_err(check_failed)?;
         // Anything now at the output path belongs to someone else.
         if ended.is_some() && !is_framework_error {
             return self.clean_up().await;
         }
         if is_framework_error
-            && output::has_kill_marker(files, output, job).await.map_err(check_failed)?
+            && markers::has_kill_marker(files, output, job).await.map_err(check_failed)?
         {
             return Ok(Decision::Fail(Error::Killed));
         }
@@ -182,13 +184,11 @@ mod tests {
     use crate::{
         coordinator::{
             failover::replay::Replica,
-            job::Cluster,
             journal::{self, Begin, Entry, Journal},
         },
-        data::files::Files,
+        data::files::{Files, local::LocalFiles},
         error::Error,
-        local::LocalFiles,
-        protocol::{election::Term, peers::Peers, spec::JobSpec},
+        protocol::{cluster::Cluster, election::Term, peers::Peers, spec::JobSpec},
     };
 
     const JOB: u64 = 7;

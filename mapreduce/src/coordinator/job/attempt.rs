@@ -4,12 +4,12 @@ use super::driver::JobDriver;
 use crate::{
     coordinator::{
         output,
-        scheduler::{Sizes, Task, WorkerNo},
+        scheduler::{Sizes, WorkerNo},
     },
     data::counters::Counters,
     error::Error,
     proto::{self, CancelRequest, MapRequest, Piece, ReduceRequest, Source},
-    protocol::service::Service,
+    protocol::{service::Service, task::Task},
 };
 
 /// The RPC that starts an attempt.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use world::World;
 
-use super::{Cluster, driver::JobDriver};
+use super::driver::JobDriver;
 use crate::{
     proto,
-    protocol::{election::Term, history::History, peers::WorkerAddress},
+    protocol::{cluster::Cluster, election::Term, history::History, peers::WorkerAddress},
 };
 
 /// How long to wait for workers to acknowledge the end of the job.

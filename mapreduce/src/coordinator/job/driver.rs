@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use world::{Task as TaskHandle, Time, World};
 
 use super::{
-    Cluster, Summary, Watch,
+    Summary, Watch,
     attempt::{self, AttemptRequest, Outcome},
     feed::{Feeds, WaitingReduce},
     standbys,
@@ -22,13 +22,14 @@ use crate::{
         locality::HostList,
         machine::Machine,
         output,
-        scheduler::{Effect, Event, Task, WorkerNo, explain_give_up},
+        scheduler::{Effect, Event, WorkerNo, explain_give_up},
     },
     data::{counters::Counters, files::user, input::plan::Split},
     error::Error,
     proto::{self, PingReply, PingRequest},
     protocol::{
-        election::Term, peers::WorkerAddress, progress::Phase, service::Service, spec::JobSpec,
+        cluster::Cluster, election::Term, peers::WorkerAddress, progress::Phase, service::Service,
+        spec::JobSpec, task::Task,
     },
 };
 

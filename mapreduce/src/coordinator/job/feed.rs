@@ -12,10 +12,7 @@ use super::{
     attempt,
     driver::{JobDriver, Message},
 };
-use crate::{
-    coordinator::scheduler::{Task, WorkerNo},
-    proto::FeedRequest,
-};
+use crate::{coordinator::scheduler::WorkerNo, proto::FeedRequest, protocol::task::Task};
 
 /// Delay before retrying a Feed RPC that did not reach its attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

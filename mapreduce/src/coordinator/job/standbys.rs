@@ -150,16 +150,15 @@ mod tests {
     use super::{MAX_LAG_BYTES, Message};
     use crate::{
         coordinator::{
-            job::{Cluster, Watch, driver::JobDriver},
+            job::{Watch, driver::JobDriver},
             journal::{Begin, Entry, Journal},
             machine::Machine,
             scheduler::{Event, WorkerNo},
         },
-        data::files::Files,
+        data::files::{Files, local::LocalFiles},
         error::Error,
-        local::LocalFiles,
         proto::{Followed, PingReply},
-        protocol::{election::Term, peers::Peers, spec::JobSpec},
+        protocol::{cluster::Cluster, election::Term, peers::Peers, spec::JobSpec},
     };
 
     const STANDBY: WorkerNo = WorkerNo(0);

@@ -6,12 +6,12 @@ use world::Time;
 
 use super::{Watch, attempt, driver::JobDriver};
 use crate::{
-    coordinator::scheduler::Task,
     data::counters::name,
     proto,
     protocol::{
         history,
         progress::{Attempt, JobStatus, Phase, Progress},
+        task::Task,
     },
 };
 
@@ -175,17 +175,17 @@ mod tests {
     use crate::{
         coordinator::{
             job::{
-                Cluster, Watch,
+                Watch,
                 driver::{JobDriver, Message},
             },
             journal::Begin,
             machine::Machine,
             scheduler::{Event, WorkerNo},
         },
+        data::files::local::LocalFiles,
         error::Error,
-        local::LocalFiles,
         proto::PingReply,
-        protocol::{election::Term, peers::Peers, spec::JobSpec},
+        protocol::{cluster::Cluster, election::Term, peers::Peers, spec::JobSpec},
     };
 
     /// A clock that advances past the next tick on every read.

@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::{Effect, Scheduler, Task, WorkerNo};
+use super::{Effect, Scheduler, WorkerNo};
+use crate::protocol::task::Task;
 
 /// Maximum concurrent backups, as a percentage of all slots. At least one is allowed.
 const MAX_BACKUP_PERCENT: usize = 10;

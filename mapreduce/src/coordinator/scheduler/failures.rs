@@ -3,7 +3,8 @@
 
 use world::Time;
 
-use super::{Effect, Lost, Scheduler, State, Task, WorkerNo};
+use super::{Effect, Lost, Scheduler, State, WorkerNo};
+use crate::protocol::task::Task;
 
 /// The end of the failure reason of a task that keeps losing its workers. The journal digest covers
 /// this text, so [`explain_give_up`] rewords it for users.

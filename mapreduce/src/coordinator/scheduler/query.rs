@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{NodeNo, Scheduler, SchedulerStats, Task, Worker, WorkerNo};
+use super::{Scheduler, SchedulerStats, Worker, WorkerNo};
+use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 impl Scheduler {
     /// The worker, map, attempt and approximate size of each non-empty output for `reduce`.

@@ -7,7 +7,8 @@
 
 use world::Time;
 
-use super::{Effect, Scheduler, Task, Worker, WorkerNo};
+use super::{Effect, Scheduler, Worker, WorkerNo};
+use crate::protocol::task::Task;
 
 impl Worker {
     /// Number of attempts that hold a slot, which excludes reduces that wait for maps.

@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use super::{NodeNo, Sizes, WorkerNo, failures::Blame};
+use super::{Sizes, WorkerNo, failures::Blame};
+use crate::data::input::plan::NodeNo;
 
 /// Failures on the same record or key group after which it is skipped.
 const SKIP_AFTER_FAILURES: u32 = 2;

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 use world::Time;
 
-use super::{Effect, Event, Limits, NodeNo, Scheduler, Sizes, Task, WorkerNo};
+use super::{Effect, Event, Limits, Scheduler, Sizes, WorkerNo};
+use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 pub(super) const LIMITS: Limits = Limits {
     attempts: (4, 4),

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Effect, Event, Limits, NodeNo, Scheduler, Sizes, Task, WorkerNo, tests::LIMITS};
+use super::{Effect, Event, Limits, Scheduler, Sizes, WorkerNo, tests::LIMITS};
+use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 fn number(word: &str) -> u32 {
     let digits: String = word.chars().filter(char::is_ascii_digit).collect();

@@ -12,7 +12,6 @@ use super::{
     record::RecordFormat,
 };
 use crate::{
-    coordinator::scheduler::NodeNo,
     data::files::{DirEntry, Files, Stat},
     error::Error,
     proto::Piece,
@@ -27,6 +26,11 @@ const FILE_COST: u64 = 64 << 10;
 const TASKS_PER_WORKER: u64 = 8;
 /// Minimum size of an automatically sized split.
 const MIN_SPLIT_BYTES: u64 = 1 << 20;
+
+/// A host that stores input or runs workers, by its index in the job's sorted host list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct NodeNo(pub(crate) u32);
 
 /// The input of one map task. Serialized in the job journal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -6,14 +6,17 @@ use tokio::{runtime::Handle, sync::mpsc};
 use world::{Command, World};
 
 use super::{
-    pipe::{CHUNK_BYTES, Emit, OutputParser},
+    pipe::{CHUNK_BYTES, OutputParser},
     process::{self, ProgramRun},
 };
 use crate::{
     data::shuffle::sorted::Sorted,
     error::Error,
     protocol::streaming::{Streaming, lines::line},
-    worker::monitor::AttemptMonitor,
+    worker::{
+        monitor::AttemptMonitor,
+        task::collect::{Emit, ExternalCombiner},
+    },
 };
 
 /// A combiner program and the settings to run it with.
@@ -24,14 +27,8 @@ pub(crate) struct ProcessCombiner {
     pub(crate) command: Command,
 }
 
-impl ProcessCombiner {
-    /// Runs the program on `source` and passes its output records to `emit`. Blocks, so call it on
-    /// a blocking thread.
-    pub(crate) fn run(
-        &mut self,
-        source: &mut dyn Sorted,
-        emit: &mut Emit<'_>,
-    ) -> Result<(), Error> {
+impl ExternalCombiner for ProcessCombiner {
+    fn run(&mut self, source: &mut dyn Sorted, emit: &mut Emit<'_>) -> Result<(), Error> {
         if !source.advance()? {
             return Ok(());
         }

@@ -3,9 +3,11 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use crate::{
-    coordinator::scheduler,
     error::Error,
-    protocol::streaming::{CommandLine, Streaming},
+    protocol::{
+        streaming::{CommandLine, Streaming},
+        task,
+    },
     worker::task::{MapWork, ReduceWork, TaskContext},
 };
 
@@ -19,7 +21,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn map(ctx: &TaskContext, work: &MapWork) -> Self {
-        let mut task = Self::new(ctx, scheduler::Task::Map(work.map), work.attempt);
+        let mut task = Self::new(ctx, task::Task::Map(work.map), work.attempt);
         if let Some(piece) = work.pieces.first() {
             let (start, length) = (piece.offset.to_string(), piece.length.to_string());
             task.set("mapreduce.map.input.file", &piece.path);
@@ -33,13 +35,13 @@ impl Task {
     }
 
     pub(crate) fn reduce(ctx: &TaskContext, work: &ReduceWork) -> Self {
-        Self::new(ctx, scheduler::Task::Reduce(work.reduce), work.attempt)
+        Self::new(ctx, task::Task::Reduce(work.reduce), work.attempt)
     }
 
-    fn new(ctx: &TaskContext, task: scheduler::Task, attempt: u32) -> Self {
+    fn new(ctx: &TaskContext, task: task::Task, attempt: u32) -> Self {
         let (is_map, kind, number) = match task {
-            scheduler::Task::Map(number) => (true, 'm', number),
-            scheduler::Task::Reduce(number) => (false, 'r', number),
+            task::Task::Map(number) => (true, 'm', number),
+            task::Task::Reduce(number) => (false, 'r', number),
         };
         let mut task = Self { is_map, label: task.label(attempt), environment: BTreeMap::new() };
         for (name, value) in &ctx.spec.properties {

@@ -11,14 +11,11 @@ use crate::{
         CommandLine, Streaming,
         lines::{Format, LineSplitter},
     },
-    worker::task::TaskContext,
+    worker::task::{TaskContext, collect::Emit},
 };
 
 /// Bytes of input sent to a program at once.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
-
-/// Receives a record as key and value.
-pub(crate) type Emit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + Send + 'a;
 
 /// Pipes the lines in `from` through the program `words`. Without a program, forwards them
 /// unchanged.

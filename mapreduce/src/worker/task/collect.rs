@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::groups;
 use crate::{
     api::{
         Combine,
@@ -15,13 +16,12 @@ use crate::{
             count_table::CountTable,
             merge::Merge,
             order::{Order, Route},
-            sorted::{self, Sorted},
+            sorted::Sorted,
         },
     },
     error::Error,
     worker::{
         store::{Output, Store, Writer},
-        streaming::combine::ProcessCombiner,
         watchdog::Watchdog,
     },
 };
@@ -31,13 +31,23 @@ pub(crate) const MERGE_FACTOR: usize = 64;
 /// Minimum number of spills for which a combiner program runs again in the final merge.
 const MIN_SPILLS_TO_RECOMBINE: usize = 3;
 
+/// Receives a record as key and value.
+pub(crate) type Emit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + Send + 'a;
+
+/// A combiner that runs outside the worker process and may emit records in any order.
+pub(crate) trait ExternalCombiner: Send {
+    /// Combines the records of `source` and passes the results to `emit`. Blocks, so call it on a
+    /// blocking thread.
+    fn run(&mut self, source: &mut dyn Sorted, emit: &mut Emit<'_>) -> Result<(), Error>;
+}
+
 /// The combiner of a map attempt.
 pub(crate) enum Combiner {
     No,
     /// Sums integers, in a hash table if keys are in byte order.
     Sum(Box<dyn RawReducer>),
     Native(Box<dyn RawReducer>),
-    Process(Box<ProcessCombiner>),
+    Process(Box<dyn ExternalCombiner>),
 }
 
 impl From<&Combine> for Combiner {
@@ -259,7 +269,7 @@ impl PartitionWriter<'_> {
             Combiner::Sum(reducer) | Combiner::Native(reducer) => {
                 let (order, watchdog) = (&self.config.route.order, self.config.watchdog.as_ref());
                 let mut out = SortedOutput { run: self, last: Vec::new(), order, watchdog };
-                sorted::reduce(source, order, reducer.as_mut(), &mut out, watchdog)?;
+                groups::reduce(source, order, reducer.as_mut(), &mut out, watchdog)?;
             }
             Combiner::Process(process) => {
                 // A program may emit lines in any order, and more lines than it read.

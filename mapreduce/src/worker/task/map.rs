@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::{
     Aborted, MapWork, TaskContext,
     collect::{Collector, CollectorConfig, Combiner},
-    sink::{self, PartFile, Sink},
+    sink::Sink,
 };
 use crate::{
     api::{
@@ -19,28 +19,17 @@ use crate::{
         raw::{RawMapper, RawOutput, RawRecord},
     },
     data::{
-        counters::{BYTES, Counters, name},
+        counters::{Counters, name},
         input::{
             plan::Compression,
-            read::{QUEUE, ReadEvent, Reader},
+            read::ReadEvent,
             record::{RecordFormat, RecordParser},
         },
     },
     error::Error,
     proto::Piece,
-    worker::{
-        monitor::AttemptMonitor,
-        store::Output,
-        streaming::{environment, map as streaming},
-    },
+    worker::{monitor::AttemptMonitor, store::Output},
 };
-
-/// The result of a map attempt.
-pub(crate) struct MapDone {
-    /// Size of each partition in bytes. Empty in a job without reduces.
-    pub(crate) sizes: Vec<u64>,
-    pub(crate) counters: Counters,
-}
 
 /// The destination of a map's records.
 pub(crate) enum MapSink {
@@ -73,71 +62,6 @@ impl MapSink {
     }
 }
 
-/// Runs a map attempt and adds its output to the store.
-pub(crate) async fn run(ctx: &TaskContext, work: MapWork) -> Result<MapDone, Error> {
-    let (to, inbox) = mpsc::channel(QUEUE);
-    ctx.monitor.all.store(work.pieces.iter().map(|piece| piece.length).sum(), Ordering::Relaxed);
-    let reader = Reader {
-        world: ctx.world.clone(),
-        files: ctx.files.clone(),
-        rule: ctx.spec.records.clone(),
-        pieces: work.pieces.clone(),
-        to,
-        read: ctx.monitor.read.clone(),
-    };
-    let (part, writer) = match ctx.spec.reduces {
-        0 => {
-            let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
-            (Some(sink), Some(file))
-        }
-        _ => (None, None),
-    };
-    let mapping = async {
-        match ctx.streaming() {
-            None => native(ctx, &work, inbox, part).await,
-            Some(program) => {
-                let place = environment::Task::map(ctx, &work);
-                Ok(streaming::run(ctx, program, &place, &work, inbox, part).await)
-            }
-        }
-    };
-    let reading = async {
-        reader.run().await;
-        Ok(())
-    };
-    let ((), mapped, written) =
-        tokio::try_join!(reading, mapping, async { Ok(write(writer).await) }).map_err(
-            |aborted: Aborted| ctx.monitor.current.failed(&work.pieces, aborted.to_string()),
-        )?;
-    let (output, mut counters) = match (mapped, written) {
-        // A write error is the cause; the mapper only saw its output queue close.
-        (Err(Error::Cancelled), Err(error)) => return Err(error),
-        (Err(error), _) => return Err(error),
-        (Ok(_), Err(error)) => return Err(error),
-        (Ok(mapped), Ok(size)) => {
-            let (output, mut counters) = mapped;
-            counters.add(BYTES, name::BYTES_WRITTEN, size);
-            (output, counters)
-        }
-    };
-    let files = work.pieces.iter().filter(|piece| piece.offset == 0).count() as u64;
-    counters.add(BYTES, name::FILES_READ, files);
-    counters.add(BYTES, name::BYTES_READ, work.pieces.iter().map(|piece| piece.length).sum());
-    let sizes = output.as_ref().map(|output| output.index.iter().map(|(_, length)| *length));
-    let sizes = sizes.map(Iterator::collect).unwrap_or_default();
-    if let Some(output) = output {
-        ctx.job.add(work.map, work.attempt, output);
-    }
-    Ok(MapDone { sizes, counters })
-}
-
-async fn write(file: Option<PartFile>) -> Result<u64, Error> {
-    match file {
-        Some(file) => file.write().await,
-        None => Ok(0),
-    }
-}
-
 /// The collector configuration for this attempt.
 pub(crate) fn config(ctx: &TaskContext) -> CollectorConfig {
     let wanted = if ctx.spec.sort_bytes == 0 { u64::MAX } else { ctx.spec.sort_bytes };
@@ -152,7 +76,8 @@ pub(crate) fn config(ctx: &TaskContext) -> CollectorConfig {
     }
 }
 
-async fn native(
+/// Runs the job's native mapper on a dedicated thread.
+pub(crate) async fn native(
     ctx: &TaskContext,
     work: &MapWork,
     inbox: mpsc::Receiver<Result<ReadEvent, Error>>,

@@ -7,11 +7,12 @@ use std::{
 
 use super::{
     Aborted, ReduceWork, TaskContext,
-    fetch::{self, Lost, MergeConfig, Parts},
+    fetch::{self, Lost, Parts},
+    groups,
     map::panic_text,
     merge::Merge,
     original_index,
-    sink::{self, Sink},
+    sink::Sink,
 };
 use crate::{
     api::{
@@ -19,17 +20,11 @@ use crate::{
         raw::{RawOutput, RawReducer},
     },
     data::{
-        counters::{BYTES, Counters, name},
-        shuffle::{
-            order::Order,
-            sorted::{self, SkipGroups},
-        },
+        counters::{Counters, name},
+        shuffle::{order::Order, sorted::SkipGroups},
     },
     error::Error,
-    worker::{
-        monitor::AttemptMonitor,
-        streaming::{environment, reduce as streaming},
-    },
+    worker::monitor::AttemptMonitor,
 };
 
 /// Why a reduce attempt failed.
@@ -49,50 +44,8 @@ pub(crate) async fn fetch(ctx: &TaskContext, reduce: u32) -> Result<Parts, Faile
     fetch::all(ctx, reduce).await?.map_err(Failed::Lost)
 }
 
-/// Merges and reduces the fetched parts into a temporary file, which the coordinator commits.
-pub(crate) async fn run(
-    ctx: &TaskContext,
-    work: ReduceWork,
-    parts: Parts,
-) -> Result<Counters, Failed> {
-    let shuffled = parts.fetched;
-    let order = ctx.route().order;
-    let (store, number, compress) = (ctx.store.clone(), ctx.job_id, ctx.spec.compress);
-    let (merge_order, monitor) = (order.clone(), ctx.monitor.clone());
-    let merging = move || {
-        let (store, order, monitor) = (&store, &merge_order, &monitor);
-        parts.merge(&MergeConfig { store, job: number, compress, order, monitor })
-    };
-    let (merge, spill_files) = ctx.world.blocking(merging).await?;
-    let merge = SkipGroups::new(merge, &order, work.skip.clone());
-    let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
-    let reducing = async {
-        match ctx.streaming() {
-            None => native(ctx, &work, merge, order, sink).await,
-            Some(program) => {
-                let place = environment::Task::reduce(ctx, &work);
-                Ok(streaming::run(ctx, program, (&place, &work.skip), merge, sink).await)
-            }
-        }
-    };
-    let (reduced, written) = tokio::try_join!(reducing, async { Ok(file.write().await) })
-        .map_err(|aborted: Aborted| ctx.monitor.current.group_failed(aborted.to_string()))?;
-    drop(spill_files);
-    let mut counters = match (reduced, written) {
-        // A write error is the cause; the reducer only saw its output queue close.
-        (Err(Error::Cancelled), Err(error)) => return Err(error.into()),
-        (Err(error), _) => return Err(error.into()),
-        (Ok(_), Err(error)) => return Err(error.into()),
-        (Ok(mut counters), Ok(size)) => {
-            counters.add(BYTES, name::BYTES_WRITTEN, size);
-            counters
-        }
-    };
-    counters.count(name::SHUFFLED_BYTES, shuffled);
-    Ok(counters)
-}
-
-async fn native(
+/// Runs the job's native reducer on a dedicated thread.
+pub(crate) async fn native(
     ctx: &TaskContext,
     work: &ReduceWork,
     mut merge: SkipGroups<Merge>,
@@ -110,7 +63,7 @@ async fn native(
         monitor: ctx.monitor.clone(),
     };
     let work = move || {
-        let reduce = || sorted::reduce(&mut merge, &order, &mut reducer, &mut output, &watchdog);
+        let reduce = || groups::reduce(&mut merge, &order, &mut reducer, &mut output, &watchdog);
         let stats = catch_unwind(AssertUnwindSafe(reduce))
             .map_err(|panic| Error::Spec(panic_text(panic.as_ref())))??;
         let mut counters = output.counters;

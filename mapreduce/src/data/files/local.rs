@@ -1,4 +1,4 @@
-//! Runs jobs with in-process workers, for `--local` and for tests.
+//! [`Files`] on the local file system, for `--local` and for tests. Paths are absolute host paths.
 
 use std::{
     collections::BTreeMap,
@@ -13,86 +13,7 @@ use fs::{InodeNo, Kind};
 use parking_lot::Mutex;
 use world::{Disk, File, Look, OpenMode, What, World};
 
-use crate::{
-    api::JobRegistry,
-    coordinator::job::{self, Cluster, Submission, Summary, Watch},
-    data::files::{DirEntry, Files, Stat},
-    error::Error,
-    protocol::peers::{Peers, WorkerAddress},
-    worker::{Config, Worker},
-};
-
-/// Memory per attempt of an in-process worker.
-const ATTEMPT_MEMORY: u64 = 256 << 20;
-
-/// Runs a job on local files with `workers` in-process workers. Map output goes to the directory
-/// `scratch`, which the caller removes afterwards.
-///
-/// # Errors
-/// As for [`crate::run`].
-pub async fn run_local(
-    world: &World,
-    (scratch, workers): (&Path, u32),
-    submission: Submission,
-    watch: &Watch,
-) -> Result<Summary, Error> {
-    let cluster = Cluster {
-        files: Arc::new(LocalFiles::new(world)),
-        peers: Peers::new(world, None),
-        ballots: None,
-    };
-    let programs = submission.programs.clone();
-    let workers = start_local_workers(world, &cluster, (scratch, workers), programs).await?;
-    let addresses: Vec<_> = workers.iter().map(|worker| worker.place().clone()).collect();
-    let result = job::run(world, &cluster, &addresses, submission, watch).await;
-    check_local_workers(result, &workers, watch)
-}
-
-/// Passes on the result of a job that ran on in-process workers, but reports [`Error::Clogged`] if
-/// the workers stopped because the job's functions hung.
-///
-/// # Errors
-/// If the job failed.
-pub fn check_local_workers(
-    result: Result<Summary, Error>,
-    workers: &[Arc<Worker>],
-    watch: &Watch,
-) -> Result<Summary, Error> {
-    match result {
-        Err(Error::NoWorkers(_))
-            if workers.iter().any(|worker| worker.has_too_many_hung_threads()) =>
-        {
-            let latest = watch.page.borrow().failures.last().map(|failure| failure.reason.clone());
-            Err(Error::Clogged(latest.unwrap_or_default()))
-        }
-        result => result,
-    }
-}
-
-/// Starts `count` in-process workers, each with a directory under `scratch`.
-///
-/// # Errors
-/// As for [`Worker::open`].
-pub async fn start_local_workers(
-    world: &World,
-    cluster: &Cluster,
-    (scratch, count): (&Path, u32),
-    programs: JobRegistry,
-) -> Result<Vec<Arc<Worker>>, Error> {
-    let mut workers = Vec::new();
-    for number in 0..count {
-        let name = format!("worker-{number}");
-        let config = Config {
-            dir: scratch.join(&name),
-            place: WorkerAddress(name),
-            slots: 1,
-            memory: ATTEMPT_MEMORY,
-            programs: programs.clone(),
-        };
-        workers.push(Worker::open(world, cluster, config).await?);
-    }
-    Ok(workers)
-}
+use super::{DirEntry, Files, Stat};
 
 /// Assigns pseudo inode numbers to paths, and tracks the files that are open for writing.
 #[derive(Default)]

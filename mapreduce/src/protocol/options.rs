@@ -1,20 +1,24 @@
 //! Parses a Hadoop Streaming command line (`-input`, `-output`, `-mapper`, `-D`, `-files` and so
 //! on) into a job spec. Paths stay as typed; the caller maps them into the file system.
 
+mod words;
+
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use super::{ShippedFile, Streaming, lines::Format, words};
+use super::{
+    spec::{JobSpec, Program, Shuffle},
+    streaming::{ShippedFile, Streaming, lines::Format},
+};
 use crate::{
     data::{
         input::{glob::split_outside_braces, record::RecordFormat},
         shuffle::{fields::Fields, order::Partitioner},
     },
     error::Error,
-    protocol::spec::{JobSpec, Program, Shuffle},
 };
 
 /// A file or archive that the command line asks to ship with the job.
