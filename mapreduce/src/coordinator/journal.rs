@@ -424,6 +424,21 @@ mod tests {
     }
 
     #[test]
+    fn json_names_are_stable() {
+        let json: Vec<_> =
+            entries().iter().map(|entry| serde_json::to_string(entry).unwrap()).collect();
+        let expected = [
+            r#"{"Begin":{"version":5,"job":9,"spec":[123,125],"splits":[],"workers":["w"]}}"#,
+            r#"{"Continued":{"after":3,"length":99}}"#,
+            concat!(
+                r#"{"Told":{"at":5,"event":{"Done":{"worker":3,"task":{"Map":7},"attempt":1,"#,
+                r#""sizes":"aabo"}},"counters":null,"digest":77}}"#,
+            ),
+        ];
+        assert_eq!(json, expected);
+    }
+
+    #[test]
     fn corrupt_entry_ends_journal() {
         let mut bytes = Vec::new();
         entries()[1].encode(&mut bytes).unwrap();

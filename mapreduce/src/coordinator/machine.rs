@@ -316,6 +316,16 @@ mod tests {
         assert_eq!((of("Data-local bytes"), of("Remote bytes")), (50, 100));
     }
 
+    /// A job started by an earlier release can only be resumed if this text stays the same.
+    #[test]
+    fn digest_input_is_stable() {
+        let mut machine = Machine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
+        let joined = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
+        machine.apply(Time(1), joined, None);
+        let text = "00000000 [Start { worker: WorkerNo(0), task: Map(0), attempt: 0, skip: [] }]";
+        assert_eq!(machine.digest(), crc_fast::crc32_iscsi(text.as_bytes()));
+    }
+
     #[test]
     fn lost_worker_lists_its_attempts() {
         let workers = ["a".to_owned(), "b".to_owned()];

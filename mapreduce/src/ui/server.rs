@@ -1,12 +1,19 @@
 //! The HTTP server of a job's status page. The page is read-only and has no authentication, so the
 //! server only listens on local addresses.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    sync::{Semaphore, watch},
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{
+    Method, Request, Response, StatusCode,
+    body::Incoming,
+    header::{self, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
 };
+use hyper_util::rt::TokioIo;
+use tokio::sync::{Semaphore, watch};
 use wire::{Acceptor, Handshake};
 use world::{Address, Stream, Task, World};
 
@@ -24,8 +31,8 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of pages rendered concurrently.
 const MAX_CONCURRENT_RENDERS: usize = 16;
 const HTML: &str = "text/html; charset=utf-8";
-/// The path of the page with all logs. Appending `/LABEL` selects one attempt.
-const LOGS_PATH: &str = "/logs";
+/// Blocks scripts and external resources. The pages need only their inline style sheet.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// A status page server, which runs until it is dropped.
 pub struct StatusPage {
@@ -51,21 +58,17 @@ impl StatusPage {
             .await
             .map_err(|error| Error::disk(format!("listening on {address}"), error))?;
         let address = listener.address();
-        let own = world.clone();
-        let (view, crew) = (watch.page.subscribe(), watch.crew.subscribe());
+        let site = Arc::new(Site {
+            world: world.clone(),
+            render_slots: Semaphore::new(MAX_CONCURRENT_RENDERS),
+            status: watch.page.subscribe(),
+            workers: watch.crew.subscribe(),
+        });
         let task = world.spawn("status-page", async move {
-            let slots = Arc::new(Semaphore::new(MAX_CONCURRENT_RENDERS));
-            let acceptor = Acceptor::new(&own, listener);
+            let acceptor = Acceptor::new(&site.world, listener);
             loop {
                 let (stream, handshake) = acceptor.accept().await;
-                let slots = slots.clone();
-                let (view, crew, world) = (view.clone(), crew.clone(), own.clone());
-                own.spawn("status-request", async move {
-                    let deadline = world.clock.now() + CONNECTION_TIMEOUT;
-                    // A browser that goes away is no failure.
-                    let answered = answer(stream, &handshake, &slots, &view, &crew);
-                    let _ = world.until(deadline, answered).await;
-                });
+                site.world.spawn("status-request", site.clone().serve(stream, handshake));
             }
         });
         Ok(Self { address, task })
@@ -84,60 +87,88 @@ impl Drop for StatusPage {
     }
 }
 
-async fn answer(
-    mut stream: Box<dyn Stream>,
-    handshake: &Handshake,
-    slots: &Semaphore,
-    view: &watch::Receiver<JobStatus>,
-    crew: &watch::Receiver<Option<WorkerSet>>,
-) -> io::Result<()> {
-    let mut request = Vec::new();
-    while !request.windows(4).any(|four| four == b"\r\n\r\n") {
-        if request.len() > MAX_REQUEST_BYTES || stream.read_buf(&mut request).await? == 0 {
-            return Ok(());
-        }
-    }
-    handshake.complete();
-    // A slot is not held during reads and writes, whose duration the peer controls.
-    let slot = slots.acquire().await.map_err(io::Error::other)?;
-    let first = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let first = String::from_utf8_lossy(first);
-    let mut words = first.split(' ');
-    let view = view.borrow().clone();
-    let (status, kind, body) = match (words.next(), words.next()) {
-        (Some("GET"), Some("/")) => ("200 OK", HTML, html::page(&view)),
-        (Some("GET"), Some("/view.json")) => {
-            let body = serde_json::to_string(&view).unwrap_or_default();
-            ("200 OK", "application/json", body)
-        }
-        (Some("GET"), Some(path)) if path == LOGS_PATH || path.starts_with("/logs/") => {
-            let label = path.strip_prefix("/logs/").unwrap_or_default();
-            ("200 OK", HTML, logs(&view, crew, label).await)
-        }
-        (Some("GET"), _) => ("404 Not Found", "text/plain", "there is no such page\n".to_owned()),
-        _ => ("405 Method Not Allowed", "text/plain", "only GET\n".to_owned()),
-    };
-    drop(slot);
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\nContent-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\nConnection: close\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(body.as_bytes()).await?;
-    stream.shutdown().await
+/// The state that all connections share.
+struct Site {
+    world: World,
+    render_slots: Semaphore,
+    status: watch::Receiver<JobStatus>,
+    /// `None` until the job has started.
+    workers: watch::Receiver<Option<WorkerSet>>,
 }
 
-/// Renders the logs of the job, or of the attempt `label`.
-async fn logs(view: &JobStatus, crew: &watch::Receiver<Option<WorkerSet>>, label: &str) -> String {
-    let crew = crew.borrow().clone();
-    let Some(WorkerSet { job, peers, workers }) = crew else { return html::logs(view, label, &[]) };
-    match query::logs(&peers, &workers, job).await {
-        Ok(mut logs) => {
-            logs.retain(|log| label.is_empty() || log.label == label);
-            html::logs(view, label, &logs)
-        }
-        Err(error) => html::failed(view, &error),
+impl Site {
+    /// Serves one request and closes the connection.
+    async fn serve(self: Arc<Self>, stream: Box<dyn Stream>, handshake: Handshake) {
+        let deadline = self.world.clock.now() + CONNECTION_TIMEOUT;
+        let service = service_fn(|request| {
+            handshake.complete();
+            async { Ok::<_, Infallible>(self.route(request).await) }
+        });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            // A client may close its sending side and still expect the response.
+            .half_close(true)
+            .max_buf_size(MAX_REQUEST_BYTES)
+            .title_case_headers(true)
+            // Hyper must not read the system clock. `deadline` also limits reading the headers.
+            .auto_date_header(false)
+            .header_read_timeout(None)
+            .serve_connection(TokioIo::new(stream), service);
+        // Timeouts, disconnects and malformed requests affect only this client.
+        let _ = self.world.until(deadline, connection).await;
     }
+
+    async fn route(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        // The slot is held only while rendering, because the peer controls how long I/O takes.
+        let _slot = self.render_slots.acquire().await;
+        if request.method() != Method::GET {
+            let body = "only GET is supported\n".to_owned();
+            return response(StatusCode::METHOD_NOT_ALLOWED, "text/plain", body);
+        }
+        let status = self.status.borrow().clone();
+        let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+        let (content_type, body) = match (path, path.strip_prefix("/logs/")) {
+            ("/", _) => (HTML, html::page(&status)),
+            ("/view.json", _) => {
+                ("application/json", serde_json::to_string(&status).unwrap_or_default())
+            }
+            ("/logs", _) => (HTML, self.logs(&status, "").await),
+            (_, Some(label)) => (HTML, self.logs(&status, label).await),
+            _ => {
+                return response(StatusCode::NOT_FOUND, "text/plain", "page not found\n".to_owned());
+            }
+        };
+        response(StatusCode::OK, content_type, body)
+    }
+
+    /// Renders the log of the attempt `label`, or all logs if `label` is empty.
+    async fn logs(&self, status: &JobStatus, label: &str) -> String {
+        let workers = self.workers.borrow().clone();
+        let Some(WorkerSet { job, peers, workers }) = workers else {
+            return html::logs(status, label, &[]);
+        };
+        match query::logs(&peers, &workers, job).await {
+            Ok(mut logs) => {
+                logs.retain(|log| label.is_empty() || log.label == label);
+                html::logs(status, label, &logs)
+            }
+            Err(error) => html::failed(status, &error),
+        }
+    }
+}
+
+fn response(code: StatusCode, content_type: &'static str, body: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(body));
+    *response.status_mut() = code;
+    for (name, value) in [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::CONNECTION, "close"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
 }
 
 #[cfg(test)]
@@ -246,6 +277,36 @@ mod tests {
         watch.crew.send_replace(Some(WorkerSet { job: 1, peers, workers }));
         let html = get(&world, &page, asked).await;
         assert!(html.contains("gone") && !html.contains("wrote nothing"), "{html}");
+    }
+
+    #[tokio::test]
+    async fn responses_have_the_security_headers() {
+        let (world, watch) = (World::real(), Watch::default());
+        let page =
+            StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
+        for path in ["/", "/view.json", "/logs", "/missing"] {
+            let response = get(&world, &page, &format!("GET {path} HTTP/1.1\r\n\r\n")).await;
+            let (head, body) = response.split_once("\r\n\r\n").unwrap();
+            for expected in [
+                "Cache-Control: no-store",
+                "Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'",
+                "Connection: close",
+                &format!("Content-Length: {}", body.len()),
+            ] {
+                assert!(head.lines().any(|line| line == expected), "no {expected} in {head}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn oversized_and_malformed_requests_fail() {
+        let (world, watch) = (World::real(), Watch::default());
+        let page =
+            StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
+        // Exactly the limit, because closing a socket with unread data would reset the connection.
+        let endless = format!("{:x<1$}", "GET / HTTP/1.1\r\nCookie: ", super::MAX_REQUEST_BYTES);
+        assert!(get(&world, &page, &endless).await.starts_with("HTTP/1.1 431"));
+        assert!(get(&world, &page, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
     }
 
     #[tokio::test]

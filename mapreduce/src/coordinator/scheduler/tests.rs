@@ -124,6 +124,9 @@ fn worker_losses_have_their_own_limit() {
             (Event::Left { .. }, ends) => assert_eq!(ends, None),
             (_, Some(Effect::GiveUp { task: Some(Task::Map(0)), attempts: 16, reason })) => {
                 assert!(reason.contains("its worker was lost"), "{reason}");
+                // The journal digest covers the reason.
+                assert!(reason.ends_with(", as those before: perhaps it uses up their memory"));
+                assert!(super::explain_give_up(&reason).contains("may be exhausting"));
             }
             (_, ends) => panic!("{ends:?}"),
         }
