@@ -67,27 +67,27 @@ world::seeded_bugs! {
         FoundRecordUnsynced(
             "found-record-unsynced",
             "a journal record left by a killed block server is assumed to be synced",
-            Test("a_record_that_a_killed_server_had_not_synced_outlives_a_power_loss_after_a_flush")
+            Test("inherited_record_survives_power_loss")
         ),
         JournalUnsynced(
             "journal-unsynced",
             "a small write is acknowledged before the block server's journal is synced",
-            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+            Test("power_cut_keeps_committed_pages")
         ),
         SlotsGivenEarly(
             "slots-given-early",
             "a freed slot is reused while the durable index still refers to it",
-            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+            Test("power_cut_keeps_committed_pages")
         ),
         FoundExtentUnsynced(
             "found-extent-unsynced",
             "the name of an extent file created by a killed block server is assumed to be synced",
-            Test("an_extent_file_whose_name_a_killed_server_had_not_synced_outlives_a_power_loss")
+            Test("inherited_extent_survives_power_loss")
         ),
         ExtentsUnsynced(
             "extents-unsynced",
             "the index is synced before the extent files that it refers to",
-            Test("power_cut_at_every_write_and_sync_loses_nothing_committed_and_tears_no_page")
+            Test("power_cut_keeps_committed_pages")
         ),
         CleanMarkStays(
             "clean-mark-stays",

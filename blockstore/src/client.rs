@@ -186,7 +186,7 @@ impl Client {
     /// even one whose lease has recently ended, and does not wait for a replay.
     ///
     /// # Errors
-    /// Those of [`VirtualDisk::read`].
+    /// The same as for [`VirtualDisk::read`].
     pub async fn read_with(
         &self,
         at: Offset,

@@ -148,6 +148,7 @@ impl Committer {
         }
     }
 
+    /// Commits the requests that the journal can take, and leaves the others queued.
     fn serve_light(&mut self) -> Result<(), StoreError> {
         let (requests, frozen) = {
             let mut state = self.core.state.lock();
@@ -242,6 +243,7 @@ impl Committer {
         self.core.state.lock().journaled.bytes / PAGE
     }
 
+    /// Uses an idle tick for a background commit or checkpoint.
     fn idle(&mut self) -> Result<(), StoreError> {
         if !self.requests.is_empty() || self.core.state.lock().checkpoint.is_some() {
             Ok(())

@@ -65,6 +65,7 @@ impl EngineCore {
         Ok(gather.finish())
     }
 
+    /// Looks the pages up in memory, and takes a snapshot of the index if any are missing.
     fn snapshot(&self, addresses: Vec<PageAddress>) -> Result<ReadSnapshot<'_>, StoreError> {
         let state = self.state.lock();
         if let Some(reason) = &state.stopped {
@@ -253,7 +254,7 @@ impl EngineCore {
     }
 }
 
-/// What the layers in memory know of a block's version.
+/// A block's version according to the layers in memory.
 #[derive(Clone, Copy, Default)]
 struct MemoryVersion {
     block: BlockVersion,

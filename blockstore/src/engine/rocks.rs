@@ -69,7 +69,7 @@ impl Rocks {
         options.set_stats_persist_period_sec(0);
         options.set_skip_stats_update_on_db_open(true);
         options.set_paranoid_checks(true);
-        // A torn tail after a power loss is normal: what was acknowledged as durable was synced before.
+        // A torn tail after a power loss is normal, and contains no acknowledged write.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));

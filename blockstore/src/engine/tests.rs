@@ -323,7 +323,9 @@ fn foreign_or_locked_directory_is_refused() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
         let again = Engine::open(world, settings(dir));
-        let Err(StoreError::Unusable(result)) = again else { panic!("it is in use") };
+        let Err(StoreError::Unusable(result)) = again else {
+            panic!("a locked directory was opened")
+        };
         assert!(result.contains("in use"), "{result}");
         drop(engine);
         drop(reopened(world, dir));
@@ -331,7 +333,9 @@ fn foreign_or_locked_directory_is_refused() {
             let mut result = String::new();
             for _ in 0..200 {
                 let config = EngineConfig::new(dir.to_owned(), cluster, ServerId(server));
-                let Err(error) = Engine::open(world, config) else { panic!("not its directory") };
+                let Err(error) = Engine::open(world, config) else {
+                    panic!("a foreign directory was opened")
+                };
                 result = error.to_string();
                 if !result.contains("in use") {
                     break;
@@ -359,7 +363,7 @@ fn directory_upgrades_but_never_downgrades() {
         drop(engine);
         let old = settings(dir);
         let Err(StoreError::Unusable(result)) = reopen(world, &old) else {
-            panic!("it is too new")
+            panic!("a newer directory was opened")
         };
         assert!(result.contains("run the release that wrote it"), "{result}");
     });

@@ -107,6 +107,7 @@ impl ServerCore {
         Some((machine.version(), joiner))
     }
 
+    /// Retries the backfill until the joiner is ready or the chain changes.
     async fn run_backfill(
         self: Arc<Self>,
         replica: Arc<ChainReplica>,
@@ -144,6 +145,7 @@ impl ServerCore {
         }
     }
 
+    /// Copies missing blocks in rounds, until few enough are left for the final resync.
     async fn backfill_rounds(
         &self,
         replica: &ChainReplica,
@@ -254,6 +256,7 @@ impl ServerCore {
         self.world.blocking(move || blocks.into_iter().map_while(fetch).collect()).await
     }
 
+    /// Sends one block. `local` is the copy of this server, if that is undamaged.
     async fn send_block(
         &self,
         replica: &ChainReplica,

@@ -131,6 +131,7 @@ impl ServerCore {
         Ok(())
     }
 
+    /// Switches the chain machines of all groups to a new incarnation.
     fn update_machines(&self, incarnation: Incarnation) {
         let replicas: Vec<_> = self.replicas.read().values().cloned().collect();
         for replica in replicas {

@@ -106,6 +106,7 @@ impl ServerCore {
         self.wait_for_ack(&replica, chain, order, deadline).await
     }
 
+    /// Waits until the store has memory for more changes (backpressure).
     pub(super) async fn wait_for_memory(&self, deadline: Time) -> Result<(), Refusal> {
         let ready = self.world.until(deadline, self.store.room()).await;
         ready.map_err(|_| Refusal::Waiting(self.config.server))

@@ -54,6 +54,8 @@ impl Read {
 }
 
 impl ServerCore {
+    /// Handles [`Request::Read`]. If a strong read overlaps an incomplete mutation, the member asks
+    /// the tail, and relays the read there unless the tail has that mutation (as in CRAQ).
     pub(super) async fn read(
         self: &Arc<Self>,
         read: Read,
@@ -120,6 +122,7 @@ impl ServerCore {
         }
     }
 
+    /// Handles [`Request::Flush`].
     pub(super) async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<Reply, Refusal> {
         let mut scope = Vec::with_capacity(groups.len());
         let mut last = ChainVersion(0);
@@ -142,6 +145,7 @@ impl ServerCore {
         Ok(Reply::Done { chain: last })
     }
 
+    /// Handles [`Request::Applied`].
     pub(super) fn applied(&self, group: Group, chain: ChainVersion) -> Result<Reply, Refusal> {
         let replica = self.replica(group)?;
         let machine = replica.machine.lock();
@@ -152,6 +156,7 @@ impl ServerCore {
         Ok(Reply::Applied { chain, order: machine.applied() })
     }
 
+    /// Handles [`Request::List`].
     pub(super) async fn list(
         &self,
         group: Group,
@@ -173,6 +178,7 @@ impl ServerCore {
         Ok(Reply::Blocks { chain, blocks, more, seen, swept })
     }
 
+    /// Handles [`Request::Fetch`].
     pub(super) async fn fetch(
         &self,
         group: Group,
@@ -186,6 +192,7 @@ impl ServerCore {
         Ok(Reply::Block { chain, content })
     }
 
+    /// Handles [`Request::Install`].
     pub(super) async fn install(
         &self,
         group: Group,
@@ -228,6 +235,7 @@ impl ServerCore {
         Ok(Reply::Done { chain })
     }
 
+    /// Handles [`Request::Serve`].
     pub(super) async fn serve(
         &self,
         group: Group,

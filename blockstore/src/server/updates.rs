@@ -101,6 +101,7 @@ impl ServerCore {
         !chain.equal || chain.serving().all(|member| member.server != self.config.server)
     }
 
+    /// Installs one chain's configuration, and starts the resync, backfill or drop that it requires.
     fn apply_chain(self: &Arc<Self>, chain: &Chain) {
         let replica = {
             let (bits, mut replicas) = (*self.bits.read(), self.replicas.write());

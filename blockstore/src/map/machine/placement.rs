@@ -184,6 +184,7 @@ impl Map {
         free.max_by_key(rank)
     }
 
+    /// Adds spares until the group has enough replicas, or no server is available.
     fn add_missing(&mut self, load: &mut Load, group: usize) {
         loop {
             let all: Vec<ServerId> = holders(&self.rows[group]).collect();
@@ -365,6 +366,7 @@ impl Map {
         Some((from, self.candidate(load, group, &rest, in_unused_domain)?))
     }
 
+    /// Dismisses the group's replica on `from`, and adds a spare on `to`.
     fn move_replica(&mut self, load: &mut Load, group: usize, from: ServerId, to: ServerId) {
         let row = &mut self.rows[group];
         let rest: Vec<ServerId> = holders(row).filter(|id| *id != from).collect();

@@ -49,7 +49,7 @@ impl MapServer {
         refusal.map(|refusal| refusal.reason.clone())
     }
 
-    /// Like [`MapServer::check_leader`], but a suspension is a final error that the caller shows to a user.
+    /// Like [`MapServer::check_leader`], but a suspension is a final error, shown to the user.
     pub(super) async fn check_leader_or_refuse(&self, deadline: Time) -> Result<(), MapError> {
         self.init_leader(deadline).await?;
         self.suspension().map_or(Ok(()), |reason| Err(MapError::Refused(reason)))

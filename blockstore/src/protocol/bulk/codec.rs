@@ -157,7 +157,7 @@ impl Decoder<'_> {
         self.take().map(u64::from_le_bytes)
     }
 
-    /// Reads a list whose items take at least `min_item_bytes` bytes each, which bounds the allocation.
+    /// Reads a list. `min_item_bytes` bounds the allocation by the size of the input.
     fn list<T>(
         &mut self,
         min_item_bytes: usize,

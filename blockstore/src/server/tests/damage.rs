@@ -1,7 +1,7 @@
 //! A thousand flipped bits in the extent files of running servers: every one is detected, no bad
 //! byte is returned, and all are repaired from the other members.
 
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 

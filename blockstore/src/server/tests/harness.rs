@@ -1,5 +1,5 @@
 //! A cluster of three block servers in one process, with a volume map that is not replicated.
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
