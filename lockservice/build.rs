@@ -1,4 +1,4 @@
-//! Compiles the service's protocol; no protoc is needed.
+//! Generates the gRPC code with `protox`, so that no `protoc` is needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/lockservice.proto");

@@ -4,120 +4,120 @@ world::seeded_bugs! {
     simulated {
         SplitLosesRange(
             "split-loses-range",
-            "a range that is split loses its right part",
+            "splitting a span drops its right part",
             Simulation
         ),
         RevokeForgotten(
             "revoke-forgotten",
-            "a new holder is not told who waits already",
+            "a new holder gets no revocation for existing waiters",
             Simulation
         ),
         SharedIgnored(
             "shared-ignored",
-            "shared holders do not stand in a writer's way",
+            "shared holders do not block a writer",
             Simulation
         ),
         RecoveryReassigned(
             "recovery-reassigned",
-            "a dead recoverer's dead pass on before it is recovered",
+            "a dead recoverer's work is reassigned before the recoverer is recovered",
             Simulation
         ),
         NotRecovered(
             "not-recovered",
-            "a session that dies is forgotten at once",
+            "an expired session's locks are released without recovery",
             Simulation
         ),
         NoFirstLease(
             "no-first-lease",
-            "a new leader expires whom it has not heard yet",
+            "a new leader expires sessions without giving them a full lease",
             Simulation
         ),
         DoomedAtOnce(
             "doomed-at-once",
-            "a holder that does not answer loses its locks before its lease",
+            "an unresponsive holder loses its locks before its lease ends",
             Simulation
         ),
         RenewalByDeposed(
             "renewal-by-deposed",
-            "a deposed leader answers renewals",
+            "a deposed leader acknowledges renewals",
             Simulation
         ),
         ListenAtDeposed(
             "listen-at-deposed",
-            "a deposed leader opens a session's stream",
+            "a deposed leader opens an event stream",
             Simulation
         ),
         PausedUsesGrant(
             "paused-uses-grant",
-            "a client uses what it holds without a look at the clock",
+            "a client uses a lock without checking its lease",
             Simulation
         ),
         ReleaseBeforeFlush(
             "release-before-flush",
-            "a lock is released before the flush is done",
+            "a lock is released before the flush completes",
             Simulation
         ),
         PinIgnored(
             "pin-ignored",
-            "a revocation does not wait for who uses the lock",
+            "a revocation does not wait for pins",
             Simulation
         ),
         GoingIsPinned(
             "going-is-pinned",
-            "what is just being given up is handed to whoever asks",
+            "a lock that is being revoked is pinned for a new caller",
             Simulation
         ),
         RecoveredEarly(
             "recovered-early",
-            "the service is told of a recovery that is not done",
+            "a recovery is reported before it completes",
             Simulation
         ),
         ChangeTwice(
             "change-twice",
-            "a repeated change of the registry happens again",
+            "a retried registry operation is applied twice",
             Simulation
         ),
         BatchTwice(
             "batch-twice",
-            "a repeated batch of asks is done again",
+            "a retried batch of lock operations is applied twice",
             Simulation
         ),
         LateNewsBelieved(
             "late-news-believed",
-            "a shard brings back a session that is long gone",
+            "a late session update revives an ended session",
             Simulation
         ),
         NumbersFallOverAMove(
             "numbers-fall-over-a-move",
-            "the gaining shard goes on with its own numbers",
+            "the destination of a move ignores the source's grant numbers",
             Simulation
         ),
         WaitersLostInAMove(
             "waiters-lost-in-a-move",
-            "whoever waits for a group that moves is forgotten",
+            "a move drops the group's waiters",
             Simulation
         ),
         SeenIgnored(
             "seen-ignored",
-            "a shard does not go past the numbers that clients have seen",
+            "a shard ignores the grant numbers that clients have seen",
             Simulation
         ),
         LoserBelieved(
             "loser-believed",
-            "a clerk believes a shard that has lost a group",
+            "a clerk accepts events from a shard that no longer serves the group",
             Simulation
         ),
         EstateOfHomeOnly(
             "estate-of-home-only",
-            "a recoverer is told only of the locks at home",
+            "a recoverer gets only the locks on the home shard",
             Simulation
         ),
     }
     test_only {
         LeaseFromAnswer(
             "lease-from-answer",
-            "the client counts its lease from the answer",
-            Test("a_renewal_counts_from_before_it_was_sent")
+            "the client counts its lease from the renewal's reply",
+            Test("lease_counts_from_renewal_send_time")
         ),
     }
 }

@@ -1,10 +1,10 @@
-//! The clerk: the lock service's client in a mount, a worker or a tool. It keeps what was granted
-//! until it is asked for, calls the holder before anything is given back, and renews the lease.
-//! It does not know what a lock protects.
+//! The clerk: the lock service client in a mount, worker or tool.
 //!
-//! This file is the shell around the pure `machine`: the public calls, and the carrying out of
-//! effects. The tasks that talk to the service are in `tasks`.
+//! The clerk caches grants until they are revoked, lets the [`Holder`] flush before each release,
+//! and renews the lease. The pure state machine in [`machine`] makes the decisions. This file has
+//! the public API and executes the machine's effects; `tasks` has the background tasks.
 
+mod acquire;
 mod advisory;
 pub(crate) mod api;
 mod cancel;
@@ -42,7 +42,7 @@ use crate::{
     bug::{self, Bug},
     clerk::api::{Holder, Locks, Pin, Recoverer},
     protocol::{
-        advisory::{LockRequest, LockOutcome, WaitMode},
+        advisory::{LockOutcome, LockRequest, WaitMode},
         error::Error,
         group::Shard,
         message::{Client, Kind, Opened, Renewal, SessionRow, Ticket},
@@ -51,65 +51,73 @@ use crate::{
     },
     registry::{Registry, Store},
 };
-use cancel::Asked;
-use links::Lane;
-use machine::{Completion, Effect, Machine, PinId, AcquireStatus};
+use cancel::CancelOnDrop;
+use links::ShardLink;
+use machine::{Completion, Effect, Machine, PinId};
 
 #[doc(hidden)]
 pub use crate::compat::clerk::*;
 
-/// Who a clerk works for and how patient it is.
+/// A clerk's identity and timeout.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Stays the same over restarts of the same client.
+    /// An identity that survives restarts of the client.
     pub owner: String,
-    /// The machine's name.
+    /// The host name.
     pub host: String,
-    /// What kind of client.
+    /// The kind of client.
     pub kind: Kind,
-    /// Ends older sessions of the same owner at once; the caller knows that they are dead.
+    /// Expires the owner's older sessions at once. The caller must know that they are dead.
     pub replace: bool,
-    /// How long an acquire waits for other holders; by default three leases and half a minute,
-    /// longer than it takes to recover a dead holder.
+    /// The timeout of an acquire. Defaults to three leases plus 30 s, which is longer than the
+    /// recovery of a dead holder.
     pub patience: Option<Duration>,
 }
 
-/// By how much, at most, this machine's clock runs slower than the leader's: 1 in 50.
-const DRIFT: u32 = 50;
-/// How long a call of the registry takes at the most.
-const REGISTRY: Duration = Duration::from_secs(30);
-/// What is kept of a lease so that an operation which began under it also ends under it: 1 in 10.
-const MARGIN: u32 = 10;
+/// The client's clock may run slower than the leader's by at most 1 part in this many.
+const DRIFT_DIVISOR: u32 = 50;
+/// The timeout of a registry call.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// One part in this many of the lease is reserved, so that an operation that starts under the lease
+/// also finishes under it.
+const MARGIN_DIVISOR: u32 = 10;
 
-/// What a renewal that was sent at a time is good for, by the client's clock.
+/// How long, by the client's clock, locks may be used after sending a successful renewal.
 #[must_use]
 pub fn usable_lease(lease: Duration) -> Duration {
-    lease - lease / DRIFT - lease / MARGIN
+    lease - lease / DRIFT_DIVISOR - lease / MARGIN_DIVISOR
 }
 
 /// A session with the lock service.
 pub struct Clerk {
     shared: Arc<Shared>,
-    tidying: Mutex<Option<Task>>,
+    idle_release_task: Mutex<Option<Task>>,
     registry: Registry,
 }
 
+/// The state that the clerk shares with its tasks and pins.
 struct Shared {
     world: World,
     service: Arc<dyn Service>,
     session: SessionId,
     lease: Duration,
-    patience: Duration,
+    /// The acquire timeout; see [`Config::patience`].
+    acquire_timeout: Duration,
+    /// The end of the usable lease as a [`Time`]. Zero once the session has ended.
     valid_until: AtomicU64,
+    /// The number of calls made, excluding renewals.
     messages: AtomicU64,
-    /// The client stopped without a word.
-    left: AtomicBool,
+    /// Set by [`Clerk::abandon`].
+    abandoned: AtomicBool,
     state: Mutex<State>,
+    /// The stats to send with the next renewal.
     report: Mutex<String>,
+    /// Wakes the renewal task.
     renew: Notify,
-    /// To each shard.
-    lanes: Mutex<Vec<Arc<Lane>>>,
+    /// One link per shard, indexed by shard number.
+    links: Mutex<Vec<Arc<ShardLink>>>,
     tasks: Mutex<Vec<Task>>,
+    /// Wakes callers that wait for the machine's state to change.
     changed: Notify,
     attached: watch::Sender<Option<Attached>>,
 }
@@ -117,13 +125,17 @@ struct Shared {
 #[derive(Default)]
 struct State {
     machine: Machine,
-    answers: BTreeMap<Ticket, oneshot::Sender<Told>>,
-    claims: BTreeMap<Ticket, oneshot::Sender<Result<LockOutcome, Error>>>,
+    /// Callers that wait for an acquire or a hint.
+    acquire_waiters: BTreeMap<Ticket, oneshot::Sender<Delivery>>,
+    /// Callers that wait for an advisory lock request.
+    advisory_waiters: BTreeMap<Ticket, oneshot::Sender<Result<LockOutcome, Error>>>,
+    /// Dead sessions for which a recovery task is running.
     recovering: BTreeSet<SessionId>,
 }
 
-/// An answer on its way to whoever asked; nobody may be left there, so the pin looks after itself.
-enum Told {
+/// A result on its way to a caller. A grant carries its [`Pin`], which unpins on drop if the caller
+/// has gone.
+enum Delivery {
     Granted(Pin),
     Refused,
     Full,
@@ -137,7 +149,7 @@ struct Attached {
     recoverer: Option<Arc<dyn Recoverer>>,
 }
 
-/// A holder that keeps nothing under its locks: for tools.
+/// A holder that caches nothing under its locks. For tools.
 pub struct NoopHolder;
 
 #[async_trait]
@@ -147,30 +159,32 @@ impl Holder for NoopHolder {
 }
 
 impl Clerk {
-    /// Opens a session. Revocations and recoveries wait until [`Clerk::attach`].
+    /// Opens a session. Revocations and recoveries wait until [`Clerk::attach`] is called.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if no leader answered within `patience` (30 s if there is none).
+    /// [`Error::Unreachable`] if no leader replies within [`Config::patience`] (30 s by default).
     pub async fn open(
         world: World,
         service: Arc<dyn Service>,
         config: Config,
     ) -> Result<Arc<Self>, Error> {
-        let same = Arc::clone(&service);
-        Self::open_with_renewal_service(world, service, config, move |_| same).await
+        let main_service = Arc::clone(&service);
+        Self::open_with_renewal_service(world, service, config, move |_| main_service).await
     }
 
-    /// As [`Clerk::open`]. The lease is renewed on a thread of its own; `apart` makes the service
-    /// that it uses, with connections that live on that thread, so that a client that is too busy
-    /// to look after its connections still renews.
+    /// Like [`Clerk::open`], with separate connections for lease renewal.
+    ///
+    /// Renewals run on a dedicated thread, which calls `renewal_service` to create its connections.
+    /// The lease is therefore renewed even if the client's main runtime is too busy to serve its
+    /// own.
     ///
     /// # Errors
-    /// As [`Clerk::open`].
+    /// See [`Clerk::open`].
     pub async fn open_with_renewal_service(
         world: World,
         service: Arc<dyn Service>,
         config: Config,
-        apart: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
+        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Result<Arc<Self>, Error> {
         let client = Client {
             owner: config.owner,
@@ -179,20 +193,26 @@ impl Clerk {
             able: false,
             nonce: world.dice.roll(),
         };
-        let patience = config.patience.unwrap_or(Duration::from_secs(30));
-        let deadline = world.clock.now() + patience;
+        let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
+        let deadline = world.clock.now() + acquire_timeout;
         loop {
             let sent = world.clock.now();
             let open = service.open(client.clone(), config.replace, deadline);
             match world.until(deadline, open).await {
                 Ok(Ok(opened)) => {
-                    let patience =
+                    let acquire_timeout =
                         config.patience.unwrap_or(opened.lease * 3 + Duration::from_secs(30));
-                    return Ok(Self::begin((world, service), opened, sent, patience, apart));
+                    return Ok(Self::begin(
+                        (world, service),
+                        opened,
+                        sent,
+                        acquire_timeout,
+                        renewal_service,
+                    ));
                 }
                 Ok(Err(error @ Error::Protocol(_))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {
-                    world.clock.sleep(tasks::BACK_OFF).await;
+                    world.clock.sleep(tasks::RETRY_INTERVAL).await;
                 }
                 Ok(Err(_)) | Err(_) => return Err(Error::Unreachable),
             }
@@ -203,8 +223,8 @@ impl Clerk {
         (world, service): (World, Arc<dyn Service>),
         opened: Opened,
         sent: Time,
-        patience: Duration,
-        apart: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
+        acquire_timeout: Duration,
+        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Arc<Self> {
         let valid_until = sent + usable_lease(opened.lease);
         let shared = Arc::new(Shared {
@@ -212,14 +232,14 @@ impl Clerk {
             service,
             session: opened.session,
             lease: opened.lease,
-            patience,
+            acquire_timeout,
             valid_until: AtomicU64::new(valid_until.0),
             messages: AtomicU64::new(1),
-            left: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
             state: Mutex::default(),
             report: Mutex::default(),
             renew: Notify::new(),
-            lanes: Mutex::default(),
+            links: Mutex::default(),
             tasks: Mutex::default(),
             changed: Notify::new(),
             attached: watch::Sender::new(None),
@@ -227,18 +247,18 @@ impl Clerk {
         let world = &shared.world;
         let renewing = Arc::clone(&shared);
         world.apart("lock-renew", move |world| {
-            let service = apart(&world);
+            let service = renewal_service(&world);
             tasks::renew(renewing, world, service, sent)
         });
-        shared.open_lane(Shard::HOME, Arc::clone(&shared.service));
+        shared.open_link(Shard::HOME, Arc::clone(&shared.service));
         let store: Arc<dyn Store> = Arc::clone(&shared.service) as _;
-        let registry = Registry::new(world.clone(), store, shared.session, REGISTRY);
-        Arc::new(Self { shared, tidying: Mutex::default(), registry })
+        let registry = Registry::new(world.clone(), store, shared.session, REGISTRY_TIMEOUT);
+        Arc::new(Self { shared, idle_release_task: Mutex::default(), registry })
     }
 
-    /// Brings whoever keeps state under the locks, and whoever can recover others. Once.
+    /// Attaches the holder and an optional recoverer. Call this once.
     ///
-    /// Only from here on is the session chosen to recover others, if it can.
+    /// The service assigns recoveries to the session only after a recoverer is attached.
     pub fn attach(&self, holder: Arc<dyn Holder>, recoverer: Option<Arc<dyn Recoverer>>) {
         let able = recoverer.is_some();
         self.shared.attached.send_replace(Some(Attached { holder, recoverer }));
@@ -248,33 +268,36 @@ impl Clerk {
         }
     }
 
-    /// The registry, in the name of this session: its ephemeral nodes end with it.
+    /// Returns the session's registry client. Its ephemeral nodes are deleted when the session
+    /// ends.
     #[must_use]
     pub fn registry(&self) -> Registry {
         self.registry.clone()
     }
 
-    /// How long a lease is.
+    /// The lease duration.
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.shared.lease
     }
 
-    /// From now on gives back what of `within` was not used for `idle` ([`Locks::held`] and the
-    /// acquires are uses); and, when the session holds nearly as much as one may, what of it was
-    /// not used for longest. Only for locks that are asked for before every use.
+    /// Starts a task that releases locks in `within` that have been unused for `idle`. Near the
+    /// per-session span limit, the task also releases the least recently used ones.
+    ///
+    /// [`Locks::held`] and the acquire methods count as uses, so this is only suitable for locks
+    /// that are checked before every use.
     pub fn release_idle_locks(&self, idle: Duration, within: Span) {
-        let task = tasks::tidy(Arc::clone(&self.shared), idle, within);
+        let task = tasks::release_idle(Arc::clone(&self.shared), idle, within);
         let task = self.shared.world.spawn("lock-tidy", task);
-        if let Some(before) = self.tidying.lock().replace(task) {
+        if let Some(before) = self.idle_release_task.lock().replace(task) {
             before.abort();
         }
     }
 
-    /// As [`Locks::acquire`], but waits for other holders only until `deadline`.
+    /// Like [`Locks::acquire`], with an explicit deadline.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if it came first; the wait is then taken back.
+    /// [`Error::Deadline`] if the deadline passes. The request is then cancelled.
     pub async fn acquire_by(
         &self,
         need: Span,
@@ -282,15 +305,15 @@ impl Clerk {
         mode: Mode,
         deadline: Time,
     ) -> Result<Pin, Error> {
-        self.shared.get((need, wish, mode), true, deadline).await?.ok_or(Error::Deadline)
+        self.shared.acquire((need, wish, mode), true, deadline).await?.ok_or(Error::Deadline)
     }
 
-    /// Stops at once without a word to the service, as a crash would: the session will expire.
+    /// Stops without notifying the service, as a crash would. The session expires later.
     pub fn abandon(&self) {
-        self.shared.left.store(true, Ordering::Release);
+        self.shared.abandoned.store(true, Ordering::Release);
         self.shared.renew.notify_one();
         let tasks = self.shared.tasks.lock();
-        tasks.iter().chain(self.tidying.lock().as_ref()).for_each(Task::abort);
+        tasks.iter().chain(self.idle_release_task.lock().as_ref()).for_each(Task::abort);
     }
 }
 
@@ -301,8 +324,8 @@ impl Drop for Clerk {
 }
 
 impl Shared {
-    fn over(&self) -> Option<Error> {
-        self.state.lock().machine.over.clone()
+    fn end_reason(&self) -> Option<Error> {
+        self.state.lock().machine.end_reason.clone()
     }
 
     fn end(self: &Arc<Self>, error: Error) {
@@ -321,14 +344,14 @@ impl Shared {
         )
     }
 
-    /// Carries effects out. The state must not be locked by the caller.
+    /// Executes effects. The caller must not hold the `state` lock.
     fn run(self: &Arc<Self>, effects: Vec<Effect>) {
         {
             for effect in effects {
                 match effect {
-                    Effect::Answer(ticket, answer) => self.answer(ticket, answer),
-                    Effect::Send => self.stir(),
-                    Effect::Shards(shards) => self.open_lanes(shards),
+                    Effect::Answer(ticket, completion) => self.deliver(ticket, completion),
+                    Effect::Send => self.wake_senders(),
+                    Effect::Shards(shards) => self.open_links(shards),
                     Effect::Changed => self.changed.notify_waiters(),
                     Effect::Revoke(id, span, keep) => {
                         let task = tasks::revoke(Arc::clone(self), id, span, keep);
@@ -341,41 +364,41 @@ impl Shared {
                         }
                     }
                     Effect::Claimed(ticket, claimed) => {
-                        let sender = self.state.lock().claims.remove(&ticket);
+                        let sender = self.state.lock().advisory_waiters.remove(&ticket);
                         if let Some(sender) = sender {
-                            // Whoever asked may just have gone.
+                            // The caller may have gone.
                             let _ = sender.send(claimed);
                         }
                     }
                     Effect::Renew => self.renew.notify_one(),
-                    Effect::Stale(shard) => self.listen_again(shard),
-                    Effect::Over(error) => self.ended(&error),
+                    Effect::Stale(shard) => self.reopen_stream(shard),
+                    Effect::Over(error) => self.on_session_end(&error),
                 }
             }
         }
     }
 
-    fn answer(self: &Arc<Self>, ticket: Ticket, answer: Completion) {
-        let told = match answer {
-            Completion::Granted(pin, held) => Told::Granted(self.pinned(pin, held)),
-            Completion::Refused => Told::Refused,
-            Completion::Full => Told::Full,
-            Completion::Hinted => Told::Hinted,
-            Completion::Over(error) => Told::Over(error),
+    fn deliver(self: &Arc<Self>, ticket: Ticket, completion: Completion) {
+        let delivery = match completion {
+            Completion::Granted(pin, held) => Delivery::Granted(self.pinned(pin, held)),
+            Completion::Refused => Delivery::Refused,
+            Completion::Full => Delivery::Full,
+            Completion::Hinted => Delivery::Hinted,
+            Completion::Over(error) => Delivery::Over(error),
         };
-        let sender = self.state.lock().answers.remove(&ticket);
+        let sender = self.state.lock().acquire_waiters.remove(&ticket);
         if let Some(sender) = sender {
-            // Whoever asked may have gone; then the pin is dropped here.
-            let _ = sender.send(told);
+            // If the caller has gone, this drops the pin.
+            let _ = sender.send(delivery);
         }
     }
 
-    fn ended(&self, error: &Error) {
+    fn on_session_end(&self, error: &Error) {
         self.valid_until.store(0, Ordering::Release);
         self.renew.notify_one();
-        for lane in self.lanes.lock().iter() {
-            lane.send.notify_one();
-            lane.relisten.notify_one();
+        for link in self.links.lock().iter() {
+            link.send.notify_one();
+            link.relisten.notify_one();
         }
         if *error == Error::Expired {
             tracing::error!(session = self.session.0, "the lease is lost");
@@ -385,10 +408,10 @@ impl Shared {
         }
     }
 
-    /// Whether the session goes on. Whoever was paused for longer than the lease learns it here,
-    /// before anything is used, sent or believed.
-    fn awake(self: &Arc<Self>) -> bool {
-        if self.over().is_some() {
+    /// Returns whether the session is usable, and ends it if the lease has lapsed. Called before
+    /// using, sending or accepting anything, so that a paused process notices the expiry first.
+    fn check_lease(self: &Arc<Self>) -> bool {
+        if self.end_reason().is_some() {
             return false;
         }
         let valid = self.valid();
@@ -398,99 +421,16 @@ impl Shared {
         valid
     }
 
-    /// What the next renewal says.
+    /// Builds the payload of the next renewal.
     fn renewal(&self) -> Renewal {
         let flushing = self.state.lock().machine.pending_revocations();
         let report = self.report.lock().clone();
         Renewal { report, flushing: u32::try_from(flushing).unwrap_or(u32::MAX) }
     }
 
-    /// Whether the lease is valid with margin.
+    /// Whether the usable part of the lease is still running.
     fn valid(&self) -> bool {
         self.world.clock.now().0 < self.valid_until.load(Ordering::Acquire)
-    }
-
-    async fn answered(&self, receiver: oneshot::Receiver<Told>, deadline: Time) -> Option<Told> {
-        match self.world.until(deadline, receiver).await {
-            Ok(Ok(answer)) => Some(answer),
-            Ok(Err(_)) => Some(Told::Over(Error::Closed)),
-            Err(_) => None,
-        }
-    }
-
-    async fn get(
-        self: &Arc<Self>,
-        ask: (Span, Span, Mode),
-        wait: bool,
-        deadline: Time,
-    ) -> Result<Option<Pin>, Error> {
-        loop {
-            if !self.awake() {
-                return Err(self.over().unwrap_or(Error::Expired));
-            }
-            let changed = self.changed.notified();
-            let (sender, receiver) = oneshot::channel();
-            let (want, effects) = {
-                let mut state = self.state.lock();
-                state.machine.now = self.world.clock.now();
-                let (want, effects) = state.machine.acquire(ask, wait);
-                if let AcquireStatus::Asked(ticket) = want {
-                    state.answers.insert(ticket, sender);
-                }
-                (want, effects)
-            };
-            self.run(effects);
-            match want {
-                AcquireStatus::Have(pin, held) if self.valid() => return Ok(Some(self.pinned(pin, held))),
-                AcquireStatus::Have(pin, held) => {
-                    drop(self.pinned(pin, held));
-                    return Err(Error::Expired);
-                }
-                AcquireStatus::Over(error) => return Err(error),
-                AcquireStatus::Straddles => return Err(Error::Straddles),
-                AcquireStatus::Revoking if !wait => return Ok(None),
-                AcquireStatus::Revoking | AcquireStatus::Asking => {
-                    if self.world.until(deadline, changed).await.is_err() {
-                        return Err(Error::Deadline);
-                    }
-                }
-                AcquireStatus::Asked(ticket) => {
-                    let asked = Asked { shared: self, ticket, take_back: State::cancel };
-                    let answer = self.answered(receiver, deadline).await;
-                    drop(asked);
-                    match answer {
-                        Some(Told::Granted(pin)) if self.awake() => return Ok(Some(pin)),
-                        Some(Told::Granted(_)) => return Err(Error::Expired),
-                        Some(Told::Full) => return Err(Error::Full),
-                        Some(Told::Over(error)) => return Err(error),
-                        Some(Told::Refused | Told::Hinted) if !wait => return Ok(None),
-                        Some(Told::Refused | Told::Hinted) => {}
-                        None => return Err(Error::Deadline),
-                    }
-                }
-            }
-        }
-    }
-
-    async fn give_up(self: &Arc<Self>, span: Span) -> Result<(), Error> {
-        let deadline = self.world.clock.now() + self.patience;
-        let effects = self.state.lock().machine.revoke(span, None);
-        self.run(effects);
-        loop {
-            let changed = self.changed.notified();
-            {
-                let state = self.state.lock();
-                if let Some(error) = &state.machine.over {
-                    return Err(error.clone());
-                }
-                if !state.machine.is_revoking(span) {
-                    return Ok(());
-                }
-            }
-            if self.world.until(deadline, changed).await.is_err() {
-                return Err(Error::Deadline);
-            }
-        }
     }
 }
 
@@ -520,40 +460,40 @@ impl Locks for Clerk {
     }
 
     async fn acquire(&self, need: Span, wish: Span, mode: Mode) -> Result<Pin, Error> {
-        let deadline = self.shared.world.clock.now() + self.shared.patience;
+        let deadline = self.shared.world.clock.now() + self.shared.acquire_timeout;
         self.acquire_by(need, wish, mode, deadline).await
     }
 
     async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error> {
-        let deadline = self.shared.world.clock.now() + self.shared.patience;
-        self.shared.get((need, need, mode), false, deadline).await
+        let deadline = self.shared.world.clock.now() + self.shared.acquire_timeout;
+        self.shared.acquire((need, need, mode), false, deadline).await
     }
 
     async fn hint(&self, names: &[Name], mode: Mode) -> Result<(), Error> {
         let shared = &self.shared;
-        if !shared.awake() {
-            return Err(shared.over().unwrap_or(Error::Expired));
+        if !shared.check_lease() {
+            return Err(shared.end_reason().unwrap_or(Error::Expired));
         }
-        let asked: Vec<_> = {
+        let pending: Vec<_> = {
             let mut state = shared.state.lock();
-            if let Some(error) = &state.machine.over {
+            if let Some(error) = &state.machine.end_reason {
                 return Err(error.clone());
             }
             let tickets = state.machine.hint(names, mode);
             let open = |ticket| {
                 let (sender, receiver) = oneshot::channel();
-                state.answers.insert(ticket, sender);
-                (Asked { shared, ticket, take_back: State::cancel }, receiver)
+                state.acquire_waiters.insert(ticket, sender);
+                (CancelOnDrop { shared, ticket, cancel: State::cancel }, receiver)
             };
             tickets.into_iter().map(open).collect()
         };
-        shared.stir();
-        let deadline = shared.world.clock.now() + shared.patience;
-        for (asked, receiver) in asked {
-            let answer = shared.answered(receiver, deadline).await;
-            drop(asked);
-            match answer {
-                Some(Told::Over(error)) => return Err(error),
+        shared.wake_senders();
+        let deadline = shared.world.clock.now() + shared.acquire_timeout;
+        for (pending, receiver) in pending {
+            let completion = shared.wait_for_delivery(receiver, deadline).await;
+            drop(pending);
+            match completion {
+                Some(Delivery::Over(error)) => return Err(error),
                 Some(_) => {}
                 None => return Err(Error::Unreachable),
             }
@@ -568,18 +508,18 @@ impl Locks for Clerk {
     async fn claim(
         &self,
         claim: LockRequest,
-        patience: WaitMode,
-        back: BoxFuture<'_, ()>,
+        wait_mode: WaitMode,
+        cancel: BoxFuture<'_, ()>,
     ) -> Result<LockOutcome, Error> {
-        self.shared.claim(claim, patience, back).await
+        self.shared.claim(claim, wait_mode, cancel).await
     }
 
     async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
         self.shared.sessions_without(name).await
     }
 
-    fn report(&self, numbers: String) {
-        *self.shared.report.lock() = numbers;
+    fn report(&self, stats: String) {
+        *self.shared.report.lock() = stats;
     }
 
     fn messages(&self) -> u64 {

@@ -99,7 +99,9 @@ pub(crate) mod clerk {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `usable_lease`")]
     #[must_use]
-    pub fn usable(lease: std::time::Duration) -> std::time::Duration { crate::clerk::usable_lease(lease) }
+    pub fn usable(lease: std::time::Duration) -> std::time::Duration {
+        crate::clerk::usable_lease(lease)
+    }
 }
 
 pub(crate) mod machine {
@@ -119,7 +121,7 @@ pub(crate) mod engine {
 
 pub(crate) mod table {
     #[doc(hidden)]
-    pub use crate::table::InvariantViolation as Broken;
-    #[doc(hidden)]
     pub use crate::table::CorruptCheckpoint as Damaged;
+    #[doc(hidden)]
+    pub use crate::table::InvariantViolation as Broken;
 }

@@ -1,14 +1,14 @@
-//! The registry: a small replicated tree of versioned nodes, some of which end with the session
-//! that made them, and watches that tell of changes. Mounts and workers are known by it; the
-//! recipes build membership, election and the like on it.
+//! The registry: a small replicated tree of versioned nodes, with ephemeral nodes and watches.
 //!
-//! The state ([`Tree`]) lives in the lock service's replicated state, because nodes end with its
-//! sessions. What a server does for it is in `server`, the client is [`Registry`]. It does not
-//! know what any node stands for.
+//! Mounts and workers register here, and [`recipes`] builds membership, elections and locks on it.
+//! The [`Tree`] is part of the lock table's state, because ephemeral nodes depend on its sessions.
+//! [`Registry`] is the client.
 //!
-//! The order that a client sees: its calls take effect in the order in which it made them; what it
-//! reads is never older than what it read or wrote or was told before, also when it moves to
-//! another server; a watch tells of a change before any later call of the client answers with it.
+//! Ordering guarantees for each client:
+//!
+//! - Calls take effect in the order in which they were made.
+//! - A read is never older than an earlier read, write or notification, even on another server.
+//! - A watch reports a change before any call returns a result that includes it.
 
 pub(crate) mod checkpoint;
 mod client;
@@ -25,8 +25,8 @@ pub use watch::Watch;
 
 pub use crate::protocol::{
     message::registry::{
-        QueryResults, Change, OpResults, OpOutput, ChangeKind, CreateOptions, Node, Op, Query, NodeError, Revision,
-        Scope, Stat, WatchBatch, WatchSpec, QueryKind,
+        Change, ChangeKind, CreateOptions, Node, NodeError, Op, OpOutput, OpResults, Query,
+        QueryKind, QueryResults, Revision, Scope, Stat, WatchBatch, WatchSpec,
     },
     path::{BadPath, NodePath},
     remote::registry::adapter,

@@ -1,6 +1,7 @@
-//! A coordinator's lock service: leases in the leader's memory, one event stream per session,
-//! commands through the replicated table. It does not know how the table is replicated
-//! ([`Engine`]) nor what a lock protects.
+//! The lock service on a coordinator.
+//!
+//! The server keeps leases in the leader's memory, sends each session its events, and commits
+//! commands to the lock table through an [`Engine`].
 
 pub mod engine;
 mod groups;
@@ -33,8 +34,8 @@ use crate::{
         error::Error,
         group::{LockGroup, MoveId, Shard},
         message::{
-            LockOp, Assignment, Client, Command, LocksToRecover, Event, GroupCommand, GroupReply, LoadRow,
-            LockRows, Opened, GroupPart, Renewal, Reply, Seq, SessionRow,
+            Assignment, Client, Command, Event, GroupCommand, GroupPart, GroupReply, LoadRow,
+            LockOp, LockRows, LocksToRecover, Opened, Renewal, Reply, Seq, SessionRow,
         },
         name::{Grant, Name, SessionId},
         service::{Events, Service},
@@ -46,17 +47,16 @@ pub use groups::Peers;
 use leases::Leases;
 use marks::Marks;
 
-/// How a server behaves.
+/// The server's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// How long a renewal is good for.
+    /// The lease duration that each renewal gives.
     pub lease: Duration,
 }
 
 impl Config {
-    /// How long a holder that says that it is at it may take to answer a revocation: longer than
-    /// the data path's deadline and than a clerk waits for a lock while it has another pinned.
-    /// Whoever takes longer is fenced.
+    /// How long a holder that reports a flush in progress may take before it is fenced. Exceeds
+    /// both the data path's deadline and a clerk's wait for one lock while it pins another.
     #[must_use]
     pub fn revocation_timeout(&self) -> Duration {
         self.lease * 4 + Duration::from_secs(60)
@@ -69,46 +69,51 @@ impl Default for Config {
     }
 }
 
-/// The lock service of one coordinator. Cheap calls; drop it, or [`Server::stop`] it, to end it.
+/// One shard of the lock service on one coordinator. Stops when dropped or on [`Server::stop`].
 pub struct Server {
     world: World,
     engine: Arc<dyn Engine>,
     config: Config,
     inner: Mutex<Inner>,
+    /// Notified after each lease renewal.
     renewed: Notify,
-    /// The registry may have changed.
+    /// Notified when the registry may have changed.
     changed: Notify,
-    watch: Mutex<Option<Task>>,
+    /// The task that runs `monitor`.
+    monitor: Mutex<Option<Task>>,
     shard: Shard,
-    /// The same coordinator's servers of all shards.
+    /// This coordinator's servers for all shards, indexed by shard number.
     siblings: OnceLock<Vec<Weak<Self>>>,
     peers: Mutex<Peers>,
-    /// What was asked for each group.
+    /// Request counts in the current term, indexed by lock group.
     asked: Vec<AtomicU64>,
 }
 
 #[derive(Default)]
 struct Inner {
+    /// The Raft term, if this replica is the leader. Leases, marks and streams are reset when it
+    /// changes.
     term: Option<u64>,
     leases: Leases,
     marks: Marks,
-    /// Holders that seemed not to have heard of a revocation, and when they were told again.
-    told: BTreeMap<SessionId, Time>,
-    pressed: Option<Time>,
+    /// When a revocation was resent to each holder that appeared to have missed it.
+    resent_at: BTreeMap<SessionId, Time>,
+    /// When `check_slow_holders` last ran.
+    last_holder_check: Option<Time>,
     watchers: Watchers,
     streams: BTreeMap<SessionId, Stream>,
 }
 
 type Stream = mpsc::Sender<Vec<Event>>;
 
-/// How many groups of events a client may lag behind before its stream is cut.
-const LAG: usize = 1024;
-/// How many waiters are looked at for holders that do not answer, the oldest first.
-const MOST_PRESSED: usize = 10_000;
-/// The longest report that a renewal may carry.
-const MAX_REPORT: usize = 64 << 10;
-/// How long [`Service::sessions`] waits for fresh numbers.
-const FRESH: Duration = Duration::from_millis(300);
+/// A client's stream is closed when this many event batches are unsent.
+const MAX_STREAM_BACKLOG: usize = 1024;
+/// The maximum number of waiters, oldest first, that one check for slow holders examines.
+const MAX_WAITERS_CHECKED: usize = 10_000;
+/// The maximum size of the stats in a renewal, in bytes.
+const MAX_REPORT_BYTES: usize = 64 << 10;
+/// How long [`Service::sessions`] waits for fresh stats.
+const STATS_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Server {
     /// Serves the table behind `engine`.
@@ -123,21 +128,21 @@ impl Server {
             inner: Mutex::default(),
             renewed: Notify::new(),
             changed: Notify::new(),
-            watch: Mutex::default(),
+            monitor: Mutex::default(),
             shard,
             siblings: OnceLock::new(),
             peers: Mutex::default(),
             asked: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
         });
-        let watch = Self::watch(Arc::downgrade(&server), server.world.clone());
-        *server.watch.lock() = Some(server.world.spawn("lock-server", watch));
+        let monitor = Self::monitor(Arc::downgrade(&server), server.world.clone());
+        *server.monitor.lock() = Some(server.world.spawn("lock-server", monitor));
         server
     }
 
-    /// Ends all streams and expires nobody any more.
+    /// Closes all streams and stops expiring sessions.
     pub fn stop(&self) {
-        if let Some(watch) = self.watch.lock().take() {
-            watch.abort();
+        if let Some(monitor) = self.monitor.lock().take() {
+            monitor.abort();
         }
         self.peers.lock().end();
         let mut inner = self.inner.lock();
@@ -145,98 +150,111 @@ impl Server {
         self.engine.look(&mut |table| inner.watchers.clear(table.tree_mut()));
     }
 
-    /// Follows the table: passes events on, keeps leases, lets sessions expire.
-    async fn watch(server: Weak<Self>, world: World) {
+    /// The background loop: forwards the table's events, and periodically checks leases.
+    async fn monitor(server: Weak<Self>, world: World) {
         let Some(mut moves) = server.upgrade().map(|server| server.engine.moves()) else { return };
         let mut next = Time::ZERO;
         loop {
             let Some(server) = server.upgrade() else { return };
             let now = world.clock.now();
-            server.follow(now, now >= next);
+            server.poll_table(now, now >= next);
             if now >= next {
                 next = now
                     + (server.config.lease / 20)
                         .clamp(Duration::from_millis(5), Duration::from_millis(200));
             }
             drop(server);
-            // What ends the wait does not matter: both sides are looked at.
+            // A tick and a table change are handled the same way.
             let _ = world.until(next, moves.next()).await;
         }
     }
 
-    fn follow(self: &Arc<Self>, now: Time, all: bool) {
+    /// Handles leadership changes and forwards events. With `is_tick`, also checks leases and
+    /// holders.
+    fn poll_table(self: &Arc<Self>, now: Time, is_tick: bool) {
         let mut inner = self.inner.lock();
         let term = self.engine.leading();
-        let all = all || term != inner.term;
+        let is_tick = is_tick || term != inner.term;
         if term != inner.term {
             inner.term = term;
             inner.leases.clear();
             inner.marks.clear();
-            inner.told.clear();
+            inner.resent_at.clear();
             self.asked.iter().for_each(|asked| asked.store(0, Ordering::Relaxed));
-            // Also when it led before and leads again: what was said between was not heard here.
+            // Even if this replica leads again, it produced no events for the terms in between.
             self.end_streams(&mut inner);
         }
-        self.pump(&mut inner);
-        if !all || term.is_none() {
+        self.flush_events(&mut inner);
+        if !is_tick || term.is_none() {
             return;
         }
-        let mut living = Vec::new();
+        let mut live = Vec::new();
         self.look(|table| {
-            living = table.live_sessions().collect();
+            live = table.live_sessions().collect();
             inner.marks.push(now, table.mark());
         });
-        self.press(&mut inner, now);
+        self.check_slow_holders(&mut inner, now);
         if self.shard != Shard::HOME {
-            // Sessions live, and expire, at home.
+            // Only the home shard tracks leases.
             return;
         }
-        for session in inner.leases.sweep(now, self.config.lease, &living) {
+        for session in inner.leases.sweep(now, self.config.lease, &live) {
             let server = Arc::clone(self);
             self.world.spawn("lock-expire", async move {
-                tracing::warn!(session = session.0, "the lease ran out");
+                tracing::warn!(session = session.0, "lease expired; ending the session");
                 let deadline = server.world.clock.now() + server.config.lease;
-                // If it fails the next sweep asks again, here or at the next leader.
+                // On failure the next sweep retries, here or on the next leader.
                 let _ = server.propose(Command::Expire(session), deadline).await;
             });
         }
     }
 
-    /// Deals with holders that are in somebody's way for long: one that does not seem to know is
-    /// told again, by a new stream; one that still knows nothing a lease later, and one that has
-    /// known for longer than [`Config::patience`], is fenced.
-    fn press(self: &Arc<Self>, inner: &mut Inner, now: Time) {
+    /// Handles holders that have blocked a waiter for a whole lease. A holder that reports no
+    /// revocation gets a new stream, which resends it, and is fenced a lease later if nothing
+    /// changes. Any holder is fenced after [`Config::revocation_timeout`].
+    fn check_slow_holders(self: &Arc<Self>, inner: &mut Inner, now: Time) {
         let lease = self.config.lease;
-        if inner.pressed.is_some_and(|pressed| now.since(pressed) < lease / 10) {
+        if inner
+            .last_holder_check
+            .is_some_and(|last_holder_check| now.since(last_holder_check) < lease / 10)
+        {
             return;
         }
-        inner.pressed = Some(now);
+        inner.last_holder_check = Some(now);
         let since = |marks: &Marks, age: Duration| {
             let mark = marks.at(now - age)?;
-            Some(self.look(|table| table.unresponsive_holders(mark, MOST_PRESSED)))
+            Some(self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED)))
         };
         let slow = since(&inner.marks, lease).unwrap_or_default();
-        inner.told.retain(|session, _| slow.contains(session));
+        inner.resent_at.retain(|session, _| slow.contains(session));
         if slow.is_empty() {
             return;
         }
         for session in since(&inner.marks, self.config.revocation_timeout()).unwrap_or_default() {
-            tracing::error!(session = session.0, "a revocation was not answered; it is fenced");
+            tracing::error!(session = session.0, "revocation timed out; fencing the client");
             self.fence(inner, session, true, now);
         }
         for session in slow {
-            match inner.told.get(&session).copied() {
-                _ if self.shard == Shard::HOME && !inner.leases.reports_no_revocation(session, now - lease / 2) => {
-                    inner.told.remove(&session);
+            match inner.resent_at.get(&session).copied() {
+                _ if self.shard == Shard::HOME
+                    && !inner.leases.reports_no_revocation(session, now - lease / 2) =>
+                {
+                    inner.resent_at.remove(&session);
                 }
                 None => {
-                    tracing::warn!(session = session.0, "a revocation was not heard; told again");
-                    inner.told.insert(session, now);
+                    tracing::warn!(
+                        session = session.0,
+                        "client may have missed a revocation; resending it"
+                    );
+                    inner.resent_at.insert(session, now);
                     inner.streams.remove(&session);
                     self.look(|table| table.unlisten(session));
                 }
-                Some(told) if now.since(told) > lease => {
-                    tracing::error!(session = session.0, "it hears no revocation; it is fenced");
+                Some(resent_at) if now.since(resent_at) > lease => {
+                    tracing::error!(
+                        session = session.0,
+                        "client did not acknowledge a revocation; fencing it"
+                    );
                     self.fence(inner, session, false, now);
                 }
                 Some(_) => {}
@@ -253,25 +271,25 @@ impl Server {
         });
     }
 
-    /// Passes on what the table has to say.
-    fn pump(&self, inner: &mut Inner) {
+    /// Sends the table's pending events to sessions, and registry changes to watches.
+    fn flush_events(&self, inner: &mut Inner) {
         let mut events = Vec::new();
         self.engine.look(&mut |table| {
             events = table.drain();
-            inner.watchers.pass_on(table.tree_mut());
+            inner.watchers.forward_changes(table.tree_mut());
         });
         self.changed.notify_waiters();
         if events.is_empty() {
             return;
         }
-        let mut groups: BTreeMap<SessionId, Vec<Event>> = BTreeMap::new();
+        let mut by_session: BTreeMap<SessionId, Vec<Event>> = BTreeMap::new();
         for (session, event) in events {
-            groups.entry(session).or_default().push(event);
+            by_session.entry(session).or_default().push(event);
         }
-        for (session, group) in groups {
-            let over = group.contains(&Event::Ended);
-            let sent = inner.streams.get(&session).is_some_and(|s| s.try_send(group).is_ok());
-            if over || !sent {
+        for (session, batch) in by_session {
+            let has_ended = batch.contains(&Event::Ended);
+            let sent = inner.streams.get(&session).is_some_and(|s| s.try_send(batch).is_ok());
+            if has_ended || !sent {
                 inner.streams.remove(&session);
                 self.engine.look(&mut |table| table.unlisten(session));
             }
@@ -280,8 +298,8 @@ impl Server {
 
     async fn propose(&self, command: Command, deadline: Time) -> Result<Reply, Error> {
         let reply = self.engine.propose(command, deadline).await?;
-        self.pump(&mut self.inner.lock());
-        let reply = Reply::decode(&reply).map_err(|odd| Error::Protocol(odd.to_string()))?;
+        self.flush_events(&mut self.inner.lock());
+        let reply = Reply::decode(&reply).map_err(|error| Error::Protocol(error.to_string()))?;
         match reply {
             Reply::Expired => Err(Error::Expired),
             Reply::Malformed => Err(Error::Protocol("a malformed command".to_owned())),
@@ -296,7 +314,7 @@ impl Server {
     fn look<R>(&self, mut look: impl FnMut(&mut Table) -> R) -> R {
         let mut result = None;
         self.engine.look(&mut |table| result = Some(look(table)));
-        result.expect("the engine shows its table exactly once")
+        result.expect("the engine calls the closure exactly once")
     }
 }
 
@@ -309,7 +327,9 @@ impl Service for Server {
                 self.inner.lock().leases.begin(session, until);
                 Ok(Opened { session, lease: self.config.lease })
             }
-            other => Err(Error::Protocol(format!("{other:?} to an opening"))),
+            other => {
+                Err(Error::Protocol(format!("unexpected reply to an open request: {other:?}")))
+            }
         }
     }
 
@@ -320,7 +340,7 @@ impl Service for Server {
         asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        self.count(asks)?;
+        self.count_requests(asks)?;
         let command = Command::Batch { session, seq, asks: asks.to_vec() };
         self.propose(command, deadline).await.map(|_| ())
     }
@@ -333,13 +353,15 @@ impl Service for Server {
         if inner.term.is_none() || inner.term != self.engine.leading() {
             return Err(Error::NotLeader { leader: None });
         }
-        self.pump(&mut inner);
-        // In one look: a shard that met the session between two would take it for one that has ended.
-        let (first, unmet) = self.look(|table| (table.listen(session), table.is_unannounced(session)));
+        self.flush_events(&mut inner);
+        // Read both under one lock. If the session were announced in between, it would appear
+        // expired.
+        let (first, unannounced) =
+            self.look(|table| (table.listen(session), table.is_unannounced(session)));
         if first.contains(&Event::Ended) {
-            return Err(if unmet { Error::Unmet } else { Error::Expired });
+            return Err(if unannounced { Error::Unmet } else { Error::Expired });
         }
-        let (sender, receiver) = mpsc::channel(LAG);
+        let (sender, receiver) = mpsc::channel(MAX_STREAM_BACKLOG);
         if sender.try_send(first).is_err() {
             return Err(Error::Unreachable);
         }
@@ -353,8 +375,11 @@ impl Service for Server {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        if renewal.report.len() > MAX_REPORT {
-            return Err(Error::Protocol(format!("a report of {} bytes", renewal.report.len())));
+        if renewal.report.len() > MAX_REPORT_BYTES {
+            return Err(Error::Protocol(format!(
+                "renewal stats are too large: {} bytes",
+                renewal.report.len()
+            )));
         }
         if !bug::is_enabled(Bug::RenewalByDeposed) {
             self.engine.barrier(deadline).await?;
@@ -390,7 +415,9 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         match self.propose(Command::Recovered { dead, by, seen }, deadline).await? {
-            Reply::Refused => Err(Error::Protocol(format!("{dead:?} is not {by:?}'s to recover"))),
+            Reply::Refused => {
+                Err(Error::Protocol(format!("{by:?} is not the recoverer of {dead:?}")))
+            }
             _ => Ok(()),
         }
     }
@@ -412,8 +439,8 @@ impl Service for Server {
                 renewed.await;
             }
         };
-        // Whoever does not answer in time is shown with its old numbers.
-        let _ = self.world.until(deadline.min(began + FRESH), fresh).await;
+        // Sessions that do not renew in time are listed with their previous stats.
+        let _ = self.world.until(deadline.min(began + STATS_TIMEOUT), fresh).await;
         let mut rows = self.look(|table| table.list_sessions());
         self.inner.lock().leases.fill_rows(&mut rows, self.world.clock.now());
         Ok(rows)
@@ -451,7 +478,9 @@ impl Service for Server {
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
         match self.propose(Command::Group(command), deadline).await? {
             Reply::Group(reply) => Ok(reply),
-            other => Err(Error::Protocol(format!("{other:?} to a command about lock groups"))),
+            other => {
+                Err(Error::Protocol(format!("unexpected reply to a lock group command: {other:?}")))
+            }
         }
     }
 
@@ -463,7 +492,7 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<GroupPart, Error> {
         self.engine.barrier(deadline).await?;
-        let part = self.look(|table| table.export(group, by, from, groups::MOST_PIECES));
+        let part = self.look(|table| table.export(group, by, from, groups::MAX_PAGE_PIECES));
         part.ok_or_else(|| Error::Protocol(format!("{group:?} is not frozen for {by:?} here")))
     }
 
@@ -482,8 +511,8 @@ impl Service for Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(watch) = self.watch.get_mut().take() {
-            watch.abort();
+        if let Some(monitor) = self.monitor.get_mut().take() {
+            monitor.abort();
         }
         self.peers.get_mut().end();
     }

@@ -1,10 +1,11 @@
-//! The lock table: a pure, replicated state machine. Commands in, a reply and events out; no
-//! clock, no task, no socket. It knows sessions, who holds which span under which grant number,
-//! who waits, and which dead sessions await recovery. It does not know when a lease ends (a
-//! command says so) nor what a lock protects.
+//! The lock table: a pure, replicated state machine.
 //!
-//! Events are not part of the replicated state: they are made only for sessions that listen at
-//! this replica, and a stream always begins with a snapshot.
+//! A command goes in; a reply and events come out. The table tracks sessions, held spans with their
+//! grant numbers, waiters, and dead sessions that await recovery. It has no clock: lease expiry
+//! arrives as a command.
+//!
+//! Events are not replicated. They are produced only for sessions that listen on this replica, and
+//! every stream starts with a snapshot.
 
 mod advisory;
 mod check;
@@ -41,10 +42,10 @@ use crate::{
     bug::{self, Bug},
     protocol::{
         group::{LockGroup, MoveId, Shard},
-        message::{LockOp, Client, Command, Event, Reply, Seq, Ticket},
+        message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
     },
-    registry::{OpResults, Op, Tree},
+    registry::{Op, OpResults, Tree},
 };
 use advisory::Advisory;
 use directory::Directory;
@@ -55,55 +56,66 @@ use slots::Slots;
 #[doc(hidden)]
 pub use crate::compat::table::*;
 
-/// The locks and the waiters of one shard; at home also the sessions, the registry and the assignment
-/// of lock groups.
+/// The locks and waiters of one shard. The home shard also stores the authoritative sessions, the
+/// registry and the group assignment.
 #[derive(Default)]
 pub struct Table {
+    /// The highest session ID issued (home shard) or announced (other shards).
     next_session: u64,
+    /// The highest grant number issued or observed.
     newest: Grant,
     sessions: BTreeMap<SessionId, Session>,
+    /// The held locks.
     pieces: Pieces,
+    /// The waiting acquires.
     queue: Queue,
+    /// The registry.
     tree: Tree,
     advisory: Advisory,
+    /// The groups that this shard serves.
     slots: Slots,
+    /// The placement of all groups. Home shard only.
     directory: Directory,
-    /// Who is listening at this replica; not replicated.
+    /// The sessions that listen on this replica. Not replicated.
     listeners: BTreeSet<SessionId>,
-    /// Moves when there may be something that other shards have to be told; not replicated.
-    stirred: u64,
+    /// See [`Table::control_version`]. Not replicated.
+    control_version: u64,
+    /// Events awaiting [`Table::drain`]. Not replicated.
     outbox: Vec<(SessionId, Event)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
     client: Client,
+    /// The last batch of lock operations received.
     seq: Seq,
-    /// The last batch was refused, for this group.
+    /// The group and move for which the last batch was rejected, if it was.
     refused: Option<(LockGroup, MoveId)>,
+    /// The highest exclusive grant number given to the session.
     newest: Grant,
     state: State,
-    /// The last batch of changes of the registry, and what it answered.
+    /// The last batch of registry operations.
     tree_seq: Seq,
+    /// The results of that batch, kept for retries.
     tree_last: Option<OpResults>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Live,
-    /// The lease ran out; the locks stay until the recoverer is done.
+    /// The lease expired. The locks stay held until recovery completes.
     Dead {
         recoverer: Option<SessionId>,
     },
-    /// It came to its end; not all shards know that yet.
-    Over,
+    /// The session has ended, but not all shards have acknowledged that.
+    Ended,
 }
 
 impl Table {
-    /// The most spans that one session may hold; beyond it, asks are answered [`Event::Full`]. It
-    /// bounds what a snapshot of a session takes, too.
+    /// The maximum number of spans that a session may hold. Further acquires get [`Event::Full`].
+    /// This also bounds the size of a snapshot event.
     pub const MAX_SPANS_PER_SESSION: u64 = 1 << 20;
-    /// The most acquires of one session that may wait.
+    /// The maximum number of waiting acquires per session.
     pub const MAX_WAITERS_PER_SESSION: usize = 1 << 14;
 
     /// An empty table.
@@ -115,24 +127,24 @@ impl Table {
     /// Applies a command.
     pub fn handle(&mut self, command: Command) -> Reply {
         if !matches!(command, Command::Batch { .. } | Command::Tree { .. }) {
-            self.stirred += 1;
+            self.control_version += 1;
         }
         match command {
             Command::Open { .. } if self.shard() != Shard::HOME => Reply::Refused,
             Command::Open { client, replace } => self.open(client, replace),
-            Command::Batch { session, seq, asks } => self.batch(session, seq, asks),
+            Command::Batch { session, seq, asks } => self.apply_batch(session, seq, asks),
             Command::Expire(session) => self.expire(session),
             Command::Recovered { dead, by, seen } => self.recovered(dead, by, seen),
             Command::Close(session) => self.close(session),
-            Command::Tree { session, seq, ops } => self.change(session, seq, &ops),
+            Command::Tree { session, seq, ops } => self.apply_registry_ops(session, seq, &ops),
             Command::Group(command) => Reply::Group(self.group(command)),
         }
     }
 
-    /// Another number whenever sessions, or the assignment of groups, may have changed.
+    /// A counter that changes whenever the sessions or the group assignment may have changed.
     #[must_use]
     pub fn control_version(&self) -> u64 {
-        self.stirred
+        self.control_version
     }
 
     /// The registry.
@@ -145,12 +157,13 @@ impl Table {
         &mut self.tree
     }
 
-    /// Begins to make events for `session` at this replica: what it holds and waits for, and then
-    /// what it is asked to do. A session that does not live is told just that it ended.
+    /// Starts producing events for `session` on this replica. Returns a snapshot, followed by the
+    /// session's outstanding revocations and recoveries, or only [`Event::Ended`] if it is not
+    /// live.
     pub fn listen(&mut self, session: SessionId) -> Vec<Event> {
         let Some(row) = self.live(session) else { return vec![Event::Ended] };
         let snapshot = Event::Snapshot {
-            // One that was refused did nothing.
+            // A rejected batch was not applied.
             seq: Seq(row.seq.0 - u64::from(row.refused.is_some())),
             newest: row.newest,
             view: self.view(),
@@ -163,30 +176,30 @@ impl Table {
             waiting: self
                 .queue
                 .of(session)
-                .filter(|(_, waiter)| self.slots.serves(waiter.ask.need))
-                .map(|(_, waiter)| waiter.ask.ticket)
+                .filter(|(_, waiter)| self.slots.serves(waiter.request.need))
+                .map(|(_, waiter)| waiter.request.ticket)
                 .chain(self.advisory.of(session).map(|(_, wait)| wait.ticket))
                 .collect::<Vec<Ticket>>(),
         };
         self.listeners.insert(session);
         let mut events = vec![snapshot];
-        events.extend(self.revokes_of(session));
+        events.extend(self.revocations_of(session));
         events.extend(self.recoveries_of(session));
         events
     }
 
-    /// Ends what [`Table::listen`] began.
+    /// Stops producing events for `session` and discards its pending ones.
     pub fn unlisten(&mut self, session: SessionId) {
         self.listeners.remove(&session);
         self.outbox.retain(|(to, _)| *to != session);
     }
 
-    /// Takes the events made since the last call.
+    /// Takes the events produced since the last call.
     pub fn drain(&mut self) -> Vec<(SessionId, Event)> {
         std::mem::take(&mut self.outbox)
     }
 
-    /// The sessions that live.
+    /// Iterates over the live sessions.
     pub fn live_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions
             .iter()
@@ -194,19 +207,19 @@ impl Table {
             .map(|(&session, _)| session)
     }
 
-    /// The sessions that have not come to their end, dead ones too, and whether each lives.
+    /// Iterates over the sessions that have not ended, with `true` for live and `false` for dead.
     pub fn states(&self) -> impl Iterator<Item = (SessionId, bool)> {
-        let known = self.sessions.iter().filter(|(_, row)| row.state != State::Over);
+        let known = self.sessions.iter().filter(|(_, row)| row.state != State::Ended);
         known.map(|(&session, row)| (session, row.state == State::Live))
     }
 
-    /// Whether `session` lives.
+    /// Whether `session` is live.
     #[must_use]
     pub fn is_live(&self, session: SessionId) -> bool {
         self.live(session).is_some()
     }
 
-    /// All that `session` holds.
+    /// Returns all locks of `session`.
     #[must_use]
     pub fn held_by(&self, session: SessionId) -> Vec<Held> {
         self.pieces.held_by(session)
@@ -216,18 +229,18 @@ impl Table {
         self.sessions.get(&session).filter(|row| row.state == State::Live)
     }
 
-    fn tell(&mut self, session: SessionId, event: impl FnOnce() -> Event) {
+    fn notify(&mut self, session: SessionId, event: impl FnOnce() -> Event) {
         if self.listeners.contains(&session) {
             self.outbox.push((session, event()));
         }
     }
 
-    fn change(&mut self, session: SessionId, seq: Seq, ops: &[Op]) -> Reply {
+    fn apply_registry_ops(&mut self, session: SessionId, seq: Seq, ops: &[Op]) -> Reply {
         let Some(row) = self.live(session) else { return Reply::Expired };
         if seq <= row.tree_seq && !bug::is_enabled(Bug::ChangeTwice) {
-            // The answer to an older one has been given up by whoever asked.
-            let again = row.tree_last.clone().filter(|_| seq == row.tree_seq);
-            return again.map_or(Reply::Refused, Reply::Tree);
+            // The client has stopped waiting for the results of older batches.
+            let previous = row.tree_last.clone().filter(|_| seq == row.tree_seq);
+            return previous.map_or(Reply::Refused, Reply::Tree);
         }
         let results = ops.iter().map(|op| self.tree.change(session, op)).collect();
         let changed = OpResults { revision: self.tree.revision(), results };
@@ -238,28 +251,29 @@ impl Table {
         Reply::Tree(changed)
     }
 
-    fn batch(&mut self, session: SessionId, seq: Seq, asks: Vec<LockOp>) -> Reply {
+    fn apply_batch(&mut self, session: SessionId, seq: Seq, asks: Vec<LockOp>) -> Reply {
         let missing = self.slots.missing_for(&asks);
-        let unmet = self.is_unannounced(session);
+        let unannounced = self.is_unannounced(session);
         let Some(row) = self.sessions.get_mut(&session).filter(|row| row.state == State::Live)
         else {
-            return if unmet { Reply::Unmet } else { Reply::Expired };
+            return if unannounced { Reply::Unmet } else { Reply::Expired };
         };
         if seq <= row.seq && !bug::is_enabled(Bug::BatchTwice) {
-            let again = row.refused.filter(|_| seq == row.seq);
-            return again.map_or(Reply::Done, |(group, by)| Reply::Moved { group, by });
+            let previous = row.refused.filter(|_| seq == row.seq);
+            return previous.map_or(Reply::Done, |(group, by)| Reply::Moved { group, by });
         }
         row.seq = seq;
-        // As a whole or not at all, and for good: what was refused is asked elsewhere.
+        // A rejection covers the whole batch and is final, because the clerk resends the operations
+        // elsewhere.
         row.refused = missing;
         if let Some((group, by)) = missing {
             return Reply::Moved { group, by };
         }
         let mut freed: Vec<Span> = Vec::new();
-        for ask in asks {
-            self.ask(session, ask, &mut freed);
+        for op in asks {
+            self.apply_op(session, op, &mut freed);
         }
-        self.settle(&freed);
+        self.grant_waiters(&freed);
         Reply::Done
     }
 }
@@ -268,8 +282,8 @@ impl replica::StateMachine for Table {
     fn apply(&mut self, _: replica::Index, command: &[u8]) -> Bytes {
         let reply = match Command::decode(command) {
             Ok(command) => self.handle(command),
-            Err(odd) => {
-                tracing::error!(%odd, "an entry of the log of the lock group was skipped");
+            Err(error) => {
+                tracing::error!(%error, "skipping an undecodable entry in the lock service log");
                 Reply::Malformed
             }
         };
@@ -282,7 +296,7 @@ impl replica::StateMachine for Table {
 
     fn restore(&mut self, checkpoint: &mut dyn std::io::Read) -> Result<(), replica::Damaged> {
         let checkpoint = &replica::read_whole(checkpoint)?;
-        // Nobody listens to a follower, and only a follower is restored.
+        // Dropping the listeners is safe: only followers restore, and followers have none.
         *self = Self::load(checkpoint).map_err(|damaged| replica::Damaged(damaged.to_string()))?;
         Ok(())
     }

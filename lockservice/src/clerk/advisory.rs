@@ -1,49 +1,48 @@
-//! Advisory locks at the shell of a clerk: who asks waits for the answer, and may take the question
-//! back.
+//! The clerk's async side of advisory locks: waits for the reply and handles cancellation.
 
 use std::{future::Future, pin::pin, sync::Arc};
 
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 
-use super::{Effect, Shared, State, cancel::Asked};
+use super::{Effect, Shared, State, cancel::CancelOnDrop};
 use crate::protocol::{
-    advisory::{LockRequest, LockOutcome, WaitMode},
+    advisory::{LockOutcome, LockRequest, WaitMode},
     error::Error,
     message::Ticket,
 };
 
 impl State {
-    fn leave(&mut self, ticket: Ticket) -> Vec<Effect> {
-        self.claims.remove(&ticket);
+    fn abandon_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
+        self.advisory_waiters.remove(&ticket);
         self.machine.abandon_advisory(ticket)
     }
 }
 
 impl Shared {
-    /// Claims, and waits for the answer: for other holders without end until `back` is ready, and from
-    /// then on, as for all that does not wait for them, until the service's patience is at its end.
+    /// Sends an advisory lock request and waits for the outcome. With [`WaitMode::Wait`] there is
+    /// no timeout until `cancel` completes. In all other cases the acquire timeout applies.
     pub(super) async fn claim(
         self: &Arc<Self>,
         claim: LockRequest,
-        patience: WaitMode,
-        back: impl Future<Output = ()> + Send,
+        wait_mode: WaitMode,
+        cancel: impl Future<Output = ()> + Send,
     ) -> Result<LockOutcome, Error> {
-        if !self.awake() {
-            return Err(self.over().unwrap_or(Error::Expired));
+        if !self.check_lease() {
+            return Err(self.end_reason().unwrap_or(Error::Expired));
         }
         let (sender, mut receiver) = oneshot::channel();
         let (ticket, effects) = {
             let mut state = self.state.lock();
-            let (ticket, effects) = state.machine.request_advisory(claim, patience)?;
-            state.claims.insert(ticket, sender);
+            let (ticket, effects) = state.machine.request_advisory(claim, wait_mode)?;
+            state.advisory_waiters.insert(ticket, sender);
             (ticket, effects)
         };
         self.run(effects);
-        let _asked = Asked { shared: self, ticket, take_back: State::leave };
+        let _guard = CancelOnDrop { shared: self, ticket, cancel: State::abandon_advisory };
         let closed = |_| Err(Error::Closed);
-        if patience == WaitMode::Wait {
-            match select(&mut receiver, pin!(back)).await {
+        if wait_mode == WaitMode::Wait {
+            match select(&mut receiver, pin!(cancel)).await {
                 Either::Left((answer, _)) => return answer.unwrap_or_else(closed),
                 Either::Right(((), _)) => {
                     let effects = self.state.lock().machine.cancel_advisory(ticket);
@@ -51,7 +50,7 @@ impl Shared {
                 }
             }
         }
-        let deadline = self.world.clock.now() + self.patience;
+        let deadline = self.world.clock.now() + self.acquire_timeout;
         match self.world.until(deadline, receiver).await {
             Ok(answer) => answer.unwrap_or_else(closed),
             Err(_) => Err(Error::Unreachable),

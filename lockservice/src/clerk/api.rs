@@ -1,6 +1,5 @@
-//! What a client of the lock service sees: the [`Locks`] it asks, and the [`Holder`] and
-//! [`Recoverer`] that it brings. The clerk implements the first; the file system the other two.
-//! Neither side learns here what a lock protects.
+//! The client-side traits. The clerk implements [`Locks`]; the file system implements [`Holder`]
+//! and [`Recoverer`].
 
 use std::sync::Arc;
 
@@ -9,17 +8,16 @@ use futures_util::future::BoxFuture;
 use world::Time;
 
 use crate::protocol::{
-    advisory::{LockRequest, LockOutcome, WaitMode},
+    advisory::{LockOutcome, LockRequest, WaitMode},
     error::Error,
     message::SessionRow,
     name::{Grant, Held, Mode, Name, SessionId, Span},
 };
 
-/// Keeps what [`Locks::acquire`] was asked for from being revoked until it is dropped, so that the
-/// operation that waited for it gets to use it. Hold it for one operation, and wait for further
-/// locks only in name order.
+/// Delays revocation of an acquired range until dropped, so that the operation that waited for the
+/// lock gets to use it. Hold a pin for one operation only, and acquire further locks in name order.
 pub struct Pin {
-    /// The lock that was given: the need, or more of the wish.
+    /// The granted lock: `need`, possibly extended into `wish`.
     pub held: Held,
     unpin: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
@@ -46,43 +44,47 @@ pub trait Locks: Send + Sync {
     /// The session.
     fn session(&self) -> SessionId;
 
-    /// Until when, by this machine's clock, what is held may be used: the end of the lease less
-    /// the margin. Moves on with each renewal.
+    /// The local time until which held locks may be used: the end of the lease minus a safety
+    /// margin. Each renewal advances it.
     fn valid_until(&self) -> Time;
 
-    /// The grant under which `name` is held in `mode` or stronger; `None` if it is not, or if the
-    /// lease is not valid with margin. A few map look-ups, no waiting: ask before every use.
+    /// Returns the lock on `name` if it is held in at least `mode` and the lease is valid. Cheap
+    /// and non-blocking: call it before every use.
     fn held(&self, name: Name, mode: Mode) -> Option<Held>;
 
-    /// Everything that is held.
+    /// Returns all held locks.
     fn all_held(&self) -> Vec<Held>;
 
-    /// The highest number of an exclusive grant that this session was ever given.
+    /// The highest exclusive grant number that this session has received.
     fn newest(&self) -> Grant;
 
-    /// Waits until all of `need` is held in `mode`. The service adds what is free of `wish`
-    /// around it (`wish` covers `need`). Whoever holds `need` shared and wants it exclusive keeps it
-    /// until it is granted, unless another session wants it, too, and comes first: look again afterwards.
+    /// Waits until all of `need` is held in `mode`. The service also grants the free part of `wish`
+    /// around it; `wish` must cover `need`.
+    ///
+    /// An upgrade keeps the shared lock while waiting, unless another session's exclusive request
+    /// comes first. Revalidate cached state afterwards.
     async fn acquire(&self, need: Span, wish: Span, mode: Mode) -> Result<Pin, Error>;
 
-    /// As [`Locks::acquire`], but does not wait for other holders: `None` if `need` is not free.
+    /// Like [`Locks::acquire`], but returns `None` instead of waiting for other holders.
     async fn try_acquire(&self, need: Span, mode: Mode) -> Result<Option<Pin>, Error>;
 
-    /// Asks for all that is free of `names`, in one message, and never waits for a holder. What was
-    /// got is seen by [`Locks::held`].
+    /// Acquires those of `names` that are free, with one message per shard, and never waits for a
+    /// holder. Use [`Locks::held`] to see what was granted.
     async fn hint(&self, names: &[Name], mode: Mode) -> Result<(), Error>;
 
-    /// Gives `span` up unasked; goes through [`Holder::revoke`] as any other revocation.
+    /// Releases `span` voluntarily. Calls [`Holder::revoke`] like any other revocation.
     async fn give_up(&self, span: Span) -> Result<(), Error>;
 
-    /// Claims an advisory lock, or gives one up. Whoever waits for others does so until `back` is ready
-    /// or the session ends; after `back` the answer is [`LockOutcome::Cancelled`], unless another came
-    /// first. If the future is dropped, what the claim gets is given up.
+    /// Sets or releases an advisory lock.
+    ///
+    /// A waiting request is cancelled when `cancel` completes. It then returns
+    /// [`LockOutcome::Cancelled`], unless it had already been decided. Dropping the future releases
+    /// any lock that the request obtains.
     async fn claim(
         &self,
         claim: LockRequest,
-        patience: WaitMode,
-        back: BoxFuture<'_, ()>,
+        wait_mode: WaitMode,
+        cancel: BoxFuture<'_, ()>,
     ) -> Result<LockOutcome, Error>;
 
     /// The live sessions that do not hold `name`. Includes every such session that was opened
@@ -92,43 +94,46 @@ pub trait Locks: Send + Sync {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }
 
-    /// Numbers for `plumeria status`, carried by the next renewal (a small JSON object).
-    fn report(&self, numbers: String);
+    /// Sets the stats (a small JSON object) that the next renewal sends for `plumeria status`.
+    fn report(&self, stats: String);
 
-    /// Messages that this clerk sent on the lock plane so far, renewals not counted.
+    /// The number of calls that this clerk has made, excluding renewals.
     fn messages(&self) -> u64;
 
-    /// Gives up everything, through [`Holder::revoke`], and ends the session.
+    /// Releases all locks through [`Holder::revoke`] and closes the session.
     async fn close(&self) -> Result<(), Error>;
 }
 
-/// Whoever keeps state under locks: it flushes and forgets when a lock is wanted elsewhere.
+/// The owner of the state that is cached under locks.
 #[async_trait]
 pub trait Holder: Send + Sync {
-    /// Called when all, or a part, of what is held must go. On return nothing dirty is left under
-    /// `span` and nothing is cached that `keep` does not allow (`None`: nothing at all; shared:
-    /// clean state may stay). [`Locks::held`] keeps saying yes until this returns; whoever wants
-    /// to close a gate earlier does so itself. No pin is held on `span` when it is called.
+    /// Flushes and invalidates cached state before the locks in `span` are released or downgraded.
     ///
-    /// It returns only when every write under the locks has a known outcome; it may take as long
-    /// as the data path's deadline.
+    /// On return, nothing under `span` is dirty. Clean state may stay only if `keep` is shared. No
+    /// pin overlaps `span` at the time of the call. [`Locks::held`] reports the lock until the call
+    /// returns, so the holder must block new operations itself.
+    ///
+    /// Returns only when every write under the locks has a known outcome, which may take as long as
+    /// the data path's deadline.
     async fn revoke(&self, span: Span, keep: Option<Mode>);
 
-    /// The lease ran out, or the service ended the session: nothing that is cached may be used any
-    /// more and nothing dirty can be written.
+    /// Called when the lease expires or the service ends the session. Cached state is then invalid,
+    /// and dirty state cannot be written.
     fn expired(&self);
 }
 
-/// Whoever can end another session's business.
+/// Recovers dead sessions.
 #[async_trait]
 pub trait Recoverer: Send + Sync {
-    /// Makes sure that nothing of `dead` can still change anything, then replays its log. `held`
-    /// is all that the dead session held, with grant numbers. Its locks pass on only after this
-    /// returned `Ok`; it can be called again, here or elsewhere, if it did not.
+    /// Fences `dead` and replays its journal. `held` lists all of its locks with their grant
+    /// numbers.
+    ///
+    /// The locks are released only after this returns `Ok`. Until then the call may be repeated, by
+    /// this client or another.
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError>;
 }
 
-/// Why a recovery did not succeed; the service tries again.
+/// A recovery failed. The clerk retries it.
 #[derive(Debug, thiserror::Error)]
 #[error("recovery failed: {0}")]
 pub struct RecoverError(pub Arc<dyn std::error::Error + Send + Sync>);

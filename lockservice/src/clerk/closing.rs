@@ -1,5 +1,4 @@
-//! The end of a session that its client wants: nothing more is asked for, all is given back, and what
-//! it recovers it recovers to the end.
+//! Orderly shutdown of a session: stop acquiring, release all locks, finish recoveries, and close.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,11 +14,11 @@ use crate::protocol::{
 };
 
 impl Shared {
-    /// Gives all up, ends what it recovers, and then the session.
+    /// Releases all locks and closes the session.
     pub(super) async fn close(self: &Arc<Self>) -> Result<(), Error> {
-        let all = Span::new(Name(0), Name(u64::MAX)).expect("it is not empty");
-        let deadline = self.world.clock.now() + self.patience;
-        // Twice: what the first time waits for may yet want something.
+        let all = Span::new(Name(0), Name(u64::MAX)).expect("the range is not empty");
+        let deadline = self.world.clock.now() + self.acquire_timeout;
+        // Release once before refusing new acquires: a flush may need to acquire further locks.
         match self.give_up(all).await {
             Err(Error::Closed) => return Ok(()),
             given_up => given_up?,
@@ -47,19 +46,19 @@ impl Shared {
         closed
     }
 
-    /// Tells the service that the session ends, again and again while it still recovers another: a
-    /// session that is gone is not fenced, so what it replays must have come to its end.
+    /// Sends the close request, and retries while the session is recovering another. A closed
+    /// session is not fenced, so its journal replay must finish first.
     async fn end_session(&self, deadline: Time) -> Result<(), Error> {
         loop {
             self.messages.fetch_add(1, Ordering::Relaxed);
             let now = self.world.clock.now();
-            let unheard = now + self.patience.min(Duration::from_secs(10));
-            let close = self.service.close(self.session, unheard);
-            match self.world.until(unheard, close).await {
-                // An earlier try may have got through.
+            let attempt_deadline = now + self.acquire_timeout.min(Duration::from_secs(10));
+            let close = self.service.close(self.session, attempt_deadline);
+            match self.world.until(attempt_deadline, close).await {
+                // An earlier attempt may have succeeded.
                 Ok(Ok(()) | Err(Error::Expired)) => return Ok(()),
                 Ok(Err(Error::Recovering)) if now < deadline => {
-                    self.world.clock.sleep(tasks::BACK_OFF).await;
+                    self.world.clock.sleep(tasks::RETRY_INTERVAL).await;
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_) => return Err(Error::Unreachable),

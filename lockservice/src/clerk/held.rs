@@ -1,4 +1,4 @@
-//! What a session holds, as its clerk knows it: disjoint spans, each with a mode and a number.
+//! The clerk's record of held locks: disjoint spans, each with a mode and a grant number.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ struct Entry {
     used: Time,
 }
 
-/// The spans by their first name, and when each was last used.
+/// Held spans by start name, with the time of their last use.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct HeldLocks {
     map: BTreeMap<Name, Entry>,
@@ -26,13 +26,13 @@ fn held(start: Name, part: &Entry) -> Held {
 }
 
 impl HeldLocks {
-    /// The lock that `name` is held under.
+    /// Returns the lock that covers `name`.
     pub(crate) fn get(&self, name: Name) -> Option<Held> {
         let (start, rest) = self.map.range(..=name).next_back()?;
         (rest.end > name).then(|| held(*start, rest))
     }
 
-    /// As [`HeldLocks::get`], and notes that it was used at `now`.
+    /// Like [`HeldLocks::get`], and records a use at `now`.
     pub(crate) fn touch(&mut self, name: Name, now: Time) -> Option<Held> {
         let (start, part) = self.map.range_mut(..=name).next_back()?;
         if part.end <= name {
@@ -42,10 +42,10 @@ impl HeldLocks {
         Some(held(*start, part))
     }
 
-    /// Those of `names` (in order) that are not held in `mode` or stronger. Looks once for each gap and each span, not for
-    /// each name.
+    /// Filters the sorted `names` to those not held in at least `mode`. Does one lookup per span or
+    /// gap, not one per name.
     pub(crate) fn missing(&self, mut names: Vec<Name>, mode: Mode) -> Vec<Name> {
-        // Up to here it is known whether they are.
+        // `gap` is the result for all names below `known`.
         let (mut known, mut gap) = (Name(0), true);
         names.retain(|&name| {
             if name >= known {
@@ -60,13 +60,14 @@ impl HeldLocks {
         names
     }
 
-    /// How many spans there are.
+    /// The number of spans.
     pub(crate) fn len(&self) -> usize {
         self.map.len()
     }
 
-    /// What of `within` was last used at `until` or before, the oldest first, at most `most` spans.
-    pub(crate) fn unused(&self, within: Span, until: Time, most: usize) -> Vec<Span> {
+    /// Returns up to `limit` spans in `within` that were last used at or before `until`, oldest
+    /// first.
+    pub(crate) fn unused(&self, within: Span, until: Time, limit: usize) -> Vec<Span> {
         let mut old: Vec<(Time, Span)> = self
             .map
             .iter()
@@ -75,7 +76,7 @@ impl HeldLocks {
             .filter(|(_, span)| within.covers(*span))
             .collect();
         old.sort_unstable();
-        old.into_iter().take(most).map(|(_, span)| span).collect()
+        old.into_iter().take(limit).map(|(_, span)| span).collect()
     }
 
     pub(crate) fn all(&self) -> Vec<Held> {
@@ -103,14 +104,15 @@ impl HeldLocks {
         if at < need.end() { None } else { self.get(need.start()) }
     }
 
-    /// Puts `new` over whatever was known of its names.
+    /// Records `new`, replacing any entries that overlap it.
     pub(crate) fn set(&mut self, new: Held, used: Time) {
         self.remove(new.span);
         let part = Entry { end: new.span.end(), mode: new.mode, grant: new.grant, used };
         self.map.insert(new.span.start(), part);
     }
 
-    /// What is held exactly as `old` says goes, or is held in mode `to` under the same number.
+    /// Removes (`None`) or converts the parts of `old.span` that still have its mode and grant
+    /// number.
     pub(crate) fn change(&mut self, old: &Held, to: Option<Mode>, now: Time) {
         let parts: Vec<Held> = self.parts(old.span).collect();
         for part in parts.into_iter().filter(|p| (p.mode, p.grant) == (old.mode, old.grant)) {
@@ -121,9 +123,9 @@ impl HeldLocks {
         }
     }
 
-    /// Forgets `within`; what lies outside keeps its number.
+    /// Removes `within`. The parts of a span outside it keep their grant number.
     pub(crate) fn remove(&mut self, within: Span) {
-        // Of a new grant mostly nothing was known: one look tells.
+        // Fast path: a new grant usually overlaps nothing.
         let last = self.map.range(..within.end()).next_back();
         if last.is_none_or(|(_, part)| part.end <= within.start()) {
             return;
@@ -152,9 +154,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_missing_is_what_no_single_look_finds(
+        fn missing_matches_a_set_model(
             spans in prop::collection::vec((0..60_u64, 1..9_u64), 0..20),
-            gone in prop::collection::vec((0..60_u64, 1..9_u64), 0..5),
+            removed in prop::collection::vec((0..60_u64, 1..9_u64), 0..5),
             names in prop::collection::btree_set((0..70_u64).prop_map(Name), 0..40),
         ) {
             let span = |(start, length)| Span::new(Name(start), Name(start + length)).unwrap();
@@ -164,7 +166,7 @@ mod tests {
                 held.set(Held { span: within, mode: Mode::Shared, grant: Grant(1) }, Time::ZERO);
                 model.extend(within.start().0..within.end().0);
             }
-            for within in gone.into_iter().map(span) {
+            for within in removed.into_iter().map(span) {
                 held.remove(within);
                 model.retain(|name| !(within.start().0..within.end().0).contains(name));
             }

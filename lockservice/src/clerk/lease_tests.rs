@@ -1,4 +1,4 @@
-//! Leases under a clock that the test moves.
+//! Lease timing, tested with a manual clock.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,28 +9,28 @@ use super::{Clerk, Config, NoopHolder, usable_lease};
 use crate::{
     Error, Grant, Locks, Mode, Name, Server, Service, SessionId, Span,
     protocol::{
-        message::{LockOp, Client, Kind, LockRows, Opened, Renewal, Seq, SessionRow},
+        message::{Client, Kind, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
         service::Events,
     },
-    registry::{QueryResults, OpResults, Op, Query, Revision, Store, WatchBatches, WatchSpec},
+    registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     server::{self, engine::InMemory},
-    testing::clock::Manual,
+    testing::clock::ManualClock,
 };
 
 const LEASE: Duration = Duration::from_secs(30);
 
 /// A service whose renewals take two seconds each way.
-struct Far {
-    clock: Arc<Manual>,
-    near: Arc<Server>,
+struct SlowService {
+    clock: Arc<ManualClock>,
+    inner: Arc<Server>,
 }
 
-const WAY: Duration = Duration::from_secs(2);
+const ONE_WAY_DELAY: Duration = Duration::from_secs(2);
 
 #[async_trait]
-impl Service for Far {
+impl Service for SlowService {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        self.near.open(client, replace, deadline).await
+        self.inner.open(client, replace, deadline).await
     }
     async fn request(
         &self,
@@ -39,19 +39,19 @@ impl Service for Far {
         asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        self.near.request(session, seq, asks, deadline).await
+        self.inner.request(session, seq, asks, deadline).await
     }
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        self.near.listen(session, deadline).await
+        self.inner.listen(session, deadline).await
     }
-    async fn renew(&self, session: SessionId, said: Renewal, at: Time) -> Result<(), Error> {
-        self.clock.forward(WAY);
-        self.near.renew(session, said, at).await?;
-        self.clock.forward(WAY);
+    async fn renew(&self, session: SessionId, renewal: Renewal, at: Time) -> Result<(), Error> {
+        self.clock.advance(ONE_WAY_DELAY);
+        self.inner.renew(session, renewal, at).await?;
+        self.clock.advance(ONE_WAY_DELAY);
         Ok(())
     }
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.near.close(session, deadline).await
+        self.inner.close(session, deadline).await
     }
     async fn recovered(
         &self,
@@ -60,18 +60,18 @@ impl Service for Far {
         seen: Grant,
         at: Time,
     ) -> Result<(), Error> {
-        self.near.recovered(dead, by, seen, at).await
+        self.inner.recovered(dead, by, seen, at).await
     }
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.near.sessions(deadline).await
+        self.inner.sessions(deadline).await
     }
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        self.near.locks(deadline).await
+        self.inner.locks(deadline).await
     }
 }
 
 #[async_trait]
-impl Store for Far {
+impl Store for SlowService {
     async fn change(
         &self,
         session: SessionId,
@@ -79,13 +79,18 @@ impl Store for Far {
         ops: &[Op],
         at: Time,
     ) -> Result<OpResults, Error> {
-        self.near.change(session, seq, ops, at).await
+        self.inner.change(session, seq, ops, at).await
     }
-    async fn read(&self, what: &[Query], seen: Revision, at: Time) -> Result<QueryResults, Error> {
-        self.near.read(what, seen, at).await
+    async fn read(
+        &self,
+        queries: &[Query],
+        seen: Revision,
+        at: Time,
+    ) -> Result<QueryResults, Error> {
+        self.inner.read(queries, seen, at).await
     }
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        self.near.sync(deadline).await
+        self.inner.sync(deadline).await
     }
     async fn watch(
         &self,
@@ -93,23 +98,23 @@ impl Store for Far {
         seen: Revision,
         at: Time,
     ) -> Result<WatchBatches, Error> {
-        self.near.watch(watching, seen, at).await
+        self.inner.watch(watching, seen, at).await
     }
 }
 
-struct Bench {
-    clock: Arc<Manual>,
+struct Fixture {
+    clock: Arc<ManualClock>,
     clerk: Arc<Clerk>,
     opened: Time,
 }
 
-async fn bench() -> Bench {
+async fn fixture() -> Fixture {
     let opened = Time(1_000_000_000_000);
-    let clock = Manual::new(opened);
+    let clock = ManualClock::new(opened);
     let world = World { clock: Arc::clone(&clock) as _, ..World::real() };
     let engine = Arc::new(InMemory::default());
-    let near = Server::start(world.clone(), engine, server::Config { lease: LEASE });
-    let far = Arc::new(Far { clock: Arc::clone(&clock), near });
+    let inner = Server::start(world.clone(), engine, server::Config { lease: LEASE });
+    let slow = Arc::new(SlowService { clock: Arc::clone(&clock), inner });
     let config = Config {
         owner: "a".to_owned(),
         host: "h".to_owned(),
@@ -117,38 +122,42 @@ async fn bench() -> Bench {
         replace: false,
         patience: None,
     };
-    let clerk = Clerk::open(world, far, config).await.unwrap();
+    let clerk = Clerk::open(world, slow, config).await.unwrap();
     clerk.attach(Arc::new(NoopHolder), None);
     let name = Span::one(Name(1));
     drop(clerk.acquire(name, name, Mode::Exclusive).await.unwrap());
-    Bench { clock, clerk, opened }
+    Fixture { clock, clerk, opened }
 }
 
 #[tokio::test]
-async fn a_clerk_that_slept_longer_than_its_lease_knows_it_before_it_does_anything() {
-    let bench = bench().await;
-    assert!(bench.clerk.held(Name(1), Mode::Exclusive).is_some());
-    bench.clock.forward(LEASE);
-    assert!(bench.clerk.held(Name(1), Mode::Exclusive).is_none());
+async fn paused_clerk_notices_lease_expiry() {
+    let fixture = fixture().await;
+    assert!(fixture.clerk.held(Name(1), Mode::Exclusive).is_some());
+    fixture.clock.advance(LEASE);
+    assert!(fixture.clerk.held(Name(1), Mode::Exclusive).is_none());
     let name = Span::one(Name(1));
-    let error = bench.clerk.acquire(name, name, Mode::Exclusive).await.err();
+    let error = fixture.clerk.acquire(name, name, Mode::Exclusive).await.err();
     assert_eq!(error, Some(Error::Expired));
 }
 
 #[tokio::test]
-async fn a_renewal_counts_from_before_it_was_sent() {
-    let bench = bench().await;
-    assert_eq!(bench.clerk.valid_until(), bench.opened + usable_lease(LEASE));
+async fn lease_counts_from_renewal_send_time() {
+    let fixture = fixture().await;
+    assert_eq!(fixture.clerk.valid_until(), fixture.opened + usable_lease(LEASE));
     let third = LEASE / 3;
-    bench.clock.forward(third);
-    let sent = bench.opened + third;
-    while bench.clerk.valid_until() == bench.opened + usable_lease(LEASE) {
+    fixture.clock.advance(third);
+    let sent = fixture.opened + third;
+    while fixture.clerk.valid_until() == fixture.opened + usable_lease(LEASE) {
         tokio::task::yield_now().await;
     }
-    assert_eq!(bench.clerk.valid_until(), sent + usable_lease(LEASE), "not from the answer");
+    assert_eq!(
+        fixture.clerk.valid_until(),
+        sent + usable_lease(LEASE),
+        "must not count from the reply"
+    );
 }
 
 #[test]
-fn the_usable_part_of_a_lease_leaves_drift_and_margin() {
+fn usable_lease_excludes_drift_and_margin() {
     assert_eq!(usable_lease(Duration::from_secs(50)), Duration::from_secs(44));
 }

@@ -1,9 +1,9 @@
-//! The clerk as a pure machine: what it holds, what it asked for, what it is asked to give up,
-//! what is pinned. Calls and events in, effects out. It has no clock and no socket: leases are the
-//! shell's.
+//! The clerk's pure state machine: held locks, pending requests, revocations and pins.
 //!
-//! Asks leave in numbered batches, one batch at a time, so that a release and the acquire behind
-//! it can never change places and a repeated batch is recognized.
+//! Calls and events go in, and effects come out. The caller handles I/O, time and the lease.
+//!
+//! Operations are sent in numbered batches, one at a time per shard. A release and a later acquire
+//! therefore cannot be reordered, and the service can detect a retried batch.
 
 mod advisory;
 mod shards;
@@ -19,33 +19,33 @@ use crate::{
         advisory::LockOutcome,
         error::Error,
         group::{self, LockGroup, Shard},
-        message::{Acquire, LockOp, Event, Seq, Ticket},
+        message::{Acquire, Event, LockOp, Seq, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
 
-use advisory::Claims;
-use shards::{Atlas, Lane, Told};
+use advisory::PendingRequests;
+use shards::{ReportedState, ShardMap, ShardProgress};
 
 #[doc(hidden)]
 pub use crate::compat::machine::*;
 
-/// Names a pin.
+/// Identifies a pin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PinId(pub u64);
 
-/// Names a revocation.
+/// Identifies a revocation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RevocationId(pub u64);
 
-/// What the shell must do.
+/// An action for the machine's caller to execute.
 #[derive(Debug, PartialEq)]
 pub enum Effect {
-    /// Tell whoever asked.
+    /// Complete an acquire or a hint.
     Answer(Ticket, Completion),
     /// There is a batch to send.
     Send,
-    /// Something changed that a blocked acquire may have waited for.
+    /// Wake blocked callers: the state has changed.
     Changed,
     /// Call the holder, then [`Machine::revoked`].
     Revoke(RevocationId, Span, Option<Mode>),
@@ -53,60 +53,62 @@ pub enum Effect {
     Recover(SessionId, Vec<Held>),
     /// Renew the lease now.
     Renew,
-    /// Tell whoever claimed.
+    /// Complete an advisory lock request.
     Claimed(Ticket, Result<LockOutcome, Error>),
-    /// The stream of a shard shows the past, or what cannot be judged yet: listen again.
+    /// Reopen the shard's event stream: it is stale, or cannot be interpreted until a batch
+    /// completes.
     Stale(Shard),
-    /// There are so many shards: talk to all of them.
+    /// Connect to this many shards.
     Shards(u32),
-    /// The session is over.
+    /// The session has ended.
     Over(Error),
 }
 
-/// The answer to a ticket.
+/// The result of an acquire or a hint that was sent to the service.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Completion {
-    /// It is held, and pinned until [`Machine::unpin`].
+    /// The lock is held, and pinned until [`Machine::unpin`].
     Granted(PinId, Held),
-    /// Not free; or, for a need of several names, one was given up while the others were waited
-    /// for: then whoever waits asks again.
+    /// The range is not free, or part of it was revoked while the rest was awaited. A waiting
+    /// caller retries.
     Refused,
-    /// The session holds or waits for as much as one may.
+    /// The session has reached its limit of held or awaited locks.
     Full,
-    /// What a hint got is seen by what is held.
+    /// The hint is complete, and its grants are recorded.
     Hinted,
-    /// The session is over.
+    /// The session has ended.
     Over(Error),
 }
 
-/// What becomes of a wish for a lock.
+/// The immediate result of [`Machine::acquire`].
 #[derive(Debug, PartialEq)]
 pub enum AcquireStatus {
-    /// It is held, and pinned until [`Machine::unpin`].
+    /// The lock is already held, and now pinned until [`Machine::unpin`].
     Have(PinId, Held),
-    /// The service was asked.
+    /// A request was queued for the service.
     Asked(Ticket),
-    /// A revocation must end first.
+    /// Retry after an overlapping revocation completes.
     Revoking,
-    /// An earlier question must be answered first.
+    /// Retry after an overlapping request completes.
     Asking,
-    /// The names lie in several lock groups, and there are several shards.
+    /// The range crosses lock groups, and there are several shards.
     Straddles,
-    /// The session is over.
+    /// The session has ended.
     Over(Error),
 }
 
 pub(crate) struct Revocation {
     pub(crate) span: Span,
     pub(crate) keep: Option<Mode>,
-    /// What the holder was called for, once it was; what is granted while it is at it stays.
+    /// The locks being flushed, once the holder has been called. Locks granted later are not
+    /// released.
     running: Option<Vec<Held>>,
 }
 
 impl Revocation {
-    /// Whether it takes all that is held of `span`: one that began may have begun before some of it
-    /// was granted.
-    fn takes(&self, span: Span, parts: &[Held]) -> bool {
+    /// Whether this revocation releases all of `parts` in `span`. A running one may predate some of
+    /// them.
+    fn includes(&self, span: Span, parts: &[Held]) -> bool {
         let called = |part: &Held| {
             self.running.as_ref().is_none_or(|begun| {
                 let mut begun = begun.iter();
@@ -119,15 +121,17 @@ impl Revocation {
     }
 }
 
+/// An acquire or a hint that has no reply yet.
 struct PendingAcquire {
     /// `None` for a hint.
     need: Option<Span>,
-    /// Of a hint: whom it was asked of.
+    /// For a hint: the shard that it was sent to.
     shard: Shard,
+    /// For a hint: the requested names.
     names: Vec<Name>,
     mode: Mode,
-    /// Nobody waits for the answer, but it is still to come, perhaps as a grant; until then
-    /// nothing else may be asked of these names, or a release could meet the wrong grant.
+    /// The caller has gone, but the reply is still due and may be a grant. Until it arrives, no
+    /// other request may overlap these names, or a release could hit the wrong grant.
     cancelled: bool,
 }
 
@@ -142,60 +146,64 @@ impl PendingAcquire {
 #[derive(Default)]
 pub struct Machine {
     pub(crate) held: HeldLocks,
+    /// The highest exclusive grant number received.
     pub(crate) newest: Grant,
-    pub(crate) over: Option<Error>,
-    /// Nothing more is wanted: the session is about to be closed.
+    /// Why the session ended, once it has.
+    pub(crate) end_reason: Option<Error>,
+    /// The session is closing and refuses new acquires.
     closing: bool,
-    /// The time, as the shell last told it: only to know what has not been used for long.
+    /// The time last set by the caller. Used only to find idle locks.
     pub(crate) now: Time,
     pins: BTreeMap<PinId, Span>,
     pub(crate) revocations: BTreeMap<RevocationId, Revocation>,
-    questions: BTreeMap<Ticket, PendingAcquire>,
-    claims: Claims,
+    pending_acquires: BTreeMap<Ticket, PendingAcquire>,
+    advisory: PendingRequests,
+    /// Operations that are not yet in a batch.
     queue: Vec<LockOp>,
-    lanes: BTreeMap<Shard, Lane>,
-    atlas: Atlas,
+    batches: BTreeMap<Shard, ShardProgress>,
+    shard_map: ShardMap,
+    /// The last ID issued. Tickets, pins and revocations share this counter.
     next: u64,
 }
 
-/// A numbered batch of asks.
+/// A numbered batch of operations.
 pub type Batch = (Seq, Arc<[LockOp]>);
 
-/// The most asks of one batch.
-const BATCH: usize = 4096;
+/// The maximum number of operations in a batch.
+const MAX_BATCH_OPS: usize = 4096;
 
-fn touches(part: &Held, keep: Option<Mode>) -> bool {
+fn exceeds(part: &Held, keep: Option<Mode>) -> bool {
     keep.is_none_or(|keep| part.mode > keep)
 }
 
 impl Machine {
-    fn fresh(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
 
-    /// The lock that `name` is held under.
+    /// Returns the lock that covers `name`.
     #[must_use]
     pub fn holds(&self, name: Name) -> Option<Held> {
         self.held.get(name)
     }
 
-    /// Whether the session is over.
+    /// Whether the session has ended.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        self.over.is_some()
+        self.end_reason.is_some()
     }
 
-    /// Somebody wants `need`.
-    pub fn acquire(&mut self, ask: (Span, Span, Mode), wait: bool) -> (AcquireStatus, Vec<Effect>) {
-        let (need, wish, mode) = ask;
-        if let Some(error) = &self.over {
+    /// Starts acquiring `(need, wish, mode)`. See [`Locks::acquire`](crate::Locks::acquire).
+    pub fn acquire(&mut self, op: (Span, Span, Mode), wait: bool) -> (AcquireStatus, Vec<Effect>) {
+        let (need, wish, mode) = op;
+        if let Some(error) = &self.end_reason {
             return (AcquireStatus::Over(error.clone()), Vec::new());
         }
         if self.closing {
             return (AcquireStatus::Over(Error::Closed), Vec::new());
         }
-        if !self.atlas.is_plain() && LockGroup::only(need).is_none() {
+        if !self.shard_map.is_unsharded() && LockGroup::only(need).is_none() {
             return (AcquireStatus::Straddles, Vec::new());
         }
         if self.revoking(need) {
@@ -205,11 +213,11 @@ impl Machine {
             self.held.touch(need.start(), self.now);
             return (AcquireStatus::Have(self.pin(need), held), Vec::new());
         }
-        if self.questions.values().any(|question| question.overlaps(need)) {
+        if self.pending_acquires.values().any(|pending_acquire| pending_acquire.overlaps(need)) {
             return (AcquireStatus::Asking, Vec::new());
         }
-        let ticket = Ticket(self.fresh());
-        self.questions.insert(
+        let ticket = Ticket(self.next_id());
+        self.pending_acquires.insert(
             ticket,
             PendingAcquire {
                 need: Some(need),
@@ -219,12 +227,12 @@ impl Machine {
                 cancelled: false,
             },
         );
-        let wish = if self.atlas.is_plain() { wish } else { group::clip(need, wish) };
+        let wish = if self.shard_map.is_unsharded() { wish } else { group::clip(need, wish) };
         self.queue.push(LockOp::Acquire(Acquire { ticket, need, wish, mode, wait }));
         (AcquireStatus::Asked(ticket), vec![Effect::Send])
     }
 
-    /// Asks for what is free of `names`, each shard for its own.
+    /// Requests those of `names` that are free. Returns one ticket per shard involved.
     pub fn hint(&mut self, names: &[Name], mode: Mode) -> Vec<Ticket> {
         let mut wanted: Vec<Name> =
             names.iter().copied().filter(|name| name.0 < u64::MAX).collect();
@@ -233,37 +241,43 @@ impl Machine {
         let mut wanted = self.held.missing(wanted, mode);
         wanted.retain(|name| {
             let one = Span::one(*name);
-            !self.revoking(one) && !self.questions.values().any(|question| question.overlaps(one))
+            !self.revoking(one)
+                && !self
+                    .pending_acquires
+                    .values()
+                    .any(|pending_acquire| pending_acquire.overlaps(one))
         });
-        if wanted.is_empty() || self.closing || self.over.is_some() {
+        if wanted.is_empty() || self.closing || self.end_reason.is_some() {
             return Vec::new();
         }
-        let parts = if self.atlas.is_plain() {
+        let parts = if self.shard_map.is_unsharded() {
             BTreeMap::from([(Shard::HOME, wanted)])
         } else {
             self.by_shard(wanted)
         };
         let mut tickets = Vec::new();
         for (shard, names) in parts {
-            let ticket = Ticket(self.fresh());
+            let ticket = Ticket(self.next_id());
             self.queue.push(LockOp::Hint { ticket, names: names.clone(), mode });
-            let question = PendingAcquire { need: None, shard, names, mode, cancelled: false };
-            self.questions.insert(ticket, question);
+            let pending_acquire =
+                PendingAcquire { need: None, shard, names, mode, cancelled: false };
+            self.pending_acquires.insert(ticket, pending_acquire);
             tickets.push(ticket);
         }
         tickets
     }
 
-    /// Whoever asked no longer waits.
+    /// Cancels an acquire or a hint.
     pub fn cancel(&mut self, ticket: Ticket) -> Vec<Effect> {
-        let Some(question) = self.questions.get_mut(&ticket) else { return Vec::new() };
-        question.cancelled = true;
-        let hint = question.need.is_none();
+        let Some(pending_acquire) = self.pending_acquires.get_mut(&ticket) else {
+            return Vec::new();
+        };
+        pending_acquire.cancelled = true;
+        let hint = pending_acquire.need.is_none();
         let before = self.queue.len();
-        self.queue.retain(|ask| match ask {
-            LockOp::Acquire(Acquire { ticket: asked, .. }) | LockOp::Hint { ticket: asked, .. } => {
-                *asked != ticket
-            }
+        self.queue.retain(|op| match op {
+            LockOp::Acquire(Acquire { ticket: tickets, .. })
+            | LockOp::Hint { ticket: tickets, .. } => *tickets != ticket,
             LockOp::Cancel(_)
             | LockOp::Release(_)
             | LockOp::Downgrade(_)
@@ -273,7 +287,7 @@ impl Machine {
             | LockOp::Claim { .. } => true,
         });
         if self.queue.len() < before {
-            self.questions.remove(&ticket);
+            self.pending_acquires.remove(&ticket);
         } else if !hint {
             self.queue.push(LockOp::Cancel(ticket));
         }
@@ -281,33 +295,33 @@ impl Machine {
     }
 
     fn pin(&mut self, span: Span) -> PinId {
-        let pin = PinId(self.fresh());
+        let pin = PinId(self.next_id());
         self.pins.insert(pin, span);
         pin
     }
 
-    /// A pin is dropped.
+    /// Removes a pin and starts the revocations that it was blocking.
     pub fn unpin(&mut self, pin: PinId) -> Vec<Effect> {
         self.pins.remove(&pin);
-        let mut effects = self.start();
-        // A revocation that waits for other pins of its span no longer bars the names of this one:
-        // whoever waits for them must look again, or it would sleep until its deadline.
+        let mut effects = self.start_revocations();
+        // A revocation that still waits for other pins no longer blocks this pin's names. Wake
+        // their waiters, which would otherwise sleep until their deadline.
         if self.revocations.values().any(|revocation| revocation.running.is_none()) {
             effects.push(Effect::Changed);
         }
         effects
     }
 
-    /// Whether an acquire of `need` must let a revocation go first. One that still waits for pins
-    /// elsewhere in its span does not count: the owner of such a pin may be who is asking.
+    /// Whether an acquire of `need` must wait for a revocation. A revocation that is blocked only
+    /// by pins outside `need` does not count, because the caller may own such a pin.
     fn revoking(&self, need: Span) -> bool {
         self.revocations.values().any(|revocation| {
             revocation.span.overlaps(need) && (revocation.running.is_some() || self.pinned(need))
         })
     }
 
-    /// Whether the holder is just giving up something of `need`.
-    fn is_going(&self, need: Span) -> bool {
+    /// Whether the holder is flushing any part of `need`.
+    fn is_flushing(&self, need: Span) -> bool {
         let mut running = self.revocations.values().flat_map(|r| r.running.iter().flatten());
         running.any(|part| part.span.overlaps(need)) && !bug::is_enabled(Bug::GoingIsPinned)
     }
@@ -319,25 +333,25 @@ impl Machine {
         self.pins.values().any(|pinned| pinned.overlaps(span))
     }
 
-    /// Asks for `span` to be given up, down to `keep`.
+    /// Starts releasing `span`, or downgrading it to `keep`.
     pub fn revoke(&mut self, span: Span, keep: Option<Mode>) -> Vec<Effect> {
-        let parts: Vec<Held> = self.held.parts(span).filter(|part| touches(part, keep)).collect();
+        let parts: Vec<Held> = self.held.parts(span).filter(|part| exceeds(part, keep)).collect();
         let needless = parts.is_empty()
-            || self.revocations.values().any(|r| r.keep <= keep && r.takes(span, &parts));
-        if needless || self.over.is_some() {
+            || self.revocations.values().any(|r| r.keep <= keep && r.includes(span, &parts));
+        if needless || self.end_reason.is_some() {
             return Vec::new();
         }
-        let id = RevocationId(self.fresh());
+        let id = RevocationId(self.next_id());
         self.revocations.insert(id, Revocation { span, keep, running: None });
-        self.start()
+        self.start_revocations()
     }
 
-    /// Gives up what of `within` has not been used for `idle`; and, when the session holds nearly
-    /// `most` spans, what of it has not been used for longest.
-    pub fn release_idle(&mut self, within: Span, idle: Duration, most: usize) -> Vec<Effect> {
+    /// Releases locks in `within` that have been unused for `idle`. Above 90% of `limit` spans,
+    /// also releases the least recently used ones, down to 80%.
+    pub fn release_idle(&mut self, within: Span, idle: Duration, limit: usize) -> Vec<Effect> {
         let mut old = self.held.unused(within, self.now - idle, self.held.len());
-        if self.held.len() > most / 10 * 9 {
-            old.extend(self.held.unused(within, self.now, self.held.len() - most / 10 * 8));
+        if self.held.len() > limit / 10 * 9 {
+            old.extend(self.held.unused(within, self.now, self.held.len() - limit / 10 * 8));
         }
         let mut effects = Vec::new();
         for span in old {
@@ -348,51 +362,51 @@ impl Machine {
         effects
     }
 
-    /// How many revocations are not answered yet.
+    /// The number of revocations that are waiting or running.
     pub fn pending_revocations(&self) -> usize {
         self.revocations.len()
     }
 
-    /// Whether something of `span` is still to be given up.
+    /// Whether a waiting or running revocation overlaps `span`.
     pub fn is_revoking(&self, span: Span) -> bool {
         self.revocations.values().any(|r| r.span.overlaps(span))
     }
 
-    /// Whether an answer is still to come.
+    /// Whether any acquire or hint awaits its reply.
     #[cfg(test)]
-    pub(crate) fn asking(&self) -> bool {
-        !self.questions.is_empty()
+    pub(crate) fn has_pending_acquires(&self) -> bool {
+        !self.pending_acquires.is_empty()
     }
 
-    /// A recoverer is there: the service may choose this session.
+    /// Tells the service that this session can recover others.
     pub fn enable_recovery(&mut self) -> Vec<Effect> {
         self.queue.push(LockOp::Able);
         vec![Effect::Send]
     }
 
-    /// From now on nothing is wanted any more, and whoever waits is told so. What is held, or still
-    /// comes as an answer, is for the shell to give up.
+    /// Refuses new acquires and fails the pending ones. The caller must release the locks that are
+    /// held or still arrive.
     pub fn close(&mut self) -> Vec<Effect> {
         self.closing = true;
-        let asked: Vec<Ticket> =
-            self.questions.iter().filter(|(_, q)| !q.cancelled).map(|(t, _)| *t).collect();
+        let tickets: Vec<Ticket> =
+            self.pending_acquires.iter().filter(|(_, q)| !q.cancelled).map(|(t, _)| *t).collect();
         let mut effects = Vec::new();
-        for ticket in asked {
+        for ticket in tickets {
             effects.extend(self.cancel(ticket));
             effects.push(Effect::Answer(ticket, Completion::Over(Error::Closed)));
         }
-        effects.extend(self.end_claims(&Error::Closed));
+        effects.extend(self.fail_advisory_requests(&Error::Closed));
         effects
     }
 
-    /// Whether nothing is held, and nothing more can come.
+    /// Whether nothing is held and no grant can still arrive.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.held.len() == 0 && self.questions.is_empty()
+        self.held.len() == 0 && self.pending_acquires.is_empty()
     }
 
-    /// Starts the revocations that can start.
-    fn start(&mut self) -> Vec<Effect> {
+    /// Starts every revocation that is not blocked by a pin or a running revocation.
+    fn start_revocations(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         let waiting: Vec<RevocationId> = self
             .revocations
@@ -409,7 +423,7 @@ impl Machine {
                 continue;
             }
             let parts: Vec<Held> =
-                self.held.parts(span).filter(|part| touches(part, keep)).collect();
+                self.held.parts(span).filter(|part| exceeds(part, keep)).collect();
             if parts.is_empty() {
                 self.revocations.remove(&id);
                 effects.push(Effect::Changed);
@@ -421,7 +435,7 @@ impl Machine {
         effects
     }
 
-    /// The holder has given up what the revocation asked for.
+    /// Completes a revocation after the holder has flushed, and queues the releases.
     pub fn revoked(&mut self, id: RevocationId) -> Vec<Effect> {
         let Some(Revocation { keep, running, .. }) = self.revocations.remove(&id) else {
             return Vec::new();
@@ -434,79 +448,82 @@ impl Machine {
             });
         }
         let mut effects = vec![Effect::Send, Effect::Changed];
-        effects.extend(self.start());
+        effects.extend(self.start_revocations());
         effects
     }
 
-    /// A shard told something.
+    /// Handles an event from `shard`.
     pub fn event(&mut self, shard: Shard, event: Event) -> Vec<Effect> {
-        if self.over.is_some() || self.is_unheard(shard, &event) {
+        if self.end_reason.is_some() || self.follows_stale_snapshot(shard, &event) {
             return Vec::new();
         }
         match event {
             Event::Snapshot { seq, newest, view, held, waiting } => {
-                let told = Told { held: &held, waiting: &waiting };
-                self.snapshot(shard, (seq, newest), view, &told)
+                let reported = ReportedState { held: &held, waiting: &waiting };
+                self.snapshot(shard, (seq, newest), view, &reported)
             }
             Event::Adopted { group, by, held, waiting } => {
-                self.adopted(shard, (group, by), &Told { held: &held, waiting: &waiting })
+                self.adopted(shard, (group, by), &ReportedState { held: &held, waiting: &waiting })
             }
-            Event::Shards(shards) => self.grown(shards),
+            Event::Shards(shards) => self.set_shard_count(shards),
             Event::Granted { ticket, held } => self.granted(shard, ticket, &held),
             Event::Refused(ticket) => self.refused(ticket, Completion::Refused),
             Event::Full(ticket) => self.refused(ticket, Completion::Full),
-            Event::Revoke { span, .. } if !self.atlas.believes(shard, span) => Vec::new(),
+            Event::Revoke { span, .. } if !self.shard_map.is_served_by(shard, span) => Vec::new(),
             Event::Revoke { span, keep } => self.revoke(span, keep),
             Event::Recover { dead, held } => vec![Effect::Recover(dead, held)],
-            Event::Claimed(ticket, claimed) => self.claimed(ticket, claimed),
+            Event::Claimed(ticket, complete_advisory) => {
+                self.complete_advisory(ticket, complete_advisory)
+            }
             Event::Report => vec![Effect::Renew],
             Event::Ended => self.end(Error::Expired),
         }
     }
 
-    fn refused(&mut self, ticket: Ticket, answer: Completion) -> Vec<Effect> {
-        let question = self.questions.remove(&ticket);
-        match question.filter(|question| !question.cancelled) {
-            Some(_) => vec![Effect::Answer(ticket, answer), Effect::Changed],
+    fn refused(&mut self, ticket: Ticket, completion: Completion) -> Vec<Effect> {
+        let pending_acquire = self.pending_acquires.remove(&ticket);
+        match pending_acquire.filter(|pending_acquire| !pending_acquire.cancelled) {
+            Some(_) => vec![Effect::Answer(ticket, completion), Effect::Changed],
             None => vec![Effect::Changed],
         }
     }
 
     fn granted(&mut self, shard: Shard, ticket: Ticket, held: &[Held]) -> Vec<Effect> {
-        let needed = self.questions.get(&ticket).and_then(|question| question.need);
-        if needed.is_some_and(|need| !self.atlas.believes(shard, need)) {
-            // The shard that has the group now says what came of it.
+        let needed =
+            self.pending_acquires.get(&ticket).and_then(|pending_acquire| pending_acquire.need);
+        if needed.is_some_and(|need| !self.shard_map.is_served_by(shard, need)) {
+            // The group has moved. Its new shard reports the outcome.
             return Vec::new();
         }
-        for held in held.iter().filter(|held| self.atlas.believes(shard, held.span)) {
+        for held in held.iter().filter(|held| self.shard_map.is_served_by(shard, held.span)) {
             self.held.set(*held, self.now);
             if held.mode == Mode::Exclusive {
                 self.newest = self.newest.max(held.grant);
             }
         }
-        match self.questions.remove(&ticket) {
-            Some(question) => self.answer(ticket, &question),
+        match self.pending_acquires.remove(&ticket) {
+            Some(pending_acquire) => self.complete(ticket, &pending_acquire),
             None => vec![Effect::Changed],
         }
     }
 
-    /// The session is over: everybody is told.
+    /// Ends the session and fails all pending requests.
     pub fn end(&mut self, error: Error) -> Vec<Effect> {
-        if self.over.is_some() {
+        if self.end_reason.is_some() {
             return Vec::new();
         }
-        // Of a session that closes, the end is no loss: it holds nothing.
+        // A closing session has already flushed, so its expiry loses nothing.
         let error = if self.closing { Error::Closed } else { error };
-        self.over = Some(error.clone());
+        self.end_reason = Some(error.clone());
         self.held = HeldLocks::default();
-        self.stop_lanes();
+        self.discard_batches();
         self.revocations.clear();
-        let mut effects: Vec<Effect> = std::mem::take(&mut self.questions)
+        let mut effects: Vec<Effect> = std::mem::take(&mut self.pending_acquires)
             .into_iter()
-            .filter(|(_, question)| !question.cancelled)
+            .filter(|(_, pending_acquire)| !pending_acquire.cancelled)
             .map(|(ticket, _)| Effect::Answer(ticket, Completion::Over(error.clone())))
             .collect();
-        effects.extend(self.end_claims(&error));
+        effects.extend(self.fail_advisory_requests(&error));
         effects.push(Effect::Changed);
         effects.push(Effect::Over(error));
         effects

@@ -1,7 +1,8 @@
-//! What a dead session held at all shards, for whoever recovers it. The lists of the shards belong together
-//! if they tell of every group, and of each once: one that was on its way meanwhile is in none of them, or in
-//! two. A session that is dead at a shard is given nothing more there, so when each list was made does
-//! not matter otherwise.
+//! Collects a dead session's locks from all shards.
+//!
+//! The lists are consistent if they cover every group exactly once; a group that moved during the
+//! collection appears in none or two. Timing does not matter otherwise, because a shard grants
+//! nothing to a session that it knows to be dead.
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ use crate::{
     },
 };
 
-/// All that `dead` held, and a number past all that it was given; `home` is what home said. `None` if this
-/// session is over before that is known.
-pub(super) async fn of(
+/// Returns all locks of `dead` and an upper bound of its grant numbers. `home` lists its locks on
+/// the home shard. Returns `None` if this session ends first.
+pub(super) async fn dead_session_locks(
     shared: &Arc<Shared>,
     dead: SessionId,
     home: Vec<Held>,
@@ -29,36 +30,41 @@ pub(super) async fn of(
         return Some((home, Grant(0)));
     }
     loop {
-        if shared.over().is_some() {
+        if shared.end_reason().is_some() {
             return None;
         }
-        let deadline = shared.world.clock.now() + tasks::CALL;
+        let deadline = shared.world.clock.now() + tasks::RPC_TIMEOUT;
         match shared.world.until(deadline, collect(shared, dead, deadline)).await {
             Ok(Ok(Some(found))) => return Some(found),
-            Ok(Ok(None)) => tracing::debug!(dead = dead.0, "lock groups move; asked again"),
-            Ok(Err(error)) => tracing::debug!(%error, dead = dead.0, "a shard cannot tell yet"),
+            Ok(Ok(None)) => tracing::debug!(
+                dead = dead.0,
+                "lock groups moved while listing a dead session's locks; retrying"
+            ),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, dead = dead.0, "cannot list a dead session's locks; retrying")
+            }
             Err(_) => {}
         }
-        shared.world.clock.sleep(tasks::BACK_OFF).await;
+        shared.world.clock.sleep(tasks::RETRY_INTERVAL).await;
     }
 }
 
-/// Asks all shards; nothing if a group was on its way meanwhile.
+/// Queries every shard. Returns `None` if a group moved in the meantime.
 async fn collect(
     shared: &Arc<Shared>,
     dead: SessionId,
     deadline: Time,
 ) -> Result<Option<(Vec<Held>, Grant)>, Error> {
     let shards: Vec<Arc<dyn Service>> =
-        shared.lanes.lock().iter().map(|lane| Arc::clone(&lane.service)).collect();
+        shared.links.lock().iter().map(|link| Arc::clone(&link.service)).collect();
     let (mut held, mut newest) = (Vec::new(), Grant(0));
-    let mut told: Vec<LockGroup> = Vec::new();
+    let mut covered: Vec<LockGroup> = Vec::new();
     for shard in &shards {
-        let estate = shard.estate(dead, deadline).await?;
-        held.extend(estate.held);
-        told.extend(estate.here);
-        newest = newest.max(estate.newest);
+        let locks = shard.estate(dead, deadline).await?;
+        held.extend(locks.held);
+        covered.extend(locks.here);
+        newest = newest.max(locks.newest);
     }
-    told.sort_unstable();
-    Ok(LockGroup::all().eq(told).then_some((held, newest)))
+    covered.sort_unstable();
+    Ok(LockGroup::all().eq(covered).then_some((held, newest)))
 }

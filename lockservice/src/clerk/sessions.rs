@@ -1,4 +1,4 @@
-//! Questions about the other sessions of the service.
+//! Queries about other sessions.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,9 +8,10 @@ use crate::protocol::{error::Error, message::SessionRow, name::Name, shards};
 impl Shared {
     /// See [`crate::Locks::sessions_without`].
     pub(super) async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error> {
-        let deadline = self.world.clock.now() + self.patience;
+        let deadline = self.world.clock.now() + self.acquire_timeout;
         let list = async {
-            // Sessions first: one that opens in between would otherwise seem to lack the lock.
+            // List sessions first. Otherwise one that opens in between would appear to lack the
+            // lock.
             let mut sessions = self.service.sessions(deadline).await?;
             let rows = shards::locks(Arc::clone(&self.service), deadline).await?;
             let owners = rows.locks.iter().filter(|row| row.span.contains(name));

@@ -1,5 +1,4 @@
-//! What a clerk does on its own: send batches, listen to events, renew the lease, and carry out
-//! revocations and recoveries. It decides nothing that the machine decides.
+//! The clerk's background tasks: sending, listening, lease renewal, revocation and recovery.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -9,7 +8,7 @@ use std::{
 use futures_util::StreamExt;
 use world::{Time, World};
 
-use super::{Attached, Lane, Shared, machine::RevocationId, recovery, usable_lease};
+use super::{Attached, ShardLink, Shared, machine::RevocationId, recovery, usable_lease};
 use crate::{
     bug::{self, Bug},
     protocol::{
@@ -20,100 +19,101 @@ use crate::{
     table::Table,
 };
 
-/// Before something that failed is tried again.
-pub(super) const BACK_OFF: Duration = Duration::from_millis(20);
-/// How long one try of a call may take.
-pub(super) const CALL: Duration = Duration::from_secs(5);
+/// The pause before retrying a failed call.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of one attempt of a call.
+pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends what the machine has to ask of a shard, one batch at a time, each until it is known to be
-/// applied, or refused as a whole.
-pub(super) async fn send(shared: Arc<Shared>, lane: Arc<Lane>) {
+/// Sends batches to one shard. Retries each batch until it is applied or rejected.
+pub(super) async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
     loop {
         let batch = {
             let mut state = shared.state.lock();
-            if state.machine.over.is_some() {
+            if state.machine.end_reason.is_some() {
                 return;
             }
-            state.machine.batch(lane.shard)
+            state.machine.batch(link.shard)
         };
-        let Some((seq, asks)) = batch else {
-            lane.send.notified().await;
+        let Some((seq, ops)) = batch else {
+            link.send.notified().await;
             continue;
         };
-        if !shared.awake() {
+        if !shared.check_lease() {
             return;
         }
         shared.messages.fetch_add(1, Ordering::Relaxed);
-        let deadline = shared.world.clock.now() + CALL;
-        let request = lane.service.request(shared.session, seq, &asks, deadline);
+        let deadline = shared.world.clock.now() + RPC_TIMEOUT;
+        let request = link.service.request(shared.session, seq, &ops, deadline);
         match shared.world.until(deadline, request).await {
-            Ok(Ok(())) => shared.state.lock().machine.acked(lane.shard, seq),
+            Ok(Ok(())) => shared.state.lock().machine.acked(link.shard, seq),
             Ok(Err(Error::Moved { group, by })) => {
                 let moved = (group, by);
-                let effects = shared.state.lock().machine.batch_rejected(lane.shard, seq, moved);
+                let effects = shared.state.lock().machine.batch_rejected(link.shard, seq, moved);
                 shared.run(effects);
             }
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "a batch of asks failed; it is sent again");
-                shared.world.clock.sleep(BACK_OFF).await;
+                tracing::debug!(%error, "sending a batch of lock operations failed; retrying");
+                shared.world.clock.sleep(RETRY_INTERVAL).await;
             }
             Err(_) => {}
         }
     }
 }
 
-/// Listens to the session's events of a shard and, when the stream ends, listens again.
-pub(super) async fn listen(shared: Arc<Shared>, lane: Arc<Lane>) {
+/// Receives the session's events from one shard, and reopens the stream whenever it ends.
+pub(super) async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
     loop {
         {
             let mut state = shared.state.lock();
-            if state.machine.over.is_some() {
+            if state.machine.end_reason.is_some() {
                 return;
             }
-            state.machine.begin_listen(lane.shard);
+            state.machine.begin_listen(link.shard);
         }
         shared.messages.fetch_add(1, Ordering::Relaxed);
-        let deadline = shared.world.clock.now() + CALL;
-        let listen = lane.service.listen(shared.session, deadline);
+        let deadline = shared.world.clock.now() + RPC_TIMEOUT;
+        let listen = link.service.listen(shared.session, deadline);
         let stream = shared.world.until(deadline, listen).await;
         match stream {
             Ok(Ok(mut events)) => loop {
-                let relisten = std::pin::pin!(lane.relisten.notified());
+                let relisten = std::pin::pin!(link.relisten.notified());
                 let next = futures_util::future::select(events.next(), relisten).await;
                 let futures_util::future::Either::Left((Some(group), _)) = next else { break };
-                if !shared.awake() {
+                if !shared.check_lease() {
                     return;
                 }
                 for event in group {
-                    let effects = shared.state.lock().machine.event(lane.shard, event);
+                    let effects = shared.state.lock().machine.event(link.shard, event);
                     shared.run(effects);
                 }
             },
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
-            Ok(Err(error)) => tracing::debug!(%error, "cannot listen to the lock service yet"),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "cannot open the lock event stream; retrying")
+            }
             Err(_) => {}
         }
-        shared.world.clock.sleep(BACK_OFF).await;
+        shared.world.clock.sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Renews the lease every third of it, and ends the session when the margin is reached. `world`
-/// and `service` are those of the thread that this runs on.
+/// Renews the lease at a third of its duration, and ends the session if the usable lease runs out.
+/// `world` and `service` belong to the renewal thread.
 pub(super) async fn renew(
     shared: Arc<Shared>,
     world: World,
     service: Arc<dyn Service>,
     opened: Time,
 ) {
-    let third = shared.lease / 3;
-    let mut next = opened + third;
+    let renewal_interval = shared.lease / 3;
+    let mut next = opened + renewal_interval;
     loop {
         let until = Time(shared.valid_until.load(Ordering::Acquire));
         let wake = next.min(until);
-        // Either it is time, or somebody wants fresh numbers.
+        // Wake when the renewal is due, or early if the service requests fresh stats.
         let _ = world.until(wake, shared.renew.notified()).await;
-        if shared.over().is_some() || shared.left.load(Ordering::Acquire) {
+        if shared.end_reason().is_some() || shared.abandoned.load(Ordering::Acquire) {
             return;
         }
         let sent = world.clock.now();
@@ -125,36 +125,36 @@ pub(super) async fn renew(
                 let late = bug::is_enabled(Bug::LeaseFromAnswer);
                 let from = if late { world.clock.now() } else { sent };
                 let valid = from + usable_lease(shared.lease);
-                if world.clock.now() >= until || shared.over().is_some() {
-                    // The lease lapsed meanwhile and `held` has said so: no way back.
+                if world.clock.now() >= until || shared.end_reason().is_some() {
+                    // `held` may already have reported the lapse, so the session cannot resume.
                     return shared.end(Error::Expired);
                 }
                 shared.valid_until.store(valid.0, Ordering::Release);
-                next = sent + third;
+                next = sent + renewal_interval;
             }
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "a renewal failed; it is sent again");
-                next = world.clock.now() + (shared.lease / 60).max(BACK_OFF);
+                tracing::debug!(%error, "lease renewal failed; retrying");
+                next = world.clock.now() + (shared.lease / 60).max(RETRY_INTERVAL);
             }
             Err(_) => {}
         }
     }
 }
 
-/// Gives up what nobody has used for long.
-pub(super) async fn tidy(shared: Arc<Shared>, idle: Duration, within: Span) {
+/// Periodically releases idle locks.
+pub(super) async fn release_idle(shared: Arc<Shared>, idle: Duration, within: Span) {
     loop {
-        let pause = (idle / 8).clamp(BACK_OFF, Duration::from_secs(60));
+        let pause = (idle / 8).clamp(RETRY_INTERVAL, Duration::from_secs(60));
         shared.world.clock.sleep(pause).await;
-        if !shared.awake() {
+        if !shared.check_lease() {
             return;
         }
-        let most = usize::try_from(Table::MAX_SPANS_PER_SESSION).unwrap_or(usize::MAX);
+        let limit = usize::try_from(Table::MAX_SPANS_PER_SESSION).unwrap_or(usize::MAX);
         let effects = {
             let mut state = shared.state.lock();
             state.machine.now = shared.world.clock.now();
-            state.machine.release_idle(within, idle, most)
+            state.machine.release_idle(within, idle, limit)
         };
         shared.run(effects);
     }
@@ -162,14 +162,14 @@ pub(super) async fn tidy(shared: Arc<Shared>, idle: Duration, within: Span) {
 
 async fn attached(shared: &Shared) -> Option<Attached> {
     let mut attached = shared.attached.subscribe();
-    // The sender lives in `shared`, so this fails only if nobody can be waiting.
+    // The sender lives in `shared`, so the channel cannot close here.
     attached.wait_for(Option::is_some).await.ok()?.clone()
 }
 
-/// Lets the holder flush, then gives back.
+/// Lets the holder flush, then releases the locks.
 pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, keep: Option<Mode>) {
     let Some(attached) = attached(&shared).await else { return };
-    if !shared.awake() {
+    if !shared.check_lease() {
         return;
     }
     if bug::is_enabled(Bug::ReleaseBeforeFlush) {
@@ -182,42 +182,53 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
     shared.run(effects);
 }
 
-/// Recovers a dead session, again and again until it is done.
+/// Recovers a dead session and reports completion, retrying each step until it succeeds.
 pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held>) {
     let recoverer = attached(&shared).await.and_then(|attached| attached.recoverer);
     let Some(recoverer) = recoverer else {
-        tracing::error!(dead = dead.0, "asked to recover a session, but nothing here can");
+        tracing::error!(
+            dead = dead.0,
+            "assigned to recover a session, but no recoverer is attached"
+        );
         return;
     };
-    let again = (shared.lease / 20).max(BACK_OFF);
-    let Some((held, seen)) = recovery::of(&shared, dead, held).await else { return };
+    let retry_interval = (shared.lease / 20).max(RETRY_INTERVAL);
+    let Some((held, seen)) = recovery::dead_session_locks(&shared, dead, held).await else {
+        return;
+    };
     loop {
         if bug::is_enabled(Bug::RecoveredEarly) {
             break;
         }
         match recoverer.recover(dead, held.clone()).await {
             Ok(()) => break,
-            Err(error) => tracing::warn!(dead = dead.0, %error, "recovery is tried again"),
+            Err(error) => {
+                tracing::warn!(dead = dead.0, %error, "session recovery failed; retrying")
+            }
         }
-        if !shared.awake() {
+        if !shared.check_lease() {
             return;
         }
-        shared.world.clock.sleep(again).await;
+        shared.world.clock.sleep(retry_interval).await;
     }
     shared.world.pass("clerk: a recovery is told").await;
-    while shared.over().is_none() {
+    while shared.end_reason().is_none() {
         shared.messages.fetch_add(1, Ordering::Relaxed);
-        let deadline = shared.world.clock.now() + CALL;
-        let told = shared.service.recovered(dead, shared.session, seen, deadline);
-        match shared.world.until(deadline, told).await {
+        let deadline = shared.world.clock.now() + RPC_TIMEOUT;
+        let report = shared.service.recovered(dead, shared.session, seen, deadline);
+        match shared.world.until(deadline, report).await {
             Ok(Ok(())) => break,
             Ok(Err(Error::Protocol(reason))) => {
-                tracing::warn!(dead = dead.0, reason, "somebody else recovers it");
+                tracing::warn!(
+                    dead = dead.0,
+                    reason,
+                    "recovery report rejected; another session is the recoverer"
+                );
                 break;
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, "could not tell of a recovery yet");
-                shared.world.clock.sleep(BACK_OFF).await;
+                tracing::debug!(%error, "cannot report a completed recovery; retrying");
+                shared.world.clock.sleep(RETRY_INTERVAL).await;
             }
             Err(_) => {}
         }

@@ -1,5 +1,5 @@
-//! Two or more real clerks on one table in memory: what the file system may rely on.
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+//! Tests of the guarantees that the file system relies on, with real clerks and an in-memory table.
+#![expect(clippy::disallowed_methods, reason = "tests use real time")]
 
 use std::{
     sync::{
@@ -18,7 +18,7 @@ use super::Clerk;
 use crate::{
     Error, Held, Holder, Locks, Mode, Name, RecoverError, Recoverer, SessionId, Span,
     protocol::{
-        advisory::{LockRequest, LockOwner, LockOutcome, WaitMode, ByteRange},
+        advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
         service::Service as _,
     },
     testing::LocalLocks,
@@ -26,15 +26,15 @@ use crate::{
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// Notes what it is asked; a revocation takes a permit.
-struct Notes {
+/// Records callbacks. Each revocation or recovery consumes one permit.
+struct Recorder {
     revoked: Mutex<Vec<(Span, Option<Mode>)>>,
     recovered: Mutex<Vec<(SessionId, Vec<Held>)>>,
     expired: AtomicUsize,
     gate: Semaphore,
 }
 
-impl Notes {
+impl Recorder {
     fn new(permits: usize) -> Arc<Self> {
         Arc::new(Self {
             revoked: Mutex::default(),
@@ -46,7 +46,7 @@ impl Notes {
 }
 
 #[async_trait]
-impl Holder for Notes {
+impl Holder for Recorder {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
         self.revoked.lock().push((span, keep));
         self.gate.acquire().await.unwrap().forget();
@@ -57,7 +57,7 @@ impl Holder for Notes {
 }
 
 #[async_trait]
-impl Recoverer for Notes {
+impl Recoverer for Recorder {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
         self.gate.acquire().await.unwrap().forget();
         self.recovered.lock().push((dead, held));
@@ -65,11 +65,11 @@ impl Recoverer for Notes {
     }
 }
 
-async fn join(locals: &LocalLocks, name: &str, permits: usize) -> (Arc<Clerk>, Arc<Notes>) {
+async fn join(locals: &LocalLocks, name: &str, permits: usize) -> (Arc<Clerk>, Arc<Recorder>) {
     let clerk = locals.open(name).await.unwrap();
-    let notes = Notes::new(permits);
-    clerk.attach(Arc::clone(&notes) as _, Some(Arc::clone(&notes) as _));
-    (clerk, notes)
+    let recorder = Recorder::new(permits);
+    clerk.attach(Arc::clone(&recorder) as _, Some(Arc::clone(&recorder) as _));
+    (clerk, recorder)
 }
 
 fn name(index: u32) -> Name {
@@ -85,9 +85,9 @@ async fn get(clerk: &Clerk, index: u32, mode: Mode) -> crate::Pin {
 }
 
 #[tokio::test]
-async fn a_grant_is_sticky_and_asked_for_once() {
+async fn grant_is_cached() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 0).await;
+    let (a, recorder) = join(&locals, "a", 0).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let sent = a.messages();
     for _ in 0..100 {
@@ -96,54 +96,57 @@ async fn a_grant_is_sticky_and_asked_for_once() {
     }
     assert_eq!(a.messages(), sent);
     assert!(a.held(name(1), Mode::Exclusive).is_some());
-    assert!(notes.revoked.lock().is_empty());
+    assert!(recorder.revoked.lock().is_empty());
     locals.check().unwrap();
 }
 
 #[tokio::test]
-async fn a_reader_makes_the_writer_downgrade_and_both_read() {
+async fn reader_downgrades_the_writer() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 9).await;
+    let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     drop(get(&b, 1, Mode::Shared).await);
-    assert_eq!(*notes.revoked.lock(), [(one(1), Some(Mode::Shared))]);
+    assert_eq!(*recorder.revoked.lock(), [(one(1), Some(Mode::Shared))]);
     assert!(a.held(name(1), Mode::Shared).is_some());
     assert!(a.held(name(1), Mode::Exclusive).is_none());
     assert!(b.held(name(1), Mode::Shared).is_some());
 }
 
 #[tokio::test]
-async fn a_lock_passes_on_only_after_the_holder_flushed() {
+async fn lock_transfers_only_after_flush() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 0).await;
+    let (a, recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let mut want = Box::pin(get(&b, 1, Mode::Exclusive));
     assert!(timeout(Duration::from_millis(30), &mut want).await.is_err());
-    assert_eq!(notes.revoked.lock().len(), 1);
-    assert!(a.held(name(1), Mode::Exclusive).is_some(), "it is held until the holder returns");
-    notes.gate.add_permits(1);
+    assert_eq!(recorder.revoked.lock().len(), 1);
+    assert!(
+        a.held(name(1), Mode::Exclusive).is_some(),
+        "the lock is held until the flush completes"
+    );
+    recorder.gate.add_permits(1);
     drop(want.await);
     assert!(a.held(name(1), Mode::Shared).is_none());
 }
 
 #[tokio::test]
-async fn a_pin_keeps_the_revocation_away_until_it_is_dropped() {
+async fn pin_delays_revocation() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 9).await;
+    let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     let pin = get(&a, 1, Mode::Exclusive).await;
     let mut want = Box::pin(get(&b, 1, Mode::Exclusive));
     assert!(timeout(Duration::from_millis(30), &mut want).await.is_err());
-    assert!(notes.revoked.lock().is_empty());
+    assert!(recorder.revoked.lock().is_empty());
     drop(pin);
     drop(want.await);
-    assert_eq!(*notes.revoked.lock(), [(one(1), None)]);
+    assert_eq!(*recorder.revoked.lock(), [(one(1), None)]);
 }
 
 #[tokio::test]
-async fn a_sub_range_is_given_up_and_the_rest_keeps_its_number() {
+async fn partial_revocation_keeps_grant_number() {
     let locals = LocalLocks::new(World::real());
     let (a, _) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
@@ -162,16 +165,16 @@ async fn a_sub_range_is_given_up_and_the_rest_keeps_its_number() {
 }
 
 #[tokio::test]
-async fn of_two_upgrades_one_gives_its_shared_lock_up_and_none_waits_for_ever() {
+async fn competing_upgrades_do_not_deadlock() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 99).await;
+    let (a, recorder) = join(&locals, "a", 99).await;
     let (b, _) = join(&locals, "b", 99).await;
     drop(get(&a, 1, Mode::Shared).await);
     drop(get(&b, 1, Mode::Shared).await);
     let first = async { drop(get(&a, 1, Mode::Exclusive).await) };
     let second = async { drop(get(&b, 1, Mode::Exclusive).await) };
     tokio::join!(first, second);
-    assert_eq!(notes.revoked.lock()[0], (one(1), None));
+    assert_eq!(recorder.revoked.lock()[0], (one(1), None));
     assert!(a.held(name(1), Mode::Shared).is_none() || b.held(name(1), Mode::Shared).is_none());
     assert!(
         a.held(name(1), Mode::Exclusive).is_some() || b.held(name(1), Mode::Exclusive).is_some()
@@ -179,9 +182,9 @@ async fn of_two_upgrades_one_gives_its_shared_lock_up_and_none_waits_for_ever() 
 }
 
 #[tokio::test]
-async fn hints_take_what_is_free_in_one_message_and_revoke_nobody() {
+async fn hint_takes_free_names_in_one_message() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 9).await;
+    let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 500, Mode::Exclusive).await);
     let sent = b.messages();
@@ -191,61 +194,61 @@ async fn hints_take_what_is_free_in_one_message_and_revoke_nobody() {
     let got = names.iter().filter(|name| b.held(**name, Mode::Shared).is_some()).count();
     assert_eq!(got, 999);
     b.hint(&names[..500], Mode::Shared).await.unwrap();
-    assert_eq!(b.messages(), sent + 1, "nothing was left to ask");
-    assert!(notes.revoked.lock().is_empty());
+    assert_eq!(b.messages(), sent + 1, "held names are not requested again");
+    assert!(recorder.revoked.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_dead_sessions_locks_pass_on_only_after_its_recovery() {
+async fn dead_session_locks_wait_for_recovery() {
     let locals = LocalLocks::new(World::real());
-    let (a, a_notes) = join(&locals, "a", 9).await;
-    let (b, b_notes) = join(&locals, "b", 0).await;
+    let (a, a_recorder) = join(&locals, "a", 9).await;
+    let (b, b_recorder) = join(&locals, "b", 0).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let held = a.all_held();
     locals.kill(a.session()).await.unwrap();
-    b_notes.gate.add_permits(0);
+    b_recorder.gate.add_permits(0);
     let mut want = Box::pin(get(&b, 1, Mode::Exclusive));
     assert!(timeout(Duration::from_millis(30), &mut want).await.is_err());
-    assert_eq!(a_notes.expired.load(Ordering::SeqCst), 1);
+    assert_eq!(a_recorder.expired.load(Ordering::SeqCst), 1);
     assert!(a.held(name(1), Mode::Shared).is_none());
-    b_notes.gate.add_permits(1);
+    b_recorder.gate.add_permits(1);
     drop(want.await);
-    assert_eq!(*b_notes.recovered.lock(), [(a.session(), held)]);
+    assert_eq!(*b_recorder.recovered.lock(), [(a.session(), held)]);
     let error = a.acquire(one(2), one(2), Mode::Shared).await.err();
     assert_eq!(error, Some(Error::Expired));
 }
 
 #[tokio::test]
-async fn closing_flushes_gives_everything_back_and_calls_nobody_expired() {
+async fn close_flushes_and_releases_all_locks() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 9).await;
+    let (a, recorder) = join(&locals, "a", 9).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     a.close().await.unwrap();
-    assert_eq!(notes.revoked.lock().len(), 1);
-    assert_eq!(notes.expired.load(Ordering::SeqCst), 0);
+    assert_eq!(recorder.revoked.lock().len(), 1);
+    assert_eq!(recorder.expired.load(Ordering::SeqCst), 0);
     assert!(b.try_acquire(one(1), Mode::Exclusive).await.unwrap().is_some());
     assert_eq!(a.acquire(one(2), one(2), Mode::Shared).await.err(), Some(Error::Closed));
 }
 
 #[tokio::test]
-async fn whoever_stops_waiting_leaves_no_pin_and_no_waiter_behind() {
+async fn dropped_acquire_leaves_no_pin_or_waiter() {
     let locals = LocalLocks::new(World::real());
-    let (a, a_notes) = join(&locals, "a", 0).await;
+    let (a, a_recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     let (c, _) = join(&locals, "c", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let mut want = Box::pin(get(&b, 1, Mode::Exclusive));
     assert!(timeout(Duration::from_millis(20), &mut want).await.is_err());
     drop(want);
-    a_notes.gate.add_permits(9);
+    a_recorder.gate.add_permits(9);
     drop(get(&c, 1, Mode::Exclusive).await);
     drop(get(&a, 1, Mode::Exclusive).await);
     locals.check().unwrap();
 }
 
 #[tokio::test]
-async fn many_hand_overs_between_two_clerks_all_end() {
+async fn repeated_lock_transfers_complete() {
     let locals = LocalLocks::new(World::real());
     let (a, _) = join(&locals, "a", 100_000).await;
     let (b, _) = join(&locals, "b", 100_000).await;
@@ -264,7 +267,7 @@ async fn many_hand_overs_between_two_clerks_all_end() {
 }
 
 #[tokio::test]
-async fn sessions_are_listed_with_fresh_numbers() {
+async fn session_list_has_fresh_stats() {
     let locals = LocalLocks::new(World::real());
     let (a, _) = join(&locals, "a", 9).await;
     drop(get(&a, 7, Mode::Exclusive).await);
@@ -279,54 +282,54 @@ async fn sessions_are_listed_with_fresh_numbers() {
 }
 
 #[tokio::test]
-async fn a_wait_ends_at_its_own_deadline_and_leaves_nothing_behind() {
+async fn timed_out_acquire_is_cancelled() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 0).await;
+    let (a, recorder) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 9).await;
     drop(get(&a, 1, Mode::Exclusive).await);
     let deadline = World::real().clock.now() + Duration::from_millis(40);
     let late = b.acquire_by(one(1), one(1), Mode::Exclusive, deadline).await.err();
     assert_eq!(late, Some(Error::Deadline));
-    notes.gate.add_permits(9);
+    recorder.gate.add_permits(9);
     drop(get(&b, 2, Mode::Exclusive).await);
     assert!(b.held(name(1), Mode::Shared).is_none());
     locals.check().unwrap();
 }
 
 #[tokio::test]
-async fn idle_locks_are_given_back_and_used_or_other_ones_stay() {
+async fn only_idle_locks_are_released() {
     let locals = LocalLocks::new(World::real());
-    let (a, notes) = join(&locals, "a", 99).await;
+    let (a, recorder) = join(&locals, "a", 99).await;
     for index in [1, 2, 900] {
         drop(get(&a, index, Mode::Exclusive).await);
     }
     let within = Span::new(name(0), name(100)).unwrap();
     a.release_idle_locks(Duration::from_millis(200), within);
     let gone = async {
-        // Asking is using: only name 2 is asked for.
+        // Checking a lock counts as a use, which keeps name 2 from going idle.
         while a.all_held().iter().any(|held| held.span.contains(name(1))) {
             assert!(a.held(name(2), Mode::Exclusive).is_some());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     timeout(SOON, gone).await.unwrap();
-    assert!(a.held(name(900), Mode::Exclusive).is_some(), "it is not within");
-    assert_eq!(*notes.revoked.lock(), [(one(1), None)], "through the holder, as any other");
+    assert!(a.held(name(900), Mode::Exclusive).is_some(), "name 900 is outside the range");
+    assert_eq!(*recorder.revoked.lock(), [(one(1), None)], "the release calls the holder");
 }
 
 #[tokio::test]
-async fn a_session_that_recovers_another_closes_only_when_it_is_done_with_it() {
+async fn close_waits_for_running_recovery() {
     let locals = LocalLocks::new(World::real());
     let (dead, _) = join(&locals, "dead", 0).await;
     drop(get(&dead, 1, Mode::Exclusive).await);
-    let (clerk, notes) = join(&locals, "recoverer", 0).await;
+    let (clerk, recorder) = join(&locals, "recoverer", 0).await;
     dead.abandon();
     locals.kill(dead.session()).await.unwrap();
     let closing = tokio::spawn({
         let clerk = Arc::clone(&clerk);
         async move { clerk.close().await }
     });
-    // Once it has asked, it is given no more of the dead.
+    // After its first close request, the session is assigned no more recoveries.
     let asked = async {
         loop {
             let rows = locals.server().sessions(World::real().clock.now() + SOON).await.unwrap();
@@ -339,24 +342,24 @@ async fn a_session_that_recovers_another_closes_only_when_it_is_done_with_it() {
         }
     };
     timeout(SOON, asked).await.unwrap();
-    assert!(!closing.is_finished() && notes.recovered.lock().is_empty());
+    assert!(!closing.is_finished() && recorder.recovered.lock().is_empty());
     assert_eq!(clerk.try_acquire(one(2), Mode::Shared).await.err(), Some(Error::Closed));
-    notes.gate.add_permits(1);
+    recorder.gate.add_permits(1);
     assert_eq!(timeout(SOON, closing).await.unwrap().unwrap(), Ok(()));
-    assert_eq!(notes.recovered.lock().len(), 1);
+    assert_eq!(recorder.recovered.lock().len(), 1);
     locals.check().unwrap();
 }
 
 #[tokio::test]
-async fn only_a_session_with_a_recoverer_is_asked_to_recover() {
+async fn recovery_needs_an_attached_recoverer() {
     let locals = LocalLocks::new(World::real());
     let waiting = locals.open("a mount that is not ready").await.unwrap();
     let (dead, _) = join(&locals, "dead", 0).await;
     drop(get(&dead, 1, Mode::Exclusive).await);
     locals.kill(dead.session()).await.unwrap();
-    let (clerk, notes) = join(&locals, "ready", 1).await;
+    let (clerk, recorder) = join(&locals, "ready", 1).await;
     drop(get(&clerk, 1, Mode::Exclusive).await);
-    assert_eq!(notes.recovered.lock().len(), 1);
+    assert_eq!(recorder.recovered.lock().len(), 1);
     drop(waiting);
 }
 
@@ -365,7 +368,7 @@ fn claim(by: u64, mode: Option<Mode>) -> LockRequest {
 }
 
 #[tokio::test]
-async fn an_advisory_lock_is_waited_for_taken_back_and_given_up_when_nobody_is_left() {
+async fn advisory_lock_wait_cancel_and_close() {
     let locals = LocalLocks::new(World::real());
     let (a, _) = join(&locals, "a", 0).await;
     let (b, _) = join(&locals, "b", 0).await;
@@ -377,20 +380,20 @@ async fn an_advisory_lock_is_waited_for_taken_back_and_given_up_when_nobody_is_l
     };
     assert_eq!(try_(Arc::clone(&a)).await, LockOutcome::Done);
     assert!(matches!(try_(Arc::clone(&b)).await, LockOutcome::Busy(found) if found.process == 0));
-    let taken_back = b.claim(exclusive, WaitMode::Wait, Box::pin(std::future::ready(())));
-    assert_eq!(timeout(SOON, taken_back).await.unwrap(), Ok(LockOutcome::Cancelled));
-    // Whoever waits is gone before its turn comes.
+    let cancelled = b.claim(exclusive, WaitMode::Wait, Box::pin(std::future::ready(())));
+    assert_eq!(timeout(SOON, cancelled).await.unwrap(), Ok(LockOutcome::Cancelled));
+    // The caller drops its future before the lock is granted.
     let left = timeout(Duration::from_millis(20), b.claim(exclusive, WaitMode::Wait, never()));
     assert!(left.await.is_err());
-    let given_up = a.claim(claim(1, None), WaitMode::Try, never()).await;
-    assert_eq!(given_up, Ok(LockOutcome::Done));
+    let unlocked = a.claim(claim(1, None), WaitMode::Try, never()).await;
+    assert_eq!(unlocked, Ok(LockOutcome::Done));
     let again = async {
         while try_(Arc::clone(&a)).await != LockOutcome::Done {
             tokio::task::yield_now().await;
         }
     };
-    timeout(SOON, again).await.expect("what the one that is gone got was given up");
-    // It ends with the session.
+    timeout(SOON, again).await.expect("the abandoned request's lock is released");
+    // Closing the session releases the lock.
     timeout(SOON, a.close()).await.unwrap().unwrap();
     assert_eq!(try_(b).await, LockOutcome::Done);
     locals.check().unwrap();

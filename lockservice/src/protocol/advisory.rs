@@ -1,9 +1,7 @@
-//! Advisory locks: what flock and fcntl say, between the processes of all clients. They protect
-//! nothing by themselves, and nothing here flushes or is revoked: who has one keeps it until it gives
-//! it up, or until its session ends.
+//! Advisory file locks (`flock` and `fcntl`) between the processes of all clients.
 //!
-//! Only the words are here, and what a set of claims that were granted amounts to; who gets what is in
-//! `table::advisory`. It does not know what a file is, nor which of the two calls a claim came by.
+//! Advisory locks protect no cached state and are never revoked. An owner keeps a lock until it
+//! unlocks or its session ends. This module defines the types; `table::advisory` grants the locks.
 
 mod file_locks;
 
@@ -14,11 +12,11 @@ use crate::protocol::name::{Mode, SessionId};
 #[doc(hidden)]
 pub use crate::compat::advisory::*;
 
-/// Whoever can hold one: a process, or an open file, as its client numbers them.
+/// The owner of an advisory lock: a process or an open file description. Unique per session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockOwner(pub u64);
 
-/// Bytes of a file from `first` to `last`, both included.
+/// An inclusive range of bytes in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ByteRange {
     first: u64,
@@ -26,13 +24,13 @@ pub struct ByteRange {
 }
 
 impl ByteRange {
-    /// All of a file.
+    /// The whole file.
     pub const WHOLE: Self = Self { first: 0, last: u64::MAX };
 
     /// Every byte that an fcntl lock can name.
     pub const RECORDS: Self = Self { first: 0, last: i64::MAX.unsigned_abs() };
 
-    /// What flock locks. It lies beyond [`ByteRange::RECORDS`], so that flock and fcntl locks never
+    /// The range for flock, beyond [`ByteRange::RECORDS`], so that flock and fcntl locks never
     /// conflict, and inside [`ByteRange::WHOLE`], which version 4 mounts lock for flock.
     pub const FLOCK: Self = Self { first: Self::RECORDS.last + 1, last: u64::MAX };
 
@@ -52,7 +50,7 @@ impl ByteRange {
         }
     }
 
-    /// From `first` to `last`; `None` if that is the wrong way round.
+    /// Creates a range. Returns `None` if `first > last`.
     #[must_use]
     pub const fn new(first: u64, last: u64) -> Option<Self> {
         if first <= last { Some(Self { first, last }) } else { None }
@@ -70,72 +68,72 @@ impl ByteRange {
         self.last
     }
 
-    /// Whether both have a byte in common.
+    /// Whether the two ranges share a byte.
     #[must_use]
     pub const fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 }
 
-/// What somebody wants to hold.
+/// A request to set, convert or release an advisory lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockRequest {
-    /// The file, by a number that all clients share.
+    /// The file's cluster-wide ID.
     pub file: u64,
-    /// Who.
+    /// The owner of the lock.
     pub by: LockOwner,
-    /// The process, by its number where it runs: only to be shown.
+    /// The process ID on the client's machine. For display only.
     pub process: u32,
-    /// Of what.
+    /// The bytes to lock or unlock.
     pub stretch: ByteRange,
-    /// How; `None` to give it up. What is held already becomes this.
+    /// The new mode, or `None` to unlock. Replaces the owner's existing locks in the range.
     pub mode: Option<Mode>,
 }
 
-/// What to do if others are in the way.
+/// What a request does if another owner holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitMode {
-    /// Wait for them, in turn.
+    /// Wait in arrival order.
     Wait,
-    /// Answer [`LockOutcome::Busy`].
+    /// Return [`LockOutcome::Busy`].
     Try,
-    /// As [`WaitMode::Try`], and hold nothing either way.
+    /// Like [`WaitMode::Try`], but never take the lock (`F_GETLK`).
     Test,
 }
 
-/// What somebody holds, seen by whoever it is in the way of.
+/// A held lock, as reported to a request that conflicts with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Conflict {
-    /// Of what.
+    /// The locked bytes.
     pub stretch: ByteRange,
-    /// How.
+    /// The mode of the held lock.
     pub mode: Mode,
-    /// The process, if it is of the same client; else 0.
+    /// The holder's process ID if the holder is in the requester's session, otherwise 0.
     pub process: u32,
 }
 
-/// What became of a claim.
+/// The result of a [`LockRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockOutcome {
-    /// It is so. For a test: it could be so.
+    /// The request was applied. For [`WaitMode::Test`]: there is no conflict.
     Done,
-    /// Somebody is in the way.
+    /// Another owner holds a conflicting lock.
     Busy(Conflict),
-    /// To wait would be to wait for oneself.
+    /// Waiting would deadlock.
     Deadlock,
-    /// It waited, and was taken back before it was its turn.
+    /// The request was cancelled while waiting.
     Cancelled,
-    /// The session holds, or waits for, as many as one may.
+    /// The session has reached its limit of held and waiting locks.
     Full,
 }
 
 /// An advisory lock as `plumeria locks` shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AdvisoryLockRow {
-    /// Whose session.
+    /// The owner's session.
     pub session: SessionId,
-    /// What.
+    /// The held or requested lock.
     pub claim: LockRequest,
-    /// Whether it waits for others.
+    /// Whether the request is still waiting.
     pub waits: bool,
 }

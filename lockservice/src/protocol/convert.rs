@@ -1,5 +1,7 @@
-//! Between the generated messages and ours. What came from outside is checked here: no empty span,
-//! no unknown mode, no text without end.
+//! Converts between protobuf messages and this crate's types.
+//!
+//! Decoding validates untrusted input: it rejects empty spans, unknown enum values and oversized
+//! text.
 
 mod advisory;
 pub(crate) mod groups;
@@ -10,47 +12,47 @@ use std::time::Duration;
 use prost::Message;
 
 use crate::protocol::{
-    convert::registry::{changed_of, ops_of},
+    convert::registry::{decode_op_results, decode_ops},
     message::{
-        Acquire, LockOp, Client, Command, Event, Kind, LockRow, LockRows, Owner, Reply, Seq,
+        Acquire, Client, Command, Event, Kind, LockOp, LockRow, LockRows, Owner, Reply, Seq,
         SessionRow, Ticket, WaiterRow,
     },
     name::{Grant, Held, Mode, Name, SessionId, Span},
     proto,
 };
 
-pub(crate) use advisory::{claim_of, claim_to};
-use advisory::{claim_row_of, claim_row_to, claimed_of, claimed_to};
+use advisory::{decode_advisory_row, decode_outcome, encode_advisory_row, encode_outcome};
+pub(crate) use advisory::{decode_lock_request, encode_lock_request};
 
-/// A message that makes no sense.
+/// A message is malformed or fails validation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message of the lock service makes no sense: {0}")]
-pub(crate) struct Odd(pub(crate) &'static str);
+#[error("invalid lock service message: {0}")]
+pub(crate) struct DecodeError(pub(crate) &'static str);
 
-pub(crate) type Read<T> = Result<T, Odd>;
+pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
-pub(crate) fn option_of<T>(option: Option<T>) -> Read<T> {
-    option.ok_or(Odd("a part is missing"))
+pub(crate) fn required<T>(option: Option<T>) -> Decoded<T> {
+    option.ok_or(DecodeError("a required field is missing"))
 }
 
-pub(crate) fn id_of(id: u64) -> Read<SessionId> {
-    if id == 0 { Err(Odd("session 0")) } else { Ok(SessionId(id)) }
+pub(crate) fn decode_session_id(id: u64) -> Decoded<SessionId> {
+    if id == 0 { Err(DecodeError("session ID is 0")) } else { Ok(SessionId(id)) }
 }
 
-fn mode_of(mode: i32) -> Read<Option<Mode>> {
+fn decode_mode(mode: i32) -> Decoded<Option<Mode>> {
     match proto::Mode::try_from(mode) {
         Ok(proto::Mode::None) => Ok(None),
         Ok(proto::Mode::Shared) => Ok(Some(Mode::Shared)),
         Ok(proto::Mode::Exclusive) => Ok(Some(Mode::Exclusive)),
-        Err(_) => Err(Odd("an unknown mode")),
+        Err(_) => Err(DecodeError("unknown lock mode")),
     }
 }
 
-fn some_mode_of(mode: i32) -> Read<Mode> {
-    mode_of(mode)?.ok_or(Odd("no mode"))
+fn decode_required_mode(mode: i32) -> Decoded<Mode> {
+    decode_mode(mode)?.ok_or(DecodeError("lock mode is missing"))
 }
 
-fn mode_to(mode: Option<Mode>) -> i32 {
+fn encode_mode(mode: Option<Mode>) -> i32 {
     match mode {
         None => proto::Mode::None as i32,
         Some(Mode::Shared) => proto::Mode::Shared as i32,
@@ -64,40 +66,44 @@ impl From<Span> for proto::Span {
     }
 }
 
-pub(crate) fn span_of(span: Option<proto::Span>) -> Read<Span> {
-    let span = option_of(span)?;
-    Span::new(Name(span.start), Name(span.end)).ok_or(Odd("an empty span"))
+pub(crate) fn decode_span(span: Option<proto::Span>) -> Decoded<Span> {
+    let span = required(span)?;
+    Span::new(Name(span.start), Name(span.end)).ok_or(DecodeError("empty span"))
 }
 
-pub(crate) fn held_to(held: &Held) -> proto::Held {
+pub(crate) fn encode_held(held: &Held) -> proto::Held {
     proto::Held {
         start: held.span.start().0,
         end: held.span.end().0,
-        mode: mode_to(Some(held.mode)),
+        mode: encode_mode(Some(held.mode)),
         grant: held.grant.0,
     }
 }
 
-fn held_of(held: &proto::Held) -> Read<Held> {
+fn decode_held(held: &proto::Held) -> Decoded<Held> {
     Ok(Held {
-        span: Span::new(Name(held.start), Name(held.end)).ok_or(Odd("an empty span"))?,
-        mode: some_mode_of(held.mode)?,
+        span: Span::new(Name(held.start), Name(held.end)).ok_or(DecodeError("empty span"))?,
+        mode: decode_required_mode(held.mode)?,
         grant: Grant(held.grant),
     })
 }
 
-pub(crate) fn helds_of(held: &[proto::Held]) -> Read<Vec<Held>> {
-    held.iter().map(held_of).collect()
+pub(crate) fn decode_held_list(held: &[proto::Held]) -> Decoded<Vec<Held>> {
+    held.iter().map(decode_held).collect()
 }
 
-pub(crate) fn owner_to(owner: Owner) -> proto::Owner {
-    proto::Owner { session: owner.session.0, mode: mode_to(Some(owner.mode)), grant: owner.grant.0 }
+pub(crate) fn encode_owner(owner: Owner) -> proto::Owner {
+    proto::Owner {
+        session: owner.session.0,
+        mode: encode_mode(Some(owner.mode)),
+        grant: owner.grant.0,
+    }
 }
 
-pub(crate) fn owner_of(owner: proto::Owner) -> Read<Owner> {
+pub(crate) fn decode_owner(owner: proto::Owner) -> Decoded<Owner> {
     Ok(Owner {
-        session: id_of(owner.session)?,
-        mode: some_mode_of(owner.mode)?,
+        session: decode_session_id(owner.session)?,
+        mode: decode_required_mode(owner.mode)?,
         grant: Grant(owner.grant),
     })
 }
@@ -118,15 +124,15 @@ impl From<&Client> for proto::Client {
     }
 }
 
-pub(crate) fn client_of(client: proto::Client) -> Read<Client> {
+pub(crate) fn decode_client(client: proto::Client) -> Decoded<Client> {
     if client.owner.len() > Client::MAX_TEXT || client.host.len() > Client::MAX_TEXT {
-        return Err(Odd("the name of a client is too long"));
+        return Err(DecodeError("client owner or host name is too long"));
     }
     let kind = match proto::Kind::try_from(client.kind) {
         Ok(proto::Kind::Mount) => Kind::Mount,
         Ok(proto::Kind::Worker) => Kind::Worker,
         Ok(proto::Kind::Tool) => Kind::Tool,
-        Ok(proto::Kind::Unknown) | Err(_) => return Err(Odd("an unknown kind of client")),
+        Ok(proto::Kind::Unknown) | Err(_) => return Err(DecodeError("unknown client kind")),
     };
     Ok(Client {
         owner: client.owner,
@@ -137,29 +143,29 @@ pub(crate) fn client_of(client: proto::Client) -> Read<Client> {
     })
 }
 
-pub(crate) fn acquire_of(acquire: proto::Acquire) -> Read<Acquire> {
-    let need = span_of(acquire.need)?;
-    let wish = span_of(acquire.wish)?;
+pub(crate) fn decode_acquire(acquire: proto::Acquire) -> Decoded<Acquire> {
+    let need = decode_span(acquire.need)?;
+    let wish = decode_span(acquire.wish)?;
     if !wish.covers(need) {
-        return Err(Odd("a wish that does not cover the need"));
+        return Err(DecodeError("optional range does not cover the required range"));
     }
     Ok(Acquire {
         ticket: Ticket(acquire.ticket),
         need,
         wish,
-        mode: some_mode_of(acquire.mode)?,
+        mode: decode_required_mode(acquire.mode)?,
         wait: acquire.wait,
     })
 }
 
-/// Each name less the one before it. Any names can be told so; small numbers, which take little room, come of names
-/// that are in order and near each other.
-fn steps_to(names: &[Name]) -> Vec<u64> {
+/// Delta-encodes names, modulo 2^64. Any sequence can be encoded; sorted, nearby names give small
+/// varints.
+fn encode_deltas(names: &[Name]) -> Vec<u64> {
     let before = std::iter::once(0).chain(names.iter().map(|name| name.0));
     names.iter().zip(before).map(|(name, before)| name.0.wrapping_sub(before)).collect()
 }
 
-fn steps_of(steps: &[u64]) -> Vec<Name> {
+fn decode_deltas(steps: &[u64]) -> Vec<Name> {
     let add = |name: &mut u64, step: &u64| {
         *name = name.wrapping_add(*step);
         Some(Name(*name))
@@ -168,82 +174,82 @@ fn steps_of(steps: &[u64]) -> Vec<Name> {
 }
 
 impl From<&LockOp> for proto::Ask {
-    fn from(ask: &LockOp) -> Self {
+    fn from(op: &LockOp) -> Self {
         use proto::ask::Ask as P;
         Self {
-            ask: Some(match ask {
+            ask: Some(match op {
                 LockOp::Acquire(acquire) => P::Acquire(proto::Acquire {
                     ticket: acquire.ticket.0,
                     need: Some(acquire.need.into()),
                     wish: Some(acquire.wish.into()),
-                    mode: mode_to(Some(acquire.mode)),
+                    mode: encode_mode(Some(acquire.mode)),
                     wait: acquire.wait,
                 }),
                 LockOp::Hint { ticket, names, mode } => P::Hint(proto::Hint {
                     ticket: ticket.0,
-                    steps: steps_to(names),
-                    mode: mode_to(Some(*mode)),
+                    steps: encode_deltas(names),
+                    mode: encode_mode(Some(*mode)),
                 }),
                 LockOp::Cancel(ticket) => P::Cancel(ticket.0),
-                LockOp::Release(held) => P::Release(held_to(held)),
-                LockOp::Downgrade(held) => P::Downgrade(held_to(held)),
+                LockOp::Release(held) => P::Release(encode_held(held)),
+                LockOp::Downgrade(held) => P::Downgrade(encode_held(held)),
                 LockOp::Able => P::Able(proto::Done {}),
                 LockOp::Seen(grant) => P::Seen(grant.0),
-                LockOp::At(group, by) => P::At(groups::at_to(*group, *by)),
-                LockOp::Claim { ticket, claim, patience } => {
-                    P::Claim(claim_to(*ticket, claim, *patience))
+                LockOp::At(group, by) => P::At(groups::encode_group_at(*group, *by)),
+                LockOp::Claim { ticket, claim, patience: wait_mode } => {
+                    P::Claim(encode_lock_request(*ticket, claim, *wait_mode))
                 }
             }),
         }
     }
 }
 
-fn ask_of(ask: proto::Ask) -> Read<LockOp> {
+fn decode_lock_op(op: proto::Ask) -> Decoded<LockOp> {
     use proto::ask::Ask as P;
-    Ok(match option_of(ask.ask)? {
-        P::Acquire(acquire) => LockOp::Acquire(acquire_of(acquire)?),
+    Ok(match required(op.ask)? {
+        P::Acquire(acquire) => LockOp::Acquire(decode_acquire(acquire)?),
         P::Hint(hint) => LockOp::Hint {
             ticket: Ticket(hint.ticket),
-            names: steps_of(&hint.steps),
-            mode: some_mode_of(hint.mode)?,
+            names: decode_deltas(&hint.steps),
+            mode: decode_required_mode(hint.mode)?,
         },
         P::Cancel(ticket) => LockOp::Cancel(Ticket(ticket)),
-        P::Release(held) => LockOp::Release(held_of(&held)?),
-        P::Downgrade(held) => LockOp::Downgrade(held_of(&held)?),
+        P::Release(held) => LockOp::Release(decode_held(&held)?),
+        P::Downgrade(held) => LockOp::Downgrade(decode_held(&held)?),
         P::Able(_) => LockOp::Able,
         P::Seen(grant) => LockOp::Seen(Grant(grant)),
         P::At(at) => {
-            let (group, by) = groups::at_of(Some(at))?;
+            let (group, by) = groups::decode_group_at(Some(at))?;
             LockOp::At(group, by)
         }
         P::Claim(claim) => {
-            let (ticket, claim, patience) = claim_of(claim)?;
-            LockOp::Claim { ticket, claim, patience }
+            let (ticket, claim, wait_mode) = decode_lock_request(claim)?;
+            LockOp::Claim { ticket, claim, patience: wait_mode }
         }
     })
 }
 
-pub(crate) fn asks_of(asks: Vec<proto::Ask>) -> Read<Vec<LockOp>> {
-    asks.into_iter().map(ask_of).collect()
+pub(crate) fn decode_lock_ops(asks: Vec<proto::Ask>) -> Decoded<Vec<LockOp>> {
+    asks.into_iter().map(decode_lock_op).collect()
 }
 
 impl From<&Event> for proto::Event {
     fn from(event: &Event) -> Self {
         use proto::event::Event as P;
-        let all = |held: &[Held]| held.iter().map(held_to).collect();
+        let all = |held: &[Held]| held.iter().map(encode_held).collect();
         Self {
             event: Some(match event {
                 Event::Snapshot { seq, newest, view, held, waiting } => {
                     P::Snapshot(proto::Snapshot {
                         seq: seq.0,
                         newest: newest.0,
-                        view: view.as_ref().map(groups::view_to),
+                        view: view.as_ref().map(groups::encode_view),
                         held: all(held),
                         waiting: waiting.iter().map(|ticket| ticket.0).collect(),
                     })
                 }
                 Event::Adopted { group, by, held, waiting } => P::Adopted(proto::Adopted {
-                    group: Some(groups::at_to(*group, *by)),
+                    group: Some(groups::encode_group_at(*group, *by)),
                     held: all(held),
                     waiting: waiting.iter().map(|ticket| ticket.0).collect(),
                 }),
@@ -253,13 +259,14 @@ impl From<&Event> for proto::Event {
                 }
                 Event::Refused(ticket) => P::Refused(ticket.0),
                 Event::Full(ticket) => P::Full(ticket.0),
-                Event::Revoke { span, keep } => {
-                    P::Revoke(proto::Revoke { span: Some((*span).into()), keep: mode_to(*keep) })
-                }
+                Event::Revoke { span, keep } => P::Revoke(proto::Revoke {
+                    span: Some((*span).into()),
+                    keep: encode_mode(*keep),
+                }),
                 Event::Recover { dead, held } => {
                     P::Recover(proto::Recover { dead: dead.0, held: all(held) })
                 }
-                Event::Claimed(ticket, claimed) => P::Claimed(claimed_to(*ticket, claimed)),
+                Event::Claimed(ticket, claimed) => P::Claimed(encode_outcome(*ticket, claimed)),
                 Event::Report => P::Report(proto::Done {}),
                 Event::Ended => P::Ended(proto::Done {}),
             }),
@@ -267,39 +274,41 @@ impl From<&Event> for proto::Event {
     }
 }
 
-pub(crate) fn event_of(event: proto::Event) -> Read<Event> {
+pub(crate) fn decode_event(event: proto::Event) -> Decoded<Event> {
     use proto::event::Event as P;
-    Ok(match option_of(event.event)? {
+    Ok(match required(event.event)? {
         P::Snapshot(snapshot) => Event::Snapshot {
             seq: Seq(snapshot.seq),
             newest: Grant(snapshot.newest),
-            view: snapshot.view.map(groups::view_of).transpose()?,
-            held: helds_of(&snapshot.held)?,
+            view: snapshot.view.map(groups::decode_view).transpose()?,
+            held: decode_held_list(&snapshot.held)?,
             waiting: snapshot.waiting.into_iter().map(Ticket).collect(),
         },
         P::Adopted(adopted) => {
-            let (group, by) = groups::at_of(adopted.group)?;
+            let (group, by) = groups::decode_group_at(adopted.group)?;
             Event::Adopted {
                 group,
                 by,
-                held: helds_of(&adopted.held)?,
+                held: decode_held_list(&adopted.held)?,
                 waiting: adopted.waiting.into_iter().map(Ticket).collect(),
             }
         }
         P::Shards(shards) => Event::Shards(shards),
-        P::Granted(granted) => {
-            Event::Granted { ticket: Ticket(granted.ticket), held: helds_of(&granted.held)? }
-        }
+        P::Granted(granted) => Event::Granted {
+            ticket: Ticket(granted.ticket),
+            held: decode_held_list(&granted.held)?,
+        },
         P::Refused(ticket) => Event::Refused(Ticket(ticket)),
         P::Full(ticket) => Event::Full(Ticket(ticket)),
         P::Revoke(revoke) => {
-            Event::Revoke { span: span_of(revoke.span)?, keep: mode_of(revoke.keep)? }
+            Event::Revoke { span: decode_span(revoke.span)?, keep: decode_mode(revoke.keep)? }
         }
-        P::Recover(recover) => {
-            Event::Recover { dead: id_of(recover.dead)?, held: helds_of(&recover.held)? }
-        }
+        P::Recover(recover) => Event::Recover {
+            dead: decode_session_id(recover.dead)?,
+            held: decode_held_list(&recover.held)?,
+        },
         P::Claimed(claimed) => {
-            let (ticket, claimed) = claimed_of(&claimed)?;
+            let (ticket, claimed) = decode_outcome(&claimed)?;
             Event::Claimed(ticket, claimed)
         }
         P::Report(_) => Event::Report,
@@ -308,7 +317,7 @@ pub(crate) fn event_of(event: proto::Event) -> Read<Event> {
 }
 
 impl Command {
-    /// The command as bytes of the replicated log.
+    /// Encodes the command as an entry of the replicated log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         use proto::command::Command as P;
@@ -337,37 +346,37 @@ impl Command {
         proto::Command { command: Some(command) }.encode_to_vec()
     }
 
-    /// What an entry of the log says, for those who watch a table; nothing if it makes no sense.
+    /// Decodes a log entry for an observer such as the simulator. Returns `None` if it is invalid.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         Self::decode(bytes).ok()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Read<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Decoded<Self> {
         use proto::command::Command as P;
         let command =
-            proto::Command::decode(bytes).map_err(|_| Odd("not a message of this protocol"))?;
-        Ok(match option_of(command.command)? {
+            proto::Command::decode(bytes).map_err(|_| DecodeError("cannot decode command"))?;
+        Ok(match required(command.command)? {
             P::Open(open) => {
-                Self::Open { client: client_of(option_of(open.client)?)?, replace: open.replace }
+                Self::Open { client: decode_client(required(open.client)?)?, replace: open.replace }
             }
             P::Batch(batch) => Self::Batch {
-                session: id_of(batch.session)?,
+                session: decode_session_id(batch.session)?,
                 seq: Seq(batch.seq),
-                asks: asks_of(batch.asks)?,
+                asks: decode_lock_ops(batch.asks)?,
             },
-            P::Expire(session) => Self::Expire(id_of(session)?),
+            P::Expire(session) => Self::Expire(decode_session_id(session)?),
             P::Recovered(recovered) => Self::Recovered {
-                dead: id_of(recovered.dead)?,
-                by: id_of(recovered.by)?,
+                dead: decode_session_id(recovered.dead)?,
+                by: decode_session_id(recovered.by)?,
                 seen: Grant(recovered.seen),
             },
-            P::Group(command) => Self::Group(groups::command_of(command)?),
-            P::Close(session) => Self::Close(id_of(session)?),
+            P::Group(command) => Self::Group(groups::decode_group_command(command)?),
+            P::Close(session) => Self::Close(decode_session_id(session)?),
             P::Tree(change) => Self::Tree {
-                session: id_of(change.session)?,
+                session: decode_session_id(change.session)?,
                 seq: Seq(change.seq),
-                ops: ops_of(change.ops)?,
+                ops: decode_ops(change.ops)?,
             },
         })
     }
@@ -383,29 +392,29 @@ impl Reply {
             Self::Refused => P::Refused(proto::Done {}),
             Self::Malformed => P::Malformed(proto::Done {}),
             Self::Tree(changed) => P::Tree((&changed).into()),
-            Self::Moved { group, by } => P::Moved(groups::at_to(group, by)),
+            Self::Moved { group, by } => P::Moved(groups::encode_group_at(group, by)),
             Self::Unmet => P::Unmet(proto::Done {}),
             Self::Group(reply) => P::Group(reply.into()),
         };
         proto::Reply { reply: Some(reply) }.encode_to_vec()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Read<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Decoded<Self> {
         use proto::reply::Reply as P;
-        let reply = proto::Reply::decode(bytes).map_err(|_| Odd("not a reply"))?;
-        Ok(match option_of(reply.reply)? {
-            P::Opened(session) => Self::Opened(id_of(session)?),
+        let reply = proto::Reply::decode(bytes).map_err(|_| DecodeError("cannot decode reply"))?;
+        Ok(match required(reply.reply)? {
+            P::Opened(session) => Self::Opened(decode_session_id(session)?),
             P::Done(_) => Self::Done,
             P::Expired(_) => Self::Expired,
             P::Refused(_) => Self::Refused,
             P::Malformed(_) => Self::Malformed,
-            P::Tree(changed) => Self::Tree(changed_of(changed)?),
+            P::Tree(changed) => Self::Tree(decode_op_results(changed)?),
             P::Moved(at) => {
-                let (group, by) = groups::at_of(Some(at))?;
+                let (group, by) = groups::decode_group_at(Some(at))?;
                 Self::Moved { group, by }
             }
             P::Unmet(_) => Self::Unmet,
-            P::Group(reply) => Self::Group(groups::reply_of(reply)?),
+            P::Group(reply) => Self::Group(groups::decode_group_reply(reply)?),
         })
     }
 }
@@ -431,10 +440,10 @@ impl From<&SessionRow> for proto::SessionRow {
     }
 }
 
-pub(crate) fn session_row_of(row: proto::SessionRow) -> Read<SessionRow> {
+pub(crate) fn decode_session_row(row: proto::SessionRow) -> Decoded<SessionRow> {
     Ok(SessionRow {
-        session: id_of(row.session)?,
-        client: client_of(option_of(row.client)?)?,
+        session: decode_session_id(row.session)?,
+        client: decode_client(required(row.client)?)?,
         live: row.live,
         recoverer: (row.recoverer != 0).then_some(SessionId(row.recoverer)),
         lease_left: Duration::from_millis(row.lease_left_ms),
@@ -450,42 +459,42 @@ impl From<&LockRows> for proto::LockRows {
     fn from(rows: &LockRows) -> Self {
         let locks = rows.locks.iter().map(|row| proto::LockRow {
             span: Some(row.span.into()),
-            owners: row.owners.iter().copied().map(owner_to).collect(),
+            owners: row.owners.iter().copied().map(encode_owner).collect(),
             held_ms: row.held.map(millis),
         });
         let waiters = rows.waiters.iter().map(|row| proto::WaiterRow {
             session: row.session.0,
             need: Some(row.need.into()),
-            mode: mode_to(Some(row.mode)),
+            mode: encode_mode(Some(row.mode)),
             r#for: row.on.iter().map(|on| on.0).collect(),
             waited_ms: millis(row.waited),
         });
-        let claims = rows.claims.iter().map(claim_row_to).collect();
+        let claims = rows.claims.iter().map(encode_advisory_row).collect();
         Self { locks: locks.collect(), waiters: waiters.collect(), cut: rows.cut, claims }
     }
 }
 
-pub(crate) fn lock_rows_of(rows: proto::LockRows) -> Read<LockRows> {
+pub(crate) fn decode_lock_rows(rows: proto::LockRows) -> Decoded<LockRows> {
     let lock = |row: proto::LockRow| {
         Ok(LockRow {
-            span: span_of(row.span)?,
-            owners: row.owners.into_iter().map(owner_of).collect::<Read<_>>()?,
+            span: decode_span(row.span)?,
+            owners: row.owners.into_iter().map(decode_owner).collect::<Decoded<_>>()?,
             held: row.held_ms.map(Duration::from_millis),
         })
     };
     let waiter = |row: proto::WaiterRow| {
         Ok(WaiterRow {
-            session: id_of(row.session)?,
-            need: span_of(row.need)?,
-            mode: some_mode_of(row.mode)?,
+            session: decode_session_id(row.session)?,
+            need: decode_span(row.need)?,
+            mode: decode_required_mode(row.mode)?,
             on: row.r#for.into_iter().map(SessionId).collect(),
             waited: Duration::from_millis(row.waited_ms),
         })
     };
     Ok(LockRows {
-        locks: rows.locks.into_iter().map(lock).collect::<Read<_>>()?,
-        waiters: rows.waiters.into_iter().map(waiter).collect::<Read<_>>()?,
-        claims: rows.claims.into_iter().map(claim_row_of).collect::<Read<_>>()?,
+        locks: rows.locks.into_iter().map(lock).collect::<Decoded<_>>()?,
+        waiters: rows.waiters.into_iter().map(waiter).collect::<Decoded<_>>()?,
+        claims: rows.claims.into_iter().map(decode_advisory_row).collect::<Decoded<_>>()?,
         cut: rows.cut,
     })
 }
@@ -494,19 +503,19 @@ pub(crate) fn lock_rows_of(rows: proto::LockRows) -> Read<LockRows> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::{steps_of, steps_to};
+    use super::{decode_deltas, encode_deltas};
     use crate::protocol::name::Name;
 
     proptest! {
         #[test]
-        fn steps_tell_any_names_in_any_order(names in prop::collection::vec(any::<u64>().prop_map(Name), 0..50)) {
-            prop_assert_eq!(steps_of(&steps_to(&names)), names);
+        fn delta_encoding_round_trips(names in prop::collection::vec(any::<u64>().prop_map(Name), 0..50)) {
+            prop_assert_eq!(decode_deltas(&encode_deltas(&names)), names);
         }
     }
 
     #[test]
-    fn neighbours_cost_a_byte_each() {
+    fn adjacent_names_have_deltas_of_one() {
         let names: Vec<Name> = (0..1000).map(|index| Name::new(9, 4, index)).collect();
-        assert!(steps_to(&names)[1..].iter().all(|step| *step == 1));
+        assert!(encode_deltas(&names)[1..].iter().all(|step| *step == 1));
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong for a client of the lock service.
+//! Errors that lock service clients can receive.
 
 use crate::protocol::{
     group::{LockGroup, MoveId},
@@ -9,58 +9,63 @@ use crate::protocol::{
 /// An error of the lock service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The session's lease ran out or the service ended it.
+    /// The lease expired, or the service ended the session.
     #[error("the session's lease is lost; unmount and mount again")]
     Expired,
-    /// No coordinator could answer before the deadline.
+    /// No coordinator replied before the deadline.
     #[error("no coordinator answered before the deadline; are the coordinators up?")]
     Unreachable,
-    /// The wait for other holders reached its deadline.
-    #[error("the lock was not given up before the deadline")]
+    /// The deadline passed while waiting for other holders.
+    #[error("timed out waiting for another holder to release the lock")]
     Deadline,
-    /// The session holds, or waits for, as much as one session may.
-    #[error("this session holds or waits for as many locks as one may; give some up first")]
+    /// The session has reached its limit of held or awaited locks.
+    #[error("this session has reached its limit of held or awaited locks; release some first")]
     Full,
-    /// The registry did not do what was asked of a node.
+    /// The registry rejected an operation or query on a node.
     #[error("registry node {path}: {why}")]
     Node {
-        /// Which.
+        /// The node.
         path: NodePath,
-        /// Why.
+        /// The reason.
         why: NodeError,
     },
-    /// No path of the registry.
+    /// A registry path is invalid.
     #[error(transparent)]
     Path(#[from] BadPath),
-    /// The session cannot end while it recovers another.
-    #[error("the session still recovers another one; close it again when that is done")]
+    /// The session cannot close while it is recovering another session.
+    #[error("the session is still recovering another session; close it after the recovery")]
     Recovering,
     /// The session was closed by this client.
     #[error("the session is closed")]
     Closed,
-    /// This coordinator does not lead; asks go to the leader. Clerks find it by themselves.
-    #[error("this coordinator does not lead the lock service (leader: {leader:?}); ask another")]
+    /// This coordinator is not the leader. A [`Router`](crate::Router) retries at the leader.
+    #[error("this coordinator is not the lock service leader (leader: {leader:?}); try another")]
     NotLeader {
         /// The leader's node id, if known.
         leader: Option<u64>,
     },
-    /// The names lie in lock groups of which not all need be at one place. Ask for each segment.
+    /// The span crosses lock groups, which may be on different shards. Lock each segment
+    /// separately.
     #[error(
-        "the names lie in several lock groups, which this cluster keeps apart; ask for fewer at once"
+        "the range crosses lock groups, which may be on different shards; lock one segment at \
+         a time"
     )]
     Straddles,
-    /// A group is not served at this shard; all of the call was refused. Clerks follow by themselves.
-    #[error("lock group {} is not served here since move {}", .group.number(), .by.0)]
+    /// This shard does not serve a lock group, and rejected the whole call. Clerks reroute
+    /// automatically.
+    #[error("lock group {} left this shard in move {}", .group.number(), .by.0)]
     Moved {
-        /// Which.
+        /// The lock group.
         group: LockGroup,
-        /// The move that takes it, or took it, away.
+        /// The move that is taking, or took, the group away.
         by: MoveId,
     },
-    /// This shard has not been told of the session yet.
-    #[error("this shard of the lock service does not know the session yet; ask again")]
+    /// The home shard has not yet announced the session to this shard.
+    #[error("this lock service shard does not know the session yet; retry")]
     Unmet,
-    /// A peer said something that this program does not understand, or refused the call.
-    #[error("the lock service and this client do not agree: {0}; do both run the same version?")]
+    /// A peer sent an invalid message or rejected the call.
+    #[error(
+        "lock service protocol error: {0}; check that client and server run compatible versions"
+    )]
     Protocol(String),
 }

@@ -1,14 +1,14 @@
-//! Lock groups: the parts into which all names are divided, each of which lies at one shard, that is
-//! in one replicated table, and can be moved to another (Frangipani, section 6). All names of one
-//! segment are in one group, so that whoever owns a segment deals with one shard.
+//! Lock groups partition the name space (Frangipani, section 6).
 //!
-//! It does not know which group lies where; that is in `table::directory` and `table::slots`.
+//! Each group is served by one shard, a replicated lock table, and can move to another. All names
+//! of a segment are in one group, so the owner of a segment talks to one shard. `table::directory`
+//! and `table::slots` track where each group is.
 
 use std::collections::BTreeSet;
 
 use crate::protocol::name::{Name, Span};
 
-/// A part of all names.
+/// One partition of the lock name space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LockGroup(u8);
 
@@ -16,50 +16,51 @@ pub struct LockGroup(u8);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Shard(pub u32);
 
-/// The number of a move of a group: later moves, of any group, have larger ones. 0 stands for where
-/// a group was from the beginning.
+/// Identifies a move of a lock group. IDs increase across all groups; 0 means the initial
+/// placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct MoveId(pub u64);
 
 impl Shard {
-    /// Where the sessions, the registry and the assignment of groups live; also all groups at first.
+    /// The home shard stores the sessions, the registry and the group assignment. All groups start
+    /// there.
     pub const HOME: Self = Self(0);
-    /// The most shards of a cluster: more than one for each group would have nothing to do.
+    /// The maximum number of shards: one per lock group.
     pub const MAX_COUNT: u32 = LockGroup::COUNT as u32;
 }
 
-/// Segments of a span that are looked at one by one; of a longer one every group is taken to be part.
-const MOST_SEGMENTS: u64 = 4096;
+/// A span with more segments than this is assumed to touch every group.
+const MAX_SCANNED_SEGMENTS: u64 = 4096;
 
 fn segment(name: Name) -> u64 {
     name.0 >> Name::INDEX_BITS
 }
 
 impl LockGroup {
-    /// How many there are (100 in the paper).
+    /// The number of lock groups, as in the Frangipani paper.
     pub const COUNT: u8 = 100;
 
-    /// The group with a number below [`LockGroup::COUNT`].
+    /// Returns `None` unless `number` is below [`LockGroup::COUNT`].
     #[must_use]
     pub const fn new(number: u8) -> Option<Self> {
         if number < Self::COUNT { Some(Self(number)) } else { None }
     }
 
-    /// Its number.
+    /// The group's number.
     #[must_use]
     pub const fn number(self) -> u8 {
         self.0
     }
 
-    /// All of them.
+    /// Iterates over all groups.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..Self::COUNT).map(Self)
     }
 
-    /// The group of a name: by its kind and segment, scattered so that neighbours spread.
+    /// The group of `name`: a hash of its kind and segment, which spreads adjacent segments.
     #[must_use]
     pub const fn of(name: Name) -> Self {
-        // The finalizer of splitmix64: part of the format of every table, never to be changed.
+        // The SplitMix64 finalizer. Stored tables depend on this function: never change it.
         let mut mixed = (name.0 >> Name::INDEX_BITS).wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -70,13 +71,13 @@ impl LockGroup {
     #[must_use]
     pub fn touched(span: Span) -> BTreeSet<Self> {
         let (first, last) = segments(span);
-        if last - first >= MOST_SEGMENTS {
+        if last - first >= MAX_SCANNED_SEGMENTS {
             return Self::all().collect();
         }
         (first..=last).map(|segment| Self::of(Name(segment << Name::INDEX_BITS))).collect()
     }
 
-    /// The only group that has names in `span`, if there is but one segment in it.
+    /// The group of `span`, if the span lies within a single segment.
     #[must_use]
     pub fn only(span: Span) -> Option<Self> {
         let (first, last) = segments(span);
@@ -98,18 +99,18 @@ pub(crate) fn clip(need: Span, wish: Span) -> Span {
     hull.unwrap_or(need)
 }
 
-/// Whether two spans meet where one segment ends and another begins.
-pub(crate) const fn is_border(name: Name) -> bool {
+/// Whether `name` is the first name of a segment.
+pub(crate) const fn is_segment_start(name: Name) -> bool {
     name.index() == 0
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{LockGroup, clip, is_border};
+    use super::{LockGroup, clip, is_segment_start};
     use crate::protocol::name::{Name, Span};
 
     #[test]
-    fn all_names_of_a_segment_are_in_one_group_and_segments_spread_evenly() {
+    fn segments_spread_evenly_over_groups() {
         let mut counts = [0_u32; LockGroup::COUNT as usize];
         for segment in 0..10_000 {
             let group = LockGroup::of(Name::new(1, segment, 0));
@@ -117,19 +118,19 @@ mod tests {
             assert_eq!(LockGroup::only(Span::segment(1, segment, 1 << 24)), Some(group));
             counts[group.number() as usize] += 1;
         }
-        let (least, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
-        assert!(*least > 60 && *most < 150, "{least}..{most}");
+        let (min_count, max_count) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+        assert!(*min_count > 60 && *max_count < 150, "{min_count}..{max_count}");
     }
 
     #[test]
-    fn the_group_of_a_name_never_changes() {
+    fn group_hash_is_stable() {
         let groups = [(1, 0), (1, 1), (2, 0), (3, 77)]
             .map(|(kind, segment)| LockGroup::of(Name::new(kind, segment, 0)).number());
-        assert_eq!(groups, [56, 67, 82, 43], "a table on disk is divided by this");
+        assert_eq!(groups, [56, 67, 82, 43], "stored tables depend on this hash");
     }
 
     #[test]
-    fn a_span_over_several_segments_touches_their_groups() {
+    fn wide_span_touches_several_groups() {
         let (one, two) = (Name::new(1, 5, 3), Name::new(1, 6, 3));
         let span = Span::new(one, two).unwrap();
         assert_eq!(LockGroup::only(span), None);
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_is_clipped_to_the_segments_of_its_need() {
+    fn wish_is_clipped_to_needed_segments() {
         let need = Span::one(Name::new(1, 5, 3));
         let all = Span::new(Name(0), Name(u64::MAX)).unwrap();
         assert_eq!(clip(need, all), Span::segment(1, 5, 1 << 24));
@@ -148,6 +149,6 @@ mod tests {
         assert_eq!(clip(need, part), part);
         let last = Span::one(Name(u64::MAX - 1));
         assert_eq!(clip(last, all).end(), Name(u64::MAX));
-        assert!(is_border(Name::new(1, 6, 0)) && !is_border(Name::new(1, 6, 1)));
+        assert!(is_segment_start(Name::new(1, 6, 0)) && !is_segment_start(Name::new(1, 6, 1)));
     }
 }

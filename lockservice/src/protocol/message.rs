@@ -1,12 +1,13 @@
-//! What a clerk asks, what the service tells it, and what goes through the replicated log. How
-//! these look as bytes is in `convert`; what they do to the locks is in `table`.
+//! Clerk requests, service events, and the commands of the replicated log.
+//!
+//! `convert` defines their encoding, and `table` their effect.
 
 use std::{fmt, time::Duration};
 
 use crate::protocol::{
-    advisory::{LockRequest, AdvisoryLockRow, LockOutcome, WaitMode},
+    advisory::{AdvisoryLockRow, LockOutcome, LockRequest, WaitMode},
     group::{LockGroup, MoveId},
-    message::registry::{OpResults, Op},
+    message::registry::{Op, OpResults},
     name::{Grant, Held, Mode, Name, SessionId, Span},
 };
 
@@ -14,134 +15,135 @@ mod groups;
 pub(crate) mod registry;
 
 pub use groups::{
-    Assignment, LocksToRecover, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart, ShardView,
+    Assignment, GroupCommand, GroupPart, GroupReply, GroupRow, LoadRow, LocksToRecover,
+    SessionUpdate, ShardView,
 };
 
 #[doc(hidden)]
 pub use crate::compat::message::*;
 
-/// Names a question of a clerk, so that the answer can be matched to it.
+/// Identifies a request within a session, so that the reply can be matched to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
-/// Numbers the batches of one session; each is applied once, in order.
+/// The sequence number of a session's batch. Batches are applied once each, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Seq(pub u64);
 
 /// A request for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Acquire {
-    /// Names the request.
+    /// Identifies the request.
     pub ticket: Ticket,
-    /// What must be given, whole.
+    /// The required range, granted entirely or not at all.
     pub need: Span,
-    /// What may be given around it as far as it is free; covers `need`.
+    /// An optional larger range that covers `need`. Its free part around `need` is granted too.
     pub wish: Span,
-    /// How.
+    /// The requested mode.
     pub mode: Mode,
     /// Whether to wait for other holders.
     pub wait: bool,
 }
 
-/// One thing that a clerk asks for.
+/// One operation in a clerk's batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LockOp {
-    /// A lock.
+    /// Acquires a lock.
     Acquire(Acquire),
-    /// Those of many names that are free.
+    /// Acquires those of `names` that are free, without waiting or revoking.
     Hint {
-        /// Names the request.
+        /// Identifies the request.
         ticket: Ticket,
-        /// The names.
+        /// The names to try.
         names: Vec<Name>,
-        /// How.
+        /// The requested mode.
         mode: Mode,
     },
-    /// No longer wait. If it was granted meanwhile, that stays.
+    /// Cancels a waiting request. A lock that was already granted stays held.
     Cancel(Ticket),
-    /// Takes back what the session holds in the span, if it still holds it in that mode under that
-    /// number: a newer grant of the same names may be on its way to the clerk, and stays.
+    /// Releases the span, but only the parts still held with this mode and grant number. A newer
+    /// grant of the same names may be in flight to the clerk, and must survive.
     Release(Held),
-    /// What the session holds exclusively in the span under that number becomes shared.
+    /// Downgrades to shared the parts of the span that are held exclusively under this grant
+    /// number.
     Downgrade(Held),
-    /// From now on the session can recover dead ones.
+    /// Declares that the session can now recover dead sessions.
     Able,
-    /// A number that the session has seen, here or at another shard: later grants go past it.
+    /// The highest grant number that the session has seen on any shard. Later grants exceed it.
     Seen(Grant),
-    /// The session has been told by this move that the group is served here, and of nothing later. What
-    /// it asks of a group that was ever moved counts only so: it might not have heard yet what it has.
+    /// The latest move of this group that the clerk knows. Operations on a moved group are accepted
+    /// only with its current move ID, which proves that the clerk has received the group's state.
     At(LockGroup, MoveId),
-    /// An advisory lock. A ticket that is still open may be asked about again: what was done stays.
+    /// Sets or releases an advisory lock. Idempotent, so an unanswered ticket may be resent.
     Claim {
-        /// Names the request.
+        /// Identifies the request.
         ticket: Ticket,
-        /// What.
+        /// The lock to set or release.
         claim: LockRequest,
-        /// What to do if others are in the way.
+        /// What to do on conflict.
         patience: WaitMode,
     },
 }
 
-/// What the service tells a session, in the order of the log.
+/// A notification from the service to a session. Events arrive in log order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The first event of each stream.
     Snapshot {
-        /// The last batch of the session that was applied.
+        /// The session's last applied batch.
         seq: Seq,
-        /// The highest number of an exclusive grant that the session was given.
+        /// The highest exclusive grant number given to the session.
         newest: Grant,
-        /// Which groups it tells of; `None`: there is but one shard, and it tells of all.
+        /// The groups that the snapshot covers. `None` means all: there is only one shard.
         view: Option<ShardView>,
-        /// All that it holds of them.
+        /// The session's locks in those groups.
         held: Vec<Held>,
-        /// The tickets that wait.
+        /// The session's waiting requests.
         waiting: Vec<Ticket>,
     },
-    /// A group is served at this shard from here on.
+    /// This shard now serves a group.
     Adopted {
-        /// Which.
+        /// The group.
         group: LockGroup,
-        /// By which move.
+        /// The move that brought the group here.
         by: MoveId,
-        /// All that the session holds of it.
+        /// The session's locks in the group.
         held: Vec<Held>,
-        /// The tickets that wait for names of it.
+        /// The session's waiting requests in the group.
         waiting: Vec<Ticket>,
     },
-    /// There are so many shards now.
+    /// The number of shards has grown to this value.
     Shards(u32),
-    /// The answer to an acquire (its need is now held whole) or to a hint (perhaps nothing).
+    /// Replies to an acquire, whose `need` is now fully held, or to a hint.
     Granted {
-        /// What was asked.
+        /// The request.
         ticket: Ticket,
-        /// What came to what the session held.
+        /// The newly granted ranges. May be empty.
         held: Vec<Held>,
     },
-    /// The answer to an acquire that does not wait, when the need is not free; or to a cancel, when
-    /// the acquire still waited.
+    /// A non-waiting acquire met a conflict, or a waiting acquire was cancelled.
     Refused(Ticket),
-    /// The answer to an acquire of a session that holds, or waits for, as much as one may.
+    /// An acquire failed because the session has reached its limit of held or awaited locks.
     Full(Ticket),
-    /// Somebody waits for the span.
+    /// Another session is waiting for the span: release or downgrade it.
     Revoke {
-        /// The names.
+        /// The names to give up.
         span: Span,
-        /// What may stay.
+        /// The strongest mode that the session may keep.
         keep: Option<Mode>,
     },
-    /// This session is to recover a dead one.
+    /// Asks this session to recover a dead session.
     Recover {
-        /// The dead one.
+        /// The dead session.
         dead: SessionId,
-        /// All that it held.
+        /// The dead session's locks on this shard.
         held: Vec<Held>,
     },
-    /// The answer to a claim.
+    /// Replies to an advisory lock request.
     Claimed(Ticket, LockOutcome),
-    /// Somebody asks for fresh numbers: renew now.
+    /// Asks the clerk to renew now, so that a status query gets fresh stats.
     Report,
-    /// The session is over.
+    /// The session has ended.
     Ended,
 }
 
@@ -152,7 +154,7 @@ pub enum Kind {
     Mount,
     /// A MapReduce worker.
     Worker,
-    /// A command that comes and goes.
+    /// A short-lived command.
     Tool,
 }
 
@@ -166,191 +168,192 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Who opens a session.
+/// Describes the client that opens a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Client {
-    /// Stays the same over restarts of the same client (a mount point, a data directory).
+    /// An identity that survives restarts of the client, such as a mount point or data directory.
     pub owner: String,
-    /// The machine.
+    /// The host name.
     pub host: String,
-    /// What it is.
+    /// The kind of client.
     pub kind: Kind,
-    /// Whether it can recover dead sessions now. A clerk says so by [`LockOp::Able`] when a recoverer
-    /// was attached, not before: whoever is chosen and cannot yet would hold up what others wait for.
+    /// Whether the client can recover dead sessions. A clerk sets this with [`LockOp::Able`] only
+    /// after a recoverer is attached: choosing a client that is not ready would stall the waiters.
     pub able: bool,
-    /// A random number: an opening that is asked for twice with it happens once.
+    /// A random number that makes retries of the open request idempotent.
     pub nonce: u64,
 }
 
 impl Client {
-    /// The most bytes of `owner` and of `host`.
+    /// The maximum length of `owner` and of `host`, in bytes.
     pub const MAX_TEXT: usize = 4096;
 }
 
 /// An entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// A new session.
+    /// Opens a session.
     Open {
-        /// Whose.
+        /// The client.
         client: Client,
-        /// The client proves by other means that its older sessions are dead: they end at once.
+        /// Expires the owner's older sessions at once. The client must know that they are dead.
         replace: bool,
     },
-    /// Asks of one session, applied in order.
+    /// Lock operations of one session, applied in order.
     Batch {
-        /// Whose.
+        /// The sender.
         session: SessionId,
-        /// Each number is applied once.
+        /// Deduplicates retries.
         seq: Seq,
-        /// What.
+        /// The operations.
         asks: Vec<LockOp>,
     },
-    /// The session's lease ran out.
+    /// The session's lease expired.
     Expire(SessionId),
-    /// The dead session's business is done: its locks pass on.
+    /// Recovery of a dead session is complete, so its locks are released.
     Recovered {
-        /// The dead one.
+        /// The dead session.
         dead: SessionId,
-        /// Who did it.
+        /// The recoverer.
         by: SessionId,
-        /// The newest number of a grant at any shard when the dead one was dead there.
+        /// The highest grant number on any shard after that shard learned of the death.
         seen: Grant,
     },
-    /// The session gave everything up and goes. Refused while it recovers another, which nobody else
-    /// may take over: from then on it is given no more of them.
+    /// Closes a session that has flushed its state. Refused while the session is recovering
+    /// another, because no other session may take over that recovery; the session is then assigned
+    /// no more.
     Close(SessionId),
-    /// Changes of the registry, in order.
+    /// Registry operations, applied in order.
     Tree {
-        /// Whose.
+        /// The sender.
         session: SessionId,
-        /// Each number is applied once.
+        /// Deduplicates retries.
         seq: Seq,
-        /// What.
+        /// The operations.
         ops: Vec<Op>,
     },
-    /// Something about shards and lock groups.
+    /// A command about shards and lock groups.
     Group(GroupCommand),
 }
 
-/// What a command answers.
+/// The result of a [`Command`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     /// The new session.
     Opened(SessionId),
-    /// Done, now or before.
+    /// The command was applied, now or by an earlier attempt.
     Done,
     /// There is no such live session.
     Expired,
-    /// Not this session's to say.
+    /// The sender may not issue this command.
     Refused,
-    /// The command could not be read.
+    /// The command could not be decoded.
     Malformed,
-    /// What became of changes of the registry.
+    /// The results of registry operations.
     Tree(OpResults),
-    /// The whole batch was refused: a group of it is not served here. See the move with this number.
+    /// The whole batch was rejected because this shard does not serve one of its groups.
     Moved {
-        /// Which group.
+        /// The group.
         group: LockGroup,
-        /// The move that takes it, or took it, away.
+        /// The move that is taking, or took, the group away.
         by: MoveId,
     },
-    /// This shard has not been told of the session yet: ask again.
+    /// The home shard has not yet announced the session to this shard. Retry.
     Unmet,
-    /// To what is about groups.
+    /// The result of a [`GroupCommand`].
     Group(GroupReply),
 }
 
-/// What a clerk says when it renews its lease.
+/// The payload of a lease renewal.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Renewal {
-    /// Numbers for `plumeria status` (a JSON object, or empty).
+    /// Stats for `plumeria status`: a JSON object, or empty.
     pub report: String,
-    /// Revocations that it knows of and has not answered yet. A holder that is in somebody's way
-    /// and says that it knows of none is told again, and then fenced.
+    /// The number of revocations in progress. If a holder blocks a waiter but reports none, the
+    /// service resends the revocation, and later fences the holder.
     pub flushing: u32,
 }
 
 /// A session that was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// Its id.
+    /// The session ID.
     pub session: SessionId,
-    /// How long each renewal is good for.
+    /// The lease duration that each renewal gives.
     pub lease: Duration,
 }
 
 /// A session as `plumeria sessions` and `status` show it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionRow {
-    /// Its id.
+    /// The session ID.
     pub session: SessionId,
-    /// Whose.
+    /// The client that opened the session.
     pub client: Client,
-    /// Whether it lives; else it awaits its recovery.
+    /// False if the session is dead and awaits recovery.
     pub live: bool,
-    /// Who recovers it.
+    /// The session assigned to recover this one.
     pub recoverer: Option<SessionId>,
-    /// Time to the end of its lease by the leader's clock.
+    /// The remaining lease time, by the leader's clock.
     pub lease_left: Duration,
-    /// The numbers of its last renewal (a JSON object, or empty).
+    /// The stats from the last renewal: a JSON object, or empty.
     pub report: String,
-    /// Spans that it holds.
+    /// The number of spans held.
     pub spans: u64,
-    /// Names that it holds.
+    /// The number of names held.
     pub names: u64,
-    /// Acquires of it that wait.
+    /// The number of waiting acquires.
     pub waiting: u64,
-    /// Revocations that it has not answered yet, by its last renewal.
+    /// The number of revocations in progress at the last renewal.
     pub flushing: u32,
 }
 
-/// Who holds a span.
+/// A holder of a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
     /// The session.
     pub session: SessionId,
-    /// How.
+    /// The mode held.
     pub mode: Mode,
-    /// The number of the grant.
+    /// The grant number.
     pub grant: Grant,
 }
 
 /// A held span as `plumeria locks` shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRow {
-    /// The names.
+    /// The locked names.
     pub span: Span,
-    /// Who holds them.
+    /// The holders.
     pub owners: Vec<Owner>,
-    /// For how long, if somebody holds them exclusively, as far back as the leader knows.
+    /// The age of an exclusive grant, counted from the start of the leader's term at the earliest.
     pub held: Option<Duration>,
 }
 
 /// A waiting acquire as `plumeria locks` shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaiterRow {
-    /// Who waits.
+    /// The waiting session.
     pub session: SessionId,
-    /// For what.
+    /// The required range.
     pub need: Span,
-    /// How.
+    /// The requested mode.
     pub mode: Mode,
-    /// For whom.
+    /// The holders that block the request.
     pub on: Vec<SessionId>,
-    /// For how long, as far back as the leader knows.
+    /// The time spent waiting, counted from the start of the leader's term at the earliest.
     pub waited: Duration,
 }
 
 /// The locks as `plumeria locks` shows them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LockRows {
-    /// What is held.
+    /// The held spans.
     pub locks: Vec<LockRow>,
-    /// Who waits, in order.
+    /// The waiting acquires, in arrival order.
     pub waiters: Vec<WaiterRow>,
     /// Advisory locks.
     pub claims: Vec<AdvisoryLockRow>,
-    /// Whether there was more than is shown.
+    /// Whether a list was truncated.
     pub cut: bool,
 }

@@ -1,20 +1,19 @@
-//! What can be locked and what a lock says: names, spans of names, modes, sessions, grant numbers.
+//! The basic types of locking: names, spans of names, modes, session IDs and grant numbers.
 //!
-//! A name is 64 bits: a kind, a segment of that kind and an index in the segment, most significant
-//! first, so that a segment is one contiguous span and one grant can cover all of it. What a kind
-//! stands for is the client's business and not known here.
+//! A name has 64 bits: kind (8), segment (32) and index (24), most significant first. A segment is
+//! therefore a contiguous span that one grant can cover. The client defines what each kind means.
 
 use std::fmt;
 
-/// One mount, or another client, that holds a lease. Ids grow and are never reused.
+/// Identifies a client's session. IDs increase and are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SessionId(pub u64);
 
-/// The number of an exclusive grant: every later exclusive grant of the service has a larger one.
+/// A grant number. Each exclusive grant has a higher number than all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Grant(pub u64);
 
-/// A thing that can be locked.
+/// The name of a lockable object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Name(pub u64);
 
@@ -63,7 +62,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// A non-empty range of names, `start` included, `end` not.
+/// A non-empty, half-open range of names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
     start: Name,
@@ -71,26 +70,26 @@ pub struct Span {
 }
 
 impl Span {
-    /// The names from `start` up to, not including, `end`; `None` if there are none.
+    /// The names in `start..end`. Returns `None` if the range is empty.
     #[must_use]
     pub const fn new(start: Name, end: Name) -> Option<Self> {
         if start.0 < end.0 { Some(Self { start, end }) } else { None }
     }
 
-    /// One name. The very last name of all (`u64::MAX`) cannot be locked.
+    /// The span that contains only `name`.
     ///
     /// # Panics
-    /// For that last name.
+    /// If `name` is `u64::MAX`, which cannot be locked.
     #[must_use]
     pub const fn one(name: Name) -> Self {
         assert!(name.0 < u64::MAX, "the last name cannot be locked");
         Self { start: name, end: Name(name.0 + 1) }
     }
 
-    /// All `count` first items of a segment.
+    /// The first `count` names of a segment.
     ///
     /// # Panics
-    /// If `count` is zero or does not fit in a name.
+    /// If `count` is zero or exceeds 2^24.
     #[must_use]
     pub const fn segment(kind: u8, segment: u32, count: u32) -> Self {
         assert!(count > 0 && count <= 1 << Name::INDEX_BITS, "a segment has 1 to 2^24 items");
@@ -110,25 +109,25 @@ impl Span {
         self.end
     }
 
-    /// Whether `name` is in it.
+    /// Whether the span contains `name`.
     #[must_use]
     pub const fn contains(self, name: Name) -> bool {
         self.start.0 <= name.0 && name.0 < self.end.0
     }
 
-    /// Whether all of `other` is in it.
+    /// Whether the span contains all of `other`.
     #[must_use]
     pub const fn covers(self, other: Self) -> bool {
         self.start.0 <= other.start.0 && other.end.0 <= self.end.0
     }
 
-    /// What both have.
+    /// The names that both spans contain.
     #[must_use]
     pub fn intersection(self, other: Self) -> Option<Self> {
         Self::new(self.start.max(other.start), self.end.min(other.end))
     }
 
-    /// Whether they have a name in common.
+    /// Whether the two spans share a name.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.intersection(other).is_some()
@@ -144,19 +143,19 @@ impl fmt::Debug for Span {
 /// How a lock is held.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Mode {
-    /// Many may hold it.
+    /// Any number of sessions may hold the lock.
     Shared,
-    /// One holds it.
+    /// Only one session may hold the lock.
     Exclusive,
 }
 
-/// A lock as this session holds it.
+/// A lock that a session holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Held {
-    /// The names.
+    /// The locked names.
     pub span: Span,
-    /// How.
+    /// The mode held.
     pub mode: Mode,
-    /// The number of the grant; for a shared lock the service's newest number when it was given.
+    /// The grant number. A shared lock carries the service's highest number when it was granted.
     pub grant: Grant,
 }

@@ -1,4 +1,4 @@
-//! The name of a node: `/`, or `/a/b`. What a node stands for is not known here.
+//! Validated absolute paths of registry nodes, such as `/` and `/a/b`.
 
 use std::fmt;
 
@@ -6,34 +6,34 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodePath(String);
 
-/// Why some text is no path.
+/// Why a string is not a valid path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadPath {
-    /// It does not begin with a slash.
-    #[error("a path of the registry begins with `/`")]
+    /// The path does not start with a slash.
+    #[error("a registry path must start with `/`")]
     Relative,
-    /// A part is empty, `.` or `..`, or there is a slash at the end.
-    #[error("the parts of a registry path are not empty and neither `.` nor `..`")]
+    /// A component is empty, `.` or `..`, or the path ends with a slash.
+    #[error("a registry path component must not be empty, `.` or `..`")]
     Part,
-    /// A part has a control character.
-    #[error("a registry path has no control characters")]
+    /// A component contains a control character.
+    #[error("a registry path must not contain control characters")]
     Control,
-    /// The path has more than [`NodePath::MOST_BYTES`] bytes, or a part more than
-    /// [`NodePath::MOST_PART`].
-    #[error("a registry path has at most 1024 bytes, each part at most 255")]
+    /// The path exceeds [`NodePath::MAX_LEN`], or a component exceeds
+    /// [`NodePath::MAX_COMPONENT_LEN`].
+    #[error("a registry path is limited to 1024 bytes, and each component to 255")]
     TooLong,
 }
 
 impl NodePath {
-    /// The most bytes of a path.
+    /// The maximum length of a path, in bytes.
     pub const MAX_LEN: usize = 1024;
-    /// The most bytes of one part.
+    /// The maximum length of one component, in bytes.
     pub const MAX_COMPONENT_LEN: usize = 255;
 
-    /// The path that `text` says.
+    /// Parses a path.
     ///
     /// # Errors
-    /// If it says none.
+    /// If `text` is not a valid path.
     pub fn new(text: impl Into<String>) -> Result<Self, BadPath> {
         let text = text.into();
         let Some(rest) = text.strip_prefix('/') else { return Err(BadPath::Relative) };
@@ -41,14 +41,14 @@ impl NodePath {
             return Err(BadPath::TooLong);
         }
         if !rest.is_empty() {
-            for part in rest.split('/') {
-                if part.is_empty() || part == "." || part == ".." {
+            for component in rest.split('/') {
+                if component.is_empty() || component == "." || component == ".." {
                     return Err(BadPath::Part);
                 }
-                if part.len() > Self::MAX_COMPONENT_LEN {
+                if component.len() > Self::MAX_COMPONENT_LEN {
                     return Err(BadPath::TooLong);
                 }
-                if part.chars().any(char::is_control) {
+                if component.chars().any(char::is_control) {
                     return Err(BadPath::Control);
                 }
             }
@@ -62,29 +62,29 @@ impl NodePath {
         Self("/".to_owned())
     }
 
-    /// The node `name` below this one.
+    /// The path of the child `name`.
     ///
     /// # Errors
-    /// If that is no path.
+    /// If `name` is not a valid component or the result is too long.
     pub fn child(&self, name: &str) -> Result<Self, BadPath> {
         if name.contains('/') {
             return Err(BadPath::Part);
         }
-        let above = if self.0 == "/" { "" } else { &self.0 };
-        Self::new(format!("{above}/{name}"))
+        let parent = if self.0 == "/" { "" } else { &self.0 };
+        Self::new(format!("{parent}/{name}"))
     }
 
-    /// The node above; the root has none.
+    /// The parent's path, or `None` for the root.
     #[must_use]
     pub fn parent(&self) -> Option<Self> {
         match self.0.rsplit_once('/')? {
             ("", "") => None,
             ("", _) => Some(Self::root()),
-            (above, _) => Some(Self(above.to_owned())),
+            (parent, _) => Some(Self(parent.to_owned())),
         }
     }
 
-    /// The last part; empty for the root.
+    /// The last component; empty for the root.
     #[must_use]
     pub fn name(&self) -> &str {
         self.0.rsplit_once('/').map_or("", |(_, name)| name)
@@ -96,7 +96,7 @@ impl NodePath {
         &self.0
     }
 
-    /// Whether `other` is this node or below it.
+    /// Whether `other` is this node or one of its descendants.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         self.0 == "/"
@@ -121,7 +121,7 @@ mod tests {
     use super::{BadPath, NodePath};
 
     #[test]
-    fn only_whole_clean_paths_are_paths() {
+    fn paths_are_validated() {
         for good in ["/", "/a", "/a/b c/d.e", "/mounts/17"] {
             assert_eq!(NodePath::new(good).unwrap().as_str(), good);
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn parents_children_and_what_lies_below() {
+    fn parent_child_and_descendants() {
         let path = NodePath::new("/a/b").unwrap();
         assert_eq!(path.parent(), NodePath::new("/a").ok());
         assert_eq!(path.parent().unwrap().parent(), Some(NodePath::root()));

@@ -1,4 +1,4 @@
-//! The generated messages and the generated service.
+//! The generated protobuf messages and gRPC stubs.
 
 pub(crate) use generated::*;
 
@@ -12,7 +12,7 @@ pub(crate) use generated::*;
     clippy::allow_attributes_without_reason,
     clippy::needless_pass_by_value,
     clippy::too_many_lines,
-    reason = "generated code is not held to the house rules"
+    reason = "generated code"
 )]
 mod generated {
     tonic::include_proto!("plumeria.lockservice.v1");

@@ -1,5 +1,4 @@
-//! One coordinator over gRPC: the calling side ([`Remote`]) and the answering side ([`adapter`]).
-//! Both only translate.
+//! The lock service over gRPC: the client stub ([`Remote`]) and the server side ([`adapter`]).
 
 pub(crate) mod registry;
 
@@ -12,18 +11,20 @@ use world::{Address, Time, World};
 
 use crate::protocol::{
     convert::{
-        Odd, asks_of, client_of, event_of,
+        DecodeError, decode_client, decode_event, decode_lock_ops, decode_lock_rows,
+        decode_session_id, decode_session_row,
         groups::{
-            assignment_of, at_of, at_to, command_of, estate_of, estate_to, loads_of, part_of,
-            reply_of as group_reply_of,
+            decode_assignment, decode_group_at, decode_group_command, decode_group_reply,
+            decode_loads, decode_locks_to_recover, decode_part, encode_group_at,
+            encode_locks_to_recover,
         },
-        id_of, lock_rows_of, millis, option_of, session_row_of,
+        millis, required,
     },
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        LockOp, Assignment, Client, LocksToRecover, GroupCommand, GroupReply, LoadRow, LockRows, Opened, GroupPart,
-        Renewal, Seq, SessionRow,
+        Assignment, Client, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
+        LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
     proto::{
@@ -34,13 +35,13 @@ use crate::protocol::{
     service::{Events, Service},
 };
 
-/// The metadata key that carries an error of this room.
-const ERROR: &str = "plumeria-lock-error";
-/// The longest that a call may take when its caller does not say.
-pub(crate) const LONGEST: std::time::Duration = std::time::Duration::from_secs(30);
+/// The gRPC metadata key that carries the [`Error`] variant.
+const ERROR_KEY: &str = "plumeria-lock-error";
+/// The maximum duration of one RPC.
+pub(crate) const MAX_RPC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-pub(crate) fn status_of(error: &Error) -> Status {
-    let (code, word) = match error {
+pub(crate) fn to_status(error: &Error) -> Status {
+    let (code, tag) = match error {
         Error::Expired => (Code::FailedPrecondition, "expired".to_owned()),
         Error::Closed => (Code::FailedPrecondition, "closed".to_owned()),
         Error::Recovering => (Code::FailedPrecondition, "recovering".to_owned()),
@@ -56,21 +57,21 @@ pub(crate) fn status_of(error: &Error) -> Status {
         }
     };
     let mut status = Status::new(code, error.to_string());
-    if let Ok(word) = MetadataValue::try_from(word) {
-        status.metadata_mut().insert(ERROR, word);
+    if let Ok(tag) = MetadataValue::try_from(tag) {
+        status.metadata_mut().insert(ERROR_KEY, tag);
     }
     status
 }
 
-pub(crate) fn error_of(status: Status) -> Error {
-    let word = status.metadata().get(ERROR).and_then(|word| word.to_str().ok());
-    match word.map(|word| word.split_once(' ').unwrap_or((word, ""))) {
+pub(crate) fn from_status(status: Status) -> Error {
+    let tag = status.metadata().get(ERROR_KEY).and_then(|tag| tag.to_str().ok());
+    match tag.map(|tag| tag.split_once(' ').unwrap_or((tag, ""))) {
         Some(("expired", _)) => Error::Expired,
         Some(("closed", _)) => Error::Closed,
         Some(("recovering", _)) => Error::Recovering,
         Some(("full", _)) => Error::Full,
         Some(("deadline", _)) => Error::Deadline,
-        Some(("moved", at)) => moved_of(at).unwrap_or(Error::Unreachable),
+        Some(("moved", at)) => parse_moved(at).unwrap_or(Error::Unreachable),
         Some(("unmet", _)) => Error::Unmet,
         Some(("not-leader", id)) => Error::NotLeader { leader: id.parse().ok() },
         Some(("protocol", _)) => Error::Protocol(status.message().to_owned()),
@@ -85,18 +86,18 @@ pub(crate) fn error_of(status: Status) -> Error {
     }
 }
 
-fn moved_of(at: &str) -> Option<Error> {
+fn parse_moved(at: &str) -> Option<Error> {
     let (group, by) = at.split_once(' ')?;
     let group = LockGroup::new(group.parse().ok()?)?;
     Some(Error::Moved { group, by: MoveId(by.parse().ok()?) })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "its only use is in map_err")]
-pub(crate) fn odd(odd: Odd) -> Error {
-    Error::Protocol(odd.to_string())
+pub(crate) fn invalid_reply(invalid_reply: DecodeError) -> Error {
+    Error::Protocol(invalid_reply.to_string())
 }
 
-/// A coordinator in another process.
+/// A gRPC client for one shard on one coordinator.
 pub struct Remote {
     world: World,
     channel: wire::Channel,
@@ -105,7 +106,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// The coordinator at `address`; it is connected to when it is first asked.
+    /// Creates a client for the home shard at `address`. Connects on first use.
     #[must_use]
     pub fn new(world: &World, me: wire::Identity, address: &Address) -> Arc<Self> {
         let channel = wire::channel(world, me, address);
@@ -113,7 +114,7 @@ impl Remote {
         Arc::new(Self { world: world.clone(), channel, client, shard: Shard::HOME })
     }
 
-    /// The same coordinator, for another shard.
+    /// Returns a client for another shard on the same coordinator, sharing the connection.
     #[must_use]
     pub fn at(&self, shard: Shard) -> Arc<Self> {
         Arc::new(Self {
@@ -132,8 +133,8 @@ impl Remote {
         &self.world
     }
 
-    /// Sends one request and waits for its answer until `deadline`.
-    pub(crate) async fn ask<M, R, F>(
+    /// Sends one request and waits for the reply until `deadline`.
+    pub(crate) async fn unary<M, R, F>(
         &self,
         deadline: Time,
         message: M,
@@ -143,15 +144,15 @@ impl Remote {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let mut request = Request::new(message);
-        request.set_timeout(deadline.since(self.world.clock.now()).min(LONGEST));
+        request.set_timeout(deadline.since(self.world.clock.now()).min(MAX_RPC_TIMEOUT));
         match self.world.until(deadline, make(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(error_of(status)),
+            Ok(Err(status)) => Err(from_status(status)),
             Err(_) => Err(Error::Unreachable),
         }
     }
 
-    fn question(&self) -> proto::Question {
+    fn shard_request(&self) -> proto::Question {
         proto::Question { shard: self.shard.0 }
     }
 
@@ -169,7 +170,7 @@ impl Remote {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let client = self.client.clone();
-        self.ask(deadline, message, |request| make(client, request)).await
+        self.unary(deadline, message, |request| make(client, request)).await
     }
 }
 
@@ -182,7 +183,7 @@ impl Service for Remote {
         };
         let opened = self.call(deadline, message, call).await?;
         Ok(Opened {
-            session: id_of(opened.session).map_err(odd)?,
+            session: decode_session_id(opened.session).map_err(invalid_reply)?,
             lease: std::time::Duration::from_millis(opened.lease_ms),
         })
     }
@@ -207,12 +208,12 @@ impl Service for Remote {
         let listen = client.listen(Request::new(self.session(session)));
         let stream = match self.world.until(deadline, listen).await {
             Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) => return Err(error_of(status)),
+            Ok(Err(status)) => return Err(from_status(status)),
             Err(_) => return Err(Error::Unreachable),
         };
-        // Whatever cannot be read ends the stream; the next one begins with a snapshot.
+        // An undecodable message ends the stream. The next stream starts with a snapshot.
         let read = |group: Result<proto::Events, Status>| {
-            group.ok()?.events.into_iter().map(event_of).collect::<Result<Vec<_>, _>>().ok()
+            group.ok()?.events.into_iter().map(decode_event).collect::<Result<Vec<_>, _>>().ok()
         };
         Ok(stream.scan((), move |(), group| std::future::ready(read(group))).boxed())
     }
@@ -256,16 +257,20 @@ impl Service for Remote {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_sessions(request).await
         };
-        let rows = self.call(deadline, self.question(), call).await?;
-        rows.rows.into_iter().map(session_row_of).collect::<Result<_, _>>().map_err(odd)
+        let rows = self.call(deadline, self.shard_request(), call).await?;
+        rows.rows
+            .into_iter()
+            .map(decode_session_row)
+            .collect::<Result<_, _>>()
+            .map_err(invalid_reply)
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_locks(request).await
         };
-        let rows = self.call(deadline, self.question(), call).await?;
-        lock_rows_of(rows).map_err(odd)
+        let rows = self.call(deadline, self.shard_request(), call).await?;
+        decode_lock_rows(rows).map_err(invalid_reply)
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
@@ -276,24 +281,24 @@ impl Service for Remote {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_groups(request).await
         };
-        let assignment = self.call(deadline, self.question(), call).await?;
-        assignment_of(assignment).map_err(odd)
+        let assignment = self.call(deadline, self.shard_request(), call).await?;
+        decode_assignment(assignment).map_err(invalid_reply)
     }
 
     async fn load(&self, deadline: Time) -> Result<Vec<LoadRow>, Error> {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_load(request).await
         };
-        let loads = self.call(deadline, self.question(), call).await?;
-        loads_of(loads).map_err(odd)
+        let loads = self.call(deadline, self.shard_request(), call).await?;
+        decode_loads(loads).map_err(invalid_reply)
     }
 
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.tell_estate(request).await
         };
-        let estate = self.call(deadline, self.session(dead), call).await?;
-        estate_of(&estate).map_err(odd)
+        let locks = self.call(deadline, self.session(dead), call).await?;
+        decode_locks_to_recover(&locks).map_err(invalid_reply)
     }
 
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
@@ -301,7 +306,7 @@ impl Service for Remote {
         let call =
             |mut client: LockServiceClient<_>, request| async move { client.direct(request).await };
         let reply = self.call(deadline, message, call).await?;
-        group_reply_of(reply).map_err(odd)
+        decode_group_reply(reply).map_err(invalid_reply)
     }
 
     async fn export(
@@ -311,12 +316,12 @@ impl Service for Remote {
         from: Name,
         deadline: Time,
     ) -> Result<GroupPart, Error> {
-        let group = Some(at_to(group, by));
+        let group = Some(encode_group_at(group, by));
         let message = proto::ExportGroup { group, from: from.0, shard: self.shard.0 };
         let call =
             |mut client: LockServiceClient<_>, request| async move { client.export(request).await };
         let part = self.call(deadline, message, call).await?;
-        part_of(part).map_err(odd)
+        decode_part(part).map_err(invalid_reply)
     }
 
     async fn accuse(
@@ -332,13 +337,13 @@ impl Service for Remote {
     }
 }
 
-/// The answering side: any service, as gRPC. Its name is only of interest to [`wire::Server`].
+/// Exposes a [`Service`] over gRPC. Created by [`adapter`].
 pub struct Adapter {
     world: World,
     service: Arc<dyn Service>,
 }
 
-/// Serves `service` by gRPC: add it to the coordinator's [`wire::Server`].
+/// Wraps `service` for registration with the coordinator's [`wire::Server`].
 #[must_use]
 pub fn adapter(world: &World, service: Arc<dyn Service>) -> LockServiceServer<Adapter> {
     wire::limits!(LockServiceServer::new(Adapter { world: world.clone(), service }))
@@ -346,26 +351,28 @@ pub fn adapter(world: &World, service: Arc<dyn Service>) -> LockServiceServer<Ad
 
 impl Adapter {
     fn deadline(&self) -> Time {
-        self.world.clock.now() + LONGEST
+        self.world.clock.now() + MAX_RPC_TIMEOUT
     }
 
     fn shard(&self, shard: u32) -> Result<Arc<dyn Service>, Status> {
         let home = (shard == Shard::HOME.0).then(|| Arc::clone(&self.service));
         let found = home.or_else(|| self.service.shard(Shard(shard)));
-        found.ok_or_else(|| bad(Odd("this coordinator has no such shard of the lock service")))
+        found.ok_or_else(|| {
+            invalid_request(DecodeError("this coordinator does not host the requested shard"))
+        })
     }
 }
 
 fn done(result: Result<(), Error>) -> Result<Response<proto::Done>, Status> {
     match result {
         Ok(()) => Ok(Response::new(proto::Done {})),
-        Err(error) => Err(status_of(&error)),
+        Err(error) => Err(to_status(&error)),
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "its only use is in map_err")]
-pub(crate) fn bad(odd: Odd) -> Status {
-    status_of(&Error::Protocol(odd.to_string()))
+pub(crate) fn invalid_request(invalid_reply: DecodeError) -> Status {
+    to_status(&Error::Protocol(invalid_reply.to_string()))
 }
 
 type RpcResult<R> = Result<Response<R>, Status>;
@@ -374,17 +381,17 @@ type RpcResult<R> = Result<Response<R>, Status>;
 impl LockService for Adapter {
     async fn open_session(&self, request: Request<proto::Open>) -> RpcResult<proto::Opened> {
         let open = request.into_inner();
-        let client = option_of(open.client).and_then(client_of).map_err(bad)?;
+        let client = required(open.client).and_then(decode_client).map_err(invalid_request)?;
         let opened = self.service.open(client, open.replace, self.deadline()).await;
-        let opened = opened.map_err(|error| status_of(&error))?;
+        let opened = opened.map_err(|error| to_status(&error))?;
         let lease_ms = millis(opened.lease);
         Ok(Response::new(proto::Opened { session: opened.session.0, lease_ms }))
     }
 
     async fn request(&self, request: Request<proto::Batch>) -> RpcResult<proto::Done> {
         let batch = request.into_inner();
-        let session = id_of(batch.session).map_err(bad)?;
-        let asks = asks_of(batch.asks).map_err(bad)?;
+        let session = decode_session_id(batch.session).map_err(invalid_request)?;
+        let asks = decode_lock_ops(batch.asks).map_err(invalid_request)?;
         let service = self.shard(batch.shard)?;
         done(service.request(session, Seq(batch.seq), &asks, self.deadline()).await)
     }
@@ -393,9 +400,9 @@ impl LockService for Adapter {
 
     async fn listen(&self, request: Request<proto::Session>) -> RpcResult<Self::ListenStream> {
         let request = request.into_inner();
-        let session = id_of(request.session).map_err(bad)?;
+        let session = decode_session_id(request.session).map_err(invalid_request)?;
         let events = self.shard(request.shard)?.listen(session, self.deadline()).await;
-        let events = events.map_err(|error| status_of(&error))?;
+        let events = events.map_err(|error| to_status(&error))?;
         let stream = events
             .map(|group| Ok(proto::Events { events: group.iter().map(Into::into).collect() }));
         Ok(Response::new(stream.boxed()))
@@ -403,73 +410,80 @@ impl LockService for Adapter {
 
     async fn renew(&self, request: Request<proto::Renewal>) -> RpcResult<proto::Done> {
         let renewal = request.into_inner();
-        let session = id_of(renewal.session).map_err(bad)?;
+        let session = decode_session_id(renewal.session).map_err(invalid_request)?;
         let renewal = Renewal { report: renewal.report, flushing: renewal.flushing };
         done(self.service.renew(session, renewal, self.deadline()).await)
     }
 
     async fn close_session(&self, request: Request<proto::Session>) -> RpcResult<proto::Done> {
-        let session = id_of(request.into_inner().session).map_err(bad)?;
+        let session = decode_session_id(request.into_inner().session).map_err(invalid_request)?;
         done(self.service.close(session, self.deadline()).await)
     }
 
     async fn tell_recovered(&self, request: Request<proto::Recovered>) -> RpcResult<proto::Done> {
-        let told = request.into_inner();
-        let (dead, by) = (id_of(told.dead).map_err(bad)?, id_of(told.by).map_err(bad)?);
-        done(self.service.recovered(dead, by, Grant(told.seen), self.deadline()).await)
+        let recovered = request.into_inner();
+        let (dead, by) = (
+            decode_session_id(recovered.dead).map_err(invalid_request)?,
+            decode_session_id(recovered.by).map_err(invalid_request)?,
+        );
+        done(self.service.recovered(dead, by, Grant(recovered.seen), self.deadline()).await)
     }
 
-    async fn list_sessions(&self, asked: Request<proto::Question>) -> RpcResult<proto::SessionRows> {
-        let rows = self.shard(asked.into_inner().shard)?.sessions(self.deadline()).await;
-        let rows = rows.map_err(|error| status_of(&error))?;
+    async fn list_sessions(
+        &self,
+        request: Request<proto::Question>,
+    ) -> RpcResult<proto::SessionRows> {
+        let rows = self.shard(request.into_inner().shard)?.sessions(self.deadline()).await;
+        let rows = rows.map_err(|error| to_status(&error))?;
         Ok(Response::new(proto::SessionRows { rows: rows.iter().map(Into::into).collect() }))
     }
 
-    async fn list_locks(&self, asked: Request<proto::Question>) -> RpcResult<proto::LockRows> {
-        let rows = self.shard(asked.into_inner().shard)?.locks(self.deadline()).await;
-        let rows = rows.map_err(|error| status_of(&error))?;
+    async fn list_locks(&self, request: Request<proto::Question>) -> RpcResult<proto::LockRows> {
+        let rows = self.shard(request.into_inner().shard)?.locks(self.deadline()).await;
+        let rows = rows.map_err(|error| to_status(&error))?;
         Ok(Response::new((&rows).into()))
     }
 
     async fn list_groups(&self, _: Request<proto::Question>) -> RpcResult<proto::Assignment> {
         let assignment = self.service.groups(self.deadline()).await;
-        let assignment = assignment.map_err(|error| status_of(&error))?;
+        let assignment = assignment.map_err(|error| to_status(&error))?;
         Ok(Response::new((&assignment).into()))
     }
 
-    async fn list_load(&self, asked: Request<proto::Question>) -> RpcResult<proto::Loads> {
-        let loads = self.shard(asked.into_inner().shard)?.load(self.deadline()).await;
-        let loads = loads.map_err(|error| status_of(&error))?;
+    async fn list_load(&self, request: Request<proto::Question>) -> RpcResult<proto::Loads> {
+        let loads = self.shard(request.into_inner().shard)?.load(self.deadline()).await;
+        let loads = loads.map_err(|error| to_status(&error))?;
         Ok(Response::new(proto::Loads { rows: loads.iter().map(Into::into).collect() }))
     }
 
-    async fn tell_estate(&self, asked: Request<proto::Session>) -> RpcResult<proto::Estate> {
-        let asked = asked.into_inner();
-        let dead = id_of(asked.session).map_err(bad)?;
-        let estate = self.shard(asked.shard)?.estate(dead, self.deadline()).await;
-        let estate = estate.map_err(|error| status_of(&error))?;
-        Ok(Response::new(estate_to(&estate)))
+    async fn tell_estate(&self, request: Request<proto::Session>) -> RpcResult<proto::Estate> {
+        let request = request.into_inner();
+        let dead = decode_session_id(request.session).map_err(invalid_request)?;
+        let locks = self.shard(request.shard)?.estate(dead, self.deadline()).await;
+        let locks = locks.map_err(|error| to_status(&error))?;
+        Ok(Response::new(encode_locks_to_recover(&locks)))
     }
 
-    async fn direct(&self, asked: Request<proto::Directed>) -> RpcResult<proto::GroupReply> {
-        let asked = asked.into_inner();
-        let command = option_of(asked.command).and_then(command_of).map_err(bad)?;
-        let reply = self.shard(asked.shard)?.direct(command, self.deadline()).await;
-        Ok(Response::new(reply.map_err(|error| status_of(&error))?.into()))
+    async fn direct(&self, request: Request<proto::Directed>) -> RpcResult<proto::GroupReply> {
+        let request = request.into_inner();
+        let command =
+            required(request.command).and_then(decode_group_command).map_err(invalid_request)?;
+        let reply = self.shard(request.shard)?.direct(command, self.deadline()).await;
+        Ok(Response::new(reply.map_err(|error| to_status(&error))?.into()))
     }
 
-    async fn export(&self, asked: Request<proto::ExportGroup>) -> RpcResult<proto::GroupPart> {
-        let asked = asked.into_inner();
-        let (group, by) = at_of(asked.group).map_err(bad)?;
-        let service = self.shard(asked.shard)?;
-        let part = service.export(group, by, Name(asked.from), self.deadline()).await;
-        let part = part.map_err(|error| status_of(&error))?;
+    async fn export(&self, request: Request<proto::ExportGroup>) -> RpcResult<proto::GroupPart> {
+        let request = request.into_inner();
+        let (group, by) = decode_group_at(request.group).map_err(invalid_request)?;
+        let service = self.shard(request.shard)?;
+        let part = service.export(group, by, Name(request.from), self.deadline()).await;
+        let part = part.map_err(|error| to_status(&error))?;
         Ok(Response::new((&part).into()))
     }
 
-    async fn accuse(&self, asked: Request<proto::Accused>) -> RpcResult<proto::Done> {
-        let asked = asked.into_inner();
-        let session = id_of(asked.session).map_err(bad)?;
-        done(self.service.accuse(session, asked.hopeless, self.deadline()).await)
+    async fn accuse(&self, request: Request<proto::Accused>) -> RpcResult<proto::Done> {
+        let request = request.into_inner();
+        let session = decode_session_id(request.session).map_err(invalid_request)?;
+        done(self.service.accuse(session, request.hopeless, self.deadline()).await)
     }
 }

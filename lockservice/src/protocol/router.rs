@@ -1,5 +1,7 @@
-//! Several coordinators as one service: asks the one that led last, follows where it points, and
-//! tries the others when it is silent. It does not know how a coordinator is reached.
+//! Leader discovery: presents several coordinators as one service.
+//!
+//! A call goes to the last known leader, follows redirects, and tries the other coordinators after
+//! a timeout.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -12,9 +14,9 @@ use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        LockOp, Assignment, Client, LocksToRecover, GroupCommand, GroupReply, LoadRow, LockRows, Opened, GroupPart,
-        Renewal, Seq, SessionRow,
-        registry::{QueryResults, OpResults, Op, Query, Revision, WatchSpec},
+        Assignment, Client, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
+        LocksToRecover, Opened, Renewal, Seq, SessionRow,
+        registry::{Op, OpResults, Query, QueryResults, Revision, WatchSpec},
     },
     name::{Grant, Name, SessionId},
     service::{Events, Service},
@@ -24,51 +26,55 @@ use crate::protocol::{
 /// A coordinator: its node id and its service, local or remote.
 pub type Member = (u64, Arc<dyn Service>);
 
-/// The lock service behind all coordinators.
+/// A [`Service`] that forwards each call to the current leader.
 pub struct Router {
     world: World,
     members: Vec<Member>,
-    /// Who answered last, by place in `members`.
+    /// The index in `members` of the last coordinator that replied successfully.
     leader: Arc<watch::Sender<usize>>,
 }
 
-/// How long one coordinator may be silent before another is asked, at most and at least.
-const SILENCE: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_millis(50));
+/// The bounds of [`attempt_timeout`].
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long one of several coordinators may be silent when so much time is left for an answer: with a short lease a
-/// frozen leader must not use up what a renewal has, for its successor is elected in half a second.
-fn silence(left: Duration) -> Duration {
-    (left / 4).clamp(SILENCE.1, SILENCE.0)
+/// How long to wait for one coordinator when the call has `left` until its deadline. With a short
+/// lease, a frozen leader must not use up a renewal's time: its successor is elected in about half
+/// a second.
+fn attempt_timeout(left: Duration) -> Duration {
+    (left / 4).clamp(MIN_ATTEMPT_TIMEOUT, MAX_ATTEMPT_TIMEOUT)
 }
 
-/// The pause after all were asked in vain.
-const PAUSE: Duration = Duration::from_millis(25);
+/// The pause after every coordinator has been tried without success.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Router {
-    /// A service over `members`.
+    /// Creates a router over `members`.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `members` is empty.
     #[must_use]
     pub fn new(world: World, members: Vec<Member>) -> Arc<Self> {
         assert!(!members.is_empty(), "a cluster has at least one coordinator");
         Arc::new(Self { world, members, leader: Arc::new(watch::Sender::new(0)) })
     }
 
-    /// A service over the same coordinators in the same order, in another world and over connections of its own. What
-    /// either learns of who leads both know: a stream from a frozen leader ends when a renewal, which goes another way, was
-    /// answered by its successor.
+    /// Creates a second router that has its own runtime and connections but shares leader discovery
+    /// with this one. `members` must list the same coordinators in the same order.
+    ///
+    /// When a renewal on one router reaches a new leader, streams from the frozen old leader end on
+    /// both.
     ///
     /// # Panics
-    /// If they are not as many.
+    /// If the number of members differs.
     #[must_use]
     pub fn with_shared_leader(&self, world: World, members: Vec<Member>) -> Arc<Self> {
-        assert_eq!(members.len(), self.members.len(), "they are the same coordinators");
+        assert_eq!(members.len(), self.members.len(), "both routers need the same coordinators");
         Arc::new(Self { world, members, leader: Arc::clone(&self.leader) })
     }
 
-    /// Calls until somebody who leads has answered. Every call of the service can be repeated.
-    async fn ask<'a, R, F>(
+    /// Retries `call` until the leader replies. Every service call is idempotent.
+    async fn call_leader<'a, R, F>(
         &'a self,
         deadline: Time,
         call: impl Fn(&'a dyn Service, Time) -> F,
@@ -76,12 +82,12 @@ impl Router {
     where
         F: Future<Output = Result<R, Error>>,
     {
-        self.ask_whom(deadline, call).await.map(|(_, answer)| answer)
+        self.call_leader_indexed(deadline, call).await.map(|(_, reply)| reply)
     }
 
-    /// Ready when another than the one at place `at` answers. A frozen coordinator does not end its
-    /// streams; whoever leads now is known by its answers.
-    fn moved(&self, at: usize) -> impl Future<Output = ()> + Send + 'static {
+    /// Completes when a member other than `at` becomes the known leader. A frozen coordinator never
+    /// closes its streams, so the router has to end them.
+    fn leader_changed(&self, at: usize) -> impl Future<Output = ()> + Send + 'static {
         let mut leader = self.leader.subscribe();
         async move {
             if leader.wait_for(|leader| *leader != at).await.is_err() {
@@ -90,8 +96,8 @@ impl Router {
         }
     }
 
-    /// As `ask`; also tells who answered, by place.
-    async fn ask_whom<'a, R, F>(
+    /// Like `call_leader`, and also returns the index of the member that replied.
+    async fn call_leader_indexed<'a, R, F>(
         &'a self,
         deadline: Time,
         call: impl Fn(&'a dyn Service, Time) -> F,
@@ -108,7 +114,7 @@ impl Router {
             }
             let until = match self.members.len() {
                 1 => deadline,
-                _ => deadline.min(now + silence(deadline.since(now))),
+                _ => deadline.min(now + attempt_timeout(deadline.since(now))),
             };
             let (_, member) = &self.members[at];
             let result = self.world.until(until, call(member.as_ref(), until)).await;
@@ -124,11 +130,11 @@ impl Router {
             tried += 1;
             let hinted = hint.and_then(|id| self.members.iter().position(|(node, _)| *node == id));
             at = match hinted {
-                Some(place) if place != at => place,
+                Some(index) if index != at => index,
                 Some(_) | None => (at + 1) % self.members.len(),
             };
             if tried % self.members.len() == 0 {
-                self.world.clock.sleep(PAUSE).await;
+                self.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -137,25 +143,29 @@ impl Router {
 #[async_trait]
 impl Service for Router {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        self.ask(deadline, |member, until| member.open(client.clone(), replace, until)).await
+        self.call_leader(deadline, |member, until| member.open(client.clone(), replace, until))
+            .await
     }
 
     async fn request(
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[LockOp],
+        ops: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        let asks: Arc<[LockOp]> = asks.into();
-        self.ask(deadline, |member, until| request(member, session, seq, Arc::clone(&asks), until))
-            .await
+        let ops: Arc<[LockOp]> = ops.into();
+        self.call_leader(deadline, |member, until| {
+            request(member, session, seq, Arc::clone(&ops), until)
+        })
+        .await
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        let (at, events) =
-            self.ask_whom(deadline, |member, until| member.listen(session, until)).await?;
-        Ok(events.take_until(Box::pin(self.moved(at))).boxed())
+        let (at, events) = self
+            .call_leader_indexed(deadline, |member, until| member.listen(session, until))
+            .await?;
+        Ok(events.take_until(Box::pin(self.leader_changed(at))).boxed())
     }
 
     async fn renew(
@@ -164,11 +174,12 @@ impl Service for Router {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.ask(deadline, |member, until| member.renew(session, renewal.clone(), until)).await
+        self.call_leader(deadline, |member, until| member.renew(session, renewal.clone(), until))
+            .await
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.ask(deadline, |member, until| member.close(session, until)).await
+        self.call_leader(deadline, |member, until| member.close(session, until)).await
     }
 
     async fn recovered(
@@ -178,15 +189,15 @@ impl Service for Router {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.ask(deadline, |member, until| member.recovered(dead, by, seen, until)).await
+        self.call_leader(deadline, |member, until| member.recovered(dead, by, seen, until)).await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.ask(deadline, |member, until| member.sessions(until)).await
+        self.call_leader(deadline, |member, until| member.sessions(until)).await
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        self.ask(deadline, |member, until| member.locks(until)).await
+        self.call_leader(deadline, |member, until| member.locks(until)).await
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
@@ -196,19 +207,19 @@ impl Service for Router {
     }
 
     async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
-        self.ask(deadline, |member, until| member.groups(until)).await
+        self.call_leader(deadline, |member, until| member.groups(until)).await
     }
 
     async fn load(&self, deadline: Time) -> Result<Vec<LoadRow>, Error> {
-        self.ask(deadline, |member, until| member.load(until)).await
+        self.call_leader(deadline, |member, until| member.load(until)).await
     }
 
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
-        self.ask(deadline, |member, until| member.estate(dead, until)).await
+        self.call_leader(deadline, |member, until| member.estate(dead, until)).await
     }
 
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
-        self.ask(deadline, |member, until| member.direct(command.clone(), until)).await
+        self.call_leader(deadline, |member, until| member.direct(command.clone(), until)).await
     }
 
     async fn export(
@@ -218,7 +229,7 @@ impl Service for Router {
         from: Name,
         deadline: Time,
     ) -> Result<GroupPart, Error> {
-        self.ask(deadline, |member, until| member.export(group, by, from, until)).await
+        self.call_leader(deadline, |member, until| member.export(group, by, from, until)).await
     }
 
     async fn accuse(
@@ -227,7 +238,7 @@ impl Service for Router {
         hopeless: bool,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.ask(deadline, |member, until| member.accuse(session, hopeless, until)).await
+        self.call_leader(deadline, |member, until| member.accuse(session, hopeless, until)).await
     }
 }
 
@@ -241,7 +252,7 @@ impl Store for Router {
         deadline: Time,
     ) -> Result<OpResults, Error> {
         let ops: Arc<[Op]> = ops.into();
-        self.ask(deadline, |member, until| {
+        self.call_leader(deadline, |member, until| {
             let ops = Arc::clone(&ops);
             async move { member.change(session, seq, &ops, until).await }
         })
@@ -250,20 +261,20 @@ impl Store for Router {
 
     async fn read(
         &self,
-        questions: &[Query],
+        queries: &[Query],
         seen: Revision,
         deadline: Time,
     ) -> Result<QueryResults, Error> {
-        let questions: Arc<[Query]> = questions.into();
-        self.ask(deadline, |member, until| {
-            let questions = Arc::clone(&questions);
-            async move { member.read(&questions, seen, until).await }
+        let queries: Arc<[Query]> = queries.into();
+        self.call_leader(deadline, |member, until| {
+            let queries = Arc::clone(&queries);
+            async move { member.read(&queries, seen, until).await }
         })
         .await
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        self.ask(deadline, |member, until| member.sync(until)).await
+        self.call_leader(deadline, |member, until| member.sync(until)).await
     }
 
     async fn watch(
@@ -272,10 +283,12 @@ impl Store for Router {
         seen: Revision,
         deadline: Time,
     ) -> Result<WatchBatches, Error> {
-        let (at, tidings) = self
-            .ask_whom(deadline, |member, until| member.watch(watching.clone(), seen, until))
+        let (at, batch) = self
+            .call_leader_indexed(deadline, |member, until| {
+                member.watch(watching.clone(), seen, until)
+            })
             .await?;
-        Ok(tidings.take_until(Box::pin(self.moved(at))).boxed())
+        Ok(batch.take_until(Box::pin(self.leader_changed(at))).boxed())
     }
 }
 
@@ -283,10 +296,10 @@ async fn request(
     member: &dyn Service,
     session: SessionId,
     seq: Seq,
-    asks: Arc<[LockOp]>,
+    ops: Arc<[LockOp]>,
     until: Time,
 ) -> Result<(), Error> {
-    member.request(session, seq, &asks, until).await
+    member.request(session, seq, &ops, until).await
 }
 
 #[cfg(test)]
@@ -298,17 +311,17 @@ mod tests {
     use futures_util::{FutureExt as _, stream::BoxStream};
     use world::{Time, World};
 
-    use super::{Member, Router, silence};
+    use super::{Member, Router, attempt_timeout};
     use crate::{
         Error, Server, Table,
         protocol::{message::Command, service::Service as _},
         server::{
             self,
-            engine::{InMemory, Engine},
+            engine::{Engine, InMemory},
         },
     };
 
-    /// A leader that is frozen: it hears what it is asked, and never answers.
+    /// A frozen leader: accepts calls and never replies.
     #[derive(Default)]
     struct Frozen(InMemory);
 
@@ -332,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ends_at_a_frozen_leader_is_known_by_renewals_that_go_another_way() {
+    async fn routers_share_leader_discovery() {
         let world = World::real();
         let config = server::Config::default();
         let frozen = Server::start(world.clone(), Arc::new(Frozen::default()), config);
@@ -340,28 +353,28 @@ mod tests {
         let members = || -> Vec<Member> { vec![(1, frozen.clone() as _), (2, next.clone() as _)] };
         let streams = Router::new(world.clone(), members());
         let renewals = streams.with_shared_leader(world.clone(), members());
-        let mut moved = Box::pin(streams.moved(0));
-        assert!((&mut moved).now_or_never().is_none());
+        let mut leader_changed = Box::pin(streams.leader_changed(0));
+        assert!((&mut leader_changed).now_or_never().is_none());
         let deadline = world.clock.now() + Duration::from_secs(5);
         renewals.sessions(deadline).await.unwrap();
-        assert!(moved.now_or_never().is_some());
+        assert!(leader_changed.now_or_never().is_some());
     }
 
     #[test]
-    fn a_frozen_leader_leaves_a_renewal_the_time_that_an_election_takes() {
+    fn frozen_leader_leaves_time_for_election() {
         let lease = Duration::from_secs(2);
-        // What a mount has when a renewal is due: its part of the lease, less the third after which it renews.
+        // The time left when a renewal is due: the usable lease minus the renewal interval.
         let mut left = crate::clerk::usable_lease(lease) - lease / 3;
-        let first = silence(left);
+        let first = attempt_timeout(left);
         assert!(first < Duration::from_millis(400), "{first:?}");
         let elected = Duration::from_millis(600);
-        let (mut spent, mut asked) = (Duration::ZERO, 0);
+        let (mut spent, mut attempts) = (Duration::ZERO, 0);
         while spent < elected {
-            let next = silence(left);
-            (spent, left, asked) = (spent + next, left - next, asked + 1);
+            let next = attempt_timeout(left);
+            (spent, left, attempts) = (spent + next, left - next, attempts + 1);
         }
         assert!(left > Duration::from_millis(200), "{left:?} is left for its successor");
-        assert!(asked < 10, "nobody is asked without end");
-        assert_eq!(silence(Duration::from_secs(20)), Duration::from_millis(1500));
+        assert!(attempts < 10, "too many attempts");
+        assert_eq!(attempt_timeout(Duration::from_secs(20)), Duration::from_millis(1500));
     }
 }

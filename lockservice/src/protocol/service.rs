@@ -1,5 +1,4 @@
-//! The service as a clerk sees it. A coordinator's own object, a client over the wire and a router
-//! over several coordinators all look like this; none of them knows what a lock protects.
+//! The lock service interface, implemented by the server, the gRPC client and the router.
 
 use std::sync::Arc;
 
@@ -11,37 +10,37 @@ use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
     message::{
-        LockOp, Assignment, Client, LocksToRecover, Event, GroupCommand, GroupReply, LoadRow, LockRows,
-        Opened, GroupPart, Renewal, Seq, SessionRow,
+        Assignment, Client, Event, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
+        LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
     name::{Grant, Name, SessionId},
     store::Store,
 };
 
-/// The events of one session in the order of the log; the first is a snapshot. It ends when the
-/// coordinator no longer leads, or when the client fell behind: then listen again.
+/// A session's events in log order, starting with a snapshot. The stream ends when the coordinator
+/// loses leadership or the client falls behind; the client then listens again.
 pub type Events = BoxStream<'static, Vec<Event>>;
 
-/// The lock service. Any call may answer [`Error::NotLeader`], or [`Error::Unreachable`] with an
-/// unknown outcome: all can be repeated.
+/// The lock service. Any call may fail with [`Error::NotLeader`], or with [`Error::Unreachable`]
+/// and an unknown outcome. All calls are safe to retry.
 #[async_trait]
 pub trait Service: Store {
-    /// Opens a session. With `replace` older sessions of the same owner end at once.
+    /// Opens a session. With `replace`, older sessions of the same owner expire at once.
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error>;
 
-    /// Puts a batch of asks into the log; the answers are events. A number is applied once.
+    /// Commits a batch of operations, once per `seq`. The results arrive as events.
     async fn request(
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[LockOp],
+        ops: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error>;
 
-    /// The session's events; a second listener takes the place of the first.
+    /// Opens the session's event stream, replacing any previous one.
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error>;
 
-    /// Renews the lease, from when the call was sent.
+    /// Renews the lease. The client must count the new lease from when it sent the call.
     async fn renew(
         &self,
         session: SessionId,
@@ -49,11 +48,12 @@ pub trait Service: Store {
         deadline: Time,
     ) -> Result<(), Error>;
 
-    /// Ends a session that holds nothing that matters any more. [`Error::Recovering`] while it
-    /// recovers another one.
+    /// Closes a session that has flushed its state. Fails with [`Error::Recovering`] while the
+    /// session is recovering another.
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error>;
 
-    /// `by` has recovered `dead`, whose locks pass on, with numbers past `seen`.
+    /// Reports that `by` has recovered `dead`, which releases the dead session's locks. Later grant
+    /// numbers exceed `seen`.
     async fn recovered(
         &self,
         dead: SessionId,
@@ -62,52 +62,53 @@ pub trait Service: Store {
         deadline: Time,
     ) -> Result<(), Error>;
 
-    /// The sessions, with numbers fresh within 300 ms from all that answer.
+    /// Lists the sessions. Waits up to 300 ms for clients to send fresh stats.
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error>;
 
-    /// Who holds what and who waits.
+    /// Lists the holders and waiters.
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error>;
 
-    // What follows is for a service of several shards. One that is not home serves requests, streams,
-    // and this; one that has but one shard need not know of it.
+    // The remaining methods are for services with several shards. Shards other than home serve only
+    // these, `request` and `listen`. A single-shard implementation can keep the defaults.
 
-    /// Another shard of the same service, reached in the same way; none if there is none.
+    /// Returns another shard of the same service, reached the same way, if that shard exists.
     fn shard(&self, _: Shard) -> Option<Arc<dyn Service>> {
         None
     }
 
-    /// Where every group lies; only home knows.
+    /// Returns the placement of every group. Home shard only.
     async fn groups(&self, _: Time) -> Result<Assignment, Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 
-    /// How much there is to do for each group that is served here.
+    /// Returns the load of each group that this shard serves.
     async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 
-    /// All that a session holds here that is dead here; [`Error::Unmet`] while it is not.
+    /// Returns a dead session's locks on this shard. Fails with [`Error::Unmet`] until the shard
+    /// knows that the session is dead.
     async fn estate(&self, _dead: SessionId, _: Time) -> Result<LocksToRecover, Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 
-    /// Puts a command about groups into the log.
+    /// Commits a [`GroupCommand`].
     async fn direct(&self, _: GroupCommand, _: Time) -> Result<GroupReply, Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 
-    /// The state of a frozen group from a name on; part of it, if it is long.
+    /// Returns one page of a frozen group's state, starting at the given name.
     async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 
-    /// Another shard tells home of a session that does not answer a revocation: after a long time
-    /// (`hopeless`), or although it was told twice.
+    /// Asks the home shard to fence a session that has not completed a revocation. `hopeless` means
+    /// that the revocation timed out; otherwise the session ignored a resent revocation.
     async fn accuse(&self, _: SessionId, _hopeless: bool, _: Time) -> Result<(), Error> {
-        Err(one())
+        Err(single_shard_error())
     }
 }
 
-fn one() -> Error {
-    Error::Protocol("this service has but one shard".to_owned())
+fn single_shard_error() -> Error {
+    Error::Protocol("this service has only one shard".to_owned())
 }

@@ -1,5 +1,6 @@
-//! All shards seen as one service, for whoever only looks: the lists of the shards put together. Each is
-//! true for itself; a group that moves meanwhile may be in two of them, or in none.
+//! Read-only listings merged across all shards.
+//!
+//! The shards are read one at a time, so a moving group may appear twice or not at all.
 
 use std::sync::Arc;
 
@@ -20,10 +21,10 @@ async fn all(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<Arc<dyn Servi
     Ok(std::iter::once(home).chain(others).collect())
 }
 
-/// Who holds what and who waits, at all shards.
+/// Lists the holders and waiters of all shards.
 ///
 /// # Errors
-/// If one of them did not answer.
+/// If a shard does not reply.
 pub async fn locks(home: Arc<dyn Service>, deadline: Time) -> Result<LockRows, Error> {
     let mut rows = LockRows::default();
     for shard in all(home, deadline).await? {
@@ -37,10 +38,10 @@ pub async fn locks(home: Arc<dyn Service>, deadline: Time) -> Result<LockRows, E
     Ok(rows)
 }
 
-/// The sessions as home knows them, with what they hold and wait for at all shards.
+/// Lists the home shard's sessions, with lock counts summed over all shards.
 ///
 /// # Errors
-/// If a shard did not answer.
+/// If a shard does not reply.
 pub async fn sessions(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<SessionRow>, Error> {
     let shards = all(home, deadline).await?;
     let mut rows = Vec::new();
@@ -61,10 +62,10 @@ pub async fn sessions(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<Sess
     Ok(rows)
 }
 
-/// Where each group lies and how much there is to do for it; the number of shards in front.
+/// Returns the number of shards, and the placement and load of each group.
 ///
 /// # Errors
-/// If a shard did not answer.
+/// If a shard does not reply.
 pub async fn groups(
     home: Arc<dyn Service>,
     deadline: Time,

@@ -1,5 +1,4 @@
-//! The registry as a client sees it: a coordinator's own object, one over the wire, or a router
-//! over several.
+//! The registry interface, implemented by the server, the gRPC client and the router.
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
@@ -9,24 +8,24 @@ use crate::protocol::{
     error::Error,
     message::{
         Seq,
-        registry::{QueryResults, OpResults, Op, Query, Revision, WatchBatch, WatchSpec},
+        registry::{Op, OpResults, Query, QueryResults, Revision, WatchBatch, WatchSpec},
     },
     name::SessionId,
 };
 
-/// What a watch is told, in order. It ends when the server goes or cannot tell without a gap: then
-/// watch again.
+/// A watch's notifications, in order. The stream ends when the server stops or cannot continue
+/// without a gap; the client then watches again.
 pub type WatchBatches = BoxStream<'static, WatchBatch>;
 
-/// The most changes or questions of one call.
-pub(crate) const MOST_ASKED: usize = 256;
+/// The maximum number of operations or queries in one call.
+pub(crate) const MAX_BATCH_LEN: usize = 256;
 
-/// The registry. Any call may answer [`Error::Unreachable`] with an unknown outcome: all can be
-/// repeated.
+/// The registry. Any call may fail with [`Error::Unreachable`] and an unknown outcome. All calls
+/// are safe to retry.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Makes changes, in order, each whole or not at all. Only the leader can. A number is applied
-    /// once: repeated, it answers the same again.
+    /// Applies `ops` in order, each atomically. Leader only. A retry with the same `seq` returns
+    /// the original results.
     async fn change(
         &self,
         session: SessionId,
@@ -35,19 +34,19 @@ pub trait Store: Send + Sync {
         deadline: Time,
     ) -> Result<OpResults, Error>;
 
-    /// Answers questions from this server's state, when that is at `seen` or later.
+    /// Reads from this server's replica, once the replica has reached revision `seen`.
     async fn read(
         &self,
-        questions: &[Query],
+        queries: &[Query],
         seen: Revision,
         deadline: Time,
     ) -> Result<QueryResults, Error>;
 
-    /// Where the registry was at some time after the call began. Only the leader can.
+    /// Returns a revision that was current at some point during the call. Leader only.
     async fn sync(&self, deadline: Time) -> Result<Revision, Error>;
 
-    /// Tells of changes, from when this server's state is at `seen`. Before any read of this
-    /// server answers with a change, the change is on its way here.
+    /// Starts a watch once this server's replica has reached revision `seen`. A change is queued on
+    /// the stream before any read from this server can observe it.
     async fn watch(
         &self,
         watching: WatchSpec,

@@ -3,8 +3,8 @@
 use super::tree::{Row, Tree};
 use crate::protocol::{
     convert::{
-        Odd, Read,
-        registry::{path_of, stat_of, stat_to},
+        DecodeError, Decoded,
+        registry::{decode_path, decode_stat, encode_stat},
     },
     message::registry::{Revision, Stat},
     path::NodePath,
@@ -16,7 +16,7 @@ impl From<&Tree> for proto::TreeState {
         let row = |(path, row): (&NodePath, &Row)| proto::NodeRow {
             path: path.to_string(),
             data: row.data.to_vec(),
-            stat: Some(stat_to(&row.stat)),
+            stat: Some(encode_stat(&row.stat)),
             next: row.next,
         };
         Self { revision: tree.revision.0, rows: tree.rows.iter().map(row).collect() }
@@ -24,11 +24,11 @@ impl From<&Tree> for proto::TreeState {
 }
 
 /// The tree of a checkpoint.
-pub(crate) fn tree_of(state: proto::TreeState) -> Read<Tree> {
+pub(crate) fn decode_tree(state: proto::TreeState) -> Decoded<Tree> {
     let mut tree = Tree::default();
     tree.revision = Revision(state.revision);
     for row in state.rows {
-        let (path, stat) = (path_of(row.path)?, stat_of(row.stat)?);
+        let (path, stat) = (decode_path(row.path)?, decode_stat(row.stat)?);
         let row = Row { data: row.data.into(), stat, next: row.next, ..Row::default() };
         // In order of paths a parent comes before its children.
         let Some(parent) = path.parent() else {
@@ -36,10 +36,10 @@ pub(crate) fn tree_of(state: proto::TreeState) -> Read<Tree> {
             continue;
         };
         if !tree.rows.contains_key(&parent) || tree.rows.contains_key(&path) {
-            return Err(Odd("a node without a parent, or twice"));
+            return Err(DecodeError("a node without a parent, or twice"));
         }
         let row = Row { stat: Stat { children: 0, ..row.stat }, ..row };
-        tree.put_in(&path, row);
+        tree.insert_row(&path, row);
     }
     Ok(tree)
 }

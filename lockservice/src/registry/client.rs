@@ -1,8 +1,7 @@
-//! The registry's client: calls that take effect in the order in which they are made, also when
-//! nobody waits between them, and that never show the past.
+//! The registry client, which provides FIFO ordering of pipelined calls and monotonic reads.
 //!
-//! One task sends what is asked, neighbouring changes together. A call answers only when every
-//! watch of this client has been told of all that the answer may show.
+//! One task sends all calls, and batches consecutive ones of the same kind. A call returns only
+//! after every watch of this client has caught up with the revision of its result.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -17,22 +16,23 @@ use crate::protocol::{
     message::{
         Seq,
         registry::{
-            OpOutput, CreateOptions, Node, Op, Query, NodeError, Revision, Scope, Stat, WatchSpec, QueryKind,
+            CreateOptions, Node, NodeError, Op, OpOutput, Query, QueryKind, Revision, Scope, Stat,
+            WatchSpec,
         },
     },
     name::SessionId,
     path::NodePath,
-    store::{MOST_ASKED, Store},
+    store::{MAX_BATCH_LEN, Store},
 };
 
-/// Calls that may wait to be sent.
-const QUEUE: usize = 4096;
-/// The most bytes of data of one batch.
-const BATCH_BYTES: usize = 4 << 20;
-/// Before something that failed is tried again.
-pub(super) const BACK_OFF: Duration = Duration::from_millis(20);
+/// The maximum number of calls waiting to be sent.
+const MAX_QUEUED_CALLS: usize = 4096;
+/// A batch stops growing at this many bytes of node data.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+/// The pause before retrying a failed call.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A client of the registry, in the name of one session. Clones are the same client.
+/// A registry client bound to one session. Clones share one queue and ordering.
 #[derive(Clone)]
 pub struct Registry {
     pub(super) core: Arc<Core>,
@@ -41,59 +41,60 @@ pub struct Registry {
 
 pub(super) struct Core {
     pub(super) world: World,
-    /// The leader, wherever it is.
+    /// Serves writes and syncs. Must reach the leader.
     changes: Arc<dyn Store>,
-    /// Whom questions are put to.
+    /// Serves reads and watches. May be any replica.
     pub(super) reads: watch::Sender<Arc<dyn Store>>,
     pub(super) session: SessionId,
-    patience: Duration,
+    timeout: Duration,
     state: Mutex<State>,
-    moved: Notify,
+    /// Notified when a watch advances or is dropped.
+    watch_progress: Notify,
 }
 
 #[derive(Default)]
 struct State {
+    /// The highest revision observed.
     seen: Revision,
+    /// The number of the last write batch.
     seq: Seq,
-    /// Until where each watch was told everything.
-    tides: BTreeMap<u64, Revision>,
-    next: u64,
+    /// For each watch ID, the revision up to which the watch has received all changes.
+    watch_revisions: BTreeMap<u64, Revision>,
+    /// The last watch ID issued.
+    last_watch_id: u64,
 }
 
-type Tell<T> = oneshot::Sender<Result<T, Error>>;
+type ReplySender<T> = oneshot::Sender<Result<T, Error>>;
 
 enum Job {
-    Change(Op, Tell<OpOutput>),
-    Read(Query, Tell<Node>),
-    Sync(Tell<()>),
+    Change(Op, ReplySender<OpOutput>),
+    Read(Query, ReplySender<Node>),
+    Sync(ReplySender<()>),
 }
 
 impl Registry {
-    /// A client in the name of `session`: its ephemeral nodes end with that. Questions go to the
-    /// leader until [`Registry::read_from`]. One client a session: their changes are numbered.
+    /// Creates a client for `session`, which owns its ephemeral nodes. Reads go to `store` until
+    /// [`Registry::read_from`] is called.
+    ///
+    /// Create only one client per session: write batches are numbered per session.
     #[must_use]
-    pub fn new(
-        world: World,
-        store: Arc<dyn Store>,
-        session: SessionId,
-        patience: Duration,
-    ) -> Self {
-        let (jobs, queue) = mpsc::channel(QUEUE);
+    pub fn new(world: World, store: Arc<dyn Store>, session: SessionId, timeout: Duration) -> Self {
+        let (jobs, queue) = mpsc::channel(MAX_QUEUED_CALLS);
         let core = Arc::new(Core {
             world,
             changes: Arc::clone(&store),
             reads: watch::Sender::new(store),
             session,
-            patience,
+            timeout,
             state: Mutex::default(),
-            moved: Notify::new(),
+            watch_progress: Notify::new(),
         });
-        // It ends when the last client is dropped, and with it the queue.
-        let _ = core.world.spawn("registry", work(Arc::clone(&core), queue));
+        // The task ends when the last clone is dropped, which closes the queue.
+        let _ = core.world.spawn("registry", run_queue(Arc::clone(&core), queue));
         Self { core, jobs }
     }
 
-    /// From now on questions and watches go to `store`. What was seen at the old one is seen there.
+    /// Sends later reads and watches to `store`. Reads remain monotonic.
     pub fn read_from(&self, store: Arc<dyn Store>) {
         self.core.reads.send_replace(store);
     }
@@ -104,43 +105,40 @@ impl Registry {
         self.core.session
     }
 
-    /// The world that it lives in.
+    /// The client's clock, RNG and task spawner.
     #[must_use]
     pub fn world(&self) -> &World {
         &self.core.world
     }
 
-    /// How long a call takes at the most.
+    /// The timeout of one call.
     #[must_use]
     pub fn timeout(&self) -> Duration {
-        self.core.patience
+        self.core.timeout
     }
 
-    /// The last change that this client has seen or may have seen.
+    /// The highest revision that this client has observed.
     #[must_use]
     pub fn seen(&self) -> Revision {
         self.core.state.lock().seen
     }
 
-    /// Makes a change. It is in order when this returns, not when the future is awaited.
+    /// Queues a write. Its order is fixed when this method returns, not when the future is polled.
     pub fn change(&self, op: Op) -> impl Future<Output = Result<OpOutput, Error>> + Send + 'static {
-        self.ask(|tell| Job::Change(op, tell))
+        self.enqueue(|sender| Job::Change(op, sender))
     }
 
-    /// Asks a question, in order as [`Registry::change`].
-    pub fn read(
-        &self,
-        question: Query,
-    ) -> impl Future<Output = Result<Node, Error>> + Send + 'static {
-        self.ask(|tell| Job::Read(question, tell))
+    /// Queues a read, ordered like [`Registry::change`].
+    pub fn read(&self, query: Query) -> impl Future<Output = Result<Node, Error>> + Send + 'static {
+        self.enqueue(|sender| Job::Read(query, sender))
     }
 
-    /// On return all questions asked later see what was changed, by anybody, before the call.
+    /// Ensures that later reads see every change, by any client, that completed before this call.
     pub fn sync(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
-        self.ask(Job::Sync)
+        self.enqueue(Job::Sync)
     }
 
-    /// Creates a node; its path, which for a sequential one has the number.
+    /// Creates a node. Returns its path, including the suffix of a sequential node.
     pub fn create(
         &self,
         path: &NodePath,
@@ -152,10 +150,10 @@ impl Registry {
         async move { done.await.map(|done| done.path) }
     }
 
-    /// Creates a node and whatever is missing above it; nothing if it is there.
+    /// Creates a node and any missing ancestors, like `mkdir -p`.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn ensure(&self, path: &NodePath) -> Result<(), Error> {
         let mut missing = Vec::new();
         let mut at = Some(path.clone());
@@ -172,7 +170,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Deletes a node, if it has the given version.
+    /// Deletes a node. If `version` is set, it must match.
     pub fn delete(
         &self,
         path: &NodePath,
@@ -182,7 +180,7 @@ impl Registry {
         async move { done.await.map(|_| ()) }
     }
 
-    /// Changes a node's data, if it has the given version.
+    /// Replaces a node's data. If `version` is set, it must match.
     pub fn set(
         &self,
         path: &NodePath,
@@ -193,61 +191,61 @@ impl Registry {
         async move { done.await.map(|done| done.stat) }
     }
 
-    /// A node with its data; `None` if there is none.
+    /// Reads a node and its data. Returns `None` if the node does not exist.
     pub fn get(
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Option<Node>, Error>> + Send + 'static {
-        let question = Query { path: path.clone(), what: QueryKind::Data, version: None };
-        let node = self.read(question);
-        async move { there(node.await) }
+        let query = Query { path: path.clone(), what: QueryKind::Data, version: None };
+        let node = self.read(query);
+        async move { optional_node(node.await) }
     }
 
-    /// What is known of a node; `None` if there is none.
+    /// Reads a node's metadata. Returns `None` if the node does not exist.
     pub fn exists(
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Option<Stat>, Error>> + Send + 'static {
-        let question = Query { path: path.clone(), what: QueryKind::Stat, version: None };
-        let node = self.read(question);
-        async move { Ok(there(node.await)?.map(|node| node.stat)) }
+        let query = Query { path: path.clone(), what: QueryKind::Stat, version: None };
+        let node = self.read(query);
+        async move { Ok(optional_node(node.await)?.map(|node| node.stat)) }
     }
 
-    /// The names of a node's children, in order; none if there is no such node.
+    /// Lists a node's children in sorted order. Empty if the node does not exist.
     pub fn children(
         &self,
         path: &NodePath,
     ) -> impl Future<Output = Result<Vec<String>, Error>> + Send + 'static {
-        let question = Query { path: path.clone(), what: QueryKind::Children, version: None };
-        let node = self.read(question);
-        async move { Ok(there(node.await)?.map(|node| node.children).unwrap_or_default()) }
+        let query = Query { path: path.clone(), what: QueryKind::Children, version: None };
+        let node = self.read(query);
+        async move { Ok(optional_node(node.await)?.map(|node| node.children).unwrap_or_default()) }
     }
 
-    /// Watches from now on. For one change take one from it and drop it. Whatever changes after
-    /// this returned, it tells before any call of this client answers with it.
+    /// Starts a watch, which lasts until dropped. The watch reports each later change before any
+    /// call of this client can observe it.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if no server took it.
+    /// [`Error::Unreachable`] if no server accepts the watch.
     pub async fn watch(&self, path: &NodePath, scope: Scope) -> Result<Watch, Error> {
         Watch::open(Arc::clone(&self.core), path, scope).await
     }
 
-    fn ask<T: Send + 'static>(
+    fn enqueue<T: Send + 'static>(
         &self,
-        job: impl FnOnce(Tell<T>) -> Job,
+        job: impl FnOnce(ReplySender<T>) -> Job,
     ) -> impl Future<Output = Result<T, Error>> + Send + 'static {
-        let (tell, told) = oneshot::channel();
-        let taken = self.jobs.try_send(job(tell)).is_ok();
+        let (sender, receiver) = oneshot::channel();
+        let queued = self.jobs.try_send(job(sender)).is_ok();
         async move {
-            if !taken {
+            if !queued {
                 return Err(Error::Full);
             }
-            told.await.unwrap_or(Err(Error::Closed))
+            receiver.await.unwrap_or(Err(Error::Closed))
         }
     }
 }
 
-fn there(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
+fn optional_node(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
     match node {
         Ok(node) => Ok(Some(node)),
         Err(Error::Node { why: NodeError::NoNode, .. }) => Ok(None),
@@ -255,100 +253,96 @@ fn there(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
     }
 }
 
-/// Does what is asked, in order.
-async fn work(core: Arc<Core>, mut queue: mpsc::Receiver<Job>) {
-    let mut next = queue.recv().await;
-    while let Some(job) = next.take() {
+/// Executes queued calls in order, in batches.
+async fn run_queue(core: Arc<Core>, mut queue: mpsc::Receiver<Job>) {
+    let mut next_job = queue.recv().await;
+    while let Some(job) = next_job.take() {
         match job {
-            Job::Change(op, tell) => {
-                let (mut ops, mut tells) = (vec![op], vec![tell]);
-                let mut bytes = weight(&ops[0]);
-                while ops.len() < MOST_ASKED && bytes < BATCH_BYTES && next.is_none() {
+            Job::Change(op, sender) => {
+                let (mut ops, mut senders) = (vec![op], vec![sender]);
+                let mut bytes = data_len(&ops[0]);
+                while ops.len() < MAX_BATCH_LEN && bytes < MAX_BATCH_BYTES && next_job.is_none() {
                     match queue.try_recv() {
-                        Ok(Job::Change(op, tell)) => {
-                            bytes += weight(&op);
+                        Ok(Job::Change(op, sender)) => {
+                            bytes += data_len(&op);
                             ops.push(op);
-                            tells.push(tell);
+                            senders.push(sender);
                         }
-                        Ok(other) => next = Some(other),
+                        Ok(other) => next_job = Some(other),
                         Err(_) => break,
                     }
                 }
-                let paths: Vec<NodePath> = ops.iter().map(|op| place(op).clone()).collect();
-                answer(core.change(&ops).await, paths, tells);
+                let paths: Vec<NodePath> = ops.iter().map(|op| op_path(op).clone()).collect();
+                send_results(core.change(&ops).await, paths, senders);
             }
-            Job::Read(question, tell) => {
-                let (mut questions, mut tells) = (vec![question], vec![tell]);
-                while questions.len() < MOST_ASKED && next.is_none() {
+            Job::Read(query, sender) => {
+                let (mut queries, mut senders) = (vec![query], vec![sender]);
+                while queries.len() < MAX_BATCH_LEN && next_job.is_none() {
                     match queue.try_recv() {
-                        Ok(Job::Read(question, tell)) => {
-                            questions.push(question);
-                            tells.push(tell);
+                        Ok(Job::Read(query, sender)) => {
+                            queries.push(query);
+                            senders.push(sender);
                         }
-                        Ok(other) => next = Some(other),
+                        Ok(other) => next_job = Some(other),
                         Err(_) => break,
                     }
                 }
-                let paths = questions.iter().map(|question| question.path.clone()).collect();
-                answer(core.read(&questions).await, paths, tells);
+                let paths = queries.iter().map(|query| query.path.clone()).collect();
+                send_results(core.read(&queries).await, paths, senders);
             }
-            Job::Sync(tell) => {
-                // Nobody may wait any more.
-                let _ = tell.send(core.sync().await);
+            Job::Sync(sender) => {
+                // The caller may have gone.
+                let _ = sender.send(core.sync().await);
             }
         }
-        if next.is_none() {
-            next = queue.recv().await;
+        if next_job.is_none() {
+            next_job = queue.recv().await;
         }
     }
 }
 
-fn place(op: &Op) -> &NodePath {
+fn op_path(op: &Op) -> &NodePath {
     match op {
         Op::Create { path, .. } | Op::Delete { path, .. } | Op::Set { path, .. } => path,
     }
 }
 
-fn weight(op: &Op) -> usize {
+fn data_len(op: &Op) -> usize {
     match op {
         Op::Create { data, .. } | Op::Set { data, .. } => data.len(),
         Op::Delete { .. } => 0,
     }
 }
 
-fn answer<T>(
+fn send_results<T>(
     results: Result<Vec<Result<T, NodeError>>, Error>,
     paths: Vec<NodePath>,
-    tells: Vec<Tell<T>>,
+    senders: Vec<ReplySender<T>>,
 ) {
     let mut results = match results {
         Ok(results) => results.into_iter().map(Ok).collect::<Vec<_>>(),
-        Err(error) => tells.iter().map(|_| Err(error.clone())).collect(),
+        Err(error) => senders.iter().map(|_| Err(error.clone())).collect(),
     }
     .into_iter();
-    for (tell, path) in tells.into_iter().zip(paths) {
+    for (sender, path) in senders.into_iter().zip(paths) {
         let result = match results.next() {
             Some(Ok(Ok(done))) => Ok(done),
             Some(Ok(Err(why))) => Err(Error::Node { path, why }),
             Some(Err(error)) => Err(error),
-            None => Err(Error::Protocol("fewer answers than questions".to_owned())),
+            None => Err(Error::Protocol("the registry returned too few results".to_owned())),
         };
-        // Nobody may wait any more.
-        let _ = tell.send(result);
+        // The caller may have gone.
+        let _ = sender.send(result);
     }
 }
 
 impl Core {
     pub(super) fn deadline(&self) -> Time {
-        self.world.clock.now() + self.patience
+        self.world.clock.now() + self.timeout
     }
 
-    /// Calls until there is an answer, or the deadline.
-    pub(super) async fn persist<T, F>(
-        &self,
-        deadline: Time,
-        call: impl Fn() -> F,
-    ) -> Result<T, Error>
+    /// Retries `call` on transient errors until `deadline`.
+    pub(super) async fn retry<T, F>(&self, deadline: Time, call: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -358,7 +352,7 @@ impl Core {
                     if self.world.clock.now() >= deadline {
                         return Err(Error::Unreachable);
                     }
-                    self.world.clock.sleep(BACK_OFF).await;
+                    self.world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Ok(result) => return result,
                 Err(_) => return Err(Error::Unreachable),
@@ -374,79 +368,79 @@ impl Core {
             state.seq
         };
         let call = || self.changes.change(self.session, seq, ops, deadline);
-        let changed = self.persist(deadline, call).await?;
-        self.show(changed.revision, deadline).await?;
+        let changed = self.retry(deadline, call).await?;
+        self.wait_for_watches(changed.revision, deadline).await?;
         Ok(changed.results)
     }
 
-    async fn read(&self, questions: &[Query]) -> Result<Vec<Result<Node, NodeError>>, Error> {
+    async fn read(&self, queries: &[Query]) -> Result<Vec<Result<Node, NodeError>>, Error> {
         let deadline = self.deadline();
         let seen = self.state.lock().seen;
         let call = || {
             let reads = self.reads.borrow().clone();
-            async move { reads.read(questions, seen, deadline).await }
+            async move { reads.read(queries, seen, deadline).await }
         };
-        let answers = self.persist(deadline, call).await?;
-        self.show(answers.revision, deadline).await?;
+        let answers = self.retry(deadline, call).await?;
+        self.wait_for_watches(answers.revision, deadline).await?;
         Ok(answers.results)
     }
 
     async fn sync(&self) -> Result<(), Error> {
         let deadline = self.deadline();
-        let revision = self.persist(deadline, || self.changes.sync(deadline)).await?;
-        self.show(revision, deadline).await
+        let revision = self.retry(deadline, || self.changes.sync(deadline)).await?;
+        self.wait_for_watches(revision, deadline).await
     }
 
-    /// Notes that an answer shows `revision`, and waits until every watch was told of all of it.
-    async fn show(&self, revision: Revision, deadline: Time) -> Result<(), Error> {
+    /// Records that a result reflects `revision`, and waits until every watch has reached it.
+    async fn wait_for_watches(&self, revision: Revision, deadline: Time) -> Result<(), Error> {
         loop {
-            let moved = self.moved.notified();
+            let watch_progress = self.watch_progress.notified();
             {
                 let mut state = self.state.lock();
                 state.seen = state.seen.max(revision);
-                if state.tides.values().all(|tide| *tide >= revision) {
+                if state.watch_revisions.values().all(|received| *received >= revision) {
                     return Ok(());
                 }
             }
-            if self.world.until(deadline, moved).await.is_err() {
+            if self.world.until(deadline, watch_progress).await.is_err() {
                 return Err(Error::Unreachable);
             }
         }
     }
 
-    /// A new watch that has been told everything until `tide`.
-    pub(super) fn enter(&self, tide: Revision) -> u64 {
+    /// Registers a watch that starts at `revision`, and returns its ID.
+    pub(super) fn register_watch(&self, revision: Revision) -> u64 {
         let mut state = self.state.lock();
-        state.next += 1;
-        let number = state.next;
-        state.tides.insert(number, tide);
-        state.seen = state.seen.max(tide);
-        number
+        state.last_watch_id += 1;
+        let watch_id = state.last_watch_id;
+        state.watch_revisions.insert(watch_id, revision);
+        state.seen = state.seen.max(revision);
+        watch_id
     }
 
-    /// A watch has been told everything until `tide`.
-    pub(super) fn rise(&self, number: u64, tide: Revision) {
+    /// Records that a watch has received all changes up to `revision`.
+    pub(super) fn advance_watch(&self, watch_id: u64, revision: Revision) {
         {
             let mut state = self.state.lock();
-            if let Some(known) = state.tides.get_mut(&number) {
-                *known = tide.max(*known);
+            if let Some(known) = state.watch_revisions.get_mut(&watch_id) {
+                *known = revision.max(*known);
             }
         }
-        self.moved.notify_waiters();
+        self.watch_progress.notify_waiters();
     }
 
-    /// A watch is gone.
-    pub(super) fn leave(&self, number: u64) {
-        self.state.lock().tides.remove(&number);
-        self.moved.notify_waiters();
+    /// Unregisters a watch.
+    pub(super) fn unregister_watch(&self, watch_id: u64) {
+        self.state.lock().watch_revisions.remove(&watch_id);
+        self.watch_progress.notify_waiters();
     }
 
-    /// What a watch must not be older than.
+    /// The lowest revision at which a new watch may start.
     pub(super) fn floor(&self) -> Revision {
         self.state.lock().seen
     }
 
-    /// What a watch is opened with.
+    /// Builds the parameters of a watch.
     pub(super) fn watching(path: &NodePath, scope: Scope, since: Option<Revision>) -> WatchSpec {
         WatchSpec { path: path.clone(), scope, since }
     }

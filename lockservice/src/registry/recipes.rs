@@ -1,9 +1,9 @@
-//! What clients build from the registry: membership, election, mutual exclusion, a read/write
-//! lock, a double barrier, configuration with a ready node, and a counter. Each is a few calls;
-//! ZooKeeper's paper (Hunt et al., ATC'10, section 2.4) has most of them.
+//! Coordination primitives built on the registry: membership, election, mutex, reader/writer lock,
+//! double barrier, configuration and counter. Most follow the ZooKeeper paper (Hunt et al., ATC'10,
+//! section 2.4).
 //!
-//! All wait with a deadline, and whoever waits in a line watches only the one before it, so that
-//! one departure wakes one client and not the herd. What a recipe holds ends with the session.
+//! Every wait has a deadline. A queued client watches only its predecessor, which avoids a
+//! thundering herd. Locks and memberships end with the session.
 
 mod barrier;
 mod config;

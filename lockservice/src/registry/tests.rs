@@ -1,6 +1,6 @@
-//! The registry: the tree by itself, and clients of one service in this process.
+//! Tests of the tree alone, and of clients of an in-process service.
 
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
+#![expect(clippy::disallowed_methods, reason = "tests use real time")]
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,8 +8,8 @@ use bytes::Bytes;
 use world::{Time, World};
 
 use super::{
-    ChangeKind, CreateOptions, NodePath, Op, Query, NodeError, Registry, Revision, Scope, Store, Tree,
-    WatchSpec, QueryKind,
+    ChangeKind, CreateOptions, NodeError, NodePath, Op, Query, QueryKind, Registry, Revision,
+    Scope, Store, Tree, WatchSpec,
 };
 use crate::{
     Clerk, Error, Locks, SessionId, Table,
@@ -20,7 +20,7 @@ use crate::{
 const ONE: SessionId = SessionId(1);
 const PLAIN: CreateOptions = CreateOptions { ephemeral: false, sequential: false };
 const EPHEMERAL: CreateOptions = CreateOptions { ephemeral: true, sequential: false };
-const NUMBERED: CreateOptions = CreateOptions { ephemeral: false, sequential: true };
+const SEQUENTIAL: CreateOptions = CreateOptions { ephemeral: false, sequential: true };
 
 fn path(text: &str) -> NodePath {
     NodePath::new(text).unwrap()
@@ -35,12 +35,12 @@ fn soon() -> Time {
 }
 
 fn names(tree: &Tree, text: &str) -> Vec<String> {
-    let question = Query { path: path(text), what: QueryKind::Children, version: None };
-    tree.read(&question).unwrap().children
+    let query = Query { path: path(text), what: QueryKind::Children, version: None };
+    tree.read(&query).unwrap().children
 }
 
 #[test]
-fn each_change_is_refused_for_its_own_reason() {
+fn invalid_operations_return_their_error() {
     let mut tree = Tree::default();
     let mut change = |op| tree.change(ONE, &op).map(|done| done.stat.version);
     let delete = |text: &str, version| Op::Delete { path: path(text), version };
@@ -65,21 +65,21 @@ fn each_change_is_refused_for_its_own_reason() {
 }
 
 #[test]
-fn sequential_names_only_grow_and_sort_in_the_order_of_their_making() {
+fn sequence_numbers_increase_and_sort() {
     let mut tree = Tree::default();
     tree.change(ONE, &create("/q", PLAIN)).unwrap();
     for _ in 0..3 {
-        tree.change(ONE, &create("/q/n-", NUMBERED)).unwrap();
+        tree.change(ONE, &create("/q/n-", SEQUENTIAL)).unwrap();
     }
     let last = Op::Delete { path: path("/q/n-0000000002"), version: None };
     tree.change(ONE, &last).unwrap();
-    let done = tree.change(ONE, &create("/q/n-", NUMBERED)).unwrap();
-    assert_eq!(done.path, path("/q/n-0000000003"), "a number is not used again");
+    let done = tree.change(ONE, &create("/q/n-", SEQUENTIAL)).unwrap();
+    assert_eq!(done.path, path("numbers are not reused"), "a number is not used again");
     assert_eq!(names(&tree, "/q"), ["n-0000000000", "n-0000000001", "n-0000000003"]);
 }
 
 #[test]
-fn a_node_too_large_is_refused_and_changes_nothing() {
+fn oversized_node_is_rejected() {
     let mut tree = Tree::default();
     let data = Bytes::from(vec![0; Tree::MAX_DATA_LEN + 1]);
     let large = Op::Create { path: path("/a"), data, make: PLAIN, version: None };
@@ -97,10 +97,10 @@ fn session(table: &mut Table, nonce: u64) -> SessionId {
 }
 
 #[test]
-fn a_batch_that_is_repeated_answers_the_same_and_is_made_once() {
+fn retried_registry_batch_applies_once() {
     let mut table = Table::new();
     let session = session(&mut table, 1);
-    let ops = vec![create("/q-", NUMBERED)];
+    let ops = vec![create("/q-", SEQUENTIAL)];
     let batch = Command::Tree { session, seq: Seq(1), ops: ops.clone() };
     let first = table.handle(batch.clone());
     assert!(matches!(&first, Reply::Tree(changed) if changed.results[0].is_ok()), "{first:?}");
@@ -108,12 +108,12 @@ fn a_batch_that_is_repeated_answers_the_same_and_is_made_once() {
     let mut table = Table::load(&table.save()).unwrap();
     assert_eq!(table.handle(batch.clone()), first, "also after a checkpoint");
     table.handle(Command::Tree { session, seq: Seq(2), ops });
-    assert_eq!(table.handle(batch), Reply::Refused, "an older one is given up");
+    assert_eq!(table.handle(batch), Reply::Refused, "only the last batch's results are kept");
     assert_eq!(names(table.tree(), "/").len(), 2);
 }
 
 #[test]
-fn ephemeral_nodes_end_with_their_session_however_that_ends() {
+fn ephemeral_nodes_end_with_the_session() {
     let mut table = Table::new();
     let (one, two, three) =
         (session(&mut table, 1), session(&mut table, 2), session(&mut table, 3));
@@ -124,7 +124,11 @@ fn ephemeral_nodes_end_with_their_session_however_that_ends() {
     }
     table.handle(Command::Expire(one));
     table.check().unwrap();
-    assert_eq!(names(table.tree(), "/"), ["e2", "e3"], "although it awaits its recovery");
+    assert_eq!(
+        names(table.tree(), "deleted at expiry, before recovery"),
+        ["e2", "e3"],
+        "although it awaits its recovery"
+    );
     table.handle(Command::Close(two));
     table.check().unwrap();
     assert_eq!(names(table.tree(), "/"), ["e3"]);
@@ -140,26 +144,26 @@ async fn join(locals: &LocalLocks, owner: &str) -> (Arc<Clerk>, Registry) {
 }
 
 #[tokio::test]
-async fn calls_that_nobody_waits_between_take_effect_in_their_order() {
+async fn pipelined_calls_apply_in_order() {
     let locals = LocalLocks::new(World::real());
     let (_clerk, registry) = join(&locals, "a").await;
     let node = path("/n");
-    let made = registry.create(&node, "0", PLAIN);
+    let created = registry.create(&node, "0", PLAIN);
     let sets: Vec<_> = (0..600).map(|n: u32| registry.set(&node, n.to_string(), None)).collect();
     let read = registry.get(&node);
-    let gone = registry.delete(&node, None);
+    let deleted = registry.delete(&node, None);
     let after = registry.exists(&node);
     assert_eq!(after.await.unwrap(), None);
-    gone.await.unwrap();
+    deleted.await.unwrap();
     assert_eq!(read.await.unwrap().unwrap().data, "599");
-    made.await.unwrap();
+    created.await.unwrap();
     for (number, set) in sets.into_iter().enumerate() {
         assert_eq!(set.await.unwrap().version, number as u64 + 1);
     }
 }
 
 #[tokio::test]
-async fn a_watch_has_told_of_a_change_before_a_later_call_answers_with_it() {
+async fn watch_fires_before_read_sees_change() {
     let locals = LocalLocks::new(World::real());
     let (_a, one) = join(&locals, "a").await;
     let (_b, two) = join(&locals, "b").await;
@@ -169,19 +173,19 @@ async fn a_watch_has_told_of_a_change_before_a_later_call_answers_with_it() {
     for round in 1..=50 {
         let writer = one.clone();
         let set = writer.set(&node, round.to_string(), None);
-        // Read until the change is seen; the moment it is, the watch must have told of it.
+        // As soon as a read sees the change, the watch must have reported it.
         while two.get(&node).await.unwrap().unwrap().stat.version < round {
             assert!(round > 0);
         }
-        let change = watch.try_next().expect("it was told before it was read");
+        let change = watch.try_next().expect("the notification precedes the read");
         assert_eq!(change.happened, ChangeKind::Set);
         set.await.unwrap();
     }
-    assert!(watch.try_next().is_none(), "and once each");
+    assert!(watch.try_next().is_none(), "each change is reported once");
 }
 
 #[tokio::test]
-async fn watches_tell_what_their_scope_says_and_nothing_else() {
+async fn watches_respect_their_scope() {
     let locals = LocalLocks::new(World::real());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/d"), "", PLAIN).await.unwrap();
@@ -194,23 +198,23 @@ async fn watches_tell_what_their_scope_says_and_nothing_else() {
     registry.create(&path("/dd"), "", PLAIN).await.unwrap();
     registry.delete(&path("/d/x"), None).await.unwrap();
     registry.delete(&path("/d"), None).await.unwrap();
-    let told = |watch: &super::Watch| {
-        let mut told = Vec::new();
+    let received = |watch: &super::Watch| {
+        let mut received = Vec::new();
         while let Some(change) = watch.try_next() {
-            told.push((change.path.to_string(), change.happened));
+            received.push((change.path.to_string(), change.happened));
         }
-        told
+        received
     };
     use ChangeKind::{Created, Deleted, Set};
     let (d, x) = (|| "/d".to_owned(), || "/d/x".to_owned());
-    assert_eq!(told(&node), [(d(), Set), (d(), Deleted)]);
-    assert_eq!(told(&children), [(x(), Created), (x(), Deleted), (d(), Deleted)]);
+    assert_eq!(received(&node), [(d(), Set), (d(), Deleted)]);
+    assert_eq!(received(&children), [(x(), Created), (x(), Deleted), (d(), Deleted)]);
     let all = [(x(), Created), (x(), Set), (d(), Set), (x(), Deleted), (d(), Deleted)];
-    assert_eq!(told(&below), all);
+    assert_eq!(received(&below), all);
 }
 
 #[tokio::test]
-async fn a_dead_client_is_seen_to_leave() {
+async fn watch_reports_an_expired_member() {
     let locals = LocalLocks::new(World::real());
     let (a, one) = join(&locals, "a").await;
     let (_b, two) = join(&locals, "b").await;
@@ -225,7 +229,7 @@ async fn a_dead_client_is_seen_to_leave() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_opened_again_says_if_something_was_missed() {
+async fn resumed_watch_reports_missed_changes() {
     let locals = LocalLocks::new(World::real());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
@@ -243,17 +247,17 @@ async fn a_watch_that_is_opened_again_says_if_something_was_missed() {
 }
 
 #[tokio::test]
-async fn nobody_is_shown_less_than_what_it_has_seen() {
+async fn reads_wait_for_the_seen_revision() {
     let locals = LocalLocks::new(World::real());
     let (_a, registry) = join(&locals, "a").await;
     registry.create(&path("/n"), "", PLAIN).await.unwrap();
-    let question = [Query { path: path("/n"), what: QueryKind::Stat, version: None }];
+    let query = [Query { path: path("/n"), what: QueryKind::Stat, version: None }];
     let later = Revision(registry.seen().0 + 1);
     let soon = World::real().clock.now() + Duration::from_millis(50);
-    let early = locals.server().read(&question, later, soon).await.err();
-    assert_eq!(early, Some(Error::Unreachable), "rather no answer than an old one");
+    let early = locals.server().read(&query, later, soon).await.err();
+    assert_eq!(early, Some(Error::Unreachable), "a lagging replica must not return stale data");
     let server = locals.server();
-    let waits = tokio::spawn(async move { server.read(&question, later, self::soon()).await });
+    let waits = tokio::spawn(async move { server.read(&query, later, self::soon()).await });
     registry.set(&path("/n"), "1", None).await.unwrap();
     let answers = waits.await.unwrap().unwrap();
     assert_eq!(answers.results[0].as_ref().unwrap().stat.version, 1);

@@ -1,9 +1,7 @@
-//! The registry's state: a tree of versioned nodes. Pure and deterministic: changes in, results
-//! out. It does not know who listens ([`Tree::hear`] turns the telling of changes on) nor when a
-//! session ends ([`Tree::end`] says so).
+//! The registry's state: a pure, deterministic tree of versioned nodes.
 //!
-//! What it gives is what ZooKeeper gives (Hunt et al., ATC'10): each change is made whole, in one
-//! order for all, and is numbered by a [`Revision`].
+//! As in ZooKeeper (Hunt et al., ATC'10), changes are atomic and totally ordered. Each has a
+//! [`Revision`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +9,8 @@ use bytes::Bytes;
 
 use crate::protocol::{
     message::registry::{
-        Change, OpOutput, ChangeKind, MAX_NODE_DATA_LEN, CreateOptions, Node, Op, Query, NodeError, Revision,
-        Stat, QueryKind,
+        Change, ChangeKind, CreateOptions, MAX_NODE_DATA_LEN, Node, NodeError, Op, OpOutput, Query,
+        QueryKind, Revision, Stat,
     },
     name::SessionId,
     path::NodePath,
@@ -33,11 +31,14 @@ pub(super) struct Row {
 pub struct Tree {
     pub(super) revision: Revision,
     pub(super) rows: BTreeMap<NodePath, Row>,
+    /// The ephemeral nodes of each session.
     owned: BTreeMap<SessionId, BTreeSet<NodePath>>,
+    /// The total size of all paths and data.
     bytes: usize,
-    /// Not replicated: somebody at this replica listens.
-    heard: bool,
-    told: Vec<Change>,
+    /// Whether changes are recorded for watches on this replica. Not replicated.
+    recording: bool,
+    /// The changes recorded since the last [`Tree::drain`]. Not replicated.
+    changes: Vec<Change>,
 }
 
 impl Default for Tree {
@@ -47,13 +48,13 @@ impl Default for Tree {
             rows: BTreeMap::from([(NodePath::root(), Row::default())]),
             owned: BTreeMap::new(),
             bytes: 0,
-            heard: false,
-            told: Vec::new(),
+            recording: false,
+            changes: Vec::new(),
         }
     }
 }
 
-fn checked(version: Option<u64>, found: u64) -> Result<(), NodeError> {
+fn check_version(version: Option<u64>, found: u64) -> Result<(), NodeError> {
     match version {
         Some(version) if version != found => Err(NodeError::Version(found)),
         Some(_) | None => Ok(()),
@@ -61,23 +62,23 @@ fn checked(version: Option<u64>, found: u64) -> Result<(), NodeError> {
 }
 
 impl Tree {
-    /// The most bytes of one node's data.
+    /// The maximum size of one node's data, in bytes.
     pub const MAX_DATA_LEN: usize = MAX_NODE_DATA_LEN;
-    /// The most nodes.
+    /// The maximum number of nodes.
     pub const MAX_NODES: usize = 1_000_000;
-    /// The most bytes of all paths and data.
+    /// The maximum total size of all paths and data, in bytes.
     pub const MAX_TOTAL_BYTES: usize = 256 << 20;
 
-    /// How many changes there were.
+    /// The current revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Makes a change for `session`, whole or not at all.
+    /// Applies `op` atomically on behalf of `session`.
     ///
     /// # Errors
-    /// Why it was not made.
+    /// If a precondition or a size limit fails. The tree is then unchanged.
     pub fn change(&mut self, session: SessionId, op: &Op) -> Result<OpOutput, NodeError> {
         match op {
             Op::Create { path, data, make, version } => {
@@ -88,56 +89,56 @@ impl Tree {
         }
     }
 
-    /// Answers a question.
+    /// Reads a node.
     ///
     /// # Errors
-    /// Why there is no answer.
-    pub fn read(&self, question: &Query) -> Result<Node, NodeError> {
-        let row = self.rows.get(&question.path).ok_or(NodeError::NoNode)?;
-        checked(question.version, row.stat.version)?;
+    /// If the node does not exist or has a different version than expected.
+    pub fn read(&self, query: &Query) -> Result<Node, NodeError> {
+        let row = self.rows.get(&query.path).ok_or(NodeError::NoNode)?;
+        check_version(query.version, row.stat.version)?;
         Ok(Node {
             stat: row.stat,
-            data: if question.what == QueryKind::Data { row.data.clone() } else { Bytes::new() },
-            children: match question.what {
+            data: if query.what == QueryKind::Data { row.data.clone() } else { Bytes::new() },
+            children: match query.what {
                 QueryKind::Children => row.children.iter().cloned().collect(),
                 QueryKind::Stat | QueryKind::Data => Vec::new(),
             },
         })
     }
 
-    /// The nodes of `session` go.
+    /// Deletes the ephemeral nodes of `session`.
     pub fn remove_ephemeral_nodes(&mut self, session: SessionId) {
         for path in self.owned.remove(&session).unwrap_or_default() {
-            self.take_out(&path);
+            self.remove_row(&path);
         }
     }
 
-    /// From now on changes are kept for [`Tree::drain`].
+    /// Starts recording changes for [`Tree::drain`].
     pub fn start_recording(&mut self) {
-        self.heard = true;
+        self.recording = true;
     }
 
-    /// Nobody listens any more.
+    /// Stops recording, and discards the recorded changes.
     pub fn stop_recording(&mut self) {
-        self.heard = false;
-        self.told.clear();
+        self.recording = false;
+        self.changes.clear();
     }
 
-    /// Whether changes have been kept without a gap since [`Tree::hear`].
+    /// Whether changes have been recorded without a gap since [`Tree::start_recording`].
     #[must_use]
     pub fn is_recording(&self) -> bool {
-        self.heard
+        self.recording
     }
 
     /// Takes the changes since the last call.
     pub fn drain(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.changes)
     }
 
-    fn tell(&mut self, path: &NodePath, happened: ChangeKind) {
-        if self.heard {
+    fn record(&mut self, path: &NodePath, happened: ChangeKind) {
+        if self.recording {
             let change = Change { revision: self.revision, path: path.clone(), happened };
-            self.told.push(change);
+            self.changes.push(change);
         }
     }
 
@@ -149,15 +150,15 @@ impl Tree {
         make: CreateOptions,
         version: Option<u64>,
     ) -> Result<OpOutput, NodeError> {
-        let Some(above) = path.parent() else { return Err(NodeError::Exists) };
-        let parent = self.rows.get(&above).ok_or(NodeError::NoParent)?;
-        checked(version, parent.stat.children_version)?;
+        let Some(parent_path) = path.parent() else { return Err(NodeError::Exists) };
+        let parent = self.rows.get(&parent_path).ok_or(NodeError::NoParent)?;
+        check_version(version, parent.stat.children_version)?;
         if parent.stat.owner.is_some() {
             return Err(NodeError::Forbidden);
         }
         let path = if make.sequential {
             let numbered = format!("{}{:010}", path.name(), parent.next);
-            above.child(&numbered).map_err(|_| NodeError::TooLarge)?
+            parent_path.child(&numbered).map_err(|_| NodeError::TooLarge)?
         } else {
             path.clone()
         };
@@ -176,18 +177,18 @@ impl Tree {
         let stat =
             Stat { created: self.revision, changed: self.revision, owner, ..Stat::default() };
         let row = Row { data: data.clone(), stat, ..Row::default() };
-        self.put_in(&path, row);
-        if let Some(parent) = self.rows.get_mut(&above) {
+        self.insert_row(&path, row);
+        if let Some(parent) = self.rows.get_mut(&parent_path) {
             parent.stat.children_version += 1;
             parent.next += u64::from(make.sequential);
         }
-        self.tell(&path, ChangeKind::Created);
+        self.record(&path, ChangeKind::Created);
         Ok(OpOutput { path, stat })
     }
 
     fn delete(&mut self, path: &NodePath, version: Option<u64>) -> Result<OpOutput, NodeError> {
         let row = self.rows.get(path).ok_or(NodeError::NoNode)?;
-        checked(version, row.stat.version)?;
+        check_version(version, row.stat.version)?;
         if path.parent().is_none() {
             return Err(NodeError::Forbidden);
         }
@@ -198,7 +199,7 @@ impl Tree {
         if let Some(owned) = stat.owner.and_then(|owner| self.owned.get_mut(&owner)) {
             owned.remove(path);
         }
-        self.take_out(path);
+        self.remove_row(path);
         Ok(OpOutput { path: path.clone(), stat })
     }
 
@@ -209,7 +210,7 @@ impl Tree {
         version: Option<u64>,
     ) -> Result<OpOutput, NodeError> {
         let row = self.rows.get_mut(path).ok_or(NodeError::NoNode)?;
-        checked(version, row.stat.version)?;
+        check_version(version, row.stat.version)?;
         let bytes = self.bytes - row.data.len() + data.len();
         if data.len() > Self::MAX_DATA_LEN || bytes > Self::MAX_TOTAL_BYTES {
             return Err(NodeError::TooLarge);
@@ -220,51 +221,53 @@ impl Tree {
         row.stat.version += 1;
         row.stat.changed = self.revision;
         let stat = row.stat;
-        self.tell(path, ChangeKind::Set);
+        self.record(path, ChangeKind::Set);
         Ok(OpOutput { path: path.clone(), stat })
     }
 
-    /// Puts a row where none is; its parent is there.
-    pub(super) fn put_in(&mut self, path: &NodePath, row: Row) {
+    /// Inserts a new node. Its parent must exist.
+    pub(super) fn insert_row(&mut self, path: &NodePath, row: Row) {
         self.bytes += path.as_str().len() + row.data.len();
         if let Some(owner) = row.stat.owner {
             self.owned.entry(owner).or_default().insert(path.clone());
         }
-        if let Some(parent) = path.parent().and_then(|above| self.rows.get_mut(&above)) {
+        if let Some(parent) = path.parent().and_then(|parent_path| self.rows.get_mut(&parent_path))
+        {
             parent.children.insert(path.name().to_owned());
             parent.stat.children = parent.children.len() as u64;
         }
         self.rows.insert(path.clone(), row);
     }
 
-    fn take_out(&mut self, path: &NodePath) {
+    fn remove_row(&mut self, path: &NodePath) {
         let Some(row) = self.rows.remove(path) else { return };
         self.bytes -= path.as_str().len() + row.data.len();
         self.revision.0 += 1;
-        if let Some(parent) = path.parent().and_then(|above| self.rows.get_mut(&above)) {
+        if let Some(parent) = path.parent().and_then(|parent_path| self.rows.get_mut(&parent_path))
+        {
             parent.children.remove(path.name());
             parent.stat.children = parent.children.len() as u64;
             parent.stat.children_version += 1;
         }
-        self.tell(path, ChangeKind::Deleted);
+        self.record(path, ChangeKind::Deleted);
     }
 
-    /// What must be true between any two changes.
+    /// Checks the tree's invariants.
     ///
     /// # Errors
-    /// The first thing that is not.
-    pub fn check(&self, lives: impl Fn(SessionId) -> bool) -> Result<(), String> {
+    /// Describes the first violation.
+    pub fn check(&self, is_live: impl Fn(SessionId) -> bool) -> Result<(), String> {
         let mut owned = 0;
         for (path, row) in &self.rows {
-            let above = path.parent();
-            if let Some(above) = &above
-                && !self.rows.get(above).is_some_and(|p| p.children.contains(path.name()))
+            let parent_path = path.parent();
+            if let Some(parent_path) = &parent_path
+                && !self.rows.get(parent_path).is_some_and(|p| p.children.contains(path.name()))
             {
-                return Err(format!("{path} is not among the children of {above}"));
+                return Err(format!("{path} is not among the children of {parent_path}"));
             }
             for child in &row.children {
                 if !path.child(child).is_ok_and(|child| self.rows.contains_key(&child)) {
-                    return Err(format!("{path} has a child {child} that is not there"));
+                    return Err(format!("{path} lists a missing child {child}"));
                 }
             }
             if row.stat.children != row.children.len() as u64 || row.stat.changed > self.revision {
@@ -272,13 +275,15 @@ impl Tree {
             }
             if let Some(owner) = row.stat.owner {
                 owned += 1;
-                if !lives(owner) || !row.children.is_empty() {
-                    return Err(format!("{path} belongs to {owner:?}, which does not live"));
+                if !is_live(owner) || !row.children.is_empty() {
+                    return Err(format!(
+                        "ephemeral node {path} of {owner:?} has children or a dead owner"
+                    ));
                 }
             }
         }
         if owned != self.owned.values().map(BTreeSet::len).sum::<usize>() {
-            return Err("nodes of sessions were forgotten".to_owned());
+            return Err("the index of ephemeral nodes does not match the tree".to_owned());
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A watch of a client: what it was told and nobody has taken yet, and the task that listens.
+//! The client side of a watch: a queue of changes, and the task that fills it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::{Task, Time};
 
-use super::client::{BACK_OFF, Core};
+use super::client::{Core, RETRY_INTERVAL};
 use crate::protocol::{
     error::Error,
     message::registry::{Change, ChangeKind, Revision, Scope, WatchBatch},
@@ -15,14 +15,14 @@ use crate::protocol::{
     store::{Store, WatchBatches},
 };
 
-/// How many changes wait to be taken before they are summed up as one [`ChangeKind::Resumed`].
-const MOST_WAITING: usize = 1024;
+/// More unread changes than this collapse into one [`ChangeKind::Resumed`].
+const MAX_UNREAD_CHANGES: usize = 1024;
 
-/// Tells of changes of the registry. It ends when it is dropped.
+/// A stream of registry changes. Dropping it ends the watch.
 pub struct Watch {
     core: Arc<Core>,
     inbox: Arc<Inbox>,
-    number: u64,
+    id: u64,
     task: Task,
 }
 
@@ -33,15 +33,15 @@ struct Inbox {
 }
 
 impl Inbox {
-    fn put(&self, tidings: WatchBatch) {
-        if tidings.changes.is_empty() {
+    fn put(&self, batch: WatchBatch) {
+        if batch.changes.is_empty() {
             return;
         }
         let mut changes = self.changes.lock();
-        changes.extend(tidings.changes);
-        if changes.len() > MOST_WAITING {
+        changes.extend(batch.changes);
+        if changes.len() > MAX_UNREAD_CHANGES {
             changes.clear();
-            let (revision, path) = (tidings.tide, self.path.clone());
+            let (revision, path) = (batch.tide, self.path.clone());
             changes.push_back(Change { revision, path, happened: ChangeKind::Resumed });
         }
         drop(changes);
@@ -62,20 +62,20 @@ impl Watch {
             let first = stream.next().await.ok_or(Error::Unreachable)?;
             Ok((stream, first))
         };
-        let (stream, first) = core.persist(deadline, call).await?;
+        let (stream, first) = core.retry(deadline, call).await?;
         let (changes, arrived) = (Mutex::default(), Notify::new());
         let inbox = Arc::new(Inbox { path: path.clone(), changes, arrived });
-        let number = core.enter(first.tide);
+        let id = core.register_watch(first.tide);
         let follow =
-            follow(Arc::clone(&core), Arc::clone(&inbox), (number, scope), (stream, first.tide));
+            follow(Arc::clone(&core), Arc::clone(&inbox), (id, scope), (stream, first.tide));
         let task = core.world.spawn("registry-watch", follow);
-        Ok(Self { core, inbox, number, task })
+        Ok(Self { core, inbox, id, task })
     }
 
-    /// The next change; waits for it until `deadline`.
+    /// Waits for the next change.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if there was none.
+    /// [`Error::Deadline`] if none arrives by `deadline`.
     pub async fn next(&self, deadline: Time) -> Result<Change, Error> {
         loop {
             let arrived = self.inbox.arrived.notified();
@@ -88,7 +88,7 @@ impl Watch {
         }
     }
 
-    /// The next change, if it was told already.
+    /// Returns the next change if it has already arrived.
     #[must_use]
     pub fn try_next(&self) -> Option<Change> {
         self.inbox.changes.lock().pop_front()
@@ -98,7 +98,7 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.task.abort();
-        self.core.leave(self.number);
+        self.core.unregister_watch(self.id);
     }
 }
 
@@ -112,22 +112,22 @@ async fn listen(
     store.watch(watching, core.floor().max(since.unwrap_or_default()), deadline).await
 }
 
-/// Listens, and listens again when the stream ends or the client moves to another server.
+/// Receives changes, and resumes the watch when the stream ends or the client switches servers.
 async fn follow(
     core: Arc<Core>,
     inbox: Arc<Inbox>,
-    (number, scope): (u64, Scope),
-    (mut stream, mut tide): (WatchBatches, Revision),
+    (id, scope): (u64, Scope),
+    (mut stream, mut revision): (WatchBatches, Revision),
 ) {
     let mut reads = core.reads.subscribe();
     loop {
         loop {
-            let moved = std::pin::pin!(reads.changed());
-            match futures_util::future::select(stream.next(), moved).await {
-                Either::Left((Some(tidings), _)) => {
-                    tide = tide.max(tidings.tide);
-                    inbox.put(tidings);
-                    core.rise(number, tide);
+            let server_changed = std::pin::pin!(reads.changed());
+            match futures_util::future::select(stream.next(), server_changed).await {
+                Either::Left((Some(batch), _)) => {
+                    revision = revision.max(batch.tide);
+                    inbox.put(batch);
+                    core.advance_watch(id, revision);
                 }
                 Either::Left((None, _)) | Either::Right(_) => break,
             }
@@ -135,13 +135,15 @@ async fn follow(
         stream = loop {
             let store = reads.borrow_and_update().clone();
             let deadline = core.deadline();
-            let again = listen(&core, &store, (&inbox.path, scope, Some(tide)), deadline);
-            match core.world.until(deadline, again).await {
+            let resume = listen(&core, &store, (&inbox.path, scope, Some(revision)), deadline);
+            match core.world.until(deadline, resume).await {
                 Ok(Ok(stream)) => break stream,
-                Ok(Err(error)) => tracing::debug!(%error, "cannot watch the registry yet"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "cannot resume a registry watch; retrying")
+                }
                 Err(_) => {}
             }
-            core.world.clock.sleep(BACK_OFF).await;
+            core.world.clock.sleep(RETRY_INTERVAL).await;
         };
     }
 }

@@ -1,5 +1,6 @@
-//! What the server needs of whatever replicates the table: propose, barrier, look. It knows
-//! neither raft nor disk. [`Replicated`] is a hosted table; [`InMemory`] is one in memory, for tests.
+//! The interface between the server and whatever replicates the lock table.
+//!
+//! [`Replicated`] uses Raft. [`InMemory`] is an unreplicated table for tests.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,19 +23,20 @@ pub use crate::compat::engine::*;
 /// A replicated table.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
-    /// Commits a command and answers what the table replied.
+    /// Commits a command and returns the table's encoded reply.
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error>;
-    /// On return this replica led after the call, and has applied all that was committed before.
+    /// A linearizable read barrier: confirms that this replica led at some point during the call,
+    /// and has applied everything committed before the call.
     async fn barrier(&self, deadline: Time) -> Result<(), Error>;
-    /// Shows the table of this replica.
-    fn look(&self, look: &mut dyn FnMut(&mut Table));
-    /// The term, if this replica leads and has applied an entry of it.
+    /// Calls the closure exactly once with this replica's table.
+    fn look(&self, visit: &mut dyn FnMut(&mut Table));
+    /// The current term, if this replica is the leader and has applied an entry of that term.
     fn leading(&self) -> Option<u64>;
-    /// Moves when something was applied or the role changed.
+    /// Yields whenever an entry is applied or the role changes.
     fn moves(&self) -> BoxStream<'static, ()>;
 }
 
-/// A table in memory that is always the leader.
+/// An in-memory table that is always the leader.
 pub struct InMemory {
     table: Mutex<Table>,
     applied: watch::Sender<u64>,
@@ -58,8 +60,8 @@ impl Engine for InMemory {
         Ok(())
     }
 
-    fn look(&self, look: &mut dyn FnMut(&mut Table)) {
-        look(&mut self.table.lock());
+    fn look(&self, visit: &mut dyn FnMut(&mut Table)) {
+        visit(&mut self.table.lock());
     }
 
     fn leading(&self) -> Option<u64> {
@@ -71,7 +73,7 @@ impl Engine for InMemory {
     }
 }
 
-/// A table on this node of its raft group.
+/// This node's replica of a table in a Raft group.
 pub struct Replicated {
     host: Host<Table>,
     role: watch::Receiver<Role>,
@@ -86,13 +88,13 @@ impl Replicated {
     }
 }
 
-fn failed(error: replica::Error) -> Error {
+fn convert_error(error: replica::Error) -> Error {
     match error {
         replica::Error::NotLeader { leader } => {
             Error::NotLeader { leader: leader.map(|node| node.0) }
         }
         error => {
-            tracing::debug!(%error, "the lock group could not answer");
+            tracing::debug!(%error, "the lock service's Raft group is unavailable");
             Error::Unreachable
         }
     }
@@ -101,15 +103,15 @@ fn failed(error: replica::Error) -> Error {
 #[async_trait]
 impl Engine for Replicated {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.host.propose(command.encode().into(), deadline).await.map_err(failed)
+        self.host.propose(command.encode().into(), deadline).await.map_err(convert_error)
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {
-        self.host.barrier(deadline).await.map_err(failed)
+        self.host.barrier(deadline).await.map_err(convert_error)
     }
 
-    fn look(&self, look: &mut dyn FnMut(&mut Table)) {
-        self.host.with(|table| look(table));
+    fn look(&self, visit: &mut dyn FnMut(&mut Table)) {
+        self.host.with(|table| visit(table));
     }
 
     fn leading(&self) -> Option<u64> {

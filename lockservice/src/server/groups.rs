@@ -1,6 +1,8 @@
-//! Several shards: the leader at home tells the others what became of sessions, and carries out the
-//! moves of groups that home recorded. Whatever it does it can do again, and so can the next leader:
-//! what is left to do is always read from the tables.
+//! Coordination between shards, run by the leader of the home shard.
+//!
+//! The leader announces session changes to the other shards and executes recorded group moves.
+//! Every step is idempotent, and the remaining work is derived from the tables, so a new leader can
+//! resume it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,21 +17,23 @@ use super::{Inner, Server};
 use crate::protocol::{
     error::Error,
     group::{LockGroup, MoveId, Shard},
-    message::{LockOp, Command, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart},
+    message::{
+        Command, GroupCommand, GroupPart, GroupReply, GroupRow, LoadRow, LockOp, SessionUpdate,
+    },
     name::SessionId,
     service::Service,
 };
 
-/// Pieces of a group that go to another shard in one message.
-pub(super) const MOST_PIECES: usize = 2048;
-/// The least time between two looks at what other shards have to be told.
-const ROUND: Duration = Duration::from_millis(5);
-/// After something did not work.
-const AGAIN: Duration = Duration::from_millis(50);
-/// How long one call to another shard may take.
-const CALL: Duration = Duration::from_secs(5);
+/// The maximum number of spans in one page of a group transfer.
+pub(super) const MAX_PAGE_PIECES: usize = 2048;
+/// The minimum interval between two rounds of a coordination task.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(5);
+/// The pause after a failed round.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The timeout of a call to another shard.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the servers of a coordinator reach all shards.
+/// A server's clients for all shards, and its coordination tasks.
 #[derive(Default)]
 pub struct Peers {
     shards: Vec<Arc<dyn Service>>,
@@ -43,48 +47,51 @@ impl Peers {
     }
 }
 
-/// What a leader at home knows that a shard was told.
+/// What one shard has acknowledged to this leader.
 #[derive(Default)]
-struct Told {
-    met: SessionId,
+struct Acknowledged {
+    /// The newest session that the shard knows.
+    newest_known: SessionId,
     died: BTreeSet<SessionId>,
     ended: BTreeSet<SessionId>,
 }
 
-impl Told {
-    /// What is new of all that might be told.
-    fn new_of(&self, mut news: SessionUpdate) -> Option<SessionUpdate> {
-        news.died.retain(|session| !self.died.contains(session));
-        news.ended.retain(|session| !self.ended.contains(session));
-        let nothing = news.died.is_empty() && news.ended.is_empty() && news.until == self.met;
-        (!nothing).then_some(news)
+impl Acknowledged {
+    /// Removes what the shard has acknowledged from `update`. Returns `None` if nothing is left.
+    fn unacknowledged(&self, mut update: SessionUpdate) -> Option<SessionUpdate> {
+        update.died.retain(|session| !self.died.contains(session));
+        update.ended.retain(|session| !self.ended.contains(session));
+        let is_empty =
+            update.died.is_empty() && update.ended.is_empty() && update.until == self.newest_known;
+        (!is_empty).then_some(update)
     }
 }
 
 impl Server {
-    /// Joins the servers of one coordinator into one service of several shards, by shard. `peers` are the
-    /// shards as they are reached from here, whoever leads them.
+    /// Combines one coordinator's servers into a sharded service. `peers` reach each shard's
+    /// current leader. Both slices are indexed by shard number.
     pub fn join(servers: &[Arc<Self>], peers: &[Arc<dyn Service>]) {
         let siblings: Vec<Weak<Self>> = servers.iter().map(Arc::downgrade).collect();
         for server in servers {
-            // A second time changes nothing.
+            // A repeated call keeps the first list.
             let _ = server.siblings.set(siblings.clone());
             let mut tasks = Vec::new();
             if server.shard == Shard::HOME {
                 let world = &server.world;
-                let news = tell_news(Arc::downgrade(server), world.clone(), peers.to_vec());
-                let moves = carry_moves(Arc::downgrade(server), world.clone(), peers.to_vec());
-                tasks.push(world.spawn("lock-news", news));
+                let update =
+                    announce_sessions(Arc::downgrade(server), world.clone(), peers.to_vec());
+                let moves = execute_moves(Arc::downgrade(server), world.clone(), peers.to_vec());
+                tasks.push(world.spawn("lock-news", update));
                 tasks.push(world.spawn("lock-moves", moves));
             }
             *server.peers.lock() = Peers { shards: peers.to_vec(), tasks };
         }
     }
 
-    /// Counts what is asked for each group. What is asked for at home only is refused elsewhere.
-    pub(super) fn count(&self, asks: &[LockOp]) -> Result<(), Error> {
-        for ask in asks {
-            let name = match ask {
+    /// Counts requests per group. Rejects home-only operations on other shards.
+    pub(super) fn count_requests(&self, ops: &[LockOp]) -> Result<(), Error> {
+        for op in ops {
+            let name = match op {
                 LockOp::Acquire(acquire) => acquire.need.start(),
                 LockOp::Release(held) | LockOp::Downgrade(held) => held.span.start(),
                 LockOp::Hint { names, .. } => match names.first() {
@@ -92,9 +99,13 @@ impl Server {
                     None => continue,
                 },
                 LockOp::Claim { .. } | LockOp::Able if self.shard != Shard::HOME => {
-                    return Err(Error::Protocol(format!("{ask:?} is for home")));
+                    return Err(Error::Protocol(format!("only the home shard accepts {op:?}")));
                 }
-                LockOp::Claim { .. } | LockOp::Able | LockOp::Cancel(_) | LockOp::Seen(_) | LockOp::At(..) => {
+                LockOp::Claim { .. }
+                | LockOp::Able
+                | LockOp::Cancel(_)
+                | LockOp::Seen(_)
+                | LockOp::At(..) => {
                     continue;
                 }
             };
@@ -113,7 +124,7 @@ impl Server {
         rows
     }
 
-    /// A session is to expire although it renews.
+    /// Makes a session expire even though it keeps renewing. Other shards forward this to home.
     pub(super) fn fence(
         self: &Arc<Self>,
         inner: &mut Inner,
@@ -127,45 +138,52 @@ impl Server {
         let Some(home) = self.peers.lock().shards.first().cloned() else { return };
         let deadline = now + self.config.lease;
         self.world.spawn("lock-accuse", async move {
-            // If it fails, the next look at who does not answer asks again.
+            // On failure the next check for slow holders retries.
             let _ = home.accuse(session, hopeless, deadline).await;
         });
     }
 
-    /// Tells one shard what it has not been told.
-    async fn inform(&self, peer: &dyn Service, told: &mut Told) -> Result<(), Error> {
+    /// Sends session updates to one shard until the shard is up to date.
+    async fn update_shard(
+        &self,
+        peer: &dyn Service,
+        acked: &mut Acknowledged,
+    ) -> Result<(), Error> {
         loop {
-            let news = self.look(|table| table.session_update(told.met));
-            let Some(news) = told.new_of(news) else { return Ok(()) };
-            let deadline = self.world.clock.now() + CALL;
-            let command = GroupCommand::News(news.clone());
-            let GroupReply::Met(met) = peer.direct(command, deadline).await? else {
-                return Err(Error::Protocol("no answer to news of sessions".to_owned()));
+            let update = self.look(|table| table.session_update(acked.newest_known));
+            let Some(update) = acked.unacknowledged(update) else { return Ok(()) };
+            let deadline = self.world.clock.now() + RPC_TIMEOUT;
+            let command = GroupCommand::News(update.clone());
+            let GroupReply::Met(newest_known) = peer.direct(command, deadline).await? else {
+                return Err(Error::Protocol("unexpected reply to a session update".to_owned()));
             };
-            let heard = |session: &SessionId| *session <= met;
-            told.died.extend(news.died.into_iter().filter(heard));
-            told.ended.extend(news.ended.into_iter().filter(heard));
-            told.met = met;
-            if met >= news.until {
+            let is_known = |session: &SessionId| *session <= newest_known;
+            acked.died.extend(update.died.into_iter().filter(is_known));
+            acked.ended.extend(update.ended.into_iter().filter(is_known));
+            acked.newest_known = newest_known;
+            if newest_known >= update.until {
                 return Ok(());
             }
         }
     }
 
-    /// The sessions of which all shards know that they have come to their end go for good.
-    async fn retire(&self, told: &BTreeMap<Shard, Told>) -> Result<(), Error> {
-        let mut over = self.look(|table| table.session_update(SessionId(0))).ended;
-        over.retain(|session| told.values().all(|told| told.ended.contains(session)));
-        if over.is_empty() {
+    /// Drops the ended sessions that every shard has acknowledged.
+    async fn drop_ended_sessions(
+        &self,
+        acked: &BTreeMap<Shard, Acknowledged>,
+    ) -> Result<(), Error> {
+        let mut ended = self.look(|table| table.session_update(SessionId(0))).ended;
+        ended.retain(|session| acked.values().all(|acked| acked.ended.contains(session)));
+        if ended.is_empty() {
             return Ok(());
         }
-        let deadline = self.world.clock.now() + CALL;
-        let command = Command::Group(GroupCommand::Ended(over));
+        let deadline = self.world.clock.now() + RPC_TIMEOUT;
+        let command = Command::Group(GroupCommand::Ended(ended));
         self.propose(command, deadline).await.map(|_| ())
     }
 
-    /// Carries out one move, from wherever it stands.
-    async fn carry(
+    /// Executes one move, resuming from whichever step it has reached.
+    async fn execute_move(
         &self,
         row: &GroupRow,
         to: Shard,
@@ -177,111 +195,111 @@ impl Server {
             let missing = || Error::Protocol(format!("{shard:?} is not configured here"));
             peers.get(shard.0 as usize).ok_or_else(missing)
         };
-        let (loser, gainer) = (at(row.shard)?, at(to)?);
-        let deadline = || self.world.clock.now() + CALL;
+        let (source, destination) = (at(row.shard)?, at(to)?);
+        let deadline = || self.world.clock.now() + RPC_TIMEOUT;
         let mut part = GroupPart::probe();
         let mut frozen = false;
         loop {
             let adopt = GroupCommand::Adopt { group, by, part };
-            let needs = match gainer.direct(adopt, deadline()).await? {
+            let needs = match destination.direct(adopt, deadline()).await? {
                 GroupReply::Done => break,
                 GroupReply::Needs(name) => name,
-                // It will be told of its sessions.
+                // Retry after the sessions have been announced to the destination.
                 GroupReply::Met(_) => return Err(Error::Unmet),
                 GroupReply::Refused => {
-                    return Err(Error::Protocol(format!("{to:?} cannot take {group:?}")));
+                    return Err(Error::Protocol(format!("{to:?} refused to adopt {group:?}")));
                 }
             };
             if !frozen {
                 let freeze = GroupCommand::Freeze { group, by };
-                if loser.direct(freeze, deadline()).await? != GroupReply::Done {
+                if source.direct(freeze, deadline()).await? != GroupReply::Done {
                     return Err(Error::Straddles);
                 }
                 frozen = true;
             }
-            part = loser.export(group, by, needs, deadline()).await?;
+            part = source.export(group, by, needs, deadline()).await?;
         }
-        loser.direct(GroupCommand::Forget { group, by }, deadline()).await?;
+        source.direct(GroupCommand::Forget { group, by }, deadline()).await?;
         let placed = Command::Group(GroupCommand::Placed { group, by });
         self.propose(placed, deadline()).await?;
-        tracing::info!(group = group.number(), from = row.shard.0, to = to.0, "a lock group moved");
+        tracing::info!(group = group.number(), from = row.shard.0, to = to.0, "lock group moved");
         Ok(())
     }
 }
 
-/// Tells all shards what became of sessions, as long as this server leads at home.
-async fn tell_news(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Service>>) {
+/// Announces session changes to all shards while this server leads the home shard.
+async fn announce_sessions(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Service>>) {
     let Some(mut moves) = server.upgrade().map(|server| server.engine.moves()) else { return };
     let mut term = None;
-    let mut told: BTreeMap<Shard, Told> = BTreeMap::new();
+    let mut acked: BTreeMap<Shard, Acknowledged> = BTreeMap::new();
     let mut seen = None;
     loop {
         let Some(server) = server.upgrade() else { return };
         let leading = server.engine.leading();
         if leading != term {
             (term, seen) = (leading, None);
-            told.clear();
+            acked.clear();
         }
-        let (shards, stirred) = server.look(|table| (table.shards(), table.control_version()));
+        let (shards, version) = server.look(|table| (table.shards(), table.control_version()));
         let mut pause = server.config.lease / 20;
-        if term.is_some() && shards > 1 && seen != Some(stirred) {
+        if term.is_some() && shards > 1 && seen != Some(version) {
             for shard in 1..shards {
-                told.entry(Shard(shard)).or_default();
+                acked.entry(Shard(shard)).or_default();
             }
-            let each = told.iter_mut().map(|(shard, told)| {
+            let each = acked.iter_mut().map(|(shard, acked)| {
                 let (server, peer) = (&server, peers.get(shard.0 as usize));
                 async move {
                     match peer {
-                        Some(peer) => server.inform(peer.as_ref(), told).await,
+                        Some(peer) => server.update_shard(peer.as_ref(), acked).await,
                         None => Err(Error::Protocol(format!("{shard:?} is not configured here"))),
                     }
                 }
             });
             let results = join_all(each).await;
-            let retired = server.retire(&told).await;
+            let retired = server.drop_ended_sessions(&acked).await;
             let failed = results.into_iter().chain([retired]).find_map(Result::err);
             match failed {
-                None => seen = Some(stirred),
+                None => seen = Some(version),
                 Some(error) => {
-                    tracing::debug!(%error, "a shard could not be told of sessions yet");
-                    pause = AGAIN;
+                    tracing::debug!(%error, "cannot send a session update to a shard; retrying");
+                    pause = RETRY_INTERVAL;
                 }
             }
         }
         drop(server);
-        world.clock.sleep(ROUND).await;
-        // What ends the wait does not matter.
+        world.clock.sleep(MIN_ROUND_INTERVAL).await;
+        // A timeout and a table change both start the next round.
         let _ = world.until(world.clock.now() + pause, moves.next()).await;
     }
 }
 
-/// Carries out the moves that home recorded, one after the other, as long as this server leads there.
-async fn carry_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Service>>) {
+/// Executes recorded moves one at a time while this server leads the home shard.
+async fn execute_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Service>>) {
     let Some(mut moves) = server.upgrade().map(|server| server.engine.moves()) else { return };
     loop {
         let Some(server) = server.upgrade() else { return };
-        let grown = server.look(|table| table.shards()) as usize;
+        let recorded_shards = server.look(|table| table.shards()) as usize;
         let mut pause = server.config.lease / 20;
         if server.engine.leading().is_some() {
-            let deadline = world.clock.now() + CALL;
-            if grown < peers.len() {
+            let deadline = world.clock.now() + RPC_TIMEOUT;
+            if recorded_shards < peers.len() {
                 let shards = u32::try_from(peers.len()).unwrap_or(Shard::MAX_COUNT);
                 let command = Command::Group(GroupCommand::Shards(shards));
                 if let Err(error) = server.propose(command, deadline).await {
-                    tracing::debug!(%error, "the number of shards could not be recorded yet");
+                    tracing::debug!(%error, "cannot record the shard count; retrying");
                 }
             }
             let open = server.look(|table| table.assignment()).groups;
             for row in open {
                 let Some((to, by)) = row.moving else { continue };
-                if let Err(error) = server.carry(&row, to, by, &peers).await {
-                    tracing::debug!(%error, group = row.group.number(), "a move waits");
-                    pause = AGAIN;
+                if let Err(error) = server.execute_move(&row, to, by, &peers).await {
+                    tracing::debug!(%error, group = row.group.number(), "lock group move failed; retrying");
+                    pause = RETRY_INTERVAL;
                 }
             }
         }
         drop(server);
-        world.clock.sleep(ROUND).await;
+        world.clock.sleep(MIN_ROUND_INTERVAL).await;
         let _ = world.until(world.clock.now() + pause, moves.next()).await;
     }
 }

@@ -1,6 +1,7 @@
-//! The leases that a leader keeps in its memory, by its own clock. A session that it decided to
-//! expire is never renewed again by it: the command may already be on its way. It does not know
-//! the table.
+//! The leases that a leader keeps in memory, measured by its own clock.
+//!
+//! Once the leader decides to expire a session it never renews that session again, because the
+//! expiry command may already be in flight.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,20 +15,22 @@ use crate::{
     },
 };
 
-/// When to expire a session again whose expiry did not take effect.
-const AGAIN: Duration = Duration::from_secs(1);
+/// How soon to propose an expiry again if it has not taken effect.
+const EXPIRY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 struct Lease {
     until: Time,
     renewed: Time,
-    said: Renewal,
+    /// The payload of the last renewal.
+    renewal: Renewal,
+    /// The leader has decided to expire the session and refuses renewals.
     expiring: bool,
 }
 
 impl Lease {
     fn new(until: Time) -> Self {
-        Self { until, renewed: Time::ZERO, said: Renewal::default(), expiring: false }
+        Self { until, renewed: Time::ZERO, renewal: Renewal::default(), expiring: false }
     }
 }
 
@@ -36,50 +39,57 @@ impl Lease {
 pub struct Leases(BTreeMap<SessionId, Lease>);
 
 impl Leases {
-    /// Forgets all: another term begins.
+    /// Drops all leases at a change of term.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// A session that has just been opened.
+    /// Starts the lease of a new session.
     pub fn begin(&mut self, session: SessionId, until: Time) {
         self.0.entry(session).or_insert_with(|| Lease::new(until));
     }
 
-    /// `now` is after the renewal arrived. Whether the session may go on.
-    pub fn renew(&mut self, session: SessionId, now: Time, lease: Duration, said: Renewal) -> bool {
+    /// Extends the lease from `now`, which must not precede the renewal's arrival. Returns false if
+    /// the session is expiring.
+    pub fn renew(
+        &mut self,
+        session: SessionId,
+        now: Time,
+        lease: Duration,
+        renewal: Renewal,
+    ) -> bool {
         let until = now + lease;
         self.begin(session, until);
         match self.0.get_mut(&session) {
             Some(held) if !held.expiring => {
-                *held = Lease { until, renewed: now, said, expiring: false };
+                *held = Lease { until, renewed: now, renewal, expiring: false };
                 true
             }
             Some(_) | None => false,
         }
     }
 
-    /// Gives a full lease to each of `living` that has none, forgets all others, and tells whose
-    /// lease is over.
-    pub fn sweep(&mut self, now: Time, lease: Duration, living: &[SessionId]) -> Vec<SessionId> {
-        let mut over = Vec::new();
+    /// Returns the sessions whose lease has expired. Also gives a full lease to each of `live` that
+    /// has none, and drops the leases of all other sessions.
+    pub fn sweep(&mut self, now: Time, lease: Duration, live: &[SessionId]) -> Vec<SessionId> {
+        let mut expired = Vec::new();
         let mut old = std::mem::take(&mut self.0);
-        for &session in living {
+        for &session in live {
             let first = if bug::is_enabled(Bug::NoFirstLease) { Duration::ZERO } else { lease };
             let mut held = old.remove(&session).unwrap_or_else(|| Lease::new(now + first));
             if held.until < now {
                 held.expiring = true;
-                // Asks again after a while, should the command get lost.
-                held.until = now + lease.min(AGAIN);
-                over.push(session);
+                // Report the session again later, in case the expiry command is lost.
+                held.until = now + lease.min(EXPIRY_RETRY_INTERVAL);
+                expired.push(session);
             }
             self.0.insert(session, held);
         }
-        over
+        expired
     }
 
-    /// Decides that `session` is to expire although it renews: when the lease is over that it has, because until
-    /// then it may use what it holds.
+    /// Refuses further renewals of `session`. The current lease runs to its end, because the client
+    /// may use its locks until then.
     pub fn stop_renewing(&mut self, session: SessionId, now: Time) {
         if let Some(lease) = self.0.get_mut(&session).filter(|lease| !lease.expiring) {
             lease.expiring = true;
@@ -89,23 +99,25 @@ impl Leases {
         }
     }
 
-    /// Whether `session` renewed after `since` without knowing of any revocation.
+    /// Whether `session` renewed after `since` and reported no revocation in progress.
     pub fn reports_no_revocation(&self, session: SessionId, since: Time) -> bool {
-        self.0.get(&session).is_some_and(|lease| lease.renewed > since && lease.said.flushing == 0)
+        self.0
+            .get(&session)
+            .is_some_and(|lease| lease.renewed > since && lease.renewal.flushing == 0)
     }
 
-    /// Whether all of `sessions` have renewed since then.
+    /// Whether all of `sessions` have renewed at or after `since`.
     pub fn all_renewed(&self, sessions: &[SessionId], since: Time) -> bool {
         sessions.iter().all(|session| self.0.get(session).is_none_or(|l| l.renewed >= since))
     }
 
-    /// Adds what is known here to the rows of a list.
+    /// Fills in the lease time and stats of each row.
     pub fn fill_rows(&self, rows: &mut [SessionRow], now: Time) {
         for row in rows {
             if let Some(lease) = self.0.get(&row.session).filter(|lease| !lease.expiring) {
                 row.lease_left = lease.until.since(now);
-                row.report.clone_from(&lease.said.report);
-                row.flushing = lease.said.flushing;
+                row.report.clone_from(&lease.renewal.report);
+                row.flushing = lease.renewal.flushing;
             }
         }
     }
@@ -122,7 +134,7 @@ mod tests {
     const ONE: SessionId = SessionId(1);
 
     #[test]
-    fn a_new_leader_grants_every_session_one_full_lease_before_it_expires_any() {
+    fn new_leader_grants_a_full_lease() {
         let mut leases = Leases::default();
         let start = Time(1_000_000_000_000);
         assert!(leases.sweep(start, LEASE, &[ONE]).is_empty());
@@ -132,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doomed_session_is_not_renewed_and_expires_with_the_lease_that_it_has() {
+    fn fenced_session_keeps_its_current_lease() {
         let mut leases = Leases::default();
         let start = Time(1_000_000_000_000);
         assert!(leases.renew(ONE, start, LEASE, Renewal::default()));
@@ -144,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_whose_expiry_was_decided_is_not_renewed_again() {
+    fn expiring_session_cannot_renew() {
         let mut leases = Leases::default();
         let start = Time(1_000_000_000_000);
         assert!(leases.renew(ONE, start, LEASE, Renewal::default()));

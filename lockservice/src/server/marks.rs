@@ -1,5 +1,7 @@
-//! When the table was where: so that a leader knows how long somebody has waited, or held, without
-//! a time in the table. It begins with the leader's term; it does not know what the marks mean.
+//! Timestamped samples of the table's counters.
+//!
+//! The table stores no times. The leader derives the age of a waiter or a grant from these samples,
+//! which start with its term.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -7,12 +9,12 @@ use world::Time;
 
 use crate::{protocol::name::Grant, table::Mark};
 
-/// Marks by time; the older they are, the fewer are kept.
+/// Samples in time order. Older ones are thinned out.
 #[derive(Default)]
 pub(crate) struct Marks(VecDeque<(Time, Mark)>);
 
-/// How many marks are kept before every second of the older half goes.
-const MOST: usize = 4096;
+/// Above this many samples, every second one in the older half is dropped.
+const MAX_SAMPLES: usize = 4096;
 
 impl Marks {
     pub(crate) fn clear(&mut self) {
@@ -24,27 +26,27 @@ impl Marks {
             return;
         }
         self.0.push_back((now, mark));
-        if self.0.len() > MOST {
+        if self.0.len() > MAX_SAMPLES {
             let mut place = 0;
             self.0.retain(|_| {
                 place += 1;
-                place > MOST / 2 || place % 2 == 1
+                place > MAX_SAMPLES / 2 || place % 2 == 1
             });
         }
     }
 
-    /// Where the table was at `time`, if that is known.
+    /// The last sample taken at or before `time`.
     pub(crate) fn at(&self, time: Time) -> Option<Mark> {
         let after = self.0.partition_point(|(when, _)| *when <= time);
         self.0.get(after.checked_sub(1)?).map(|(_, mark)| *mark)
     }
 
-    /// For how long, at least, the waiter at `place` has waited.
+    /// A lower bound of how long the waiter at `position` has waited.
     pub(crate) fn waited(&self, place: u64, now: Time) -> Duration {
         self.age(now, |mark| mark.waiter <= place)
     }
 
-    /// For how long, at least, a grant with this number has been given.
+    /// A lower bound of the age of `grant`.
     pub(crate) fn held(&self, grant: Grant, now: Time) -> Duration {
         self.age(now, |mark| mark.newest < grant)
     }
@@ -61,7 +63,7 @@ mod tests {
 
     use world::Time;
 
-    use super::{MOST, Marks};
+    use super::{MAX_SAMPLES, Marks};
     use crate::{protocol::name::Grant, table::Mark};
 
     fn second(number: u64) -> Time {
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_told_from_the_first_mark_that_shows_the_thing() {
+    fn age_counts_from_first_matching_sample() {
         let mut marks = Marks::default();
         marks.push(second(1), mark(0, 0));
         marks.push(second(2), mark(5, 1));
@@ -81,19 +83,19 @@ mod tests {
         marks.push(second(4), mark(6, 9));
         assert_eq!(marks.waited(4, second(10)), Duration::from_secs(8));
         assert_eq!(marks.waited(5, second(10)), Duration::from_secs(6));
-        assert_eq!(marks.waited(6, second(10)), Duration::ZERO, "it came just now");
+        assert_eq!(marks.waited(6, second(10)), Duration::ZERO, "newer than every sample");
         assert_eq!(marks.held(Grant(2), second(10)), Duration::from_secs(6));
         assert_eq!(marks.at(second(3)), Some(mark(5, 1)));
-        assert_eq!(marks.at(Time::ZERO), None, "before the term nothing is known");
+        assert_eq!(marks.at(Time::ZERO), None, "no samples precede the term");
     }
 
     #[test]
-    fn many_marks_keep_the_first_and_the_last() {
+    fn thinning_keeps_first_and_last_sample() {
         let mut marks = Marks::default();
         for number in 0..50_000 {
             marks.push(second(number), mark(number, 0));
         }
-        assert!(marks.0.len() <= MOST);
+        assert!(marks.0.len() <= MAX_SAMPLES);
         assert_eq!(marks.at(second(0)), Some(mark(0, 0)));
         assert_eq!(marks.at(second(60_000)), Some(mark(49_999, 0)));
     }

@@ -1,4 +1,4 @@
-//! The registry of one coordinator: changes through the log, questions from this replica's state.
+//! The registry on a coordinator: writes go through the log, and reads use the local replica.
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
@@ -12,7 +12,7 @@ use crate::{
         message::{Command, Reply, Seq},
         name::SessionId,
     },
-    registry::{QueryResults, OpResults, Op, Query, Revision, Store, WatchBatches, WatchSpec},
+    registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
 };
 
 impl Server {
@@ -42,20 +42,22 @@ impl Store for Server {
         let command = Command::Tree { session, seq, ops: ops.to_vec() };
         match self.propose(command, deadline).await? {
             Reply::Tree(changed) => Ok(changed),
-            other => Err(Error::Protocol(format!("{other:?} to changes of the registry"))),
+            other => {
+                Err(Error::Protocol(format!("unexpected reply to registry operations: {other:?}")))
+            }
         }
     }
 
     async fn read(
         &self,
-        questions: &[Query],
+        queries: &[Query],
         seen: Revision,
         deadline: Time,
     ) -> Result<QueryResults, Error> {
         self.catch_up(seen, deadline).await?;
         Ok(self.look(|table| {
             let tree = table.tree();
-            let results = questions.iter().map(|question| tree.read(question)).collect();
+            let results = queries.iter().map(|query| tree.read(query)).collect();
             QueryResults { revision: tree.revision(), results }
         }))
     }

@@ -1,5 +1,4 @@
-//! What a coordinator does for the registry: passes on to watches what its replica applies, and
-//! lets those wait who have seen more than it has. It decides nothing that the tree decides.
+//! Forwards the registry changes that this replica applies to the watches registered with it.
 
 use tokio::sync::mpsc;
 
@@ -8,10 +7,10 @@ use crate::{
     registry::Tree,
 };
 
-/// How many tidings a watch may lag behind before it is cut.
-const LAG: usize = 256;
-/// The most watches of one coordinator.
-const MOST_WATCHES: usize = 100_000;
+/// A watch is closed when this many batches are unsent.
+const MAX_WATCH_BACKLOG: usize = 256;
+/// The maximum number of watches on one coordinator.
+const MAX_WATCHES: usize = 100_000;
 
 struct Watcher {
     watching: WatchSpec,
@@ -22,23 +21,24 @@ struct Watcher {
 #[derive(Default)]
 pub(crate) struct Watchers {
     watchers: Vec<Watcher>,
+    /// The revision up to which changes have been forwarded.
     tide: Revision,
 }
 
 impl Watchers {
-    /// A new watch. `None` if there are too many.
+    /// Registers a watch. Returns `None` if there are too many.
     pub(crate) fn add(
         &mut self,
         tree: &mut Tree,
         watching: WatchSpec,
     ) -> Option<mpsc::Receiver<WatchBatch>> {
-        if self.watchers.len() >= MOST_WATCHES {
+        if self.watchers.len() >= MAX_WATCHES {
             return None;
         }
-        self.pass_on(tree);
+        self.forward_changes(tree);
         tree.start_recording();
         self.tide = tree.revision();
-        let (sender, receiver) = mpsc::channel(LAG);
+        let (sender, receiver) = mpsc::channel(MAX_WATCH_BACKLOG);
         let missed = watching.since.is_some_and(|since| since < self.tide);
         let (revision, path) = (self.tide, watching.path.clone());
         let resumed = Change { revision, path, happened: ChangeKind::Resumed };
@@ -48,20 +48,20 @@ impl Watchers {
         Some(receiver)
     }
 
-    /// Ends all watches; their clients watch again.
+    /// Closes all watches. Their clients then resume them.
     pub(crate) fn clear(&mut self, tree: &mut Tree) {
         self.watchers.clear();
         tree.stop_recording();
     }
 
-    /// Tells everybody what has changed.
-    pub(crate) fn pass_on(&mut self, tree: &mut Tree) {
+    /// Sends the changes since the last call to every watch.
+    pub(crate) fn forward_changes(&mut self, tree: &mut Tree) {
         if self.watchers.is_empty() {
             tree.stop_recording();
             return;
         }
         if !tree.is_recording() {
-            // The state was replaced by a checkpoint: what happened between is not known here.
+            // A checkpoint replaced the tree, so changes are missing. Close the watches.
             self.watchers.clear();
             return;
         }

@@ -1,262 +1,271 @@
-//! Advisory locks of all sessions: which claimant holds which bytes of which file, who waits, and
-//! who would wait for itself.
+//! The advisory locks of all sessions: holders, waiters and deadlock detection.
 //!
-//! Nobody is passed over for long but by those whose claims do not conflict: as in Linux, a waiter is
-//! served when nothing that is *held* is in its way, the first to come first. Who waits in a circle is
-//! told so, both when it begins to wait and when what it waits for changes hands. A claimant that waits is
-//! taken to be stuck as a whole, also if another thread of it could go on (so does Linux).
+//! As in Linux, a waiter is served as soon as no *held* lock conflicts, in arrival order. Deadlocks
+//! are detected when a request starts waiting and whenever a lock changes owner. Also as in Linux,
+//! a waiting owner counts as blocked even if another of its threads could proceed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Table;
 use crate::protocol::{
-    advisory::{LockRequest, AdvisoryLockRow, LockOwner, LockOutcome, FileLocks, Conflict, WaitMode},
+    advisory::{
+        AdvisoryLockRow, Conflict, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode,
+    },
     message::{Event, Ticket},
     name::SessionId,
 };
 
-/// A claimant of a session.
-type Who = (SessionId, LockOwner);
+/// A lock owner, qualified by its session.
+type OwnerId = (SessionId, LockOwner);
 
-/// Who holds and who waits for parts of one file.
+/// The holders of one file, and the queue positions of its waiters.
 #[derive(Default)]
 struct File {
-    held: FileLocks<Who>,
+    held: FileLocks<OwnerId>,
     waits: BTreeSet<u64>,
 }
 
-/// Whoever waits.
+/// An advisory lock request, with its session and ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Wait {
+pub(crate) struct AdvisoryRequest {
     pub(crate) session: SessionId,
     pub(crate) ticket: Ticket,
     pub(crate) claim: LockRequest,
 }
 
-impl Wait {
-    fn who(&self) -> Who {
+impl AdvisoryRequest {
+    fn owner_id(&self) -> OwnerId {
         (self.session, self.claim.by)
     }
 }
 
-/// Answers, in the order in which they came about.
+/// Completed requests, in order of completion.
 pub(crate) type Outcomes = Vec<(SessionId, Ticket, LockOutcome)>;
 
-/// The advisory locks of one lock group.
+/// All advisory locks. Only the home shard has any.
 #[derive(Default)]
 pub(crate) struct Advisory {
     files: BTreeMap<u64, File>,
-    waits: BTreeMap<u64, Wait>,
-    /// The places in `waits` of each claimant.
-    waiting: BTreeMap<Who, BTreeSet<u64>>,
-    /// Parts and waits of each session, by file.
-    shares: BTreeMap<SessionId, BTreeMap<u64, usize>>,
+    /// The waiting requests by queue position.
+    waits: BTreeMap<u64, AdvisoryRequest>,
+    /// The queue positions of each owner.
+    waiting: BTreeMap<OwnerId, BTreeSet<u64>>,
+    /// The number of held ranges and waiters of each session, by file.
+    usage: BTreeMap<SessionId, BTreeMap<u64, usize>>,
     next: u64,
 }
 
 impl Advisory {
-    /// The most parts and waits of one session.
-    pub(crate) const MOST: usize = 1 << 16;
+    /// The maximum number of held ranges and waiters per session.
+    pub(crate) const MAX_PER_SESSION: usize = 1 << 16;
 
-    /// Somebody claims something. Answers it, and whoever profits, unless it waits.
-    pub(crate) fn claim(&mut self, wait: Wait, patience: WaitMode, answers: &mut Outcomes) {
-        let Wait { session, ticket, claim } = wait;
-        let full = self.count(session) >= Self::MOST;
+    /// Applies a request. Appends its outcome, unless it waits, and those of the waiters that it
+    /// unblocks.
+    pub(crate) fn submit(
+        &mut self,
+        request: AdvisoryRequest,
+        wait_mode: WaitMode,
+        outcomes: &mut Outcomes,
+    ) {
+        let AdvisoryRequest { session, ticket, claim } = request;
+        let full = self.count(session) >= Self::MAX_PER_SESSION;
         let file = self.files.entry(claim.file).or_default();
-        let hit = file.held.conflicts(wait.who(), &claim).next();
-        let answer = match hit {
-            None if patience == WaitMode::Test => LockOutcome::Done,
-            // Giving up may split a part in two; that is let pass.
+        let first_conflict = file.held.conflicts(request.owner_id(), &claim).next();
+        let outcome = match first_conflict {
+            None if wait_mode == WaitMode::Test => LockOutcome::Done,
+            // Unlocking may split a range in two, and is allowed even at the limit.
             None if claim.mode.is_some() && full => LockOutcome::Full,
             None => {
-                file.held.set(wait.who(), &claim);
-                answers.push((session, ticket, LockOutcome::Done));
+                file.held.set(request.owner_id(), &claim);
+                outcomes.push((session, ticket, LockOutcome::Done));
                 self.recount(session, claim.file);
-                // Also when nothing became free: those who wait may wait for somebody new now.
-                self.serve(claim.file, answers);
-                self.tidy(claim.file);
+                // Needed even if nothing was released: a new holder can complete a deadlock cycle.
+                self.serve(claim.file, outcomes);
+                self.remove_if_unused(claim.file);
                 return;
             }
-            Some((holder, held)) if patience != WaitMode::Wait => {
+            Some((holder, held)) if wait_mode != WaitMode::Wait => {
                 let process = if holder.0 == session { held.process } else { 0 };
                 LockOutcome::Busy(Conflict { process, ..held })
             }
             Some(_) if full => LockOutcome::Full,
-            Some(_) if self.waits_for_itself(&wait) => LockOutcome::Deadlock,
+            Some(_) if self.would_deadlock(&request) => LockOutcome::Deadlock,
             Some(_) => {
-                let place = self.next;
-                self.insert(place, wait);
+                let position = self.next;
+                self.insert(position, request);
                 self.next += 1;
                 return;
             }
         };
-        self.tidy(claim.file);
-        answers.push((session, ticket, answer));
+        self.remove_if_unused(claim.file);
+        outcomes.push((session, ticket, outcome));
     }
 
-    /// Puts a waiter at its place.
-    pub(crate) fn insert(&mut self, place: u64, wait: Wait) {
-        self.files.entry(wait.claim.file).or_default().waits.insert(place);
-        self.waiting.entry(wait.who()).or_default().insert(place);
-        self.waits.insert(place, wait);
-        self.recount(wait.session, wait.claim.file);
+    /// Inserts a waiter at `position`.
+    pub(crate) fn insert(&mut self, position: u64, request: AdvisoryRequest) {
+        self.files.entry(request.claim.file).or_default().waits.insert(position);
+        self.waiting.entry(request.owner_id()).or_default().insert(position);
+        self.waits.insert(position, request);
+        self.recount(request.session, request.claim.file);
     }
 
-    fn remove(&mut self, place: u64) -> Option<Wait> {
-        let wait = self.waits.remove(&place)?;
-        if let Some(file) = self.files.get_mut(&wait.claim.file) {
-            file.waits.remove(&place);
+    fn remove(&mut self, position: u64) -> Option<AdvisoryRequest> {
+        let request = self.waits.remove(&position)?;
+        if let Some(file) = self.files.get_mut(&request.claim.file) {
+            file.waits.remove(&position);
         }
-        if let Some(places) = self.waiting.get_mut(&wait.who()) {
-            places.remove(&place);
-            if places.is_empty() {
-                self.waiting.remove(&wait.who());
+        if let Some(positions) = self.waiting.get_mut(&request.owner_id()) {
+            positions.remove(&position);
+            if positions.is_empty() {
+                self.waiting.remove(&request.owner_id());
             }
         }
-        self.recount(wait.session, wait.claim.file);
-        self.tidy(wait.claim.file);
-        Some(wait)
+        self.recount(request.session, request.claim.file);
+        self.remove_if_unused(request.claim.file);
+        Some(request)
     }
 
-    /// Takes a claim back, if it waits.
-    pub(crate) fn cancel(&mut self, session: SessionId, ticket: Ticket, answers: &mut Outcomes) {
-        let place =
-            self.of(session).find(|(_, wait)| wait.ticket == ticket).map(|(place, _)| place);
-        if place.and_then(|place| self.remove(place)).is_some() {
-            answers.push((session, ticket, LockOutcome::Cancelled));
+    /// Cancels a request if it is waiting.
+    pub(crate) fn cancel(&mut self, session: SessionId, ticket: Ticket, outcomes: &mut Outcomes) {
+        let position = self
+            .of(session)
+            .find(|(_, request)| request.ticket == ticket)
+            .map(|(position, _)| position);
+        if position.and_then(|position| self.remove(position)).is_some() {
+            outcomes.push((session, ticket, LockOutcome::Cancelled));
         }
     }
 
-    /// The session is over: all that it holds is free.
-    pub(crate) fn end(&mut self, session: SessionId, answers: &mut Outcomes) {
-        let places: Vec<u64> = self.of(session).map(|(place, _)| place).collect();
-        for place in places {
-            self.remove(place);
+    /// Removes all locks and waiters of `session`.
+    pub(crate) fn end(&mut self, session: SessionId, outcomes: &mut Outcomes) {
+        let positions: Vec<u64> = self.of(session).map(|(position, _)| position).collect();
+        for position in positions {
+            self.remove(position);
         }
-        let Some(files) = self.shares.remove(&session) else { return };
-        for number in files.into_keys() {
-            if let Some(file) = self.files.get_mut(&number) {
+        let Some(files) = self.usage.remove(&session) else { return };
+        for file_id in files.into_keys() {
+            if let Some(file) = self.files.get_mut(&file_id) {
                 file.held.retain(|(holder, _)| holder != session);
             }
-            self.serve(number, answers);
-            self.tidy(number);
+            self.serve(file_id, outcomes);
+            self.remove_if_unused(file_id);
         }
     }
 
-    /// Serves those of a file whom nothing stands in the way of any more; and tells those who now wait
-    /// for themselves.
-    fn serve(&mut self, number: u64, answers: &mut Outcomes) {
+    /// Grants the file's waiters that no longer conflict, then fails those that are deadlocked.
+    fn serve(&mut self, file_id: u64, outcomes: &mut Outcomes) {
         let mut again = true;
         while std::mem::take(&mut again) {
-            let places: Vec<u64> = self
+            let positions: Vec<u64> = self
                 .files
-                .get(&number)
+                .get(&file_id)
                 .map(|f| f.waits.iter().copied().collect())
                 .unwrap_or_default();
-            for place in places {
-                let Some(wait) = self.waits.get(&place).copied() else { continue };
-                let Some(file) = self.files.get_mut(&number) else { return };
-                if file.held.conflicts(wait.who(), &wait.claim).next().is_none() {
-                    again |= file.held.set(wait.who(), &wait.claim);
-                    self.remove(place);
-                    self.recount(wait.session, number);
-                    answers.push((wait.session, wait.ticket, LockOutcome::Done));
+            for position in positions {
+                let Some(request) = self.waits.get(&position).copied() else { continue };
+                let Some(file) = self.files.get_mut(&file_id) else { return };
+                if file.held.conflicts(request.owner_id(), &request.claim).next().is_none() {
+                    again |= file.held.set(request.owner_id(), &request.claim);
+                    self.remove(position);
+                    self.recount(request.session, file_id);
+                    outcomes.push((request.session, request.ticket, LockOutcome::Done));
                 }
             }
         }
-        let places: Vec<u64> =
-            self.files.get(&number).map(|f| f.waits.iter().copied().collect()).unwrap_or_default();
-        for place in places {
-            if let Some(wait) = self.waits.get(&place).copied()
-                && self.waits_for_itself(&wait)
+        let positions: Vec<u64> =
+            self.files.get(&file_id).map(|f| f.waits.iter().copied().collect()).unwrap_or_default();
+        for position in positions {
+            if let Some(request) = self.waits.get(&position).copied()
+                && self.would_deadlock(&request)
             {
-                self.remove(place);
-                answers.push((wait.session, wait.ticket, LockOutcome::Deadlock));
+                self.remove(position);
+                outcomes.push((request.session, request.ticket, LockOutcome::Deadlock));
             }
         }
     }
 
-    /// Whether whoever is in the way of a claim waits, perhaps by way of others, for the claimant.
-    fn waits_for_itself(&self, wait: &Wait) -> bool {
-        let ahead = |wait: &Wait| -> Vec<Who> {
-            let file = self.files.get(&wait.claim.file);
+    /// Whether `request` closes a cycle in the wait-for graph.
+    fn would_deadlock(&self, request: &AdvisoryRequest) -> bool {
+        let blockers = |request: &AdvisoryRequest| -> Vec<OwnerId> {
+            let file = self.files.get(&request.claim.file);
             file.into_iter()
-                .flat_map(|file| file.held.conflicts(wait.who(), &wait.claim))
-                .map(|(who, _)| who)
+                .flat_map(|file| file.held.conflicts(request.owner_id(), &request.claim))
+                .map(|(owner_id, _)| owner_id)
                 .collect()
         };
-        let mut seen: BTreeSet<Who> = BTreeSet::new();
-        let mut open = ahead(wait);
-        while let Some(who) = open.pop() {
-            if who == wait.who() {
+        let mut seen: BTreeSet<OwnerId> = BTreeSet::new();
+        let mut open = blockers(request);
+        while let Some(owner_id) = open.pop() {
+            if owner_id == request.owner_id() {
                 return true;
             }
-            if !seen.insert(who) {
+            if !seen.insert(owner_id) {
                 continue;
             }
-            for place in self.waiting.get(&who).into_iter().flatten() {
-                if let Some(next) = self.waits.get(place) {
-                    open.extend(ahead(next));
+            for position in self.waiting.get(&owner_id).into_iter().flatten() {
+                if let Some(next) = self.waits.get(position) {
+                    open.extend(blockers(next));
                 }
             }
         }
         false
     }
 
-    /// The waits of a session, by arrival.
-    pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Wait)> {
+    /// Iterates over the waiting requests of `session`.
+    pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &AdvisoryRequest)> {
         let (from, to) = ((session, LockOwner(0)), (session, LockOwner(u64::MAX)));
-        let places = self.waiting.range(from..=to).flat_map(|(_, places)| places);
-        places.filter_map(|place| self.waits.get(place).map(|wait| (*place, wait)))
+        let positions = self.waiting.range(from..=to).flat_map(|(_, positions)| positions);
+        positions
+            .filter_map(|position| self.waits.get(position).map(|request| (*position, request)))
     }
 
     fn count(&self, session: SessionId) -> usize {
-        self.shares.get(&session).map_or(0, |files| files.values().sum())
+        self.usage.get(&session).map_or(0, |files| files.values().sum())
     }
 
-    /// Counts anew what a session has to do with a file.
-    fn recount(&mut self, session: SessionId, number: u64) {
-        let Some(file) = self.files.get(&number) else { return };
-        let waits = self.of(session).filter(|(_, wait)| wait.claim.file == number).count();
+    /// Recounts the ranges and waiters that `session` has on one file.
+    fn recount(&mut self, session: SessionId, file_id: u64) {
+        let Some(file) = self.files.get(&file_id) else { return };
+        let waits = self.of(session).filter(|(_, request)| request.claim.file == file_id).count();
         let count = file.held.iter().filter(|((holder, _), _)| *holder == session).count() + waits;
-        let share = self.shares.entry(session).or_default();
+        let counts = self.usage.entry(session).or_default();
         if count == 0 {
-            share.remove(&number);
+            counts.remove(&file_id);
         } else {
-            share.insert(number, count);
+            counts.insert(file_id, count);
         }
-        if share.is_empty() {
-            self.shares.remove(&session);
-        }
-    }
-
-    fn tidy(&mut self, number: u64) {
-        if self.files.get(&number).is_some_and(|f| f.held.is_empty() && f.waits.is_empty()) {
-            self.files.remove(&number);
+        if counts.is_empty() {
+            self.usage.remove(&session);
         }
     }
 
-    /// All that is held, by file and holder.
+    fn remove_if_unused(&mut self, file_id: u64) {
+        if self.files.get(&file_id).is_some_and(|f| f.held.is_empty() && f.waits.is_empty()) {
+            self.files.remove(&file_id);
+        }
+    }
+
+    /// Iterates over all held locks, by file and owner.
     pub(crate) fn held(&self) -> impl Iterator<Item = (SessionId, LockRequest)> {
-        self.files.iter().flat_map(|(&number, file)| {
+        self.files.iter().flat_map(|(&file_id, file)| {
             file.held.iter().map(move |((session, by), held)| {
                 let Conflict { stretch, mode, process } = held;
-                (session, LockRequest { file: number, by, process, stretch, mode: Some(mode) })
+                (session, LockRequest { file: file_id, by, process, stretch, mode: Some(mode) })
             })
         })
     }
 
-    /// All who wait, by arrival.
-    pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, &Wait)> {
-        self.waits.iter().map(|(&place, wait)| (place, wait))
+    /// Iterates over all waiters in arrival order.
+    pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, &AdvisoryRequest)> {
+        self.waits.iter().map(|(&position, request)| (position, request))
     }
 
-    /// The place that the next waiter gets.
+    /// The position of the next waiter.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// One of a checkpoint: whether it fits to the others.
+    /// Restores a held lock from a checkpoint. Returns false if it is invalid or conflicts.
     pub(crate) fn restore(&mut self, session: SessionId, claim: LockRequest) -> bool {
         let file = self.files.entry(claim.file).or_default();
         let fits = claim.mode.is_some()
@@ -268,42 +277,44 @@ impl Advisory {
         fits
     }
 
-    /// As a checkpoint says.
+    /// Restores the next position from a checkpoint.
     pub(crate) fn set_next(&mut self, next: u64) {
         self.next = next;
     }
 
-    /// As `plumeria locks` shows them.
+    /// Lists held and waiting locks for `plumeria locks`.
     pub(crate) fn list(&self) -> impl Iterator<Item = AdvisoryLockRow> {
-        let held = self.held().map(|(session, claim)| AdvisoryLockRow { session, claim, waits: false });
-        let waits = self.waits.values().map(|wait| AdvisoryLockRow {
-            session: wait.session,
-            claim: wait.claim,
+        let held =
+            self.held().map(|(session, claim)| AdvisoryLockRow { session, claim, waits: false });
+        let waits = self.waits.values().map(|request| AdvisoryLockRow {
+            session: request.session,
+            claim: request.claim,
             waits: true,
         });
         held.chain(waits)
     }
 
-    /// Nobody holds what conflicts with another's, nobody waits for nothing or for itself, and only
-    /// those do who live.
-    pub(crate) fn check(&self, lives: impl Fn(SessionId) -> bool) -> Result<(), String> {
+    /// Checks that no locks conflict, every waiter is blocked but not deadlocked, and all sessions
+    /// are live.
+    pub(crate) fn check(&self, is_live: impl Fn(SessionId) -> bool) -> Result<(), String> {
         for (session, claim) in self.held() {
-            if !lives(session) {
-                return Err(format!("{claim:?} is held by {session:?}, which is over"));
+            if !is_live(session) {
+                return Err(format!("{claim:?} is held by {session:?}, which is not live"));
             }
-            let clash = self.files.get(&claim.file);
-            let clash =
-                clash.and_then(|file| file.held.conflicts((session, claim.by), &claim).next());
-            if let Some(clash) = clash {
-                return Err(format!("{claim:?} of {session:?} conflicts with {clash:?}"));
+            let conflict = self.files.get(&claim.file);
+            let conflict =
+                conflict.and_then(|file| file.held.conflicts((session, claim.by), &claim).next());
+            if let Some(conflict) = conflict {
+                return Err(format!("{claim:?} of {session:?} conflicts with {conflict:?}"));
             }
         }
-        for wait in self.waits.values() {
-            let file = self.files.get(&wait.claim.file);
-            let waits =
-                file.is_some_and(|f| f.held.conflicts(wait.who(), &wait.claim).next().is_some());
-            if !lives(wait.session) || !waits || self.waits_for_itself(wait) {
-                return Err(format!("{wait:?} waits for nothing, or for itself, or is dead"));
+        for request in self.waits.values() {
+            let file = self.files.get(&request.claim.file);
+            let waits = file.is_some_and(|f| {
+                f.held.conflicts(request.owner_id(), &request.claim).next().is_some()
+            });
+            if !is_live(request.session) || !waits || self.would_deadlock(request) {
+                return Err(format!("{request:?} is unblocked, deadlocked or dead"));
             }
         }
         Ok(())
@@ -311,28 +322,28 @@ impl Advisory {
 }
 
 impl Table {
-    pub(super) fn claim(&mut self, wait: Wait, patience: WaitMode) {
-        let mut answers = Outcomes::new();
-        self.advisory.claim(wait, patience, &mut answers);
-        self.tell_claims(answers);
+    pub(super) fn request_advisory(&mut self, request: AdvisoryRequest, wait_mode: WaitMode) {
+        let mut outcomes = Outcomes::new();
+        self.advisory.submit(request, wait_mode, &mut outcomes);
+        self.notify_outcomes(outcomes);
     }
 
-    pub(super) fn cancel_claim(&mut self, session: SessionId, ticket: Ticket) {
-        let mut answers = Outcomes::new();
-        self.advisory.cancel(session, ticket, &mut answers);
-        self.tell_claims(answers);
+    pub(super) fn cancel_advisory(&mut self, session: SessionId, ticket: Ticket) {
+        let mut outcomes = Outcomes::new();
+        self.advisory.cancel(session, ticket, &mut outcomes);
+        self.notify_outcomes(outcomes);
     }
 
-    /// They end with the session, and wait for no recovery: they protect nothing that is cached.
-    pub(super) fn end_claims(&mut self, session: SessionId) {
-        let mut answers = Outcomes::new();
-        self.advisory.end(session, &mut answers);
-        self.tell_claims(answers);
+    /// Advisory locks protect no cached state, so they are released without waiting for recovery.
+    pub(super) fn release_advisory_locks(&mut self, session: SessionId) {
+        let mut outcomes = Outcomes::new();
+        self.advisory.end(session, &mut outcomes);
+        self.notify_outcomes(outcomes);
     }
 
-    fn tell_claims(&mut self, answers: Outcomes) {
-        for (session, ticket, claimed) in answers {
-            self.tell(session, || Event::Claimed(ticket, claimed));
+    fn notify_outcomes(&mut self, outcomes: Outcomes) {
+        for (session, ticket, claimed) in outcomes {
+            self.notify(session, || Event::Claimed(ticket, claimed));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Random claims against a model that knows each byte: nobody gets what conflicts, everybody gets what
-//! does not, parts split and join as they should, and a checkpoint changes nothing.
+//! Compares advisory locks with a per-byte model under random requests, expiries and checkpoints.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +8,8 @@ use super::Table;
 use crate::{
     SessionId,
     protocol::{
-        advisory::{LockRequest, LockOwner, LockOutcome, WaitMode, ByteRange},
-        message::{LockOp, Client, Command, Event, Kind, Reply, Seq, Ticket},
+        advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
+        message::{Client, Command, Event, Kind, LockOp, Reply, Seq, Ticket},
         name::Mode,
     },
 };
@@ -26,7 +25,7 @@ enum Step {
         first: u64,
         len: u64,
         mode: Option<Mode>,
-        patience: WaitMode,
+        wait_mode: WaitMode,
     },
     Cancel {
         who: usize,
@@ -41,17 +40,17 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let who = 0..3usize;
     let mode =
         prop_oneof![Just(None), Just(Some(Mode::Shared)), Just(Some(Mode::Exclusive))].boxed();
-    let patience =
+    let wait_mode =
         prop_oneof![3 => Just(WaitMode::Wait), 2 => Just(WaitMode::Try), 1 => Just(WaitMode::Test)];
-    let claim = (who.clone(), 0..2u64, 0..2u64, 0..BYTES, 1..6u64, mode, patience).prop_map(
-        |(who, by, file, first, len, mode, patience)| Step::Claim {
+    let claim = (who.clone(), 0..2u64, 0..2u64, 0..BYTES, 1..6u64, mode, wait_mode).prop_map(
+        |(who, by, file, first, len, mode, wait_mode)| Step::Claim {
             who,
             by,
             file,
             first,
             len,
             mode,
-            patience,
+            wait_mode,
         },
     );
     let step = prop_oneof![
@@ -63,14 +62,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-type Who = (SessionId, LockOwner);
+type OwnerId = (SessionId, LockOwner);
 
-/// Who has which byte of which file.
+/// The holders of each (file, byte).
 #[derive(Default, PartialEq, Debug)]
-struct Bytes(BTreeMap<(u64, u64), BTreeMap<Who, Mode>>);
+struct Bytes(BTreeMap<(u64, u64), BTreeMap<OwnerId, Mode>>);
 
 impl Bytes {
-    fn clashes(&self, who: Who, claim: &LockRequest) -> bool {
+    fn conflicts(&self, who: OwnerId, claim: &LockRequest) -> bool {
         let Some(mode) = claim.mode else { return false };
         (claim.stretch.first()..=claim.stretch.last()).any(|byte| {
             let holders = self.0.get(&(claim.file, byte)).into_iter().flatten();
@@ -79,7 +78,7 @@ impl Bytes {
         })
     }
 
-    fn set(&mut self, who: Who, claim: &LockRequest) {
+    fn set(&mut self, who: OwnerId, claim: &LockRequest) {
         for byte in claim.stretch.first()..=claim.stretch.last() {
             let holders = self.0.entry((claim.file, byte)).or_default();
             match claim.mode {
@@ -135,7 +134,7 @@ impl Run {
         let client = Client { owner, host, kind: Kind::Mount, able: true, nonce };
         let Reply::Opened(session) = self.table.handle(Command::Open { client, replace: false })
         else {
-            panic!("it opens")
+            panic!("the session did not open")
         };
         self.table.listen(session);
         session
@@ -146,67 +145,75 @@ impl Run {
         self.table.handle(Command::Batch { session, seq, asks: vec![ask] });
     }
 
-    /// What the table said, in order: each thing that was done could be done.
-    fn hear(&mut self) -> BTreeMap<(SessionId, Ticket), LockOutcome> {
-        let mut heard = BTreeMap::new();
+    /// Applies the table's outcomes to the model, checking that no grant conflicts.
+    fn take_outcomes(&mut self) -> BTreeMap<(SessionId, Ticket), LockOutcome> {
+        let mut outcomes = BTreeMap::new();
         for (session, event) in self.table.drain() {
             let Event::Claimed(ticket, claimed) = event else { continue };
-            let claim = self.open.remove(&(session, ticket)).expect("it was asked, and only once");
+            let claim =
+                self.open.remove(&(session, ticket)).expect("each request has exactly one outcome");
             if claimed == LockOutcome::Done {
                 let who = (session, claim.by);
-                assert!(!self.model.clashes(who, &claim), "{claim:?} of {who:?} is in conflict");
+                assert!(
+                    !self.model.conflicts(who, &claim),
+                    "{claim:?} of {who:?} was granted despite a conflict"
+                );
                 self.model.set(who, &claim);
             }
-            heard.insert((session, ticket), claimed);
+            outcomes.insert((session, ticket), claimed);
         }
-        heard
+        outcomes
     }
 
-    fn claim(&mut self, session: SessionId, claim: LockRequest, patience: WaitMode) {
+    fn claim(&mut self, session: SessionId, claim: LockRequest, wait_mode: WaitMode) {
         let ticket = Ticket(self.fresh());
-        let clashes = self.model.clashes((session, claim.by), &claim);
-        // A test changes nothing, so the model must not follow it.
-        let said = if patience == WaitMode::Test {
-            LockRequest { mode: None, stretch: ByteRange::new(BYTES * 9, BYTES * 9).unwrap(), ..claim }
+        let conflicts = self.model.conflicts((session, claim.by), &claim);
+        // A test takes no lock, so give the model a request that changes nothing.
+        let modelled = if wait_mode == WaitMode::Test {
+            LockRequest {
+                mode: None,
+                stretch: ByteRange::new(BYTES * 9, BYTES * 9).unwrap(),
+                ..claim
+            }
         } else {
             claim
         };
-        self.open.insert((session, ticket), said);
-        self.ask(session, LockOp::Claim { ticket, claim, patience });
-        let heard = self.hear();
-        let answer = heard.get(&(session, ticket));
-        match (clashes, patience) {
-            (false, _) => assert_eq!(answer, Some(&LockOutcome::Done), "nothing is in the way"),
+        self.open.insert((session, ticket), modelled);
+        self.ask(session, LockOp::Claim { ticket, claim, patience: wait_mode });
+        let outcomes = self.take_outcomes();
+        let outcome = outcomes.get(&(session, ticket));
+        match (conflicts, wait_mode) {
+            (false, _) => assert_eq!(outcome, Some(&LockOutcome::Done), "no lock conflicts"),
             (true, WaitMode::Wait) => {
-                assert!(matches!(answer, None | Some(LockOutcome::Deadlock)), "{answer:?}");
+                assert!(matches!(outcome, None | Some(LockOutcome::Deadlock)), "{outcome:?}");
             }
-            (true, _) => assert!(matches!(answer, Some(LockOutcome::Busy(_))), "{answer:?}"),
+            (true, _) => assert!(matches!(outcome, Some(LockOutcome::Busy(_))), "{outcome:?}"),
         }
     }
 
     fn step(&mut self, step: Step) {
         match step {
-            Step::Claim { who, by, file, first, len, mode, patience } => {
+            Step::Claim { who, by, file, first, len, mode, wait_mode } => {
                 let stretch = ByteRange::new(first, first + len - 1).unwrap();
                 let claim = LockRequest { file, by: LockOwner(by), process: 1, stretch, mode };
-                self.claim(self.sessions[who], claim, patience);
+                self.claim(self.sessions[who], claim, wait_mode);
             }
             Step::Cancel { who } => {
                 let session = self.sessions[who];
                 let first = self.open.keys().find(|(of, _)| *of == session).copied();
                 if let Some((_, ticket)) = first {
                     self.ask(session, LockOp::Cancel(ticket));
-                    let heard = self.hear();
-                    assert_eq!(heard.get(&(session, ticket)), Some(&LockOutcome::Cancelled));
+                    let outcomes = self.take_outcomes();
+                    assert_eq!(outcomes.get(&(session, ticket)), Some(&LockOutcome::Cancelled));
                 }
             }
             Step::Expire { who } => {
-                let gone = self.sessions[who];
+                let expired = self.sessions[who];
                 self.sessions[who] = self.session();
-                self.model.end(gone);
-                self.open.retain(|(session, _), _| *session != gone);
-                self.table.handle(Command::Expire(gone));
-                self.hear();
+                self.model.end(expired);
+                self.open.retain(|(session, _), _| *session != expired);
+                self.table.handle(Command::Expire(expired));
+                self.take_outcomes();
             }
             Step::Restart => {
                 self.table = Table::load(&self.table.save()).unwrap();
@@ -218,11 +225,15 @@ impl Run {
         self.table.check().unwrap();
         let mut found = Bytes::default();
         for (session, claim) in self.table.advisory.held() {
-            assert!(!found.clashes((session, claim.by), &claim));
+            assert!(!found.conflicts((session, claim.by), &claim));
             found.set((session, claim.by), &claim);
         }
         assert_eq!(found, self.model);
-        assert_eq!(self.table.advisory.waits().count(), self.open.len(), "each waits once");
+        assert_eq!(
+            self.table.advisory.waits().count(),
+            self.open.len(),
+            "every pending request is queued once"
+        );
     }
 }
 
@@ -230,7 +241,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn claims_agree_with_a_model_of_each_byte(steps in steps()) {
+    fn advisory_locks_match_a_byte_model(steps in steps()) {
         let mut run = Run::new();
         for step in steps {
             run.step(step);
@@ -239,7 +250,7 @@ proptest! {
 }
 
 #[test]
-fn what_lies_side_by_side_and_is_held_alike_is_one_part() {
+fn adjacent_ranges_merge() {
     let mut run = Run::new();
     let session = run.sessions[0];
     for first in [0, 2, 1, 4, 3] {

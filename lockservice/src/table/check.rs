@@ -1,27 +1,31 @@
-//! What must be true of a table between any two commands.
+//! The invariants that hold between any two commands.
 
 use super::{State, Table, pieces::Hold};
 
-/// A rule that does not hold.
+/// Describes a violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the lock table is broken: {0}")]
+#[error("lock table invariant violated: {0}")]
 pub struct InvariantViolation(pub String);
 
 impl Table {
-    /// L1 and its kin: pieces are disjoint, not empty and owned by sessions that exist; numbers
-    /// are in the past; waiters live and cannot be served now; recoverers make sense.
+    /// Checks invariant L1 and related ones: pieces are disjoint and owned by known sessions, grant
+    /// numbers have been issued, waiters are live and blocked, and dead sessions have valid
+    /// recoverers.
     ///
     /// # Errors
-    /// Names the first rule that does not hold.
+    /// Describes the first violation.
     pub fn check(&self) -> Result<(), InvariantViolation> {
         self.check_saved()?;
-        if !self.pieces.counted() {
-            return Err(InvariantViolation("a session is said to hold what no piece says".to_owned()));
+        if !self.pieces.index_is_consistent() {
+            return Err(InvariantViolation(
+                "the session index does not match the held locks".to_owned(),
+            ));
         }
         Ok(())
     }
 
-    /// Those of the rules that a checkpoint can break: what is counted while it is read need not be counted again.
+    /// Checks the invariants that a checkpoint can violate. Skips the session index, which loading
+    /// rebuilds.
     pub(super) fn check_saved(&self) -> Result<(), InvariantViolation> {
         let mut last_end = None;
         for (span, hold) in self.pieces.iter() {
@@ -30,23 +34,27 @@ impl Table {
             }
             last_end = Some(span.end());
             if matches!(hold, Hold::Shared(owners) if owners.is_empty()) {
-                return Err(InvariantViolation(format!("{span:?} is shared by nobody")));
+                return Err(InvariantViolation(format!("{span:?} is shared but has no owner")));
             }
             for owner in hold.owners() {
                 if !self.is_known(owner.session) {
-                    return Err(InvariantViolation(format!("{span:?} is held by no session: {owner:?}")));
+                    return Err(InvariantViolation(format!(
+                        "{span:?} is held by an unknown session: {owner:?}"
+                    )));
                 }
                 if owner.grant > self.newest {
-                    return Err(InvariantViolation(format!("{span:?} has a number of the future: {owner:?}")));
+                    return Err(InvariantViolation(format!(
+                        "{span:?} has an unissued grant number: {owner:?}"
+                    )));
                 }
             }
         }
-        for (place, waiter) in self.queue.iter() {
+        for (position, waiter) in self.queue.iter() {
             if self.live(waiter.session).is_none() {
-                return Err(InvariantViolation(format!("{waiter:?} waits for a dead session")));
+                return Err(InvariantViolation(format!("{waiter:?} belongs to a dead session")));
             }
-            if self.slots.serves(waiter.ask.need) && self.could_go(place, waiter) {
-                return Err(InvariantViolation(format!("{waiter:?} waits for nothing")));
+            if self.slots.serves(waiter.request.need) && self.is_grantable(position, waiter) {
+                return Err(InvariantViolation(format!("{waiter:?} is waiting but not blocked")));
             }
         }
         self.advisory.check(|session| self.is_live(session)).map_err(InvariantViolation)?;
@@ -55,12 +63,14 @@ impl Table {
         for (session, row) in &self.sessions {
             match row.state {
                 State::Dead { recoverer: Some(by) } if !self.is_known(by) => {
-                    return Err(InvariantViolation(format!("{session:?} is left to a recoverer that is gone")));
+                    return Err(InvariantViolation(format!(
+                        "the recoverer of {session:?} has ended"
+                    )));
                 }
                 State::Dead { recoverer: None } if able => {
                     return Err(InvariantViolation(format!("{session:?} is not being recovered")));
                 }
-                State::Live | State::Dead { .. } | State::Over => {}
+                State::Live | State::Dead { .. } | State::Ended => {}
             }
         }
         Ok(())

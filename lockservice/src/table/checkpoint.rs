@@ -1,4 +1,4 @@
-//! The table as bytes, with a format version, and back.
+//! Encodes and decodes checkpoints of the lock table.
 
 use std::io::{self, Write};
 
@@ -7,52 +7,54 @@ use replica::Image as _;
 
 use super::{
     Session, State, Table,
-    advisory::Wait,
+    advisory::AdvisoryRequest,
     chunks::Chunks,
     directory::Placement,
     pieces::Hold,
     queue::Waiter,
-    slots::{Slot, Standing},
+    slots::{GroupState, Slot},
 };
 use crate::protocol::{
     advisory::WaitMode,
     convert::{
-        claim_of, claim_to, client_of,
-        groups::{assignment_of, at_of, at_to, waiter_of, waiter_to},
-        id_of, option_of, owner_of, owner_to,
-        registry::changed_of,
-        span_of,
+        decode_client, decode_lock_request, decode_owner, decode_session_id, decode_span,
+        encode_lock_request, encode_owner,
+        groups::{
+            decode_assignment, decode_group_at, decode_waiter, encode_group_at, encode_waiter,
+        },
+        registry::decode_op_results,
+        required,
     },
     group::{LockGroup, Shard},
     message::{GroupRow, Seq, Ticket},
     name::{Grant, Mode, Name, SessionId},
     proto,
 };
-use crate::registry::checkpoint::tree_of;
+use crate::registry::checkpoint::decode_tree;
 
-/// The bytes are no checkpoint of this format.
+/// A checkpoint is malformed, inconsistent or in an unsupported format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the checkpoint of the lock table cannot be read: {0}")]
+#[error("cannot read the lock table checkpoint: {0}")]
 pub struct CorruptCheckpoint(pub String);
 
 const FORMAT: u32 = 4;
 
-/// A table at one moment.
-pub(crate) struct Frozen {
-    /// All but the pieces, as a message.
+/// A point-in-time image of a table.
+pub(crate) struct TableImage {
+    /// Everything except the pieces, already encoded.
     rest: Vec<u8>,
     pieces: Chunks,
 }
 
-impl replica::Image for Frozen {
+impl replica::Image for TableImage {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.rest)?;
         for chunk in self.pieces.chunks() {
             let pieces = chunk.iter().map(|piece| proto::Piece {
                 span: Some(proto::Span { start: piece.start.0, end: piece.end.0 }),
-                owners: piece.hold.owners().into_iter().map(owner_to).collect(),
+                owners: piece.hold.owners().into_iter().map(encode_owner).collect(),
             });
-            // Messages written one behind the other are read as one.
+            // Protobuf decodes concatenated messages as one merged message.
             let part = proto::Checkpoint { pieces: pieces.collect(), ..Default::default() };
             out.write_all(&part.encode_to_vec())?;
         }
@@ -61,19 +63,19 @@ impl replica::Image for Frozen {
 }
 
 impl Table {
-    /// The replicated state as bytes.
+    /// Encodes the replicated state.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = Box::new(self.freeze()).write(&mut bytes);
-        written.expect("a vector takes what it is given");
+        written.expect("writing to a Vec cannot fail");
         bytes
     }
 
-    /// The replicated state as it is now, to be written down later. The pieces, of which there may be
-    /// many millions, are shared with the table; all else is encoded at once.
+    /// Captures the replicated state for writing later. The pieces, which may number millions, are
+    /// shared copy-on-write; everything else is encoded now.
     #[must_use]
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub(crate) fn freeze(&self) -> TableImage {
         let sessions = self.sessions.iter().map(|(session, row)| proto::SessionState {
             session: session.0,
             client: Some((&row.client).into()),
@@ -82,24 +84,26 @@ impl Table {
             live: row.state == State::Live,
             recoverer: match row.state {
                 State::Dead { recoverer: Some(by) } => by.0,
-                State::Dead { recoverer: None } | State::Live | State::Over => 0,
+                State::Dead { recoverer: None } | State::Live | State::Ended => 0,
             },
             tree_seq: row.tree_seq.0,
             tree_last: row.tree_last.as_ref().map(Into::into),
-            refused: row.refused.map(|(group, by)| at_to(group, by)),
-            over: row.state == State::Over,
+            refused: row.refused.map(|(group, by)| encode_group_at(group, by)),
+            over: row.state == State::Ended,
         });
-        let waiters =
-            self.queue.iter().map(|(place, waiter)| waiter_to(place, waiter.session, &waiter.ask));
+        let waiters = self
+            .queue
+            .iter()
+            .map(|(position, waiter)| encode_waiter(position, waiter.session, &waiter.request));
         let claims = self.advisory.held().map(|(session, claim)| proto::ClaimRow {
             session: session.0,
-            claim: Some(claim_to(Ticket(0), &claim, WaitMode::Try)),
+            claim: Some(encode_lock_request(Ticket(0), &claim, WaitMode::Try)),
             waits: false,
         });
         let claim_waits = self.advisory.waits().map(|(number, wait)| proto::ClaimWait {
             number,
             session: wait.session.0,
-            claim: Some(claim_to(wait.ticket, &wait.claim, WaitMode::Wait)),
+            claim: Some(encode_lock_request(wait.ticket, &wait.claim, WaitMode::Wait)),
         });
         let rest = proto::Checkpoint {
             format: FORMAT,
@@ -114,56 +118,66 @@ impl Table {
             claim_waits: claim_waits.collect(),
             next_claim: self.advisory.next(),
             shard: self.shard().0,
-            slots: self.slots.moved.iter().map(|(group, slot)| slot_to(*group, slot)).collect(),
+            slots: self.slots.moved.iter().map(|(group, slot)| encode_slot(*group, slot)).collect(),
             directory: Some((&self.assignment()).into()),
         };
-        Frozen { rest: rest.encode_to_vec(), pieces: self.pieces.freeze() }
+        TableImage { rest: rest.encode_to_vec(), pieces: self.pieces.freeze() }
     }
 
-    /// A table from the bytes of [`Table::save`].
+    /// Decodes the output of [`Table::save`].
     ///
     /// # Errors
-    /// If they are not, or if what they say breaks a rule of the table.
+    /// If the bytes are malformed or violate an invariant of the table.
     pub fn load(bytes: &[u8]) -> Result<Self, CorruptCheckpoint> {
-        let saved = proto::Checkpoint::decode(bytes).map_err(|e| CorruptCheckpoint(e.to_string()))?;
+        let saved =
+            proto::Checkpoint::decode(bytes).map_err(|e| CorruptCheckpoint(e.to_string()))?;
         if saved.format != FORMAT {
-            return Err(CorruptCheckpoint(format!("format {}, this program reads {FORMAT}", saved.format)));
+            return Err(CorruptCheckpoint(format!(
+                "format {}, this program reads {FORMAT}",
+                saved.format
+            )));
         }
         let mut table = Self {
             next_session: saved.next_session,
             newest: Grant(saved.newest),
-            tree: option_of(saved.tree).and_then(tree_of).map_err(|e| CorruptCheckpoint(e.to_string()))?,
+            tree: required(saved.tree)
+                .and_then(decode_tree)
+                .map_err(|e| CorruptCheckpoint(e.to_string()))?,
             ..Self::default()
         };
         table.queue.set_next(saved.next_waiter);
-        let odd = |e: crate::protocol::convert::Odd| CorruptCheckpoint(e.to_string());
+        let corrupt = |e: crate::protocol::convert::DecodeError| CorruptCheckpoint(e.to_string());
         for row in saved.sessions {
             let state = match (row.live, row.recoverer) {
-                _ if row.over => State::Over,
+                _ if row.over => State::Ended,
                 (true, _) => State::Live,
                 (false, 0) => State::Dead { recoverer: None },
                 (false, by) => State::Dead { recoverer: Some(SessionId(by)) },
             };
-            let client = client_of(option_of(row.client).map_err(odd)?).map_err(odd)?;
+            let client = decode_client(required(row.client).map_err(corrupt)?).map_err(corrupt)?;
             let session = Session {
                 client,
                 seq: Seq(row.seq),
-                refused: row.refused.map(|at| at_of(Some(at))).transpose().map_err(odd)?,
+                refused: row
+                    .refused
+                    .map(|at| decode_group_at(Some(at)))
+                    .transpose()
+                    .map_err(corrupt)?,
                 newest: Grant(row.newest),
                 state,
                 tree_seq: Seq(row.tree_seq),
-                tree_last: row.tree_last.map(changed_of).transpose().map_err(odd)?,
+                tree_last: row.tree_last.map(decode_op_results).transpose().map_err(corrupt)?,
             };
-            table.sessions.insert(id_of(row.session).map_err(odd)?, session);
+            table.sessions.insert(decode_session_id(row.session).map_err(corrupt)?, session);
         }
         for piece in saved.pieces {
-            let span = span_of(piece.span).map_err(odd)?;
+            let span = decode_span(piece.span).map_err(corrupt)?;
             let owners = piece
                 .owners
                 .into_iter()
-                .map(owner_of)
+                .map(decode_owner)
                 .collect::<Result<Vec<_>, _>>()
-                .map_err(odd)?;
+                .map_err(corrupt)?;
             let hold = match owners.as_slice() {
                 [one] => Hold::only(*one),
                 many if many.iter().all(|owner| owner.mode == Mode::Shared) => {
@@ -172,17 +186,17 @@ impl Table {
                 _ => return Err(CorruptCheckpoint(format!("conflicting owners of {span:?}"))),
             };
             if !table.pieces.insert_raw(span, hold) {
-                return Err(CorruptCheckpoint(format!("{span:?} is there twice")));
+                return Err(CorruptCheckpoint(format!("{span:?} overlaps another span")));
             }
         }
         for waiter in saved.waiters {
-            let (place, session, ask) = waiter_of(waiter).map_err(odd)?;
-            if place >= saved.next_waiter || table.queue.get(place).is_some() {
-                return Err(CorruptCheckpoint(format!("a waiter at the place {place}")));
+            let (position, session, request) = decode_waiter(waiter).map_err(corrupt)?;
+            if position >= saved.next_waiter || table.queue.get(position).is_some() {
+                return Err(CorruptCheckpoint(format!("invalid waiter position {position}")));
             }
-            table.queue.insert(place, Waiter { session, ask });
+            table.queue.insert(position, Waiter { session, request });
         }
-        table.load_groups((saved.shard, saved.slots, saved.directory)).map_err(odd)?;
+        table.load_groups((saved.shard, saved.slots, saved.directory)).map_err(corrupt)?;
         table.load_claims((saved.claims, saved.claim_waits, saved.next_claim))?;
         table.check_saved().map_err(|broken| CorruptCheckpoint(broken.to_string()))?;
         Ok(table)
@@ -191,19 +205,19 @@ impl Table {
     fn load_groups(
         &mut self,
         (shard, slots, directory): (u32, Vec<proto::Slot>, Option<proto::Assignment>),
-    ) -> Result<(), crate::protocol::convert::Odd> {
+    ) -> Result<(), crate::protocol::convert::DecodeError> {
         self.slots.shard = Shard(shard);
         for slot in slots {
-            let (group, slot) = slot_of(slot)?;
+            let (group, slot) = decode_slot(slot)?;
             self.slots.moved.insert(group, slot);
         }
-        let assignment = assignment_of(option_of(directory)?)?;
+        let assignment = decode_assignment(required(directory)?)?;
         self.directory.shards = assignment.shards;
         self.directory.newest = assignment.newest;
         for GroupRow { group, shard, by, moving } in assignment.groups {
-            let place = Placement { shard, by, moving };
-            if place != Placement::default() {
-                self.directory.places.insert(group, place);
+            let placement = Placement { shard, by, moving };
+            if placement != Placement::default() {
+                self.directory.placements.insert(group, placement);
             }
         }
         Ok(())
@@ -213,37 +227,46 @@ impl Table {
         &mut self,
         (claims, waits, next): (Vec<proto::ClaimRow>, Vec<proto::ClaimWait>, u64),
     ) -> Result<(), CorruptCheckpoint> {
-        let odd = |e: crate::protocol::convert::Odd| CorruptCheckpoint(e.to_string());
+        let corrupt = |e: crate::protocol::convert::DecodeError| CorruptCheckpoint(e.to_string());
         for row in claims {
-            let (_, claim, _) = claim_of(option_of(row.claim).map_err(odd)?).map_err(odd)?;
-            if !self.advisory.restore(id_of(row.session).map_err(odd)?, claim) {
-                return Err(CorruptCheckpoint(format!("{claim:?} conflicts with another")));
+            let (_, claim, _) =
+                decode_lock_request(required(row.claim).map_err(corrupt)?).map_err(corrupt)?;
+            if !self.advisory.restore(decode_session_id(row.session).map_err(corrupt)?, claim) {
+                return Err(CorruptCheckpoint(format!(
+                    "{claim:?} conflicts with another advisory lock"
+                )));
             }
         }
         for wait in waits {
-            let (ticket, claim, _) = claim_of(option_of(wait.claim).map_err(odd)?).map_err(odd)?;
-            let session = id_of(wait.session).map_err(odd)?;
+            let (ticket, claim, _) =
+                decode_lock_request(required(wait.claim).map_err(corrupt)?).map_err(corrupt)?;
+            let session = decode_session_id(wait.session).map_err(corrupt)?;
             if wait.number >= next {
-                return Err(CorruptCheckpoint(format!("a claim at the place {}", wait.number)));
+                return Err(CorruptCheckpoint(format!(
+                    "invalid advisory waiter position {}",
+                    wait.number
+                )));
             }
-            self.advisory.insert(wait.number, Wait { session, ticket, claim });
+            self.advisory.insert(wait.number, AdvisoryRequest { session, ticket, claim });
         }
         self.advisory.set_next(next);
         Ok(())
     }
 }
 
-fn slot_to(group: LockGroup, slot: &Slot) -> proto::Slot {
+fn encode_slot(group: LockGroup, slot: &Slot) -> proto::Slot {
     use proto::SlotStanding as P;
-    let mut saved = proto::Slot { group: Some(at_to(group, slot.by)), ..Default::default() };
-    let standing = match &slot.standing {
-        Standing::Away => P::Away,
-        Standing::Here => P::Here,
-        Standing::Frozen => P::Frozen,
-        Standing::Arriving { next, waiters } => {
+    let mut saved =
+        proto::Slot { group: Some(encode_group_at(group, slot.by)), ..Default::default() };
+    let standing = match &slot.state {
+        GroupState::Away => P::Away,
+        GroupState::Here => P::Here,
+        GroupState::Frozen => P::Frozen,
+        GroupState::Arriving { next, waiters } => {
             saved.next = next.0;
-            let waiter =
-                |(place, waiter): (&u64, &Waiter)| waiter_to(*place, waiter.session, &waiter.ask);
+            let waiter = |(position, waiter): (&u64, &Waiter)| {
+                encode_waiter(*position, waiter.session, &waiter.request)
+            };
             saved.waiters = waiters.iter().map(waiter).collect();
             P::Arriving
         }
@@ -252,22 +275,24 @@ fn slot_to(group: LockGroup, slot: &Slot) -> proto::Slot {
     saved
 }
 
-fn slot_of(saved: proto::Slot) -> Result<(LockGroup, Slot), crate::protocol::convert::Odd> {
+fn decode_slot(
+    saved: proto::Slot,
+) -> Result<(LockGroup, Slot), crate::protocol::convert::DecodeError> {
     use proto::SlotStanding as P;
     let standing = saved.standing();
-    let (group, by) = at_of(saved.group)?;
+    let (group, by) = decode_group_at(saved.group)?;
     let standing = match standing {
-        P::Away => Standing::Away,
-        P::Here => Standing::Here,
-        P::Frozen => Standing::Frozen,
+        P::Away => GroupState::Away,
+        P::Here => GroupState::Here,
+        P::Frozen => GroupState::Frozen,
         P::Arriving => {
             let waiter = |waiter| {
-                let (place, session, ask) = waiter_of(waiter)?;
-                Ok((place, Waiter { session, ask }))
+                let (position, session, request) = decode_waiter(waiter)?;
+                Ok((position, Waiter { session, request }))
             };
             let waiters = saved.waiters.into_iter().map(waiter).collect::<Result<_, _>>()?;
-            Standing::Arriving { next: Name(saved.next), waiters }
+            GroupState::Arriving { next: Name(saved.next), waiters }
         }
     };
-    Ok((group, Slot { by, standing }))
+    Ok((group, Slot { by, state: standing }))
 }

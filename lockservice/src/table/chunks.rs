@@ -1,8 +1,8 @@
-//! The pieces of the map of locks by their first name, kept in chunks that a frozen image shares: to
-//! freeze ten million pieces copies some ten thousand pointers, and a chunk is copied only when it is
-//! changed while an image has it. Dense, too: a piece takes little more than what it says.
+//! A sorted map of pieces, stored in copy-on-write chunks.
 //!
-//! It does not know that pieces are disjoint.
+//! A checkpoint of ten million pieces copies only tens of thousands of pointers. A chunk is copied
+//! only if it changes while a checkpoint shares it. Chunks are dense, so the overhead per piece is
+//! small. The caller keeps the pieces disjoint.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 use super::pieces::Hold;
 use crate::protocol::name::Name;
 
-/// Names that are held alike.
+/// A range of names with identical holders.
 #[derive(Clone, Debug)]
 pub(crate) struct Piece {
     pub(crate) start: Name,
@@ -21,76 +21,76 @@ pub(crate) struct Piece {
     pub(crate) hold: Hold,
 }
 
-/// The most pieces of a chunk.
-const MOST: usize = 256;
+/// The maximum number of pieces in a chunk.
+const MAX_CHUNK_LEN: usize = 256;
 
-/// Pieces by their first name.
+/// Pieces ordered by start name.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Chunks {
-    /// By a name that is at most the start of its first piece, and behind all pieces of the chunk
-    /// before. The first is at name 0 and may be empty; no other is.
+    /// Each key is at most the start of its chunk's first piece, and above every start in the
+    /// previous chunk. The first key is 0, and only that chunk may be empty.
     map: BTreeMap<Name, Arc<Vec<Piece>>>,
 }
 
-fn place(chunk: &[Piece], start: Name) -> usize {
+fn index_of(chunk: &[Piece], start: Name) -> usize {
     chunk.partition_point(|piece| piece.start < start)
 }
 
 impl Chunks {
-    /// The chunk in which a piece that starts here is, or would be.
+    /// The key of the chunk for a piece that starts at `start`.
     fn key(&self, start: Name) -> Name {
         self.map.range(..=start).next_back().map_or(Name(0), |(key, _)| *key)
     }
 
-    /// All.
+    /// Iterates over all pieces.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Piece> {
         self.map.values().flat_map(|chunk| chunk.iter())
     }
 
-    /// All, chunk by chunk.
+    /// Iterates over the chunks.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = &[Piece]> {
         self.map.values().map(|chunk| chunk.as_slice())
     }
 
-    /// Those that start at `start` or behind it.
+    /// Iterates over the pieces that start at or after `start`.
     pub(crate) fn from(&self, start: Name) -> impl Iterator<Item = &Piece> {
         let chunks = self.map.range(self.key(start)..);
-        chunks.flat_map(move |(_, chunk)| &chunk[place(chunk, start)..])
+        chunks.flat_map(move |(_, chunk)| &chunk[index_of(chunk, start)..])
     }
 
-    /// The last that starts before `end`.
+    /// The last piece that starts before `end`.
     pub(crate) fn before(&self, end: Name) -> Option<&Piece> {
         let chunks = self.map.range(..end).rev();
-        chunks.filter_map(|(_, chunk)| chunk[..place(chunk, end)].last()).next()
+        chunks.filter_map(|(_, chunk)| chunk[..index_of(chunk, end)].last()).next()
     }
 
-    /// The one that starts here, to change all but its start.
+    /// The piece that starts at `start`. The caller must not change its start.
     pub(crate) fn get_mut(&mut self, start: Name) -> Option<&mut Piece> {
         let chunk = self.map.get_mut(&self.key(start))?;
-        let at = place(chunk, start);
+        let at = index_of(chunk, start);
         chunk.get(at).filter(|piece| piece.start == start)?;
         Arc::make_mut(chunk).get_mut(at)
     }
 
-    /// Adds one where none starts.
+    /// Inserts a piece. No piece with the same start may exist.
     pub(crate) fn insert(&mut self, piece: Piece) {
         let key = self.key(piece.start);
         let chunk = Arc::make_mut(self.map.entry(key).or_default());
-        let at = place(chunk, piece.start);
-        if chunk.len() < MOST {
+        let at = index_of(chunk, piece.start);
+        if chunk.len() < MAX_CHUNK_LEN {
             chunk.insert(at, piece);
-        } else if at == MOST {
-            // What is added in order leaves full chunks behind.
+        } else if at == MAX_CHUNK_LEN {
+            // Sequential inserts leave full chunks behind.
             self.map.insert(piece.start, Arc::new(vec![piece]));
         } else {
-            let rest = chunk.split_off(MOST / 2);
-            chunk.shrink_to(MOST * 5 / 8);
+            let rest = chunk.split_off(MAX_CHUNK_LEN / 2);
+            chunk.shrink_to(MAX_CHUNK_LEN * 5 / 8);
             self.map.insert(rest[0].start, Arc::new(rest));
             self.insert(piece);
         }
     }
 
-    /// Adds many by their first name, where none of them starts: each chunk that takes some is written once.
+    /// Inserts sorted pieces with new starts, writing each affected chunk once.
     pub(crate) fn insert_all(&mut self, pieces: Vec<Piece>) {
         let mut rest = pieces.into_iter().peekable();
         while let Some(first) = rest.peek() {
@@ -105,14 +105,16 @@ impl Chunks {
             if !in_order {
                 chunk.sort_by_key(|piece| piece.start);
             }
-            self.divide(key, in_order);
+            self.split_chunk(key, in_order);
         }
     }
 
-    /// Cuts a chunk that has too many into full ones, or into even ones when what came is spread over it.
-    fn divide(&mut self, key: Name, full: bool) {
-        let Some(chunk) = self.map.get_mut(&key).filter(|chunk| chunk.len() > MOST) else { return };
-        let part = if full { MOST } else { MOST / 2 };
+    /// Splits an oversized chunk: into full chunks after an append, otherwise into half-full ones.
+    fn split_chunk(&mut self, key: Name, full: bool) {
+        let Some(chunk) = self.map.get_mut(&key).filter(|chunk| chunk.len() > MAX_CHUNK_LEN) else {
+            return;
+        };
+        let part = if full { MAX_CHUNK_LEN } else { MAX_CHUNK_LEN / 2 };
         let mut pieces = std::mem::take(Arc::make_mut(chunk)).into_iter();
         let mut parts = std::iter::from_fn(|| {
             let part: Vec<Piece> = pieces.by_ref().take(part).collect();
@@ -124,27 +126,29 @@ impl Chunks {
         self.map.extend(parts.map(|part| (part[0].start, part)));
     }
 
-    /// Takes the one that starts here.
+    /// Removes the piece that starts at `start`.
     pub(crate) fn remove(&mut self, start: Name) -> Option<Piece> {
         let key = self.key(start);
         let chunk = self.map.get_mut(&key)?;
-        let at = place(chunk, start);
+        let at = index_of(chunk, start);
         chunk.get(at).filter(|piece| piece.start == start)?;
         let chunk = Arc::make_mut(chunk);
         let piece = chunk.remove(at);
         let left = chunk.len();
         if left == 0 && key != Name(0) {
             self.map.remove(&key);
-        } else if left < MOST / 8 {
+        } else if left < MAX_CHUNK_LEN / 8 {
             self.merge(key);
         }
         Some(piece)
     }
 
-    /// Joins a small chunk with the next one, if that is small.
+    /// Merges a small chunk with the next one if that is small too.
     fn merge(&mut self, key: Name) {
         let next = self.map.range(Name(key.0.saturating_add(1))..).next();
-        let Some((&next, small)) = next.filter(|(_, chunk)| chunk.len() < MOST / 4) else { return };
+        let Some((&next, small)) = next.filter(|(_, chunk)| chunk.len() < MAX_CHUNK_LEN / 4) else {
+            return;
+        };
         let more = small.iter().cloned().collect::<Vec<Piece>>();
         self.map.remove(&next);
         if let Some(chunk) = self.map.get_mut(&key) {
@@ -159,7 +163,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::{Chunks, MOST, Piece};
+    use super::{Chunks, MAX_CHUNK_LEN, Piece};
     use crate::{Grant, Name, SessionId, table::pieces::Hold};
 
     fn piece(start: u64) -> Piece {
@@ -177,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn chunks_are_a_sorted_map_and_an_image_stays_as_it_was(
+        fn chunks_match_a_map_and_clones_are_stable(
             steps in prop::collection::vec((any::<bool>(), 0..3_000_u64), 1..4_000),
             freeze in 0..4_000_usize,
         ) {
@@ -211,7 +215,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn many_added_at_once_lie_as_if_they_had_come_one_by_one(
+        fn bulk_insert_matches_single_inserts(
             rounds in prop::collection::vec(prop::collection::btree_set(0..5_000_u64, 0..900), 1..6),
             frozen in any::<bool>(),
         ) {
@@ -222,7 +226,7 @@ mod tests {
                 chunks.insert_all(fresh.iter().map(|start| piece(*start)).collect());
                 model.extend(fresh);
                 prop_assert_eq!(starts(chunks.iter()), Vec::from_iter(model.iter().copied()));
-                prop_assert!(chunks.chunks().all(|chunk| chunk.len() <= MOST));
+                prop_assert!(chunks.chunks().all(|chunk| chunk.len() <= MAX_CHUNK_LEN));
                 for start in &round {
                     prop_assert!(has(&chunks, *start));
                 }
@@ -234,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_full_after_additions_in_order_and_go_when_they_are_emptied() {
+    fn chunks_fill_in_order_and_empty_out() {
         let mut chunks = Chunks::default();
-        let count = MOST as u64 * 10;
+        let count = MAX_CHUNK_LEN as u64 * 10;
         chunks.insert_all((0..count / 2).map(piece).collect());
         for start in count / 2..count {
             chunks.insert(piece(start));

@@ -1,5 +1,6 @@
-//! The assignment of groups to shards, as home records it. It does not know what a shard holds; a move
-//! that is recorded here is what the leader's driver then carries out, step by step, until it is done.
+//! The assignment of lock groups to shards, stored on the home shard.
+//!
+//! The directory only records moves. `server::groups` executes them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use crate::protocol::{
     message::{Assignment, GroupReply, GroupRow},
 };
 
-/// Where a group lies, and where it goes.
+/// A group's shard, the move that put it there, and any move in progress.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Placement {
     pub(crate) shard: Shard,
@@ -16,23 +17,23 @@ pub(crate) struct Placement {
     pub(crate) moving: Option<(Shard, MoveId)>,
 }
 
-/// Where every group lies.
+/// The placement of every group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Directory {
     pub(crate) shards: u32,
     pub(crate) newest: MoveId,
-    /// Those that were ever moved; all others are at home.
-    pub(crate) places: BTreeMap<LockGroup, Placement>,
+    /// The groups that have ever moved. All others are on the home shard.
+    pub(crate) placements: BTreeMap<LockGroup, Placement>,
 }
 
 impl Default for Directory {
     fn default() -> Self {
-        Self { shards: 1, newest: MoveId(0), places: BTreeMap::new() }
+        Self { shards: 1, newest: MoveId(0), placements: BTreeMap::new() }
     }
 }
 
 impl Directory {
-    /// There are so many shards. When that is more than before, the groups spread over all of them.
+    /// Sets the shard count. An increase spreads the groups over all shards.
     pub(crate) fn grow(&mut self, shards: u32) -> GroupReply {
         if shards < self.shards || shards > Shard::MAX_COUNT {
             return GroupReply::Refused;
@@ -40,46 +41,46 @@ impl Directory {
         if shards > self.shards {
             self.shards = shards;
             for group in LockGroup::all() {
-                // What is under way goes on to where it goes.
-                self.begin(group, Shard(u32::from(group.number()) % shards));
+                // A group that is already moving keeps its destination.
+                self.begin_move(group, Shard(u32::from(group.number()) % shards));
             }
         }
         GroupReply::Done
     }
 
-    /// A group is to be moved.
-    pub(crate) fn begin(&mut self, group: LockGroup, to: Shard) -> GroupReply {
-        let place = self.places.get(&group).copied().unwrap_or_default();
-        match place.moving {
-            Some((under_way, _)) if under_way == to => GroupReply::Done,
-            None if place.shard == to => GroupReply::Done,
+    /// Starts moving `group` to `to`.
+    pub(crate) fn begin_move(&mut self, group: LockGroup, to: Shard) -> GroupReply {
+        let placement = self.placements.get(&group).copied().unwrap_or_default();
+        match placement.moving {
+            Some((current, _)) if current == to => GroupReply::Done,
+            None if placement.shard == to => GroupReply::Done,
             None if to.0 < self.shards => {
                 self.newest.0 += 1;
                 let moving = Some((to, self.newest));
-                self.places.insert(group, Placement { moving, ..place });
+                self.placements.insert(group, Placement { moving, ..placement });
                 GroupReply::Done
             }
             Some(_) | None => GroupReply::Refused,
         }
     }
 
-    /// A move is done.
-    pub(crate) fn placed(&mut self, group: LockGroup, by: MoveId) -> GroupReply {
-        match self.places.get(&group).copied() {
-            Some(Placement { moving: Some((to, under_way)), .. }) if under_way == by => {
-                self.places.insert(group, Placement { shard: to, by, moving: None });
+    /// Records that move `by` is complete.
+    pub(crate) fn complete_move(&mut self, group: LockGroup, by: MoveId) -> GroupReply {
+        match self.placements.get(&group).copied() {
+            Some(Placement { moving: Some((to, current)), .. }) if current == by => {
+                self.placements.insert(group, Placement { shard: to, by, moving: None });
                 GroupReply::Done
             }
-            Some(place) if place.by >= by => GroupReply::Done,
+            Some(placement) if placement.by >= by => GroupReply::Done,
             Some(_) | None => GroupReply::Refused,
         }
     }
 
-    /// Every group.
+    /// Lists the placement of every group.
     pub(crate) fn rows(&self) -> Assignment {
         let row = |group| {
-            let place = self.places.get(&group).copied().unwrap_or_default();
-            GroupRow { group, shard: place.shard, by: place.by, moving: place.moving }
+            let placement = self.placements.get(&group).copied().unwrap_or_default();
+            GroupRow { group, shard: placement.shard, by: placement.by, moving: placement.moving }
         };
         let groups = LockGroup::all().map(row).collect();
         Assignment { shards: self.shards, newest: self.newest, groups }

@@ -1,8 +1,7 @@
-//! Several shards: home records which group lies where and tells the other shards what became of sessions;
-//! a group's grants and waiters go from one table to another.
+//! The table's part in sharding: session updates, and the transfer of a group's grants and waiters.
 //!
-//! Each command can come twice, late, or from a leader that was deposed. What a shard is told of
-//! sessions only ever goes one way (met, dead, gone), and what it is told of a group names the move.
+//! A command may arrive twice, late, or from a deposed leader. This is safe because a session only
+//! moves forward (announced, dead, ended) and every group command carries its move ID.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +9,29 @@ use super::{
     Session, State, Table,
     pieces::Hold,
     queue::Waiter,
-    slots::{Slot, Standing},
+    slots::{GroupState, Slot},
 };
 use crate::{
     bug::{self, Bug},
     protocol::{
         group::{LockGroup, MoveId, Shard},
         message::{
-            Assignment, Client, LocksToRecover, Event, GroupCommand, GroupReply, Kind, LoadRow, SessionUpdate, GroupPart,
-            Seq, Ticket, ShardView,
+            Assignment, Client, Event, GroupCommand, GroupPart, GroupReply, Kind, LoadRow,
+            LocksToRecover, Seq, SessionUpdate, ShardView, Ticket,
         },
         name::{Grant, Held, Name, SessionId, Span},
     },
 };
 
-/// The name behind all names.
+/// The exclusive end of the name space.
 const END: Name = Name(u64::MAX);
 
 fn everything() -> Span {
-    Span::new(Name(0), END).expect("it is not empty")
+    Span::new(Name(0), END).expect("the range is not empty")
 }
 
 impl Table {
-    /// An empty table for a shard; that of home serves every group at first, others none.
+    /// Creates an empty table for `shard`. Initially the home shard serves all groups.
     #[must_use]
     pub fn for_shard(shard: Shard) -> Self {
         let mut table = Self::default();
@@ -46,13 +45,13 @@ impl Table {
         self.slots.shard
     }
 
-    /// Where every group lies; only home knows.
+    /// The placement of every group. Valid only on the home shard.
     #[must_use]
     pub fn assignment(&self) -> Assignment {
         self.directory.rows()
     }
 
-    /// How many shards there are; only home knows.
+    /// The number of shards. Valid only on the home shard.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.directory.shards
@@ -65,17 +64,17 @@ impl Table {
                 let before = self.directory.shards;
                 let reply = self.directory.grow(shards);
                 if self.directory.shards > before {
-                    self.tell_all(|_, table| Event::Shards(table.directory.shards));
+                    self.notify_all(|_, table| Event::Shards(table.directory.shards));
                 }
                 reply
             }
-            GroupCommand::Move { group, to } if home => self.directory.begin(group, to),
-            GroupCommand::Placed { group, by } if home => self.directory.placed(group, by),
+            GroupCommand::Move { group, to } if home => self.directory.begin_move(group, to),
+            GroupCommand::Placed { group, by } if home => self.directory.complete_move(group, by),
             GroupCommand::Ended(sessions) if home => {
-                self.sessions.retain(|id, row| row.state != State::Over || !sessions.contains(id));
+                self.sessions.retain(|id, row| row.state != State::Ended || !sessions.contains(id));
                 GroupReply::Done
             }
-            GroupCommand::News(news) if !home => self.news(news),
+            GroupCommand::News(update) if !home => self.apply_session_update(update),
             GroupCommand::Freeze { group, by } => self.freeze_group(group, by),
             GroupCommand::Adopt { group, by, part } => self.adopt(group, by, part),
             GroupCommand::Forget { group, by } => self.forget_group(group, by),
@@ -83,75 +82,81 @@ impl Table {
         }
     }
 
-    /// What a stream begins with, once there is more than one shard.
+    /// The groups to report in a snapshot event, or `None` if there is only one shard.
     pub(crate) fn view(&self) -> Option<ShardView> {
         let home = self.shard() == Shard::HOME;
         let shards = if home { self.directory.shards } else { 0 };
         (shards != 1).then(|| ShardView { shards, here: self.slots.here() })
     }
 
-    /// Whether this table has not yet been told of a session that may live.
+    /// Whether the home shard has yet to announce `session` to this shard.
     #[must_use]
     pub fn is_unannounced(&self, session: SessionId) -> bool {
         self.shard() != Shard::HOME && session.0 > self.next_session
     }
 
-    fn tell_all(&mut self, event: impl Fn(SessionId, &Self) -> Event) {
+    fn notify_all(&mut self, event: impl Fn(SessionId, &Self) -> Event) {
         for session in self.listeners.clone() {
             let event = event(session, self);
             self.outbox.push((session, event));
         }
     }
 
-    fn news(&mut self, news: SessionUpdate) -> GroupReply {
-        self.newest = self.newest.max(news.newest);
-        if news.after.0 == self.next_session || bug::is_enabled(Bug::LateNewsBelieved) {
-            for (session, lives) in news.fresh {
+    fn apply_session_update(&mut self, update: SessionUpdate) -> GroupReply {
+        self.newest = self.newest.max(update.newest);
+        if update.after.0 == self.next_session || bug::is_enabled(Bug::LateNewsBelieved) {
+            for (session, lives) in update.fresh {
                 let state = if lives { State::Live } else { State::Dead { recoverer: None } };
-                self.sessions.insert(session, stranger(session, state));
+                self.sessions.insert(session, announced_session(session, state));
             }
-            self.next_session = self.next_session.max(news.until.0);
+            self.next_session = self.next_session.max(update.until.0);
         }
-        for session in news.died {
-            self.die(session);
+        for session in update.died {
+            self.mark_dead(session);
         }
-        for session in news.ended {
+        for session in update.ended {
             if self.sessions.contains_key(&session) {
-                self.unwait(session);
-                self.forget(session);
-                self.tell(session, || Event::Ended);
+                self.cancel_waiters(session);
+                self.end_session(session);
+                self.notify(session, || Event::Ended);
             }
         }
         GroupReply::Met(SessionId(self.next_session))
     }
 
-    /// The group is served no more. What is here of it stays as it is, but for sessions that end.
+    /// Stops serving the group. Its state then changes only when a session ends.
     fn freeze_group(&mut self, group: LockGroup, by: MoveId) -> GroupReply {
         let slot = self.slots.get(group);
         if slot.by >= by {
             return GroupReply::Done;
         }
-        if slot.standing != Standing::Here || self.is_straddled(group) {
+        if slot.state != GroupState::Here || self.is_straddled(group) {
             return GroupReply::Refused;
         }
-        self.slots.set(group, by, Standing::Frozen);
+        self.slots.set(group, by, GroupState::Frozen);
         GroupReply::Done
     }
 
-    /// Whether somebody holds, or waits for, names of this group and of another in one.
+    /// Whether a held or awaited span includes names of both this group and another.
     fn is_straddled(&self, group: LockGroup) -> bool {
         let wide = |span: Span| {
             LockGroup::only(span).is_none() && LockGroup::touched(span).contains(&group)
         };
         self.pieces.iter().any(|(span, _)| wide(span))
-            || self.queue.iter().any(|(_, waiter)| wide(waiter.ask.need))
+            || self.queue.iter().any(|(_, waiter)| wide(waiter.request.need))
     }
 
-    /// The state of a frozen group from a name on, at most so many pieces of it.
+    /// Returns up to `limit` pieces of a frozen group, starting at `from`.
     #[must_use]
-    pub fn export(&self, group: LockGroup, by: MoveId, from: Name, most: usize) -> Option<GroupPart> {
+    pub fn export(
+        &self,
+        group: LockGroup,
+        by: MoveId,
+        from: Name,
+        limit: usize,
+    ) -> Option<GroupPart> {
         let slot = self.slots.get(group);
-        if slot.by != by || slot.standing != Standing::Frozen {
+        if slot.by != by || slot.state != GroupState::Frozen {
             return None;
         }
         let within = Span::new(from, END)?;
@@ -161,7 +166,7 @@ impl Table {
             if LockGroup::of(span.start()) != group {
                 continue;
             }
-            if pieces.len() == most {
+            if pieces.len() == limit {
                 to = span.start();
                 break;
             }
@@ -172,22 +177,22 @@ impl Table {
             .queue
             .iter()
             .filter(|(_, waiter)| {
-                let start = waiter.ask.need.start();
+                let start = waiter.request.need.start();
                 part.contains(start) && LockGroup::of(start) == group
             })
-            .map(|(place, waiter)| (place, waiter.session, waiter.ask))
+            .map(|(position, waiter)| (position, waiter.session, waiter.request))
             .collect();
         Some(GroupPart { from, to, pieces, waiters, newest: self.newest })
     }
 
     fn adopt(&mut self, group: LockGroup, by: MoveId, part: GroupPart) -> GroupReply {
-        let Slot { by: last, standing } = self.slots.get(group);
-        let (next, mut waiters) = match standing {
-            Standing::Arriving { next, waiters } if last == by => (next, waiters),
-            // It was adopted, and perhaps has gone on since; or this is of a move long past.
+        let Slot { by: last, state } = self.slots.get(group);
+        let (next, mut waiters) = match state {
+            GroupState::Arriving { next, waiters } if last == by => (next, waiters),
+            // The group was already adopted, or the command belongs to an old move.
             _ if last >= by => return GroupReply::Done,
-            Standing::Away => (Name(0), BTreeMap::new()),
-            Standing::Here | Standing::Frozen | Standing::Arriving { .. } => {
+            GroupState::Away => (Name(0), BTreeMap::new()),
+            GroupState::Here | GroupState::Frozen | GroupState::Arriving { .. } => {
                 return GroupReply::Refused;
             }
         };
@@ -203,7 +208,7 @@ impl Table {
             self.newest = self.newest.max(part.newest);
         }
         for (span, mut owners) in part.pieces {
-            // Whoever is not known any more has come to its end, as home recorded: its locks are free.
+            // A session that was announced but is no longer known has ended, so its locks are free.
             owners.retain(|owner| self.is_known(owner.session));
             let hold = match owners.as_slice() {
                 [] => continue,
@@ -212,38 +217,38 @@ impl Table {
             };
             self.pieces.insert_raw(span, hold);
         }
-        for (place, session, ask) in part.waiters {
-            waiters.insert(place, Waiter { session, ask });
+        for (position, session, request) in part.waiters {
+            waiters.insert(position, Waiter { session, request });
         }
         if part.to < END {
-            self.slots.set(group, by, Standing::Arriving { next: part.to, waiters });
+            self.slots.set(group, by, GroupState::Arriving { next: part.to, waiters });
             return GroupReply::Needs(part.to);
         }
-        self.slots.set(group, by, Standing::Here);
-        self.begin_to_serve(group, by, waiters);
+        self.slots.set(group, by, GroupState::Here);
+        self.start_serving(group, by, waiters);
         GroupReply::Done
     }
 
-    /// All of a group is here: whoever waited waits here, in the old order, and all who listen are told
-    /// what they have of it.
-    fn begin_to_serve(&mut self, group: LockGroup, by: MoveId, waiters: BTreeMap<u64, Waiter>) {
+    /// Starts serving a fully transferred group: requeues its waiters in their original order, and
+    /// sends each listener its state of the group.
+    fn start_serving(&mut self, group: LockGroup, by: MoveId, waiters: BTreeMap<u64, Waiter>) {
         let mut needs = Vec::new();
         for waiter in waiters.into_values() {
             if self.is_live(waiter.session) && !bug::is_enabled(Bug::WaitersLostInAMove) {
-                needs.push(waiter.ask.need);
+                needs.push(waiter.request.need);
                 self.queue.push(waiter);
             }
         }
         for session in self.listeners.clone() {
             let held = self.held_in(session, group);
             let waiting = self.waiting_in(session, group);
-            let revokes = self.wanted(session, &held);
-            self.tell(session, || Event::Adopted { group, by, held, waiting });
+            let revokes = self.revocations_for(session, &held);
+            self.notify(session, || Event::Adopted { group, by, held, waiting });
             for revoke in revokes {
-                self.tell(session, || revoke);
+                self.notify(session, || revoke);
             }
         }
-        self.settle(&needs);
+        self.grant_waiters(&needs);
     }
 
     fn held_in(&self, session: SessionId, group: LockGroup) -> Vec<Held> {
@@ -254,30 +259,32 @@ impl Table {
 
     fn waiting_in(&self, session: SessionId, group: LockGroup) -> Vec<Ticket> {
         let waits = self.queue.of(session);
-        let of_it = waits.filter(|(_, waiter)| LockGroup::of(waiter.ask.need.start()) == group);
-        of_it.map(|(_, waiter)| waiter.ask.ticket).collect()
+        let in_group =
+            waits.filter(|(_, waiter)| LockGroup::of(waiter.request.need.start()) == group);
+        in_group.map(|(_, waiter)| waiter.request.ticket).collect()
     }
 
-    /// The gaining shard serves the group: nothing of it is needed here any more.
+    /// Discards a group that the destination shard now serves.
     fn forget_group(&mut self, group: LockGroup, by: MoveId) -> GroupReply {
         let slot = self.slots.get(group);
-        if slot.by == by && slot.standing == Standing::Frozen {
-            let places: Vec<u64> = self
+        if slot.by == by && slot.state == GroupState::Frozen {
+            let positions: Vec<u64> = self
                 .queue
                 .iter()
-                .filter(|(_, waiter)| LockGroup::of(waiter.ask.need.start()) == group)
-                .map(|(place, _)| place)
+                .filter(|(_, waiter)| LockGroup::of(waiter.request.need.start()) == group)
+                .map(|(position, _)| position)
                 .collect();
-            for place in places {
-                self.queue.remove(place);
+            for position in positions {
+                self.queue.remove(position);
             }
             self.pieces.remove(everything(), |span| LockGroup::of(span.start()) == group);
-            self.slots.set(group, by, Standing::Away);
+            self.slots.set(group, by, GroupState::Away);
         }
         if slot.by < by { GroupReply::Refused } else { GroupReply::Done }
     }
 
-    /// What a dead session holds here; `None` while it is not known to be dead.
+    /// Returns a dead session's locks on this shard, or `None` until the shard knows that it is
+    /// dead.
     #[must_use]
     pub fn locks_to_recover(&self, session: SessionId) -> Option<LocksToRecover> {
         if self.is_live(session) || self.is_unannounced(session) {
@@ -289,7 +296,7 @@ impl Table {
         Some(LocksToRecover { held, here, newest: self.newest })
     }
 
-    /// How much there is of each group that is served here.
+    /// Counts the spans and waiters of each group that this shard serves.
     #[must_use]
     pub fn loads(&self) -> Vec<LoadRow> {
         let mut rows: BTreeMap<LockGroup, LoadRow> = self
@@ -304,58 +311,59 @@ impl Table {
             }
         }
         for (_, waiter) in self.queue.iter() {
-            if let Some(row) = rows.get_mut(&LockGroup::of(waiter.ask.need.start())) {
+            if let Some(row) = rows.get_mut(&LockGroup::of(waiter.request.need.start())) {
                 row.waiters += 1;
             }
         }
         rows.into_values().collect()
     }
 
-    /// What home must tell a shard that has met all sessions up to `after`.
+    /// Builds the update for a shard that knows the sessions up to `after`.
     #[must_use]
     pub fn session_update(&self, after: SessionId) -> SessionUpdate {
-        let mut news = SessionUpdate {
+        let mut update = SessionUpdate {
             after,
             until: SessionId(self.next_session),
             newest: self.newest,
             ..SessionUpdate::default()
         };
         for (&session, row) in &self.sessions {
-            if row.state == State::Over {
-                news.ended.push(session);
+            if row.state == State::Ended {
+                update.ended.push(session);
                 continue;
             }
             let lives = row.state == State::Live;
             if session > after {
-                news.fresh.push((session, lives));
+                update.fresh.push((session, lives));
             }
-            // Also of those: the shard may have met them before.
+            // Include sessions newer than `after` too: the shard may already know them as live.
             if !lives {
-                news.died.push(session);
+                update.died.push(session);
             }
         }
-        news
+        update
     }
 
-    /// The newest session that there was, and all that are still known: of the rest nothing is to come any more.
+    /// Returns the highest session ID issued and the sessions still in the table. Every other ID up
+    /// to the highest has ended permanently.
     pub fn known_sessions(&self) -> (SessionId, impl Iterator<Item = SessionId>) {
         (SessionId(self.next_session), self.sessions.keys().copied())
     }
 
-    /// The newest number of a grant.
+    /// The highest grant number.
     #[must_use]
     pub fn newest(&self) -> Grant {
         self.newest
     }
 
-    /// Whether a session is in the table and has not come to its end.
+    /// Whether `session` is live or awaits recovery.
     pub(super) fn is_known(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|row| row.state != State::Over)
+        self.sessions.get(&session).is_some_and(|row| row.state != State::Ended)
     }
 }
 
-/// A session of which this shard knows only that it is there.
-fn stranger(session: SessionId, state: State) -> Session {
+/// A session on a shard other than home, which knows nothing about the client.
+fn announced_session(session: SessionId, state: State) -> Session {
     let client = Client {
         owner: String::new(),
         host: String::new(),

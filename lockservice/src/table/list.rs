@@ -1,4 +1,4 @@
-//! What people see of the table.
+//! Listings of sessions and locks for operators.
 
 use super::{State, Table, pieces::Hold};
 use crate::protocol::{
@@ -8,15 +8,15 @@ use crate::protocol::{
 use std::time::Duration;
 
 impl Table {
-    /// The most rows of each kind that [`Table::list_locks`] shows.
+    /// The maximum number of rows of each kind that [`Table::list_locks`] returns.
     pub const MAX_LISTED_ROWS: usize = 10_000;
 
-    /// The sessions, dead ones too; what only the leader knows is left empty.
+    /// Lists live and dead sessions. The lease and stats fields are left for the leader to fill in.
     #[must_use]
     pub fn list_sessions(&self) -> Vec<SessionRow> {
         self.sessions
             .iter()
-            .filter(|(_, row)| row.state != State::Over)
+            .filter(|(_, row)| row.state != State::Ended)
             .map(|(&session, row)| {
                 let (spans, names) = self.pieces.count(session);
                 SessionRow {
@@ -24,7 +24,7 @@ impl Table {
                     client: row.client.clone(),
                     live: row.state == State::Live,
                     recoverer: match row.state {
-                        State::Live | State::Over => None,
+                        State::Live | State::Ended => None,
                         State::Dead { recoverer } => recoverer,
                     },
                     lease_left: Duration::ZERO,
@@ -38,8 +38,8 @@ impl Table {
             .collect()
     }
 
-    /// Who holds what and who waits for whom. How long the waiter at a place has waited, and how
-    /// long a number has been given, the caller knows.
+    /// Lists holders and waiters. `waited` gives the age of a queue position, and `held` that of a
+    /// grant.
     #[must_use]
     pub fn list_locks(
         &self,
@@ -61,23 +61,23 @@ impl Table {
                 },
             });
         }
-        for (place, waiter) in self.queue.iter() {
+        for (position, waiter) in self.queue.iter() {
             if rows.waiters.len() == Self::MAX_LISTED_ROWS {
                 rows.cut = true;
                 break;
             }
             rows.waiters.push(WaiterRow {
                 session: waiter.session,
-                need: waiter.ask.need,
-                mode: waiter.ask.mode,
-                on: self.waits_on(waiter),
-                waited: waited(place),
+                need: waiter.request.need,
+                mode: waiter.request.mode,
+                on: self.blockers_of(waiter),
+                waited: waited(position),
             });
         }
-        let most = Self::MAX_LISTED_ROWS;
-        rows.claims = self.advisory.list().take(most + 1).collect();
-        rows.cut |= rows.claims.len() > most;
-        rows.claims.truncate(most);
+        let limit = Self::MAX_LISTED_ROWS;
+        rows.claims = self.advisory.list().take(limit + 1).collect();
+        rows.cut |= rows.claims.len() > limit;
+        rows.claims.truncate(limit);
         rows
     }
 }

@@ -1,24 +1,24 @@
-//! Who gets what: acquires, hints, releases, downgrades, and the waiters.
+//! The grant policy: acquires, hints, releases, downgrades and waiters.
 //!
-//! Waiters are served first come, first served: an earlier one bars a later one that conflicts
-//! with it, with one exception: a session that holds what the earlier one waits for passes,
-//! because it may need more before it can give that up.
+//! Waiters are served in arrival order: an earlier waiter blocks a later, conflicting one. The
+//! exception is a session that holds what the earlier waiter needs. That session overtakes, because
+//! it may need more locks before it can release.
 //!
-//! Nothing here looks at all waiters or at all pieces: what changed names some lines of waiters,
-//! and a line is left at the first of it that must go on waiting.
+//! No operation scans all waiters or pieces. A change identifies the affected wait lists, and each
+//! list is processed only up to its first blocked waiter.
 
 use std::collections::BTreeSet;
 
 use super::{
     Table,
-    advisory::Wait,
+    advisory::AdvisoryRequest,
     pieces::Hold,
-    queue::{Line, Waiter},
+    queue::{WaitList, Waiter},
 };
 use crate::{
     bug::{self, Bug},
     protocol::{
-        message::{Acquire, LockOp, Event, Owner, Ticket},
+        message::{Acquire, Event, LockOp, Owner, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
@@ -28,14 +28,14 @@ fn conflict(one: Mode, other: Mode) -> bool {
 }
 
 /// The modes that conflict with `mode`.
-fn against(mode: Mode) -> &'static [Mode] {
+fn conflicting_modes(mode: Mode) -> &'static [Mode] {
     match mode {
         Mode::Shared => &[Mode::Exclusive],
         Mode::Exclusive => &[Mode::Exclusive, Mode::Shared],
     }
 }
 
-/// What a holder may keep when somebody wants `mode`.
+/// The mode that a holder may keep when another session requests `mode`.
 fn keep(mode: Mode) -> Option<Mode> {
     match mode {
         Mode::Shared => Some(Mode::Shared),
@@ -44,26 +44,27 @@ fn keep(mode: Mode) -> Option<Mode> {
 }
 
 impl Table {
-    /// Does one ask. What it freed is added to `freed`: then [`Table::settle`].
-    pub(super) fn ask(&mut self, session: SessionId, ask: LockOp, freed: &mut Vec<Span>) {
-        match ask {
+    /// Applies one operation. Appends released spans to `freed`, for a later
+    /// [`Table::grant_waiters`].
+    pub(super) fn apply_op(&mut self, session: SessionId, op: LockOp, freed: &mut Vec<Span>) {
+        match op {
             LockOp::Acquire(acquire) => self.acquire(session, acquire),
             LockOp::Hint { ticket, names, mode } => self.hint(session, ticket, names, mode),
             LockOp::Cancel(ticket) => {
-                // One that goes elsewhere with its group is taken back there.
-                let served = |place: &u64| {
-                    self.queue.get(*place).is_some_and(|w| self.slots.serves(w.ask.need))
+                // A waiter in a frozen group is cancelled on the destination shard instead.
+                let served = |position: &u64| {
+                    self.queue.get(*position).is_some_and(|w| self.slots.serves(w.request.need))
                 };
-                let place = self.queue.find(session, ticket).filter(served);
-                if let Some(waiter) = place.and_then(|place| self.queue.remove(place)) {
-                    self.tell(session, || Event::Refused(ticket));
-                    freed.push(waiter.ask.need);
+                let position = self.queue.find(session, ticket).filter(served);
+                if let Some(waiter) = position.and_then(|position| self.queue.remove(position)) {
+                    self.notify(session, || Event::Refused(ticket));
+                    freed.push(waiter.request.need);
                 } else {
-                    self.cancel_claim(session, ticket);
+                    self.cancel_advisory(session, ticket);
                 }
             }
             LockOp::Release(held) => {
-                if self.pieces.take(&held, session) {
+                if self.pieces.release(&held, session) {
                     freed.push(held.span);
                 }
             }
@@ -79,26 +80,28 @@ impl Table {
                     self.newest = self.newest.max(grant);
                 }
             }
-            LockOp::Claim { ticket, claim, patience } => {
-                self.claim(Wait { session, ticket, claim }, patience);
+            LockOp::Claim { ticket, claim, patience: wait_mode } => {
+                self.request_advisory(AdvisoryRequest { session, ticket, claim }, wait_mode);
             }
         }
     }
 
-    fn acquire(&mut self, session: SessionId, ask: Acquire) {
+    fn acquire(&mut self, session: SessionId, request: Acquire) {
         let full = self.pieces.count(session).0 >= Self::MAX_SPANS_PER_SESSION
-            || (ask.wait && self.queue.count(session) >= Self::MAX_WAITERS_PER_SESSION);
+            || (request.wait && self.queue.count(session) >= Self::MAX_WAITERS_PER_SESSION);
         if full {
-            self.tell(session, || Event::Full(ask.ticket));
-        } else if self.could_go(u64::MAX, &Waiter { session, ask }) {
-            self.grant(session, &ask);
-        } else if ask.wait {
-            self.queue.push(Waiter { session, ask });
-            for (holder, span, keep) in self.in_the_way(session, ask.need, ask.mode) {
-                self.tell(holder, || Event::Revoke { span, keep });
+            self.notify(session, || Event::Full(request.ticket));
+        } else if self.is_grantable(u64::MAX, &Waiter { session, request }) {
+            self.grant(session, &request);
+        } else if request.wait {
+            self.queue.push(Waiter { session, request });
+            for (holder, span, keep) in
+                self.conflicting_holders(session, request.need, request.mode)
+            {
+                self.notify(holder, || Event::Revoke { span, keep });
             }
         } else {
-            self.tell(session, || Event::Refused(ask.ticket));
+            self.notify(session, || Event::Refused(request.ticket));
         }
     }
 
@@ -107,71 +110,72 @@ impl Table {
         names.sort_unstable();
         names.dedup();
         let mut number = None;
-        let mut given: Vec<Held> = Vec::new();
-        if self.queue.len() == 0 && self.has_room(session, names.len()) {
-            // Nobody waits: what nobody holds goes together.
-            let (free, others) = self.pieces.divide(&names);
+        let mut new_locks: Vec<Held> = Vec::new();
+        if self.queue.len() == 0 && self.has_capacity(session, names.len()) {
+            // Fast path: with no waiters, grant all unheld names at once.
+            let (free, others) = self.pieces.partition_free(&names);
             names = others;
             if !free.is_empty() {
-                let grant = *number.insert(self.number(session, mode));
-                self.pieces.give_free(&free, Owner { session, mode, grant });
-                given.extend(free.into_iter().map(|span| Held { span, mode, grant }));
+                let grant = *number.insert(self.grant_number(session, mode));
+                self.pieces.grant_free(&free, Owner { session, mode, grant });
+                new_locks.extend(free.into_iter().map(|span| Held { span, mode, grant }));
             }
         }
         for name in names {
             let span = Span::one(name);
-            if !self.has_room(session, 1)
-                || !self.pieces.free(span, mode, session)
-                || self.bar(u64::MAX, session, span, mode).is_some()
+            if !self.has_capacity(session, 1)
+                || !self.pieces.is_available(span, mode, session)
+                || self.blocking_waiter(u64::MAX, session, span, mode).is_some()
             {
                 continue;
             }
-            let grant = *number.get_or_insert_with(|| self.number(session, mode));
-            given.extend(self.pieces.give(span, Owner { session, mode, grant }));
+            let grant = *number.get_or_insert_with(|| self.grant_number(session, mode));
+            new_locks.extend(self.pieces.grant(span, Owner { session, mode, grant }));
         }
-        given.sort_unstable_by_key(|held| held.span.start());
-        given.dedup_by(|next, last| {
+        new_locks.sort_unstable_by_key(|held| held.span.start());
+        new_locks.dedup_by(|next, last| {
             let joined = Span::new(last.span.start(), next.span.end());
-            let meet = last.span.end() == next.span.start();
-            if let Some(joined) = joined.filter(|_| meet) {
+            let adjacent = last.span.end() == next.span.start();
+            if let Some(joined) = joined.filter(|_| adjacent) {
                 last.span = joined;
             }
-            meet
+            adjacent
         });
-        self.granted(session, ticket, given);
+        self.notify_granted(session, ticket, new_locks);
     }
 
-    /// Whether `session` may hold so many spans more.
-    fn has_room(&self, session: SessionId, more: usize) -> bool {
+    /// Whether `session` may hold `more` additional spans.
+    fn has_capacity(&self, session: SessionId, more: usize) -> bool {
         self.pieces.count(session).0 + more as u64 <= Self::MAX_SPANS_PER_SESSION
     }
 
-    fn grant(&mut self, session: SessionId, ask: &Acquire) {
-        let wish = self.slots.clip(ask.need, ask.wish);
-        let span = self.clip(ask, self.pieces.room(ask.need, wish));
-        let owner = Owner { session, mode: ask.mode, grant: self.number(session, ask.mode) };
-        let held = self.pieces.give(span, owner);
-        self.granted(session, ask.ticket, held);
+    fn grant(&mut self, session: SessionId, request: &Acquire) {
+        let wish = self.slots.clip(request.need, request.wish);
+        let span = self.clip(request, self.pieces.extend_over_gaps(request.need, wish));
+        let owner =
+            Owner { session, mode: request.mode, grant: self.grant_number(session, request.mode) };
+        let held = self.pieces.grant(span, owner);
+        self.notify_granted(session, request.ticket, held);
     }
 
-    /// The part of `room` around the need that no waiter asked for.
-    fn clip(&self, ask: &Acquire, room: Span) -> Span {
-        let (mut start, mut end) = (room.start(), room.end());
-        if room != ask.need {
-            for (other, _) in self.queue.lines(room) {
-                if other.start() < ask.need.start() {
-                    start = start.max(other.end()).min(ask.need.start());
+    /// Shrinks `available` around the required range to exclude what any waiter needs.
+    fn clip(&self, request: &Acquire, available: Span) -> Span {
+        let (mut start, mut end) = (available.start(), available.end());
+        if available != request.need {
+            for (other, _) in self.queue.wait_lists(available) {
+                if other.start() < request.need.start() {
+                    start = start.max(other.end()).min(request.need.start());
                 }
-                if other.end() > ask.need.end() {
-                    end = end.min(other.start()).max(ask.need.end());
+                if other.end() > request.need.end() {
+                    end = end.min(other.start()).max(request.need.end());
                 }
             }
         }
-        Span::new(start, end).unwrap_or(ask.need)
+        Span::new(start, end).unwrap_or(request.need)
     }
 
-    /// The number of a grant that is being made now.
-    fn number(&mut self, session: SessionId, mode: Mode) -> Grant {
+    /// Returns the number for a new grant. Only an exclusive grant advances the counter.
+    fn grant_number(&mut self, session: SessionId, mode: Mode) -> Grant {
         if mode == Mode::Exclusive {
             self.newest.0 += 1;
             if let Some(row) = self.sessions.get_mut(&session) {
@@ -181,66 +185,82 @@ impl Table {
         self.newest
     }
 
-    /// Tells the new owner, and at once also what of it is waited for already.
-    fn granted(&mut self, session: SessionId, ticket: Ticket, held: Vec<Held>) {
+    /// Notifies the new holder, and immediately revokes the parts that have waiters.
+    fn notify_granted(&mut self, session: SessionId, ticket: Ticket, held: Vec<Held>) {
         if !self.listeners.contains(&session) {
             return;
         }
-        let mut revokes = self.wanted(session, &held);
+        let mut revokes = self.revocations_for(session, &held);
         if bug::is_enabled(Bug::RevokeForgotten) {
             revokes.clear();
         }
-        self.tell(session, || Event::Granted { ticket, held });
+        self.notify(session, || Event::Granted { ticket, held });
         for revoke in revokes {
-            self.tell(session, || revoke);
+            self.notify(session, || revoke);
         }
     }
 
-    /// What others wait for of `held`: one revocation for each line and mode, by arrival.
-    pub(super) fn wanted(&self, session: SessionId, held: &[Held]) -> Vec<Event> {
+    /// Returns the revocations that waiters cause for `held`: one per wait list and mode, in
+    /// arrival order.
+    pub(super) fn revocations_for(&self, session: SessionId, held: &[Held]) -> Vec<Event> {
         let mut wanted = Vec::new();
         for held in held {
-            for (need, line) in self.queue.lines(held.span) {
+            for (need, list) in self.queue.wait_lists(held.span) {
                 let Some(span) = need.intersection(held.span) else { continue };
-                for &mode in against(held.mode) {
-                    if let Some(place) = self.other(line, mode, session, u64::MAX) {
-                        wanted.push((place, Event::Revoke { span, keep: keep(mode) }));
+                for &mode in conflicting_modes(held.mode) {
+                    if let Some(position) = self.first_other_waiter(list, mode, session, u64::MAX) {
+                        wanted.push((position, Event::Revoke { span, keep: keep(mode) }));
                     }
                 }
             }
         }
-        wanted.sort_by_key(|(place, _)| *place);
+        wanted.sort_by_key(|(position, _)| *position);
         wanted.into_iter().map(|(_, revoke)| revoke).collect()
     }
 
-    /// The first before `place` in `line` who waits in `mode` and is not `session`.
-    fn other(&self, line: &Line, mode: Mode, session: SessionId, place: u64) -> Option<u64> {
-        let other = |place: &&u64| self.queue.get(**place).is_some_and(|w| w.session != session);
-        line.of(mode).range(..place).find(other).copied()
+    /// The first waiter in `list` before `position` that wants `mode` and belongs to another
+    /// session.
+    fn first_other_waiter(
+        &self,
+        list: &WaitList,
+        mode: Mode,
+        session: SessionId,
+        position: u64,
+    ) -> Option<u64> {
+        let other =
+            |position: &&u64| self.queue.get(**position).is_some_and(|w| w.session != session);
+        list.of(mode).range(..position).find(other).copied()
     }
 
-    /// A waiter before `place` that must be served first.
-    fn bar(&self, place: u64, session: SessionId, need: Span, mode: Mode) -> Option<u64> {
-        self.queue.lines(need).find_map(|(other, line)| {
-            against(mode)
+    /// Finds a waiter before `position` that must be served first.
+    fn blocking_waiter(
+        &self,
+        position: u64,
+        session: SessionId,
+        need: Span,
+        mode: Mode,
+    ) -> Option<u64> {
+        self.queue.wait_lists(need).find_map(|(other, list)| {
+            conflicting_modes(mode)
                 .iter()
                 .filter_map(|&theirs| {
-                    self.other(line, theirs, session, place)
+                    self.first_other_waiter(list, theirs, session, position)
                         .filter(|_| !self.waits_for(other, theirs, session))
                 })
                 .min()
         })
     }
 
-    /// Whether whoever wants `need` in `mode` waits for `holder`.
+    /// Whether `holder` blocks a request for `need` in `mode`.
     fn waits_for(&self, need: Span, mode: Mode, holder: SessionId) -> bool {
         self.pieces
             .overlaps(need)
             .any(|(_, hold)| hold.of(holder).is_some_and(|(held, _)| conflict(held, mode)))
     }
 
-    /// Who holds what somebody needs, what of it, and what may stay.
-    fn in_the_way(
+    /// Returns each conflicting holder, the conflicting span, and the mode that the holder may
+    /// keep.
+    fn conflicting_holders(
         &self,
         session: SessionId,
         need: Span,
@@ -264,95 +284,103 @@ impl Table {
         found
     }
 
-    /// Serves the waiters that can be served after `freed` was given back or no longer waited for.
-    pub(super) fn settle(&mut self, freed: &[Span]) {
-        let mut lines: BTreeSet<Span> = BTreeSet::new();
+    /// Serves the waiters that releases or cancellations in `freed` have unblocked.
+    pub(super) fn grant_waiters(&mut self, freed: &[Span]) {
+        let mut wait_lists: BTreeSet<Span> = BTreeSet::new();
         for &span in freed {
-            lines.extend(self.queue.lines(span).map(|(need, _)| need));
+            wait_lists.extend(self.queue.wait_lists(span).map(|(need, _)| need));
         }
-        // By arrival of the first of each line, as far as that can be said.
-        let mut order: Vec<(u64, Span)> = lines
+        // Process the lists in the arrival order of their first waiters.
+        let mut order: Vec<(u64, Span)> = wait_lists
             .into_iter()
-            .filter_map(|need| self.queue.in_line(need, 0).map(|(place, _)| (place, need)))
+            .filter_map(|need| {
+                self.queue.next_in_list(need, 0).map(|(position, _)| (position, need))
+            })
             .collect();
         order.sort_unstable();
         for (_, need) in order {
-            self.advance(need);
+            self.serve_wait_list(need);
         }
     }
 
-    /// Serves the line for `need` up to the first that cannot go, and whoever may pass that one.
-    fn advance(&mut self, need: Span) {
+    /// Serves the wait list of `need` up to the first blocked waiter, then those that may overtake
+    /// it.
+    fn serve_wait_list(&mut self, need: Span) {
         let mut from = 0;
-        while let Some((place, waiter)) = self.queue.in_line(need, from) {
+        while let Some((position, waiter)) = self.queue.next_in_list(need, from) {
             let waiter = *waiter;
-            if !self.serve(place, waiter) {
-                self.pass(need, place, waiter);
+            if !self.serve(position, waiter) {
+                self.serve_overtakers(need, position, waiter);
                 return;
             }
-            from = place + 1;
+            from = position + 1;
         }
     }
 
-    /// Gives a waiter its lock if it can go.
-    fn serve(&mut self, place: u64, waiter: Waiter) -> bool {
-        let could = self.slots.serves(waiter.ask.need) && self.could_go(place, &waiter);
+    /// Grants a waiter's request if nothing blocks it.
+    fn serve(&mut self, position: u64, waiter: Waiter) -> bool {
+        let could = self.slots.serves(waiter.request.need) && self.is_grantable(position, &waiter);
         if could {
-            self.queue.remove(place);
-            // So that a shared grant that was waited for can be told from older ones.
-            self.newest.0 += u64::from(waiter.ask.mode == Mode::Shared);
-            self.grant(waiter.session, &waiter.ask);
-            self.encourage(waiter.session, waiter.ask.need);
+            self.queue.remove(position);
+            // Advance the counter so that this shared grant is distinguishable from older ones.
+            self.newest.0 += u64::from(waiter.request.mode == Mode::Shared);
+            self.grant(waiter.session, &waiter.request);
+            self.retry_session_waiters(waiter.session, waiter.request.need);
         }
         could
     }
 
-    /// `session` was just given `need`: if others wait for that, its other waiters now pass them.
-    fn encourage(&mut self, session: SessionId, need: Span) {
+    /// Called after `session` is granted `need`. The session's other requests may now overtake the
+    /// waiters for that range.
+    fn retry_session_waiters(&mut self, session: SessionId, need: Span) {
         if self.queue.count(session) == 0 {
             return;
         }
-        let wanted: Vec<Span> = self.queue.lines(need).map(|(other, _)| other).collect();
+        let wanted: Vec<Span> = self.queue.wait_lists(need).map(|(other, _)| other).collect();
         if wanted.is_empty() {
             return;
         }
-        let places: Vec<(u64, Waiter)> = self
+        let positions: Vec<(u64, Waiter)> = self
             .queue
             .of(session)
-            .filter(|(_, mine)| wanted.iter().any(|other| other.overlaps(mine.ask.need)))
-            .map(|(place, mine)| (place, *mine))
+            .filter(|(_, own)| wanted.iter().any(|other| other.overlaps(own.request.need)))
+            .map(|(position, own)| (position, *own))
             .collect();
-        for (place, mine) in places {
-            if self.queue.get(place).is_some() {
-                self.serve(place, mine);
+        for (position, own) in positions {
+            if self.queue.get(position).is_some() {
+                self.serve(position, own);
             }
         }
     }
 
-    /// `stuck`, at `place` of the line for `need`, must wait. Behind it only those can go whom it
-    /// does not bar: its own session, whoever it waits for, and the same of whoever bars it.
-    fn pass(&mut self, need: Span, place: u64, stuck: Waiter) {
-        if self.queue.in_line(need, place + 1).is_none() {
+    /// Serves the waiters that may overtake `blocked`: those of its own session, of the sessions
+    /// that it waits for, and likewise for the earlier waiter that blocks it.
+    fn serve_overtakers(&mut self, need: Span, position: u64, blocked: Waiter) {
+        if self.queue.next_in_list(need, position + 1).is_none() {
             return;
         }
-        let mut may: BTreeSet<SessionId> = BTreeSet::from([stuck.session]);
-        may.extend(
+        let mut candidates: BTreeSet<SessionId> = BTreeSet::from([blocked.session]);
+        candidates.extend(
             self.pieces.overlaps(need).flat_map(|(_, hold)| hold.owners()).map(|o| o.session),
         );
-        let bar = self.bar(place, stuck.session, need, stuck.ask.mode);
-        if let Some(earlier) = bar.and_then(|bar| self.queue.get(bar)).copied() {
-            may.insert(earlier.session);
-            let holders = self.pieces.overlaps(earlier.ask.need);
-            may.extend(holders.flat_map(|(_, hold)| hold.owners()).map(|owner| owner.session));
+        let blocking_waiter =
+            self.blocking_waiter(position, blocked.session, need, blocked.request.mode);
+        if let Some(earlier) =
+            blocking_waiter.and_then(|blocking_waiter| self.queue.get(blocking_waiter)).copied()
+        {
+            candidates.insert(earlier.session);
+            let holders = self.pieces.overlaps(earlier.request.need);
+            candidates
+                .extend(holders.flat_map(|(_, hold)| hold.owners()).map(|owner| owner.session));
         }
-        for session in may {
-            let mine: Vec<(u64, Waiter)> = self
+        for session in candidates {
+            let own: Vec<(u64, Waiter)> = self
                 .queue
                 .of(session)
-                .filter(|(at, mine)| *at > place && mine.ask.need == need)
-                .map(|(at, mine)| (at, *mine))
+                .filter(|(at, own)| *at > position && own.request.need == need)
+                .map(|(at, own)| (at, *own))
                 .collect();
-            for (at, waiter) in mine {
+            for (at, waiter) in own {
                 if self.queue.get(at).is_some() {
                     self.serve(at, waiter);
                 }
@@ -360,18 +388,18 @@ impl Table {
         }
     }
 
-    /// All that `session` is asked to give up, derived anew.
-    pub(super) fn revokes_of(&self, session: SessionId) -> Vec<Event> {
+    /// Recomputes all outstanding revocations of `session`.
+    pub(super) fn revocations_of(&self, session: SessionId) -> Vec<Event> {
         if self.queue.len() == 0 {
             return Vec::new();
         }
-        self.wanted(session, &self.pieces.held_by(session))
+        self.revocations_for(session, &self.pieces.held_by(session))
     }
 
-    /// Whom a waiter waits for: holders in its way.
-    pub(super) fn waits_on(&self, waiter: &Waiter) -> Vec<SessionId> {
+    /// The holders that block `waiter`.
+    pub(super) fn blockers_of(&self, waiter: &Waiter) -> Vec<SessionId> {
         let mut on: Vec<SessionId> = self
-            .in_the_way(waiter.session, waiter.ask.need, waiter.ask.mode)
+            .conflicting_holders(waiter.session, waiter.request.need, waiter.request.mode)
             .into_iter()
             .map(|(holder, ..)| holder)
             .collect();
@@ -380,18 +408,18 @@ impl Table {
         on
     }
 
-    /// The live sessions that have been in a waiter's way since the table was at `mark`: they
-    /// held what they hold now, and were asked for it. Looks at `most` waiters at the most.
+    /// Returns the live sessions that have blocked a waiter since `mark`: both the grant and the
+    /// waiter predate the mark. Examines at most `limit` waiters.
     #[must_use]
-    pub fn unresponsive_holders(&self, mark: Mark, most: usize) -> BTreeSet<SessionId> {
+    pub fn unresponsive_holders(&self, mark: Mark, limit: usize) -> BTreeSet<SessionId> {
         let mut found = BTreeSet::new();
-        for waiter in self.queue.before(mark.waiter).take(most) {
-            // Of a group that is on its way elsewhere nothing can be given back.
-            if !self.slots.serves(waiter.ask.need) {
+        for waiter in self.queue.before(mark.waiter).take(limit) {
+            // A holder cannot release locks of a group in transit.
+            if !self.slots.serves(waiter.request.need) {
                 continue;
             }
-            for (_, hold) in self.pieces.overlaps(waiter.ask.need) {
-                if !hold.conflicts(waiter.session, waiter.ask.mode) {
+            for (_, hold) in self.pieces.overlaps(waiter.request.need) {
+                if !hold.conflicts(waiter.session, waiter.request.mode) {
                     continue;
                 }
                 let old =
@@ -403,25 +431,25 @@ impl Table {
         found
     }
 
-    /// Where the table is now: compare later.
+    /// Samples the table's counters.
     #[must_use]
     pub fn mark(&self) -> Mark {
         Mark { waiter: self.queue.next(), newest: self.newest }
     }
 
-    /// Whether a waiter could be served now: never so between commands.
-    pub(super) fn could_go(&self, place: u64, waiter: &Waiter) -> bool {
-        let (session, ask) = (waiter.session, &waiter.ask);
-        self.pieces.free(ask.need, ask.mode, session)
-            && self.bar(place, session, ask.need, ask.mode).is_none()
+    /// Whether nothing blocks `waiter`. Between commands this is false for every queued waiter.
+    pub(super) fn is_grantable(&self, position: u64, waiter: &Waiter) -> bool {
+        let (session, request) = (waiter.session, &waiter.request);
+        self.pieces.is_available(request.need, request.mode, session)
+            && self.blocking_waiter(position, session, request.need, request.mode).is_none()
     }
 }
 
-/// How far a table was at some time.
+/// A sample of the table's counters, which orders waiters and grants relative to a point in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mark {
-    /// The place of the next waiter.
+    /// The queue position of the next waiter.
     pub waiter: u64,
-    /// The newest number of a grant.
+    /// The highest grant number.
     pub newest: Grant,
 }

@@ -1,23 +1,24 @@
-//! The map of what is held: disjoint pieces of the name space, each with one exclusive owner or
-//! some shared ones, so that two conflicting owners cannot even be written down; and for each
-//! session, where its pieces are. It knows neither waiters nor whether a session lives.
+//! The held locks: disjoint pieces of the name space, with an index by session.
+//!
+//! A piece has either one exclusive holder or a set of shared ones, so a conflict is
+//! unrepresentable.
 
 use std::collections::BTreeMap;
 
 use super::{
     chunks::{Chunks, Piece},
-    session_index::Shares,
+    session_index::SessionIndex,
 };
 use crate::{
     bug::{self, Bug},
     protocol::{
-        group::is_border,
+        group::is_segment_start,
         message::Owner,
         name::{Grant, Held, Mode, Name, SessionId, Span},
     },
 };
 
-/// Who owns a piece.
+/// The holders of a piece.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Hold {
     /// One owner, with its grant.
@@ -50,7 +51,7 @@ impl Hold {
         }
     }
 
-    /// What `owner` holds, and nobody else.
+    /// A hold with a single owner.
     pub(crate) fn only(owner: Owner) -> Self {
         match owner.mode {
             Mode::Exclusive => Self::Exclusive(owner.session, owner.grant),
@@ -80,11 +81,11 @@ impl Hold {
     }
 }
 
-/// The pieces by their first name.
+/// All pieces, and the index that locates each session's pieces.
 #[derive(Default)]
 pub(crate) struct Pieces {
     map: Chunks,
-    shares: Shares,
+    index: SessionIndex,
 }
 
 fn span(start: Name, end: Name) -> Span {
@@ -96,35 +97,37 @@ impl Pieces {
         self.map.iter().map(|piece| (span(piece.start, piece.end), &piece.hold))
     }
 
-    /// The pieces as they are now, for whoever writes them down later.
+    /// Returns a copy-on-write image for a checkpoint.
     pub(crate) fn freeze(&self) -> Chunks {
         self.map.clone()
     }
 
-    /// The pieces that have a name in `within`, cut to it.
+    /// Iterates over the pieces that overlap `within`, clipped to it.
     pub(crate) fn overlaps(&self, within: Span) -> impl Iterator<Item = (Span, &Hold)> {
         let first = self.first_at(within.start());
         let pieces = self.map.from(first).take_while(move |piece| piece.start < within.end());
         pieces.filter_map(move |piece| {
-            span(piece.start, piece.end).intersection(within).map(|cut| (cut, &piece.hold))
+            span(piece.start, piece.end)
+                .intersection(within)
+                .map(|split_at| (split_at, &piece.hold))
         })
     }
 
     /// The start of the piece that contains `name`, or `name`.
     fn first_at(&self, name: Name) -> Name {
-        // One that starts at the name itself is as good an answer.
+        // If a piece starts exactly at `name`, the fallback is also correct.
         match self.map.before(name) {
             Some(piece) if piece.end > name => piece.start,
             _ => name,
         }
     }
 
-    pub(crate) fn free(&self, need: Span, mode: Mode, session: SessionId) -> bool {
+    pub(crate) fn is_available(&self, need: Span, mode: Mode, session: SessionId) -> bool {
         !self.overlaps(need).any(|(_, hold)| hold.conflicts(session, mode))
     }
 
-    /// The largest span within `wish` around `need` of whose added names nobody holds any.
-    pub(crate) fn room(&self, need: Span, wish: Span) -> Span {
+    /// Extends `need` in both directions over unheld names, within `wish`.
+    pub(crate) fn extend_over_gaps(&self, need: Span, wish: Span) -> Span {
         let below = match self.map.before(need.start()) {
             Some(piece) => piece.end.min(need.start()).max(wish.start()),
             None => wish.start(),
@@ -139,29 +142,29 @@ impl Pieces {
         Span::new(below.min(need.start()), above.max(need.end())).unwrap_or(need)
     }
 
-    /// Gives `within` to `session`. Exclusive parts of its own keep their number. Nobody else's
-    /// hold may conflict. Returns what came to what the session held.
-    pub(crate) fn give(&mut self, within: Span, owner: Owner) -> Vec<Held> {
-        self.cut(within.start());
-        self.cut(within.end());
-        let mut given: Vec<Held> = Vec::new();
-        let mut note = |part: Span| match given.last_mut() {
+    /// Grants `within` to `owner`, and returns the newly granted ranges. Parts that the session
+    /// already holds exclusively keep their number. No other holder may conflict.
+    pub(crate) fn grant(&mut self, within: Span, owner: Owner) -> Vec<Held> {
+        self.split_at(within.start());
+        self.split_at(within.end());
+        let mut granted: Vec<Held> = Vec::new();
+        let mut record_granted = |part: Span| match granted.last_mut() {
             Some(last) if last.span.end() == part.start() => {
                 last.span = span(last.span.start(), part.end());
             }
-            _ => given.push(Held { span: part, mode: owner.mode, grant: owner.grant }),
+            _ => granted.push(Held { span: part, mode: owner.mode, grant: owner.grant }),
         };
-        let shares = &mut self.shares;
+        let index = &mut self.index;
         let mut gaps = Vec::new();
         let mut at = within.start();
-        let there = self.map.from(within.start()).take_while(|piece| piece.start < within.end());
-        let starts: Vec<Name> = there.map(|piece| piece.start).collect();
+        let existing = self.map.from(within.start()).take_while(|piece| piece.start < within.end());
+        let starts: Vec<Name> = existing.map(|piece| piece.start).collect();
         for start in starts {
             let Some(Piece { end, hold, .. }) = self.map.get_mut(start) else { continue };
             let end = *end;
             if at < start {
                 gaps.push((at, start));
-                note(span(at, start));
+                record_granted(span(at, start));
             }
             at = end;
             match hold {
@@ -170,8 +173,8 @@ impl Pieces {
                 }
                 Hold::Shared(owners) if owner.mode == Mode::Shared => {
                     owners.entry(owner.session).or_insert_with(|| {
-                        note(span(start, end));
-                        shares.add(owner.session, start, end);
+                        record_granted(span(start, end));
+                        index.add(owner.session, start, end);
                         owner.grant
                     });
                 }
@@ -181,25 +184,25 @@ impl Pieces {
                         "a conflicting grant"
                     );
                     *hold = Hold::only(owner);
-                    note(span(start, end));
+                    record_granted(span(start, end));
                 }
             }
         }
         if at < within.end() {
             gaps.push((at, within.end()));
-            note(span(at, within.end()));
+            record_granted(span(at, within.end()));
         }
         for (start, end) in gaps {
-            shares.add(owner.session, start, end);
+            index.add(owner.session, start, end);
             self.map.insert(Piece { start, end, hold: Hold::only(owner) });
         }
-        self.join(within);
-        given
+        self.merge_adjacent(within);
+        granted
     }
 
-    /// Divides `names` (in order) into spans that nobody holds anything of, none over the border of a segment, and
-    /// the names that somebody holds. Looks once for each gap among the pieces, not for each name.
-    pub(crate) fn divide(&self, names: &[Name]) -> (Vec<Span>, Vec<Name>) {
+    /// Partitions sorted `names` into unheld spans, none of which crosses a segment boundary, and
+    /// held names. Does one lookup per gap, not one per name.
+    pub(crate) fn partition_free(&self, names: &[Name]) -> (Vec<Span>, Vec<Name>) {
         let (mut free, mut others): (Vec<Span>, Vec<Name>) = (Vec::new(), Vec::new());
         let mut gap = Name(0);
         for &name in names {
@@ -212,7 +215,7 @@ impl Pieces {
             }
             let one = Span::one(name);
             match free.last_mut() {
-                Some(last) if last.end() == name && !is_border(name) => {
+                Some(last) if last.end() == name && !is_segment_start(name) => {
                     *last = span(last.start(), one.end());
                 }
                 _ => free.push(one),
@@ -221,20 +224,20 @@ impl Pieces {
         (free, others)
     }
 
-    /// Gives what [`Pieces::divide`] found free to `owner`; as giving each alone, but each chunk is written once.
-    pub(crate) fn give_free(&mut self, free: &[Span], owner: Owner) {
+    /// Grants the unheld spans from [`Pieces::partition_free`] in bulk, writing each chunk once.
+    pub(crate) fn grant_free(&mut self, free: &[Span], owner: Owner) {
         let piece =
             |span: &Span| Piece { start: span.start(), end: span.end(), hold: Hold::only(owner) };
         self.map.insert_all(free.iter().map(piece).collect());
         let ends = free.iter().map(|span| (span.start(), span.end()));
-        self.shares.add_all(owner.session, ends);
+        self.index.add_all(owner.session, ends);
         if owner.mode == Mode::Shared {
-            // What the session was given before may have the same number.
-            free.iter().for_each(|span| self.join(*span));
+            // An adjacent, earlier shared grant may have the same number.
+            free.iter().for_each(|span| self.merge_adjacent(*span));
         }
     }
 
-    /// Where the gap around `name` ends, if nobody holds the name.
+    /// The end of the gap that contains `name`, or `None` if `name` is held.
     fn gap_end(&self, name: Name) -> Option<Name> {
         if self.map.before(name).is_some_and(|piece| piece.end > name) {
             return None;
@@ -246,8 +249,9 @@ impl Pieces {
         }
     }
 
-    /// Takes from `session` what it holds as `held` says. Whether there was anything.
-    pub(crate) fn take(&mut self, held: &Held, session: SessionId) -> bool {
+    /// Releases the parts of `held` that `session` holds with that mode and number. Returns whether
+    /// there were any.
+    pub(crate) fn release(&mut self, held: &Held, session: SessionId) -> bool {
         self.change(held, session, |hold| match hold {
             Hold::Exclusive(..) => None,
             Hold::Shared(mut owners) => {
@@ -257,65 +261,65 @@ impl Pieces {
         })
     }
 
-    /// Makes what `session` holds exclusively, as `held` says, shared. The number of the grant
-    /// ends as one of an exclusive grant and stays as a mark by which it is found again.
+    /// Downgrades the matching exclusive parts to shared. They keep their grant number, which a
+    /// later release must match.
     pub(crate) fn downgrade(&mut self, held: &Held, session: SessionId) -> bool {
         let shared = Hold::shared([(session, held.grant)]);
         held.mode == Mode::Exclusive && self.change(held, session, |_| Some(shared.clone()))
     }
 
-    /// Takes everything of `session`; tells what that was.
+    /// Releases all locks of `session` and returns their spans.
     pub(crate) fn take_all(&mut self, session: SessionId) -> Vec<Span> {
         let all = self.held_by(session);
         for held in &all {
-            self.take(held, session);
+            self.release(held, session);
         }
         all.into_iter().map(|held| held.span).collect()
     }
 
-    /// All that `session` holds.
+    /// Returns all locks of `session`.
     pub(crate) fn held_by(&self, session: SessionId) -> Vec<Held> {
         let piece = |piece: &Piece| {
             let (mode, grant) = piece.hold.of(session)?;
             Some(Held { span: span(piece.start, piece.end), mode, grant })
         };
-        let places = self.shares.places(session);
-        let near = places.flat_map(|(first, last)| {
+        let positions = self.index.start_ranges(session);
+        let near = positions.flat_map(|(first, last)| {
             self.map.from(first).take_while(move |piece| piece.start <= last)
         });
         near.filter_map(piece).collect()
     }
 
-    /// Whether what is known of each session is what the pieces say.
-    pub(crate) fn counted(&self) -> bool {
-        let mut again = Shares::default();
+    /// Whether the session index matches the pieces.
+    pub(crate) fn index_is_consistent(&self) -> bool {
+        let mut rebuilt = SessionIndex::default();
         for piece in self.map.iter() {
-            piece.hold.sessions(|session| again.add(session, piece.start, piece.end));
+            piece.hold.sessions(|session| rebuilt.add(session, piece.start, piece.end));
         }
-        again == self.shares
+        rebuilt == self.index
     }
 
     /// How many spans and how many names `session` holds.
     pub(crate) fn count(&self, session: SessionId) -> (u64, u64) {
-        self.shares.count(session)
+        self.index.count(session)
     }
 
     pub(crate) fn insert_raw(&mut self, at: Span, hold: Hold) -> bool {
         if self.overlaps(at).next().is_some() {
             return false;
         }
-        hold.sessions(|session| self.shares.add(session, at.start(), at.end()));
+        hold.sessions(|session| self.index.add(session, at.start(), at.end()));
         self.map.insert(Piece { start: at.start(), end: at.end(), hold });
         true
     }
 
-    /// Takes the pieces of `within` that `which` names, whoever owns them.
-    pub(crate) fn remove(&mut self, within: Span, which: impl Fn(Span) -> bool) {
-        let gone: Vec<Span> =
-            self.overlaps(within).map(|(span, _)| span).filter(|span| which(*span)).collect();
-        for gone in gone {
-            if let Some(Piece { start, end, hold }) = self.map.remove(gone.start()) {
-                hold.sessions(|session| self.shares.sub(session, start, end));
+    /// Removes the pieces in `within` that satisfy `predicate`, whoever holds them.
+    pub(crate) fn remove(&mut self, within: Span, predicate: impl Fn(Span) -> bool) {
+        let removed: Vec<Span> =
+            self.overlaps(within).map(|(span, _)| span).filter(|span| predicate(*span)).collect();
+        for removed in removed {
+            if let Some(Piece { start, end, hold }) = self.map.remove(removed.start()) {
+                hold.sessions(|session| self.index.sub(session, start, end));
             }
         }
     }
@@ -326,31 +330,31 @@ impl Pieces {
         session: SessionId,
         to: impl Fn(Hold) -> Option<Hold>,
     ) -> bool {
-        let mine: Vec<Span> = self
+        let matching: Vec<Span> = self
             .overlaps(held.span)
             .filter(|(_, hold)| hold.of(session) == Some((held.mode, held.grant)))
             .map(|(part, _)| part)
             .collect();
-        for part in &mine {
-            self.cut(part.start());
-            self.cut(part.end());
+        for part in &matching {
+            self.split_at(part.start());
+            self.split_at(part.end());
             let Some(Piece { start, end, hold }) = self.map.remove(part.start()) else { continue };
             let rest = to(hold);
             if rest.as_ref().is_none_or(|hold| hold.of(session).is_none()) {
-                self.shares.sub(session, start, end);
+                self.index.sub(session, start, end);
             }
             if let Some(hold) = rest {
                 self.map.insert(Piece { start, end, hold });
             }
         }
-        if !mine.is_empty() {
-            self.join(held.span);
+        if !matching.is_empty() {
+            self.merge_adjacent(held.span);
         }
-        !mine.is_empty()
+        !matching.is_empty()
     }
 
-    /// Makes `at` a border if it lies inside a piece. Both parts keep their owners and numbers.
-    fn cut(&mut self, at: Name) {
+    /// Splits the piece that contains `at`. Both halves keep their holders and numbers.
+    fn split_at(&mut self, at: Name) {
         let Some(start) = self.map.before(at).filter(|piece| piece.end > at).map(|p| p.start)
         else {
             return;
@@ -361,29 +365,30 @@ impl Pieces {
         if bug::is_enabled(Bug::SplitLosesRange) {
             return;
         }
-        self.shares.cut(&rest.hold, at);
+        self.index.split_at(&rest.hold, at);
         self.map.insert(rest);
     }
 
-    /// Joins neighbours with the very same owners and numbers, in and at the borders of `within`.
-    fn join(&mut self, within: Span) {
+    /// Merges adjacent pieces with identical holders and numbers, in and bordering `within`.
+    fn merge_adjacent(&mut self, within: Span) {
         let first = self.map.before(within.start()).map_or(within.start(), |piece| piece.start);
-        let mut joins = Vec::new();
+        let mut merges = Vec::new();
         let mut last: Option<(Name, Name, &Hold)> = None;
         for piece in self.map.from(first).take_while(|piece| piece.start <= within.end()) {
             let Piece { start, end, hold } = piece;
             match last {
-                // Never over the border of a segment: the two sides may go to different shards.
-                Some((from, to, same)) if to == *start && same == hold && !is_border(to) => {
-                    joins.push((from, *start, *end));
+                // Never merge across a segment boundary: the two sides may move to different
+                // shards.
+                Some((from, to, same)) if to == *start && same == hold && !is_segment_start(to) => {
+                    merges.push((from, *start, *end));
                     last = Some((from, *end, same));
                 }
                 _ => last = Some((*start, *end, hold)),
             }
         }
-        for (from, gone, end) in joins {
-            if let Some(piece) = self.map.remove(gone) {
-                self.shares.join(&piece.hold, gone);
+        for (from, removed, end) in merges {
+            if let Some(piece) = self.map.remove(removed) {
+                self.index.merge_adjacent(&piece.hold, removed);
             }
             if let Some(piece) = self.map.get_mut(from) {
                 piece.end = end;

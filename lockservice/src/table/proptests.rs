@@ -1,5 +1,5 @@
-//! Random commands: the table keeps its invariants, no two sessions ever believe that they hold
-//! conflicting locks, nobody is forgotten, and a checkpoint changes nothing.
+//! Property tests with random commands: the invariants hold, no two sessions are told that they
+//! hold conflicting locks, and a checkpoint preserves the state.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{Table, pieces::Pieces};
 use crate::{
     Grant, Held, Mode, Name, SessionId, Span,
-    protocol::message::{Acquire, LockOp, Client, Command, Event, Kind, Owner, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Client, Command, Event, Kind, LockOp, Owner, Reply, Seq, Ticket},
 };
 
 const NAMES: u64 = 12;
@@ -16,7 +16,7 @@ const NAMES: u64 = 12;
 #[derive(Clone, Debug)]
 enum Step {
     Open { able: bool, replace: bool },
-    Acquire { who: usize, start: u64, len: u64, room: u64, exclusive: bool, wait: bool },
+    Acquire { who: usize, start: u64, len: u64, margin: u64, exclusive: bool, wait: bool },
     Hint { who: usize, names: Vec<u64>, exclusive: bool },
     Cancel { who: usize },
     Release { who: usize, start: u64, len: u64 },
@@ -32,7 +32,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         2 => (any::<bool>(), any::<bool>()).prop_map(|(able, replace)| Step::Open { able, replace }),
         12 => (who.clone(), 0..NAMES, 1..4u64, 0..3u64, any::<bool>(), any::<bool>()).prop_map(
-            |(who, start, len, room, exclusive, wait)| Step::Acquire { who, start, len, room, exclusive, wait }
+            |(who, start, len, margin, exclusive, wait)| Step::Acquire { who, start, len, margin, exclusive, wait }
         ),
         3 => (who.clone(), prop::collection::vec(0..NAMES, 0..6), any::<bool>())
             .prop_map(|(who, names, exclusive)| Step::Hint { who, names, exclusive }),
@@ -49,14 +49,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..120)
 }
 
-/// What the sessions were told, name by name, and the highest number ever told.
+/// The locks and the highest grant number that the sessions have been notified of.
 #[derive(Default)]
-struct Believed {
+struct ClientView {
     names: BTreeMap<u64, BTreeMap<SessionId, (Mode, Grant)>>,
     newest: Grant,
 }
 
-impl Believed {
+impl ClientView {
     fn check(&self) {
         for (name, owners) in &self.names {
             let exclusive = owners.values().any(|(mode, _)| *mode == Mode::Exclusive);
@@ -98,7 +98,7 @@ impl Believed {
 
 struct Run {
     table: Table,
-    believed: Believed,
+    client_view: ClientView,
     sessions: Vec<SessionId>,
     next: u64,
 }
@@ -108,14 +108,18 @@ impl Run {
         self.sessions.get(who % self.sessions.len().max(1)).copied()
     }
 
-    fn batch(&mut self, who: usize, ask: impl FnOnce(u64) -> LockOp) -> Option<(SessionId, Command)> {
+    fn batch(
+        &mut self,
+        who: usize,
+        ask: impl FnOnce(u64) -> LockOp,
+    ) -> Option<(SessionId, Command)> {
         let session = self.who(who)?;
         self.next += 1;
         let asks = vec![ask(self.next)];
         Some((session, Command::Batch { session, seq: Seq(self.next), asks }))
     }
 
-    /// One ask for each part of what `session` holds in `span`.
+    /// Builds a batch with one operation per part that `session` holds in `span`.
     fn parts(&mut self, session: SessionId, span: Span, ask: fn(Held) -> LockOp) -> Command {
         self.next += 1;
         let cut = |held: Held| held.span.intersection(span).map(|span| ask(Held { span, ..held }));
@@ -134,17 +138,19 @@ impl Run {
                 let client = Client { owner, host, kind: Kind::Mount, able, nonce: self.next };
                 Command::Open { client, replace }
             }
-            Step::Acquire { who, start, len, room, exclusive, wait } => {
+            Step::Acquire { who, start, len, margin, exclusive, wait } => {
                 let need = span(start, len);
-                let wish = span(start.saturating_sub(room), len + room + start.min(room));
+                let wish = span(start.saturating_sub(margin), len + margin + start.min(margin));
                 let mode = mode(exclusive);
-                let ask =
-                    |next| LockOp::Acquire(Acquire { ticket: Ticket(next), need, wish, mode, wait });
+                let ask = |next| {
+                    LockOp::Acquire(Acquire { ticket: Ticket(next), need, wish, mode, wait })
+                };
                 self.batch(who, ask)?.1
             }
             Step::Hint { who, names, exclusive } => {
                 let names = names.into_iter().map(Name).collect();
-                let ask = |next| LockOp::Hint { ticket: Ticket(next), names, mode: mode(exclusive) };
+                let ask =
+                    |next| LockOp::Hint { ticket: Ticket(next), names, mode: mode(exclusive) };
                 self.batch(who, ask)?.1
             }
             Step::Cancel { who } => {
@@ -152,12 +158,12 @@ impl Run {
             }
             Step::Release { who, start, len } => {
                 let session = self.who(who)?;
-                self.believed.release(session, span(start, len));
+                self.client_view.release(session, span(start, len));
                 self.parts(session, span(start, len), LockOp::Release)
             }
             Step::Downgrade { who, start, len } => {
                 let session = self.who(who)?;
-                self.believed.downgrade(session, span(start, len));
+                self.client_view.downgrade(session, span(start, len));
                 self.parts(session, span(start, len), LockOp::Downgrade)
             }
             Step::Expire { who } => Command::Expire(self.who(who)?),
@@ -183,13 +189,17 @@ impl Run {
         for session in &self.sessions {
             let events = self.table.listen(*session);
             let Some(Event::Snapshot { held, .. }) = events.first() else { continue };
-            let mut told = BTreeMap::new();
+            let mut snapshot = BTreeMap::new();
             for held in held {
                 for name in held.span.start().0..held.span.end().0 {
-                    told.insert(name, held.mode);
+                    snapshot.insert(name, held.mode);
                 }
             }
-            assert_eq!(told, self.believed.of(*session), "{session:?} is told what it knew");
+            assert_eq!(
+                snapshot,
+                self.client_view.of(*session),
+                "the snapshot of {session:?} matches its earlier events"
+            );
         }
     }
 
@@ -205,26 +215,26 @@ impl Run {
         }
         if let (Some(dead), Reply::Done) = (dead, reply) {
             let all = Span::new(Name(0), Name(2 * NAMES)).unwrap();
-            self.believed.release(dead, all);
+            self.client_view.release(dead, all);
         }
         self.table.check().unwrap();
         for (session, event) in self.table.drain() {
             match event {
                 Event::Granted { held, .. } => {
-                    held.iter().for_each(|held| self.believed.grant(session, held));
+                    held.iter().for_each(|held| self.client_view.grant(session, held));
                 }
                 Event::Revoke { span, keep } => {
-                    let of = self.believed.of(session);
+                    let of = self.client_view.of(session);
                     let touched = (span.start().0..span.end().0).any(|name| {
                         of.get(&name).is_some_and(|mode| keep.is_none_or(|keep| *mode > keep))
                     });
-                    assert!(touched, "a revoke names what the session holds");
+                    assert!(touched, "a revocation covers a held lock");
                 }
                 Event::Ended => self.sessions.retain(|other| *other != session),
                 _ => {}
             }
         }
-        self.believed.check();
+        self.client_view.check();
     }
 }
 
@@ -232,10 +242,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_two_sessions_ever_hold_conflicting_locks(steps in steps()) {
+    fn no_conflicting_grants(steps in steps()) {
         let mut run = Run {
             table: Table::new(),
-            believed: Believed::default(),
+            client_view: ClientView::default(),
             sessions: Vec::new(),
             next: 0,
         };
@@ -251,7 +261,7 @@ proptest! {
     }
 
     #[test]
-    fn commands_from_outside_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_commands_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(command) = Command::decode(&bytes) {
             let mut table = Table::new();
             table.handle(command);
@@ -260,14 +270,14 @@ proptest! {
     }
 }
 
-fn pieces_of(gives: &[(u64, u64, u64, bool, u64)]) -> Pieces {
+fn pieces_of(grants: &[(u64, u64, u64, bool, u64)]) -> Pieces {
     let mut pieces = Pieces::default();
-    for &(session, start, length, shared, grant) in gives {
+    for &(session, start, length, shared, grant) in grants {
         let mode = if shared { Mode::Shared } else { Mode::Exclusive };
         let session = SessionId(session);
         let within = Span::new(Name(start), Name(start + length)).unwrap();
-        if pieces.free(within, mode, session) {
-            pieces.give(within, Owner { session, mode, grant: Grant(grant) });
+        if pieces.is_available(within, mode, session) {
+            pieces.grant(within, Owner { session, mode, grant: Grant(grant) });
         }
     }
     pieces
@@ -275,31 +285,31 @@ fn pieces_of(gives: &[(u64, u64, u64, bool, u64)]) -> Pieces {
 
 proptest! {
     #[test]
-    fn many_names_given_at_once_are_held_as_if_given_one_by_one(
-        gives in prop::collection::vec((1..4_u64, 0..400_u64, 1..12_u64, any::<bool>(), 1..4_u64), 0..60),
+    fn bulk_grant_matches_single_grants(
+        grants in prop::collection::vec((1..4_u64, 0..400_u64, 1..12_u64, any::<bool>(), 1..4_u64), 0..60),
         names in prop::collection::btree_set(0..420_u64, 0..200),
         shared in any::<bool>(),
         border in 0..3_u64,
     ) {
-        // Some of them lie on both sides of the end of a segment.
+        // Place some names on both sides of a segment boundary.
         let base = (border << Name::INDEX_BITS).saturating_sub(200);
-        let gives: Vec<_> = gives.into_iter().map(|(s, at, l, m, g)| (s, base + at, l, m, g)).collect();
+        let grants: Vec<_> = grants.into_iter().map(|(s, at, l, m, g)| (s, base + at, l, m, g)).collect();
         let names: Vec<Name> = names.into_iter().map(|name| Name(base + name)).collect();
         let (session, mode) = (SessionId(1), if shared { Mode::Shared } else { Mode::Exclusive });
         let grant = if shared { Grant(3) } else { Grant(9) };
         let owner = Owner { session, mode, grant };
-        let (mut one_by_one, mut together) = (pieces_of(&gives), pieces_of(&gives));
+        let (mut one_by_one, mut together) = (pieces_of(&grants), pieces_of(&grants));
 
-        let (free, held) = together.divide(&names);
-        let nobodys = |name: &Name| one_by_one.overlaps(Span::one(*name)).next().is_none();
-        let expected: Vec<Name> = names.iter().copied().filter(nobodys).collect();
+        let (free, held) = together.partition_free(&names);
+        let is_unheld = |name: &Name| one_by_one.overlaps(Span::one(*name)).next().is_none();
+        let expected: Vec<Name> = names.iter().copied().filter(is_unheld).collect();
         let found = free.iter().flat_map(|span| span.start().0..span.end().0).map(Name);
         prop_assert_eq!(found.collect::<Vec<Name>>(), expected);
-        together.give_free(&free, owner);
+        together.grant_free(&free, owner);
         let take = |pieces: &mut Pieces, names: &[Name]| {
             for name in names {
-                if pieces.free(Span::one(*name), mode, session) {
-                    pieces.give(Span::one(*name), owner);
+                if pieces.is_available(Span::one(*name), mode, session) {
+                    pieces.grant(Span::one(*name), owner);
                 }
             }
         };

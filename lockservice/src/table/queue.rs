@@ -1,8 +1,8 @@
-//! Who waits: by arrival, by session and by need, so that nothing ever looks at all waiters.
+//! The waiting acquires, indexed by arrival, session and range so that no lookup scans them all.
 //!
-//! Waiters with the very same need stand in one *line*. Lines are found by their place among the
-//! names: those of a length between two powers of two form a class, and within a class every line
-//! that touches a span begins at most one class length before it. It knows no holder.
+//! Waiters with an identical `need` share a *wait list*. Lists are grouped into size classes by the
+//! power of two that bounds their length. Within a class, a list that overlaps a span starts at
+//! most one class length before the span, which bounds the search.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +11,22 @@ use crate::protocol::{
     name::{Mode, Name, SessionId, Span},
 };
 
-/// Who waits for what.
+/// A waiting acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Waiter {
     pub(crate) session: SessionId,
-    pub(crate) ask: Acquire,
+    pub(crate) request: Acquire,
 }
 
-/// The waiters with one need, by arrival.
+/// The queue positions of the waiters for one range.
 #[derive(Default)]
-pub(crate) struct Line {
+pub(crate) struct WaitList {
     shared: BTreeSet<u64>,
     exclusive: BTreeSet<u64>,
 }
 
-impl Line {
-    /// Those who wait in `mode`, by arrival.
+impl WaitList {
+    /// The positions of the waiters for `mode`.
     pub(crate) fn of(&self, mode: Mode) -> &BTreeSet<u64> {
         match mode {
             Mode::Shared => &self.shared,
@@ -41,10 +41,10 @@ impl Line {
         }
     }
 
-    /// The first at or after `place`.
-    fn next(&self, place: u64) -> Option<u64> {
-        let shared = self.shared.range(place..).next();
-        let exclusive = self.exclusive.range(place..).next();
+    /// The first position at or after `position`.
+    fn next(&self, position: u64) -> Option<u64> {
+        let shared = self.shared.range(position..).next();
+        let exclusive = self.exclusive.range(position..).next();
         shared.into_iter().chain(exclusive).min().copied()
     }
 
@@ -56,25 +56,27 @@ impl Line {
 /// All waiters.
 #[derive(Default)]
 pub(crate) struct Queue {
+    /// The position of the next waiter. Positions increase and give the arrival order.
     next: u64,
     waiters: BTreeMap<u64, Waiter>,
     sessions: BTreeSet<(SessionId, u64)>,
     counts: BTreeMap<SessionId, usize>,
-    lines: BTreeMap<u32, BTreeMap<(Name, Name), Line>>,
+    /// The wait lists by size class, then by range.
+    wait_lists: BTreeMap<u32, BTreeMap<(Name, Name), WaitList>>,
 }
 
-/// Lengths up to `2^class` belong to class `class` or below.
+/// The smallest `class` such that the length of `need` is at most `2^class`.
 fn class(need: Span) -> u32 {
     u64::BITS - (need.end().0 - need.start().0 - 1).leading_zeros()
 }
 
 impl Queue {
-    /// The place that the next one gets.
+    /// The position of the next waiter.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// As a checkpoint says.
+    /// Restores the next position from a checkpoint.
     pub(crate) fn set_next(&mut self, next: u64) {
         self.next = next;
     }
@@ -84,95 +86,97 @@ impl Queue {
     }
 
     pub(crate) fn push(&mut self, waiter: Waiter) -> u64 {
-        let place = self.next;
+        let position = self.next;
         self.next += 1;
-        self.insert(place, waiter);
-        place
+        self.insert(position, waiter);
+        position
     }
 
-    /// Puts a waiter of a checkpoint at its place.
-    pub(crate) fn insert(&mut self, place: u64, waiter: Waiter) {
-        let need = waiter.ask.need;
-        let lines = self.lines.entry(class(need)).or_default();
-        let line = lines.entry((need.start(), need.end())).or_default();
-        line.of_mut(waiter.ask.mode).insert(place);
-        self.sessions.insert((waiter.session, place));
+    /// Inserts a waiter at `position`.
+    pub(crate) fn insert(&mut self, position: u64, waiter: Waiter) {
+        let need = waiter.request.need;
+        let wait_lists = self.wait_lists.entry(class(need)).or_default();
+        let list = wait_lists.entry((need.start(), need.end())).or_default();
+        list.of_mut(waiter.request.mode).insert(position);
+        self.sessions.insert((waiter.session, position));
         *self.counts.entry(waiter.session).or_default() += 1;
-        self.waiters.insert(place, waiter);
+        self.waiters.insert(position, waiter);
     }
 
-    pub(crate) fn remove(&mut self, place: u64) -> Option<Waiter> {
-        let waiter = self.waiters.remove(&place)?;
-        self.sessions.remove(&(waiter.session, place));
+    pub(crate) fn remove(&mut self, position: u64) -> Option<Waiter> {
+        let waiter = self.waiters.remove(&position)?;
+        self.sessions.remove(&(waiter.session, position));
         if let Some(count) = self.counts.get_mut(&waiter.session) {
             *count -= 1;
             if *count == 0 {
                 self.counts.remove(&waiter.session);
             }
         }
-        let need = waiter.ask.need;
-        let lines = self.lines.get_mut(&class(need))?;
-        if let Some(line) = lines.get_mut(&(need.start(), need.end())) {
-            line.of_mut(waiter.ask.mode).remove(&place);
-            if line.is_empty() {
-                lines.remove(&(need.start(), need.end()));
+        let need = waiter.request.need;
+        let wait_lists = self.wait_lists.get_mut(&class(need))?;
+        if let Some(list) = wait_lists.get_mut(&(need.start(), need.end())) {
+            list.of_mut(waiter.request.mode).remove(&position);
+            if list.is_empty() {
+                wait_lists.remove(&(need.start(), need.end()));
             }
         }
-        if lines.is_empty() {
-            self.lines.remove(&class(need));
+        if wait_lists.is_empty() {
+            self.wait_lists.remove(&class(need));
         }
         Some(waiter)
     }
 
-    pub(crate) fn get(&self, place: u64) -> Option<&Waiter> {
-        self.waiters.get(&place)
+    pub(crate) fn get(&self, position: u64) -> Option<&Waiter> {
+        self.waiters.get(&position)
     }
 
-    /// All, by arrival.
+    /// Iterates over all waiters in arrival order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Waiter)> {
-        self.waiters.iter().map(|(&place, waiter)| (place, waiter))
+        self.waiters.iter().map(|(&position, waiter)| (position, waiter))
     }
 
-    /// Those who came before `place`, by arrival.
-    pub(crate) fn before(&self, place: u64) -> impl Iterator<Item = &Waiter> {
-        self.waiters.range(..place).map(|(_, waiter)| waiter)
+    /// Iterates over the waiters before `position`, in arrival order.
+    pub(crate) fn before(&self, position: u64) -> impl Iterator<Item = &Waiter> {
+        self.waiters.range(..position).map(|(_, waiter)| waiter)
     }
 
-    /// Those of `session`, by arrival.
+    /// Iterates over the waiters of `session`, in arrival order.
     pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Waiter)> {
-        self.sessions
-            .range((session, 0)..=(session, u64::MAX))
-            .filter_map(|&(_, place)| self.waiters.get(&place).map(|waiter| (place, waiter)))
+        self.sessions.range((session, 0)..=(session, u64::MAX)).filter_map(|&(_, position)| {
+            self.waiters.get(&position).map(|waiter| (position, waiter))
+        })
     }
 
-    /// How many of `session` there are.
+    /// The number of waiters of `session`.
     pub(crate) fn count(&self, session: SessionId) -> usize {
         self.counts.get(&session).copied().unwrap_or_default()
     }
 
-    /// The one with the given ticket.
+    /// The position of the waiter with `ticket`.
     pub(crate) fn find(&self, session: SessionId, ticket: Ticket) -> Option<u64> {
-        self.of(session).find(|(_, waiter)| waiter.ask.ticket == ticket).map(|(place, _)| place)
+        self.of(session)
+            .find(|(_, waiter)| waiter.request.ticket == ticket)
+            .map(|(position, _)| position)
     }
 
-    /// The lines whose need has a name in `within`.
-    pub(crate) fn lines(&self, within: Span) -> impl Iterator<Item = (Span, &Line)> {
-        self.lines.iter().flat_map(move |(&class, lines)| {
+    /// Iterates over the wait lists that overlap `within`.
+    pub(crate) fn wait_lists(&self, within: Span) -> impl Iterator<Item = (Span, &WaitList)> {
+        self.wait_lists.iter().flat_map(move |(&class, wait_lists)| {
             let longest = 1_u64.checked_shl(class).unwrap_or(u64::MAX);
             let from = Name(within.start().0.saturating_sub(longest));
-            lines.range((from, Name(0))..(within.end(), Name(0))).filter_map(
-                move |(&(start, end), line)| {
-                    Span::new(start, end).filter(|need| need.overlaps(within)).map(|n| (n, line))
+            wait_lists.range((from, Name(0))..(within.end(), Name(0))).filter_map(
+                move |(&(start, end), list)| {
+                    Span::new(start, end).filter(|need| need.overlaps(within)).map(|n| (n, list))
                 },
             )
         })
     }
 
-    /// Who stands in the line for `need`, first at or after `place`.
-    pub(crate) fn in_line(&self, need: Span, place: u64) -> Option<(u64, &Waiter)> {
-        let line = self.lines.get(&class(need))?.get(&(need.start(), need.end()))?;
-        let place = line.next(place)?;
-        self.waiters.get(&place).map(|waiter| (place, waiter))
+    /// The first waiter for exactly `need` at or after `position`.
+    pub(crate) fn next_in_list(&self, need: Span, position: u64) -> Option<(u64, &Waiter)> {
+        let list = self.wait_lists.get(&class(need))?.get(&(need.start(), need.end()))?;
+        let position = list.next(position)?;
+        self.waiters.get(&position).map(|waiter| (position, waiter))
     }
 }
 
@@ -191,12 +195,12 @@ mod tests {
     }
 
     fn waiter(need: Span, mode: Mode) -> Waiter {
-        let ask = Acquire { ticket: Ticket(0), need, wish: need, mode, wait: true };
-        Waiter { session: SessionId(1), ask }
+        let request = Acquire { ticket: Ticket(0), need, wish: need, mode, wait: true };
+        Waiter { session: SessionId(1), request }
     }
 
     #[test]
-    fn a_class_holds_the_lengths_up_to_its_power_of_two() {
+    fn size_class_is_ceil_log2() {
         for (len, expected) in [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (u64::MAX, 64)] {
             assert_eq!(class(span(0, len)), expected, "{len}");
         }
@@ -204,23 +208,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_lines_that_touch_a_span_are_those_that_a_look_at_all_would_find(
+        fn overlap_lookup_matches_a_full_scan(
             needs in prop::collection::vec((0..200_u64, 1..90_u64), 0..60),
-            gone in prop::collection::vec(0..60_u64, 0..20),
+            removed in prop::collection::vec(0..60_u64, 0..20),
             (start, len) in (0..250_u64, 1..120_u64),
         ) {
             let mut queue = Queue::default();
             for (start, len) in &needs {
                 queue.push(waiter(span(*start, start + len), Mode::Shared));
             }
-            for place in gone {
-                queue.remove(place);
+            for position in removed {
+                queue.remove(position);
             }
             let within = span(start, start + len);
-            let mut found: Vec<Span> = queue.lines(within).map(|(need, _)| need).collect();
+            let mut found: Vec<Span> = queue.wait_lists(within).map(|(need, _)| need).collect();
             found.sort();
             let mut expected: Vec<Span> =
-                queue.iter().map(|(_, w)| w.ask.need).filter(|n| n.overlaps(within)).collect();
+                queue.iter().map(|(_, w)| w.request.need).filter(|n| n.overlaps(within)).collect();
             expected.sort();
             expected.dedup();
             prop_assert_eq!(found, expected);

@@ -1,15 +1,15 @@
-//! Many ranges and many waiters: what it takes in memory, and that nothing looks at all of them.
-#![expect(clippy::disallowed_methods, reason = "tests look at the real machine")]
+//! Memory use and running time with many ranges and waiters.
+#![expect(clippy::disallowed_methods, reason = "tests measure real time and memory")]
 
 use std::time::{Duration, Instant};
 
 use super::Table;
 use crate::{
     Held, Mode, Name, SessionId, Span,
-    protocol::message::{Acquire, LockOp, Client, Command, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Client, Command, Kind, LockOp, Reply, Seq, Ticket},
 };
 
-struct Bench {
+struct Fixture {
     table: Table,
     seq: u64,
 }
@@ -22,7 +22,7 @@ fn acquire(ticket: u64, need: Span, mode: Mode) -> LockOp {
     LockOp::Acquire(Acquire { ticket: Ticket(ticket), need, wish: need, mode, wait: true })
 }
 
-impl Bench {
+impl Fixture {
     fn new(sessions: u64) -> Self {
         let mut table = Table::new();
         for number in 1..=sessions {
@@ -53,51 +53,51 @@ fn resident() -> usize {
 }
 
 #[test]
-fn ten_million_separate_ranges_would_take_less_than_a_gibibyte() {
+fn ten_million_ranges_fit_in_a_gibibyte() {
     const RANGES: u64 = 1_000_000;
-    let mut bench = Bench::new(4);
+    let mut fixture = Fixture::new(4);
     let before = resident();
     for batch in 0..RANGES / 1000 {
         let one =
             |number: u64| acquire(number, span((batch * 1000 + number) * 2, 1), Mode::Exclusive);
-        bench.ask(batch % 4 + 1, (0..1000).map(one).collect());
+        fixture.ask(batch % 4 + 1, (0..1000).map(one).collect());
     }
     let each = (resident() - before) as u64 / RANGES;
-    eprintln!("{each} bytes a range");
-    assert!(each * 10_000_000 < 1 << 30, "{each} bytes a range");
+    eprintln!("{each} bytes per range");
+    assert!(each * 10_000_000 < 1 << 30, "{each} bytes per range");
 }
 
 #[test]
-fn a_hundred_thousand_waiters_on_as_many_names_are_served_without_a_look_at_all_of_them() {
-    let mut bench = Bench::new(11);
-    bench.ask(1, vec![acquire(0, span(0, 1_000_000), Mode::Exclusive)]);
+fn serving_many_ranges_is_not_quadratic() {
+    let mut fixture = Fixture::new(11);
+    fixture.ask(1, vec![acquire(0, span(0, 1_000_000), Mode::Exclusive)]);
     for session in 2..=11 {
         let one = |n: u64| acquire(n, span(session * 10_000 + n, 1), Mode::Exclusive);
-        bench.ask(session, (0..10_000).map(one).collect());
+        fixture.ask(session, (0..10_000).map(one).collect());
     }
     let began = Instant::now();
-    bench.release(1, span(0, 1_000_000));
+    fixture.release(1, span(0, 1_000_000));
     let took = began.elapsed();
     eprintln!("100,000 waiters served in {took:?}");
     assert!(took < Duration::from_secs(20), "{took:?}");
-    let held: usize = (2..=11).map(|s| bench.table.held_by(SessionId(s)).len()).sum();
+    let held: usize = (2..=11).map(|s| fixture.table.held_by(SessionId(s)).len()).sum();
     assert_eq!(held, 100_000);
-    bench.table.check().unwrap();
+    fixture.table.check().unwrap();
 }
 
 #[test]
-fn many_waiters_for_one_name_take_turns_without_a_look_at_all_of_them() {
+fn serving_one_hot_name_is_not_quadratic() {
     const MANY: u64 = 2_000;
-    let mut bench = Bench::new(MANY);
+    let mut fixture = Fixture::new(MANY);
     for session in 1..=MANY {
-        bench.ask(session, vec![acquire(1, span(7, 1), Mode::Exclusive)]);
+        fixture.ask(session, vec![acquire(1, span(7, 1), Mode::Exclusive)]);
     }
     let began = Instant::now();
     for session in 1..=1000 {
-        bench.release(session, span(7, 1));
-        assert_eq!(bench.table.held_by(SessionId(session + 1)).len(), 1, "in order");
+        fixture.release(session, span(7, 1));
+        assert_eq!(fixture.table.held_by(SessionId(session + 1)).len(), 1, "in order");
     }
     let took = began.elapsed();
-    eprintln!("1,000 hand-overs before {MANY} waiters in {took:?}");
+    eprintln!("1,000 lock transfers with {MANY} waiters in {took:?}");
     assert!(took < Duration::from_secs(5), "{took:?}");
 }

@@ -1,18 +1,18 @@
-//! What each session holds of the map of locks: how many spans and names, and where to look for them.
+//! A per-session index of held spans: their counts and approximate locations.
 //!
-//! Where is told by blocks of 1,024 names: a batch of a thousand neighbours changes one or two entries, not a
-//! thousand, and ten million ranges need no second list of ten million names. To find the spans of a session its
-//! blocks are read, with what others hold there. It does not know the map itself.
+//! Locations are recorded per block of 1,024 names. A batch of a thousand adjacent names then
+//! updates one or two entries, and ten million ranges need no second list of ten million names.
+//! Listing a session's spans scans its blocks, including other sessions' pieces there.
 
 use std::collections::BTreeMap;
 
 use super::pieces::Hold;
 use crate::protocol::name::{Name, SessionId};
 
-/// Names of a block: 2^10.
+/// A block has 2^10 names.
 const BLOCK_BITS: u32 = 10;
 
-/// 1,024 neighbouring names.
+/// An aligned block of adjacent names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Block(u64);
 
@@ -21,29 +21,29 @@ impl Block {
         Self(start.0 >> BLOCK_BITS)
     }
 
-    /// Its first name, and the last one.
+    /// The block's first and last name.
     const fn ends(self) -> (Name, Name) {
         let first = self.0 << BLOCK_BITS;
         (Name(first), Name(first | ((1 << BLOCK_BITS) - 1)))
     }
 }
 
-/// What one session holds.
+/// The index of one session.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-struct Share {
-    /// How many of its spans start in a block.
+struct Entry {
+    /// The number of the session's spans that start in each block.
     starts: BTreeMap<Block, u64>,
     spans: u64,
     names: u64,
 }
 
-impl Share {
-    fn begin(&mut self, start: Name, spans: u64) {
+impl Entry {
+    fn add_starts(&mut self, start: Name, spans: u64) {
         *self.starts.entry(Block::of(start)).or_default() += spans;
         self.spans += spans;
     }
 
-    fn end(&mut self, start: Name) {
+    fn remove_start(&mut self, start: Name) {
         let block = Block::of(start);
         let Some(spans) = self.starts.get_mut(&block) else { return };
         *spans -= 1;
@@ -54,17 +54,17 @@ impl Share {
     }
 }
 
-/// What sessions hold.
+/// The indexes of all sessions that hold locks.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct Shares(BTreeMap<SessionId, Share>);
+pub(super) struct SessionIndex(BTreeMap<SessionId, Entry>);
 
-impl Shares {
-    /// `session` holds what reaches from `start` to before `end`.
+impl SessionIndex {
+    /// Records that `session` holds `start..remove_start`.
     pub(super) fn add(&mut self, session: SessionId, start: Name, end: Name) {
         self.add_all(session, std::iter::once((start, end)));
     }
 
-    /// As [`Shares::add`] for each; neighbours cost as much as one.
+    /// Like [`SessionIndex::add`] for each span, with one map update per run of spans in a block.
     pub(super) fn add_all(
         &mut self,
         session: SessionId,
@@ -74,55 +74,55 @@ impl Shares {
         if spans.peek().is_none() {
             return;
         }
-        let share = self.0.entry(session).or_default();
+        let entry = self.0.entry(session).or_default();
         while let Some((start, end)) = spans.next() {
-            share.names += end.0 - start.0;
+            entry.names += end.0 - start.0;
             let mut count = 1;
             let next = |next: &(Name, Name)| Block::of(next.0) == Block::of(start);
             while let Some((start, end)) = spans.next_if(next) {
-                share.names += end.0 - start.0;
+                entry.names += end.0 - start.0;
                 count += 1;
             }
-            share.begin(start, count);
+            entry.add_starts(start, count);
         }
     }
 
-    /// `session` no longer holds it.
+    /// Records that `session` no longer holds `start..remove_start`.
     pub(super) fn sub(&mut self, session: SessionId, start: Name, end: Name) {
-        let Some(share) = self.0.get_mut(&session) else { return };
-        share.end(start);
-        share.names -= end.0 - start.0;
-        if share.spans == 0 {
+        let Some(entry) = self.0.get_mut(&session) else { return };
+        entry.remove_start(start);
+        entry.names -= end.0 - start.0;
+        if entry.spans == 0 {
             self.0.remove(&session);
         }
     }
 
-    /// A border appeared at `at`.
-    pub(super) fn cut(&mut self, hold: &Hold, at: Name) {
+    /// Records that a piece was split at `at`.
+    pub(super) fn split_at(&mut self, hold: &Hold, at: Name) {
         hold.sessions(|session| {
-            if let Some(share) = self.0.get_mut(&session) {
-                share.begin(at, 1);
+            if let Some(entry) = self.0.get_mut(&session) {
+                entry.add_starts(at, 1);
             }
         });
     }
 
-    /// A border went.
-    pub(super) fn join(&mut self, hold: &Hold, at: Name) {
+    /// Records that two pieces were merged at `at`.
+    pub(super) fn merge_adjacent(&mut self, hold: &Hold, at: Name) {
         hold.sessions(|session| {
-            if let Some(share) = self.0.get_mut(&session) {
-                share.end(at);
+            if let Some(entry) = self.0.get_mut(&session) {
+                entry.remove_start(at);
             }
         });
     }
 
-    /// In order, the first and the last names between which all spans of `session` start.
-    pub(super) fn places(&self, session: SessionId) -> impl Iterator<Item = (Name, Name)> {
-        let blocks = self.0.get(&session).into_iter().flat_map(|share| share.starts.keys());
+    /// The sorted, inclusive name ranges in which the spans of `session` start.
+    pub(super) fn start_ranges(&self, session: SessionId) -> impl Iterator<Item = (Name, Name)> {
+        let blocks = self.0.get(&session).into_iter().flat_map(|entry| entry.starts.keys());
         blocks.map(|block| block.ends())
     }
 
     /// How many spans and how many names `session` holds.
     pub(super) fn count(&self, session: SessionId) -> (u64, u64) {
-        self.0.get(&session).map(|share| (share.spans, share.names)).unwrap_or_default()
+        self.0.get(&session).map(|entry| (entry.spans, entry.names)).unwrap_or_default()
     }
 }

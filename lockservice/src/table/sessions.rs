@@ -1,7 +1,7 @@
-//! The life of a session in the table: opened, expired, recovered, closed; and who recovers whom.
+//! The session lifecycle (open, expire, recover, close) and the assignment of recoverers.
 //!
-//! A dead session keeps its locks until its recoverer says that it is done. If the recoverer dies
-//! too, the dead session gets a new one only when that recoverer itself has been recovered: until
+//! A dead session keeps its locks until its recoverer reports completion. If the recoverer dies
+//! too, the work is reassigned only after the recoverer itself has been recovered, because until
 //! then it may still be writing.
 
 use super::{Session, State, Table};
@@ -15,12 +15,12 @@ use crate::{
 
 impl Table {
     pub(super) fn open(&mut self, client: Client, replace: bool) -> Reply {
-        let again = self.sessions.iter().find(|(_, row)| {
+        let existing = self.sessions.iter().find(|(_, row)| {
             row.state == State::Live
                 && row.client.nonce == client.nonce
                 && row.client.owner == client.owner
         });
-        if let Some((&session, _)) = again {
+        if let Some((&session, _)) = existing {
             return Reply::Opened(session);
         }
         self.next_session += 1;
@@ -33,9 +33,9 @@ impl Table {
             .collect();
         self.sessions.insert(session, Session::new(client, State::Live));
         for older in older {
-            self.die(older);
+            self.mark_dead(older);
         }
-        self.assign();
+        self.assign_recoverers();
         Reply::Opened(session)
     }
 
@@ -43,23 +43,23 @@ impl Table {
         if self.live(session).is_none() {
             return Reply::Expired;
         }
-        self.die(session);
+        self.mark_dead(session);
         if bug::is_enabled(Bug::NotRecovered) {
-            self.forget(session);
+            self.end_session(session);
         }
-        self.assign();
+        self.assign_recoverers();
         Reply::Done
     }
 
-    /// `seen` is past every number that the dead one was given, at whatever shard.
+    /// Completes a recovery. `seen` is at least every grant number of `dead` on any shard.
     pub(super) fn recovered(&mut self, dead: SessionId, by: SessionId, seen: Grant) -> Reply {
         match self.sessions.get(&dead).map(|row| row.state) {
-            None | Some(State::Over) => Reply::Done,
+            None | Some(State::Ended) => Reply::Done,
             Some(State::Dead { recoverer: Some(recoverer) })
                 if recoverer == by && self.live(by).is_some() =>
             {
                 self.newest = self.newest.max(seen);
-                self.forget(dead);
+                self.end_session(dead);
                 Reply::Done
             }
             Some(_) => Reply::Refused,
@@ -71,28 +71,29 @@ impl Table {
             return Reply::Expired;
         }
         if self.recovering(session).next().is_some() {
-            // Nobody fences a session that closes, so what it replays it must replay to the end.
+            // A closed session is not fenced, so it must finish its journal replays first.
             if let Some(row) = self.sessions.get_mut(&session) {
                 row.client.able = false;
             }
             return Reply::Refused;
         }
-        self.unwait(session);
-        self.forget(session);
-        self.tell(session, || Event::Ended);
+        self.cancel_waiters(session);
+        self.end_session(session);
+        self.notify(session, || Event::Ended);
         Reply::Done
     }
 
-    /// `session` can recover others from now on.
+    /// Makes `session` eligible to recover others.
     pub(super) fn able(&mut self, session: SessionId) {
         if let Some(row) = self.sessions.get_mut(&session) {
             row.client.able = true;
         }
-        self.assign();
+        self.assign_recoverers();
     }
 
-    /// The locks stay, the waiters go.
-    pub(super) fn die(&mut self, session: SessionId) {
+    /// Marks `session` dead. Its locks stay; its waiters, advisory locks and ephemeral nodes are
+    /// removed.
+    pub(super) fn mark_dead(&mut self, session: SessionId) {
         let Some(row) = self.sessions.get_mut(&session) else { return };
         if row.state != State::Live {
             return;
@@ -100,45 +101,45 @@ impl Table {
         row.state = State::Dead { recoverer: None };
         row.tree_last = None;
         self.tree.remove_ephemeral_nodes(session);
-        self.end_claims(session);
-        self.tell(session, || Event::Ended);
-        self.unwait(session);
+        self.release_advisory_locks(session);
+        self.notify(session, || Event::Ended);
+        self.cancel_waiters(session);
     }
 
-    /// What the session waits for it waits for no longer, nor does anybody for its sake.
-    pub(super) fn unwait(&mut self, session: SessionId) {
-        let places: Vec<u64> = self.queue.of(session).map(|(place, _)| place).collect();
-        let gone = places.into_iter().filter_map(|place| self.queue.remove(place));
-        let freed: Vec<Span> = gone.map(|waiter| waiter.ask.need).collect();
-        self.settle(&freed);
+    /// Removes the waiters of `session` and serves those that they blocked.
+    pub(super) fn cancel_waiters(&mut self, session: SessionId) {
+        let positions: Vec<u64> = self.queue.of(session).map(|(position, _)| position).collect();
+        let removed = positions.into_iter().filter_map(|position| self.queue.remove(position));
+        let freed: Vec<Span> = removed.map(|waiter| waiter.request.need).collect();
+        self.grant_waiters(&freed);
     }
 
-    /// The session is gone for good and its locks pass on.
-    pub(super) fn forget(&mut self, session: SessionId) {
+    /// Ends `session` permanently and releases its locks.
+    pub(super) fn end_session(&mut self, session: SessionId) {
         if self.directory.shards > 1
             && let Some(row) = self.sessions.get_mut(&session)
         {
-            // Its locks elsewhere pass on when the shards there have been told.
-            row.state = State::Over;
+            // Keep the row until the other shards have released the session's locks too.
+            row.state = State::Ended;
             row.tree_last = None;
         } else {
             self.sessions.remove(&session);
         }
         self.tree.remove_ephemeral_nodes(session);
-        self.end_claims(session);
+        self.release_advisory_locks(session);
         let freed = self.pieces.take_all(session);
-        self.assign();
-        self.settle(&freed);
+        self.assign_recoverers();
+        self.grant_waiters(&freed);
     }
 
-    /// Gives each dead session that has nobody a recoverer: the able live session with the least
-    /// to recover.
-    fn assign(&mut self) {
-        let orphans: Vec<SessionId> = self
+    /// Assigns each dead session without a recoverer to the eligible live session with the fewest
+    /// recoveries.
+    fn assign_recoverers(&mut self) {
+        let unassigned: Vec<SessionId> = self
             .sessions
             .iter()
             .filter(|(_, row)| match row.state {
-                State::Live | State::Over => false,
+                State::Live | State::Ended => false,
                 State::Dead { recoverer: None } => true,
                 State::Dead { recoverer: Some(by) } => {
                     !self.is_known(by)
@@ -147,7 +148,7 @@ impl Table {
             })
             .map(|(&session, _)| session)
             .collect();
-        for dead in orphans {
+        for dead in unassigned {
             let recoverer = self
                 .sessions
                 .iter()
@@ -159,12 +160,12 @@ impl Table {
             }
             if let Some(by) = recoverer {
                 let held = self.pieces.held_by(dead);
-                self.tell(by, || Event::Recover { dead, held });
+                self.notify(by, || Event::Recover { dead, held });
             }
         }
     }
 
-    /// The dead sessions that `by` is to recover.
+    /// The dead sessions that `by` is assigned to recover.
     pub(super) fn recovering(&self, by: SessionId) -> impl Iterator<Item = SessionId> {
         self.sessions
             .iter()

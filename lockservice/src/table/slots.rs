@@ -1,8 +1,7 @@
-//! Which groups a table serves. A group is served at one shard at a time: the loser stops before the
-//! gainer has all of its state, and each step of a move names the move, whose number only grows, so
-//! that a late step of an old move does nothing.
+//! The state of each lock group on one shard.
 //!
-//! It does not know who drives a move, nor where else a group lies.
+//! At most one shard serves a group: the source freezes it before the destination has all of its
+//! state. Each step carries an increasing move ID, so a late step of an old move has no effect.
 
 use std::collections::BTreeMap;
 
@@ -13,58 +12,59 @@ use crate::protocol::{
     name::{Name, Span},
 };
 
-/// How a group stands at a table.
+/// The state of a group on this shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
-    /// It is served elsewhere.
+pub(crate) enum GroupState {
+    /// Served by another shard.
     Away,
-    /// It is served here.
+    /// Served by this shard.
     Here,
-    /// It is served no more, and its state is still here.
+    /// No longer served, but its state is still stored here.
     Frozen,
-    /// Its state arrives: all before `next` is there. Waiters have their places of the shard before.
+    /// Being transferred here. All names before `next` have arrived. Waiters are keyed by their
+    /// queue position on the source shard.
     Arriving { next: Name, waiters: BTreeMap<u64, Waiter> },
 }
 
-/// A group and the last move of which the table knows.
+/// A group's state and the last move that this shard knows for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     pub(crate) by: MoveId,
-    pub(crate) standing: Standing,
+    pub(crate) state: GroupState,
 }
 
-/// The groups of a table.
+/// The state of all groups on one shard.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Slots {
     pub(crate) shard: Shard,
-    /// Those that a move has touched; all others are at home.
+    /// The groups that a move has touched. All others are on the home shard.
     pub(crate) moved: BTreeMap<LockGroup, Slot>,
 }
 
-/// A group that is not served here, and the move that took it away or is about to.
+/// A group that this shard does not serve, and the last move known for it.
 pub(crate) type Missing = (LockGroup, MoveId);
 
 impl Slots {
-    /// Whether all names were always served here.
-    pub(crate) fn is_plain(&self) -> bool {
+    /// Whether this is the home shard and no group has ever moved.
+    pub(crate) fn is_unsharded(&self) -> bool {
         self.moved.is_empty() && self.shard == Shard::HOME
     }
 
     pub(crate) fn get(&self, group: LockGroup) -> Slot {
         self.moved.get(&group).cloned().unwrap_or(Slot {
             by: MoveId(0),
-            standing: if self.shard == Shard::HOME { Standing::Here } else { Standing::Away },
+            state: if self.shard == Shard::HOME { GroupState::Here } else { GroupState::Away },
         })
     }
 
-    pub(crate) fn set(&mut self, group: LockGroup, by: MoveId, standing: Standing) {
-        self.moved.insert(group, Slot { by, standing });
+    pub(crate) fn set(&mut self, group: LockGroup, by: MoveId, state: GroupState) {
+        self.moved.insert(group, Slot { by, state });
     }
 
     fn is_here(&self, group: LockGroup) -> bool {
         self.moved
             .get(&group)
-            .map_or(self.shard == Shard::HOME, |slot| slot.standing == Standing::Here)
+            .map_or(self.shard == Shard::HOME, |slot| slot.state == GroupState::Here)
     }
 
     fn missing_of(&self, group: LockGroup) -> Option<Missing> {
@@ -78,7 +78,7 @@ impl Slots {
 
     /// A group of `span` that is not served here.
     pub(crate) fn missing(&self, span: Span) -> Option<Missing> {
-        if self.is_plain() {
+        if self.is_unsharded() {
             return None;
         }
         match LockGroup::only(span) {
@@ -87,41 +87,48 @@ impl Slots {
         }
     }
 
-    /// A group that these asks are about and that is not served here; or that is, but by another move
-    /// than whoever asks has heard of.
-    pub(crate) fn missing_for(&self, asks: &[LockOp]) -> Option<Missing> {
-        if self.is_plain() {
+    /// Finds a group in `ops` that is not served here, or whose latest move the sender does not
+    /// know.
+    pub(crate) fn missing_for(&self, ops: &[LockOp]) -> Option<Missing> {
+        if self.is_unsharded() {
             return None;
         }
-        let at = |ask: &LockOp| if let LockOp::At(group, by) = ask { Some((*group, *by)) } else { None };
-        let heard: BTreeMap<LockGroup, MoveId> = asks.iter().filter_map(at).collect();
+        let at =
+            |op: &LockOp| if let LockOp::At(group, by) = op { Some((*group, *by)) } else { None };
+        let known_moves: BTreeMap<LockGroup, MoveId> = ops.iter().filter_map(at).collect();
         let missing = |group: LockGroup| {
             let slot = self.get(group);
-            let known = heard.get(&group).copied().unwrap_or_default() == slot.by;
-            (slot.standing != Standing::Here || !known).then_some((group, slot.by))
+            let known = known_moves.get(&group).copied().unwrap_or_default() == slot.by;
+            (slot.state != GroupState::Here || !known).then_some((group, slot.by))
         };
         let missing_of = |span: Span| match LockGroup::only(span) {
             Some(group) => missing(group),
             None => LockGroup::touched(span).into_iter().find_map(missing),
         };
-        asks.iter().find_map(|ask| match ask {
+        ops.iter().find_map(|op| match op {
             LockOp::Acquire(acquire) => missing_of(acquire.need),
             LockOp::Release(held) | LockOp::Downgrade(held) => missing_of(held.span),
-            LockOp::Hint { names, .. } => names.iter().find_map(|name| missing(LockGroup::of(*name))),
-            LockOp::Cancel(_) | LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => None,
+            LockOp::Hint { names, .. } => {
+                names.iter().find_map(|name| missing(LockGroup::of(*name)))
+            }
+            LockOp::Cancel(_)
+            | LockOp::Able
+            | LockOp::Claim { .. }
+            | LockOp::Seen(_)
+            | LockOp::At(..) => None,
         })
     }
 
-    /// What of a wish can be given with its need: once groups were moved, nothing beyond its segments.
+    /// Limits `wish` to the segments of `need` once any group has moved.
     pub(crate) fn clip(&self, need: Span, wish: Span) -> Span {
-        if self.is_plain() { wish } else { group::clip(need, wish) }
+        if self.is_unsharded() { wish } else { group::clip(need, wish) }
     }
 
     /// The groups that are served here, and the moves that brought them.
     pub(crate) fn here(&self) -> Vec<(LockGroup, MoveId)> {
         LockGroup::all()
             .map(|group| (group, self.get(group)))
-            .filter(|(_, slot)| slot.standing == Standing::Here)
+            .filter(|(_, slot)| slot.state == GroupState::Here)
             .map(|(group, slot)| (group, slot.by))
             .collect()
     }

@@ -1,4 +1,4 @@
-//! A clock for tests of leases.
+//! A manual clock for lease tests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,20 +6,20 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use world::{Clock, Time, Wall};
 
-/// A clock that stands until it is moved.
-pub(crate) struct Manual(watch::Sender<Time>);
+/// A clock that moves only through [`ManualClock::advance`].
+pub(crate) struct ManualClock(watch::Sender<Time>);
 
-impl Manual {
+impl ManualClock {
     pub(crate) fn new(now: Time) -> Arc<Self> {
         Arc::new(Self(watch::Sender::new(now)))
     }
 
-    pub(crate) fn forward(&self, by: Duration) {
+    pub(crate) fn advance(&self, by: Duration) {
         self.0.send_modify(|now| *now = *now + by);
     }
 }
 
-impl Clock for Manual {
+impl Clock for ManualClock {
     fn now(&self) -> Time {
         *self.0.borrow()
     }

@@ -1,6 +1,6 @@
-//! A lock service in this process and in memory, for tests of whoever uses locks: several real
-//! clerks on one table, without raft. Leases last a day, so only [`LocalLocks::kill`] ends a
-//! session.
+//! An in-process, in-memory lock service for tests: real clerks and one table, without Raft.
+//!
+//! Leases last a day, so a session expires only through [`LocalLocks::kill`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,14 +15,14 @@ use crate::{
     },
     server::{
         self, Server,
-        engine::{InMemory, Engine},
+        engine::{Engine, InMemory},
     },
     table::{InvariantViolation, Table},
 };
 
 const LEASE: Duration = Duration::from_secs(24 * 3600);
 
-/// The service; it ends when it is dropped.
+/// The in-process service. Stops when dropped.
 pub struct LocalLocks {
     world: World,
     engine: Arc<InMemory>,
@@ -39,11 +39,10 @@ impl LocalLocks {
         Self { world, engine, server }
     }
 
-    /// A new session, able to recover others. Attach a holder to it, or nothing that others want
-    /// is ever given up.
+    /// Opens a session. Attach a holder to the clerk, or revocations never complete.
     ///
     /// # Errors
-    /// None that a test should expect.
+    /// Not expected in tests.
     pub async fn open(&self, owner: &str) -> Result<Arc<Clerk>, Error> {
         let config = Config {
             owner: owner.to_owned(),
@@ -55,17 +54,16 @@ impl LocalLocks {
         Clerk::open(self.world.clone(), Arc::clone(&self.server) as _, config).await
     }
 
-    /// Ends a session as if its lease had run out: its holder is told, its locks stay until a live
-    /// session has recovered it.
+    /// Expires a session. Its holder is notified, and its locks stay held until it is recovered.
     ///
     /// # Errors
-    /// None that a test should expect.
+    /// Not expected in tests.
     pub async fn kill(&self, session: SessionId) -> Result<(), Error> {
         let now = self.world.clock.now();
         self.engine.propose(Command::Expire(session), now + LEASE).await.map(|_| ())
     }
 
-    /// The service itself, for clerks with a configuration of their own.
+    /// The server, for opening clerks with a custom configuration.
     #[must_use]
     pub fn server(&self) -> Arc<Server> {
         Arc::clone(&self.server)
@@ -74,7 +72,7 @@ impl LocalLocks {
     /// Checks the invariants of the table.
     ///
     /// # Errors
-    /// The first that does not hold.
+    /// Describes the first violation.
     pub fn check(&self) -> Result<(), InvariantViolation> {
         let mut result = Ok(());
         self.engine.look(&mut |table: &mut Table| result = table.check());

@@ -1,9 +1,9 @@
-//! Golden transcripts: each file of `tests/scripts` tells one scenario of the table, the clerk, the
-//! registry or recovery, command by command, with what came of it.
+//! Golden transcripts. Each file in `tests/scripts` is one scenario for the table, the clerk, the
+//! registry or recovery.
 //!
-//! A line that begins with `>` is a command (see `scripts/stage.rs`), one that begins with `#` says why
-//! it is there, all others are what came out. `UPDATE=1 cargo test -p plumeria-lockservice scripts`
-//! writes them anew; read the diff.
+//! A line that starts with `>` is a command (see `interpreter`), one that starts with `#` is a
+//! comment, and all others are expected output. `UPDATE=1 cargo test -p plumeria-lockservice
+//! transcripts` regenerates the output; review the diff.
 #![expect(clippy::disallowed_methods, reason = "tests read and write their scripts")]
 
 mod clerks;
@@ -15,13 +15,13 @@ mod transcript;
 
 use std::path::Path;
 
-use interpreter::Stage;
+use interpreter::Interpreter;
 
 #[test]
-fn every_transcript_is_played_as_written() {
+fn transcripts_match() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     transcript::check(&folder, 50, || {
-        let mut stage = Stage::default();
-        move |command: &str| stage.play(command)
+        let mut interpreter = Interpreter::default();
+        move |command: &str| interpreter.play(command)
     });
 }

@@ -1,5 +1,5 @@
-//! The whole service for tests: coordinators in one process with logs on disk, and clerks that reach
-//! them by call or over a socket.
+//! A test cluster: coordinators in one process with logs on disk, reached directly or over a
+//! socket.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,8 +22,8 @@ pub(crate) const SOON: Duration = Duration::from_secs(8);
 pub(crate) struct Node {
     pub(crate) host: Host<Table>,
     pub(crate) server: Arc<Server>,
-    /// Of the shards behind home.
-    pub(crate) more: Vec<(Host<Table>, Arc<Server>)>,
+    /// The shards other than home.
+    pub(crate) other_shards: Vec<(Host<Table>, Arc<Server>)>,
 }
 
 pub(crate) struct Cluster {
@@ -52,13 +52,14 @@ impl Cluster {
                 let home = home.join(format!("shard{}", shard.0));
                 let config = GroupConfig::new(ClusterId(7), group, *id, ids.clone(), home);
                 let transport = mesh.transport(*id);
-                let host = Host::open(&world, config, Table::for_shard(shard), transport).await.unwrap();
+                let host =
+                    Host::open(&world, config, Table::for_shard(shard), transport).await.unwrap();
                 let engine = Arc::new(Replicated::new(host.clone()));
                 let server = Server::start(world.clone(), engine, server::Config { lease });
                 all.push((host, server));
             }
             let (host, server) = all.remove(0);
-            nodes.push(Node { host, server, more: all });
+            nodes.push(Node { host, server, other_shards: all });
         }
         let cluster = Self { world, nodes, mesh, dir };
         if shards > 1 {
@@ -67,11 +68,11 @@ impl Cluster {
         cluster
     }
 
-    /// Each coordinator's servers become one service, and reach all others.
+    /// Combines each coordinator's servers into a sharded service.
     fn join_shards(&self) {
         let servers = |node: &Node| -> Vec<Arc<Server>> {
-            let more = node.more.iter().map(|(_, server)| Arc::clone(server));
-            std::iter::once(Arc::clone(&node.server)).chain(more).collect()
+            let other_shards = node.other_shards.iter().map(|(_, server)| Arc::clone(server));
+            std::iter::once(Arc::clone(&node.server)).chain(other_shards).collect()
         };
         let all: Vec<Vec<Arc<Server>>> = self.nodes.iter().map(servers).collect();
         let peers: Vec<Arc<dyn Service>> = (0..all[0].len())
@@ -100,15 +101,15 @@ impl Cluster {
         &self,
         service: Arc<dyn Service>,
         owner: &str,
-    ) -> (Arc<Clerk>, Arc<Notes>) {
+    ) -> (Arc<Clerk>, Arc<Recorder>) {
         let clerk = Clerk::open(self.world.clone(), service, config(owner)).await.unwrap();
-        let notes = Arc::new(Notes::default());
-        clerk.attach(Arc::clone(&notes) as _, Some(Arc::clone(&notes) as _));
-        (clerk, notes)
+        let recorder = Arc::new(Recorder::default());
+        clerk.attach(Arc::clone(&recorder) as _, Some(Arc::clone(&recorder) as _));
+        (clerk, recorder)
     }
 
     /// Serves the first coordinator on a socket.
-    pub(crate) async fn serve(&self) -> Far {
+    pub(crate) async fn serve(&self) -> Endpoint {
         let me = Identity::new(ClusterId(7), NodeId(1), wire::Role::Coordinator);
         let address = Address::Unix(self.dir.path().join("lock.sock"));
         let server = &self.nodes[0].server;
@@ -118,7 +119,7 @@ impl Cluster {
             .serve(&address)
             .await
             .unwrap();
-        Far { me: Identity { role: wire::Role::Mount, ..me }, address, serving }
+        Endpoint { me: Identity { role: wire::Role::Mount, ..me }, address, serving }
     }
 
     pub(crate) async fn leader(&self) -> usize {
@@ -147,24 +148,24 @@ impl Cluster {
 impl Node {
     pub(crate) async fn stop(&self) {
         self.server.stop();
-        self.more.iter().for_each(|(_, server)| server.stop());
+        self.other_shards.iter().for_each(|(_, server)| server.stop());
         self.host.stop().await;
-        for (host, _) in &self.more {
+        for (host, _) in &self.other_shards {
             host.stop().await;
         }
     }
 }
 
-/// A coordinator behind a socket.
-pub(crate) struct Far {
+/// A coordinator served on a socket.
+pub(crate) struct Endpoint {
     pub(crate) me: Identity,
     pub(crate) address: Address,
     serving: Serving,
 }
 
-impl Far {
-    /// The service over connections that live in `world`.
-    pub(crate) fn reach(&self, world: &World) -> Arc<dyn Service> {
+impl Endpoint {
+    /// Creates a client whose connections run in `world`.
+    pub(crate) fn connect(&self, world: &World) -> Arc<dyn Service> {
         Router::new(world.clone(), vec![(1, Remote::new(world, self.me, &self.address) as _)])
     }
 
@@ -183,12 +184,12 @@ pub(crate) fn config(owner: &str) -> clerk::Config {
     }
 }
 
-/// What happened to a clerk, in order.
+/// Records a clerk's callbacks in order.
 #[derive(Default)]
-pub(crate) struct Notes(pub(crate) Mutex<Vec<String>>);
+pub(crate) struct Recorder(pub(crate) Mutex<Vec<String>>);
 
 #[async_trait]
-impl Holder for Notes {
+impl Holder for Recorder {
     async fn revoke(&self, span: Span, _: Option<Mode>) {
         self.0.lock().push(format!("revoke {span:?}"));
     }
@@ -198,7 +199,7 @@ impl Holder for Notes {
 }
 
 #[async_trait]
-impl Recoverer for Notes {
+impl Recoverer for Recorder {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
         self.0.lock().push(format!("fence {}", dead.0));
         sleep(Duration::from_millis(50)).await;

@@ -1,7 +1,6 @@
-//! The whole service: three coordinators in one process with logs on disk, clerks that reach them
-//! by call or over sockets.
-#![expect(clippy::disallowed_methods, reason = "tests drive the real machine")]
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+//! Integration tests with Raft-replicated coordinators and real clerks.
+#![expect(clippy::disallowed_methods, reason = "tests use real time and sockets")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod groups;
 mod harness;

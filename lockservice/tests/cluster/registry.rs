@@ -1,4 +1,4 @@
-//! The registry of three coordinators, and one over a socket: clients that move never see the past.
+//! The registry on a full cluster: monotonic reads across coordinators, and access over a socket.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ fn path(text: &str) -> NodePath {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
+async fn reads_are_monotonic_across_servers() {
     let cluster = Cluster::start(3, LEASE).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;
     let (b, _) = cluster.join(cluster.router(), "b").await;
@@ -24,7 +24,7 @@ async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
     writer.create(&node, "0", CreateOptions::default()).await.unwrap();
     reader.sync().await.unwrap();
     let watch = reader.watch(&node, Scope::Node).await.unwrap();
-    let (mut seen, mut told) = (0, 0);
+    let (mut seen, mut notifications) = (0, 0);
     for round in 1..=40_u64 {
         let set = writer.set(&node, round.to_string(), None);
         reader.read_from(Arc::clone(&cluster.nodes[round as usize % 3].server) as _);
@@ -33,11 +33,12 @@ async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
         set.await.unwrap();
         reader.sync().await.unwrap();
         seen = reader.get(&node).await.unwrap().unwrap().stat.version;
-        assert_eq!(seen, round, "a sync shows what was written before it");
+        assert_eq!(seen, round, "a sync makes earlier writes visible");
         while let Some(change) = watch.try_next() {
-            told += u64::from(matches!(change.happened, ChangeKind::Set | ChangeKind::Resumed));
+            notifications +=
+                u64::from(matches!(change.happened, ChangeKind::Set | ChangeKind::Resumed));
         }
-        assert!(told >= 1, "the watch moved along");
+        assert!(notifications >= 1, "the watch follows the client");
     }
     a.close().await.unwrap();
     b.close().await.unwrap();
@@ -45,29 +46,30 @@ async fn a_client_that_moves_between_coordinators_never_sees_the_past() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_registry_works_the_same_over_a_socket() {
+async fn registry_works_over_a_socket() {
     let cluster = Cluster::start(1, LEASE).await;
-    let far = Arc::new(cluster.serve().await);
-    let apart = Arc::clone(&far);
-    let (world, near) = (cluster.world.clone(), far.reach(&cluster.world));
-    let reach = move |world: &World| apart.reach(world);
-    let clerk = Clerk::open_with_renewal_service(world, near, config("far"), reach).await.unwrap();
+    let endpoint = Arc::new(cluster.serve().await);
+    let renewal_endpoint = Arc::clone(&endpoint);
+    let (world, service) = (cluster.world.clone(), endpoint.connect(&cluster.world));
+    let connect = move |world: &World| renewal_endpoint.connect(world);
+    let clerk =
+        Clerk::open_with_renewal_service(world, service, config("far"), connect).await.unwrap();
     clerk.attach(Arc::new(clerk::NoopHolder), None);
     let registry = clerk.registry();
     let make = CreateOptions { ephemeral: true, sequential: true };
     registry.ensure(&path("/a/b")).await.unwrap();
     let watch = registry.watch(&path("/a/b"), Scope::Children).await.unwrap();
-    let made = registry.create(&path("/a/b/n-"), "data", make).await.unwrap();
-    assert_eq!(made, path("/a/b/n-0000000000"));
-    let node = registry.get(&made).await.unwrap().unwrap();
+    let created = registry.create(&path("/a/b/n-"), "data", make).await.unwrap();
+    assert_eq!(created, path("/a/b/n-0000000000"));
+    let node = registry.get(&created).await.unwrap().unwrap();
     assert_eq!((&node.data[..], node.stat.owner), (&b"data"[..], Some(registry.session())));
     assert_eq!(watch.try_next().map(|change| change.happened), Some(ChangeKind::Created));
     let refused = registry.delete(&path("/a"), None).await.unwrap_err();
     assert!(refused.to_string().contains("has children"), "{refused}");
-    let late = registry.set(&made, "x", Some(9)).await.unwrap_err();
+    let late = registry.set(&created, "x", Some(9)).await.unwrap_err();
     assert!(late.to_string().contains("version 0"), "{late}");
     assert_eq!(registry.children(&path("/a/b")).await.unwrap(), ["n-0000000000"]);
-    // Longer than the lease: it is renewed by the thread that has a connection of its own.
+    // Outlast the lease, which the renewal thread extends over its own connection.
     tokio::time::sleep(LEASE * 3 / 2).await;
     assert_eq!(registry.children(&path("/a/b")).await.unwrap(), ["n-0000000000"]);
     clerk.close().await.unwrap();

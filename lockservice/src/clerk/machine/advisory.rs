@@ -1,99 +1,116 @@
-//! Advisory locks in the machine of a clerk: what was claimed and is not answered yet. What is held
-//! is the service's to know.
+//! Pending advisory lock requests. Only the service tracks which advisory locks are held.
 
 use std::collections::BTreeMap;
 
 use super::{Effect, Machine};
 use crate::protocol::{
-    advisory::{LockRequest, LockOutcome, WaitMode},
+    advisory::{LockOutcome, LockRequest, WaitMode},
     error::Error,
     message::{LockOp, Ticket},
 };
 
-/// A claim that was not answered yet.
-struct Open {
+/// A request that has no reply yet.
+struct PendingRequest {
     claim: LockRequest,
-    patience: WaitMode,
-    /// It is no longer waited for; the answer says whether it came first.
-    back: bool,
-    /// Nobody is there to hear the answer.
-    left: bool,
+    wait_mode: WaitMode,
+    /// The wait was cancelled. The reply shows whether the grant came first.
+    cancelled: bool,
+    /// The caller has gone.
+    abandoned: bool,
 }
 
-/// The claims of one clerk that were not answered yet.
+/// The pending requests by ticket.
 #[derive(Default)]
-pub(super) struct Claims(BTreeMap<Ticket, Open>);
+pub(super) struct PendingRequests(BTreeMap<Ticket, PendingRequest>);
 
 impl Machine {
-    /// Somebody claims an advisory lock.
+    /// Queues an advisory lock request.
     ///
     /// # Errors
-    /// If the session is over, or about to be.
+    /// If the session is closing or has ended.
     pub fn request_advisory(
         &mut self,
         claim: LockRequest,
-        patience: WaitMode,
+        wait_mode: WaitMode,
     ) -> Result<(Ticket, Vec<Effect>), Error> {
-        if let Some(error) = self.over.clone().or(self.closing.then_some(Error::Closed)) {
+        if let Some(error) = self.end_reason.clone().or(self.closing.then_some(Error::Closed)) {
             return Err(error);
         }
-        let ticket = Ticket(self.fresh());
-        self.claims.0.insert(ticket, Open { claim, patience, back: false, left: false });
-        self.queue.push(LockOp::Claim { ticket, claim, patience });
+        let ticket = Ticket(self.next_id());
+        self.advisory.0.insert(
+            ticket,
+            PendingRequest { claim, wait_mode, cancelled: false, abandoned: false },
+        );
+        self.queue.push(LockOp::Claim { ticket, claim, patience: wait_mode });
         Ok((ticket, vec![Effect::Send]))
     }
 
-    /// A claim is not waited for any longer. It is answered all the same: it may have come first.
+    /// Cancels a wait. A reply still follows, because the lock may already have been granted.
     pub fn cancel_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
-        let Some(open) = self.claims.0.get_mut(&ticket) else { return Vec::new() };
-        if !std::mem::replace(&mut open.back, true) && open.patience == WaitMode::Wait {
+        let Some(pending) = self.advisory.0.get_mut(&ticket) else { return Vec::new() };
+        if !std::mem::replace(&mut pending.cancelled, true) && pending.wait_mode == WaitMode::Wait {
             self.queue.push(LockOp::Cancel(ticket));
         }
         vec![Effect::Send]
     }
 
-    /// Nobody waits for the answer to a claim any more: what it gets is given up.
+    /// Cancels a request whose caller has gone. If the lock is granted anyway, it is released.
     pub fn abandon_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
         let effects = self.cancel_advisory(ticket);
-        if let Some(open) = self.claims.0.get_mut(&ticket) {
-            open.left = true;
+        if let Some(pending) = self.advisory.0.get_mut(&ticket) {
+            pending.abandoned = true;
         }
         effects
     }
 
-    pub(super) fn claimed(&mut self, ticket: Ticket, claimed: LockOutcome) -> Vec<Effect> {
-        let Some(Open { claim, patience, left, .. }) = self.claims.0.remove(&ticket) else {
+    pub(super) fn complete_advisory(
+        &mut self,
+        ticket: Ticket,
+        complete_advisory: LockOutcome,
+    ) -> Vec<Effect> {
+        let Some(PendingRequest { claim, wait_mode, abandoned, .. }) =
+            self.advisory.0.remove(&ticket)
+        else {
             return Vec::new();
         };
-        if !left {
-            return vec![Effect::Claimed(ticket, Ok(claimed))];
+        if !abandoned {
+            return vec![Effect::Claimed(ticket, Ok(complete_advisory))];
         }
-        let got = claimed == LockOutcome::Done && claim.mode.is_some() && patience != WaitMode::Test;
-        if got && let Ok((ticket, effects)) = self.request_advisory(LockRequest { mode: None, ..claim }, patience) {
-            if let Some(open) = self.claims.0.get_mut(&ticket) {
-                open.left = true;
+        let got = complete_advisory == LockOutcome::Done
+            && claim.mode.is_some()
+            && wait_mode != WaitMode::Test;
+        if got
+            && let Ok((ticket, effects)) =
+                self.request_advisory(LockRequest { mode: None, ..claim }, wait_mode)
+        {
+            if let Some(pending) = self.advisory.0.get_mut(&ticket) {
+                pending.abandoned = true;
             }
             return effects;
         }
         Vec::new()
     }
 
-    /// A new stream begins. What is neither on its way nor waiting at the service was answered where
-    /// nobody heard it: it is asked once more, which changes nothing that it did.
-    pub(super) fn ask_again(&mut self, unasked: &[Ticket], waiting: &[Ticket]) -> Vec<Effect> {
+    /// Resends requests after a snapshot. A request that is neither unapplied nor waiting was
+    /// answered on a lost stream. Resending is safe because requests are idempotent.
+    pub(super) fn resend_advisory(
+        &mut self,
+        unapplied: &[Ticket],
+        waiting: &[Ticket],
+    ) -> Vec<Effect> {
         let lost =
-            self.claims.0.iter().filter(|(t, _)| !unasked.contains(t) && !waiting.contains(t));
+            self.advisory.0.iter().filter(|(t, _)| !unapplied.contains(t) && !waiting.contains(t));
         let mut effects = Vec::new();
-        for (&ticket, open) in lost {
-            let patience = if open.back { WaitMode::Try } else { open.patience };
-            self.queue.push(LockOp::Claim { ticket, claim: open.claim, patience });
+        for (&ticket, pending) in lost {
+            let wait_mode = if pending.cancelled { WaitMode::Try } else { pending.wait_mode };
+            self.queue.push(LockOp::Claim { ticket, claim: pending.claim, patience: wait_mode });
             effects = vec![Effect::Send];
         }
         effects
     }
 
-    pub(super) fn end_claims(&mut self, error: &Error) -> Vec<Effect> {
-        let claims = std::mem::take(&mut self.claims.0);
-        claims.into_keys().map(|ticket| Effect::Claimed(ticket, Err(error.clone()))).collect()
+    pub(super) fn fail_advisory_requests(&mut self, error: &Error) -> Vec<Effect> {
+        let advisory = std::mem::take(&mut self.advisory.0);
+        advisory.into_keys().map(|ticket| Effect::Claimed(ticket, Err(error.clone()))).collect()
     }
 }

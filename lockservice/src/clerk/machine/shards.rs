@@ -1,204 +1,214 @@
-//! The clerk and several shards: to each goes a lane of numbered batches, from each comes a stream.
+//! Routes the clerk's batches to shards, and follows lock groups as they move.
 //!
-//! A group is asked for at the shard that the clerk believes in, which changes only when another shard
-//! tells, by a later move, all that the session has of the group; what the shard before still says of
-//! it is then past. While a batch with asks for the group is on its way to the old shard nobody knows
-//! yet whether it was done, so the clerk does not believe the new one before that is answered: it
-//! listens again. Each batch says for its groups by which move the clerk knows them, and is refused if
-//! that is not the last: so what it asks is never done before what the gainer told of the group has been
-//! heard. A batch that is refused because of one group was refused as a whole; its asks go back
-//! to the head of the queue, so that those for one group never change places.
+//! - A group's operations go to the shard in the clerk's shard map. The entry changes only when
+//!   another shard reports the session's state of the group under a later move. The old shard's
+//!   events for the group are ignored from then on.
+//! - While a batch for the group is in flight to the old shard, its outcome is unknown. The clerk
+//!   rejects the new shard's report and reopens that stream until the batch completes.
+//! - Each batch states the move ID that the clerk knows for each of its groups, and a shard rejects
+//!   an outdated one. No operation is therefore applied before the clerk has the new shard's
+//!   report.
+//! - A batch is rejected as a whole. Its operations return to the front of the queue, which
+//!   preserves their order within each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Completion, BATCH, Batch, Effect, Machine, PendingAcquire};
+use super::{Batch, Completion, Effect, MAX_BATCH_OPS, Machine, PendingAcquire};
 use crate::{
     bug::{self, Bug},
     clerk::held::HeldLocks,
     protocol::{
         group::{LockGroup, MoveId, Shard},
-        message::{Acquire, LockOp, Event, Seq, Ticket, ShardView},
+        message::{Acquire, Event, LockOp, Seq, ShardView, Ticket},
         name::{Grant, Held, Mode, Name, Span},
     },
 };
 
-/// What is on its way to a shard, and what is known to have been done there.
+/// The progress of batches to one shard.
 #[derive(Default)]
-pub(super) struct Lane {
+pub(super) struct ShardProgress {
     pub(super) in_flight: Option<Batch>,
     sent: Seq,
     /// The last batch that is known to be applied.
     applied: Seq,
-    /// The last batch known to be applied when listening began: no snapshot may be older.
+    /// The value of `applied` when the stream was opened. An older snapshot is stale.
     floor: Seq,
-    /// Batches that were applied since: the snapshot may or may not show them. `None` when it came.
+    /// Batches acknowledged since the stream was opened, which the snapshot may or may not include.
+    /// `None` once a snapshot has been accepted.
     recent: Option<Vec<Batch>>,
 }
 
-/// Where the groups are, as far as the clerk knows; all others are at home.
+/// The clerk's view of which shard serves each group. Groups not listed are on the home shard.
 #[derive(Default)]
-pub(super) struct Atlas {
+pub(super) struct ShardMap {
     shards: u32,
     views: BTreeMap<LockGroup, (MoveId, Shard)>,
-    /// Groups that are on their way: nothing is asked before the shard that gained them by this move, or
-    /// by a later one, has spoken.
+    /// Groups in transit. Their operations are held back until the destination of this move, or of
+    /// a later one, reports.
     blocked: BTreeMap<LockGroup, MoveId>,
 }
 
-impl Atlas {
+impl ShardMap {
     fn view(&self, group: LockGroup) -> (MoveId, Shard) {
         self.views.get(&group).copied().unwrap_or_default()
     }
 
-    /// Whether there is but one shard, as far as is known.
-    pub(super) fn is_plain(&self) -> bool {
+    /// Whether the clerk knows of only one shard.
+    pub(super) fn is_unsharded(&self) -> bool {
         self.shards <= 1 && self.views.is_empty() && self.blocked.is_empty()
     }
 
-    /// Whether what `shard` says of `span` still counts.
-    pub(super) fn believes(&self, shard: Shard, span: Span) -> bool {
+    /// Whether `shard` serves `span` according to this map.
+    pub(super) fn is_served_by(&self, shard: Shard, span: Span) -> bool {
         bug::is_enabled(Bug::LoserBelieved) || self.view(LockGroup::of(span.start())).1 == shard
     }
 
-    /// Where a group can be asked for now.
+    /// The shard for `group`, or `None` while the group is in transit.
     fn route(&self, group: LockGroup) -> Option<Shard> {
         (!self.blocked.contains_key(&group)).then(|| self.view(group).1)
     }
 
-    /// Where all of a span can be asked for.
+    /// The shard for all of `span`.
     fn route_span(&self, span: Span) -> Option<Shard> {
         match LockGroup::only(span) {
             Some(group) => self.route(group),
-            // What spans several groups was given at home before there were other shards.
+            // A span that crosses groups was granted by the home shard before there were others.
             None => Some(Shard::HOME),
         }
     }
 }
 
-/// The groups that a snapshot tells of; `None`: all.
+/// The groups that a snapshot covers. `None` means all.
 type Covered = Option<BTreeSet<LockGroup>>;
 
 fn covers(covered: &Covered, span: Span) -> bool {
     covered.as_ref().is_none_or(|groups| LockGroup::touched(span).is_subset(groups))
 }
 
-/// What a shard says that the session has.
-pub(super) struct Told<'a> {
+/// A session's state as a shard reports it.
+pub(super) struct ReportedState<'a> {
     pub(super) held: &'a [Held],
     pub(super) waiting: &'a [Ticket],
 }
 
-fn about(ask: &LockOp, group: LockGroup) -> bool {
-    groups_of(ask).contains(&group)
+fn touches_group(op: &LockOp, group: LockGroup) -> bool {
+    groups_of(op).contains(&group)
 }
 
-/// The groups that an ask is about.
-fn groups_of(ask: &LockOp) -> BTreeSet<LockGroup> {
-    match ask {
+/// The groups that an operation touches.
+fn groups_of(op: &LockOp) -> BTreeSet<LockGroup> {
+    match op {
         LockOp::Acquire(acquire) => LockGroup::touched(acquire.need),
         LockOp::Release(held) | LockOp::Downgrade(held) => LockGroup::touched(held.span),
         LockOp::Hint { names, .. } => names.iter().map(|name| LockGroup::of(*name)).collect(),
-        LockOp::Cancel(_) | LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => {
-            BTreeSet::new()
-        }
+        LockOp::Cancel(_)
+        | LockOp::Able
+        | LockOp::Claim { .. }
+        | LockOp::Seen(_)
+        | LockOp::At(..) => BTreeSet::new(),
     }
 }
 
 impl Machine {
-    /// Where an ask goes; nowhere for now if its group is on its way.
-    fn route(&self, ask: &LockOp) -> Option<Shard> {
-        if self.atlas.is_plain() {
+    /// The shard for `op`, or `None` while its group is in transit.
+    fn route(&self, op: &LockOp) -> Option<Shard> {
+        if self.shard_map.is_unsharded() {
             return Some(Shard::HOME);
         }
-        match ask {
-            LockOp::Acquire(acquire) => self.atlas.route_span(acquire.need),
-            LockOp::Release(held) | LockOp::Downgrade(held) => self.atlas.route_span(held.span),
+        match op {
+            LockOp::Acquire(acquire) => self.shard_map.route_span(acquire.need),
+            LockOp::Release(held) | LockOp::Downgrade(held) => self.shard_map.route_span(held.span),
             LockOp::Hint { names, .. } => {
-                names.first().and_then(|name| self.atlas.route(LockGroup::of(*name)))
+                names.first().and_then(|name| self.shard_map.route(LockGroup::of(*name)))
             }
-            LockOp::Cancel(ticket) => match self.questions.get(ticket).and_then(|q| q.need) {
-                Some(need) => self.atlas.route_span(need),
-                None => Some(Shard::HOME),
-            },
-            LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => Some(Shard::HOME),
+            LockOp::Cancel(ticket) => {
+                match self.pending_acquires.get(ticket).and_then(|q| q.need) {
+                    Some(need) => self.shard_map.route_span(need),
+                    None => Some(Shard::HOME),
+                }
+            }
+            LockOp::Able | LockOp::Claim { .. } | LockOp::Seen(_) | LockOp::At(..) => {
+                Some(Shard::HOME)
+            }
         }
     }
 
-    /// Names by the shard that can be asked for them now.
+    /// Partitions names by shard, omitting those whose group is in transit.
     pub(super) fn by_shard(&self, names: Vec<Name>) -> BTreeMap<Shard, Vec<Name>> {
         let mut by: BTreeMap<Shard, Vec<_>> = BTreeMap::new();
         for name in names {
-            if let Some(shard) = self.atlas.route(LockGroup::of(name)) {
+            if let Some(shard) = self.shard_map.route(LockGroup::of(name)) {
                 by.entry(shard).or_default().push(name);
             }
         }
         by
     }
 
-    /// The batch that is to be sent to a shard, or sent again.
+    /// Returns the batch to send, or resend, to `shard`.
     pub fn batch(&mut self, shard: Shard) -> Option<Batch> {
-        let free = self.lanes.get(&shard).is_none_or(|lane| lane.in_flight.is_none());
-        if free && !self.queue.is_empty() && self.over.is_none() {
-            let mut asks = self.take_asks(shard);
-            if !asks.is_empty() {
-                if !self.atlas.is_plain() {
-                    let groups: BTreeSet<LockGroup> = asks.iter().flat_map(groups_of).collect();
-                    let at = groups.into_iter().map(|group| (group, self.atlas.view(group).0));
+        let free = self.batches.get(&shard).is_none_or(|progress| progress.in_flight.is_none());
+        if free && !self.queue.is_empty() && self.end_reason.is_none() {
+            let mut ops = self.take_ops(shard);
+            if !ops.is_empty() {
+                if !self.shard_map.is_unsharded() {
+                    let groups: BTreeSet<LockGroup> = ops.iter().flat_map(groups_of).collect();
+                    let at = groups.into_iter().map(|group| (group, self.shard_map.view(group).0));
                     let at = at.filter(|(_, by)| *by > MoveId(0));
                     let mut first = vec![LockOp::Seen(self.newest)];
                     first.extend(at.map(|(group, by)| LockOp::At(group, by)));
-                    asks.splice(0..0, first);
+                    ops.splice(0..0, first);
                 }
-                let lane = self.lanes.entry(shard).or_default();
-                lane.sent.0 += 1;
-                lane.in_flight = Some((lane.sent, asks.into()));
+                let progress = self.batches.entry(shard).or_default();
+                progress.sent.0 += 1;
+                progress.in_flight = Some((progress.sent, ops.into()));
             }
         }
-        self.lanes.get(&shard).and_then(|lane| lane.in_flight.clone())
+        self.batches.get(&shard).and_then(|progress| progress.in_flight.clone())
     }
 
-    fn take_asks(&mut self, shard: Shard) -> Vec<LockOp> {
-        if self.atlas.is_plain() {
-            let rest = self.queue.split_off(self.queue.len().min(BATCH));
+    fn take_ops(&mut self, shard: Shard) -> Vec<LockOp> {
+        if self.shard_map.is_unsharded() {
+            let rest = self.queue.split_off(self.queue.len().min(MAX_BATCH_OPS));
             return std::mem::replace(&mut self.queue, rest);
         }
-        let (mut asks, mut rest) = (Vec::new(), Vec::new());
-        for ask in std::mem::take(&mut self.queue) {
-            if asks.len() < BATCH && self.route(&ask) == Some(shard) {
-                asks.push(ask);
+        let (mut ops, mut rest) = (Vec::new(), Vec::new());
+        for op in std::mem::take(&mut self.queue) {
+            if ops.len() < MAX_BATCH_OPS && self.route(&op) == Some(shard) {
+                ops.push(op);
             } else {
-                rest.push(ask);
+                rest.push(op);
             }
         }
         self.queue = rest;
-        asks
+        ops
     }
 
-    /// The batch was applied.
+    /// Records that `shard` applied batch `seq`.
     pub fn acked(&mut self, shard: Shard, seq: Seq) {
-        let Some(lane) = self.lanes.get_mut(&shard) else { return };
-        if let Some(batch) = lane.in_flight.take_if(|(sent, _)| *sent == seq) {
-            lane.applied = seq;
-            if let Some(recent) = &mut lane.recent {
+        let Some(progress) = self.batches.get_mut(&shard) else { return };
+        if let Some(batch) = progress.in_flight.take_if(|(sent, _)| *sent == seq) {
+            progress.applied = seq;
+            if let Some(recent) = &mut progress.recent {
                 recent.push(batch);
             }
         }
     }
 
-    /// The batch was refused as a whole: a group of it is not served there, since move `by`.
+    /// Requeues a batch that `shard` rejected because `group` left it in move `by`.
     pub fn batch_rejected(
         &mut self,
         shard: Shard,
         seq: Seq,
         (group, by): (LockGroup, MoveId),
     ) -> Vec<Effect> {
-        let lane = self.lanes.get_mut(&shard);
-        let batch = lane.and_then(|lane| lane.in_flight.take_if(|(sent, _)| *sent == seq));
-        let Some((_, asks)) = batch else { return Vec::new() };
-        let asks = asks.iter().filter(|ask| !matches!(ask, LockOp::Seen(_) | LockOp::At(..))).cloned();
-        self.queue.splice(0..0, asks.collect::<Vec<LockOp>>());
-        if self.atlas.view(group).0 < by {
-            let blocked = self.atlas.blocked.entry(group).or_default();
+        let progress = self.batches.get_mut(&shard);
+        let batch =
+            progress.and_then(|progress| progress.in_flight.take_if(|(sent, _)| *sent == seq));
+        let Some((_, ops)) = batch else { return Vec::new() };
+        let ops = ops.iter().filter(|op| !matches!(op, LockOp::Seen(_) | LockOp::At(..))).cloned();
+        self.queue.splice(0..0, ops.collect::<Vec<LockOp>>());
+        if self.shard_map.view(group).0 < by {
+            let blocked = self.shard_map.blocked.entry(group).or_default();
             *blocked = by.max(*blocked);
         }
         let mut effects = self.drop_hints(group);
@@ -206,112 +216,115 @@ impl Machine {
         effects
     }
 
-    /// A stream is about to be opened: its snapshot shows all that is known to be applied now.
+    /// Call before opening a stream. Its snapshot must include every batch acknowledged so far.
     pub fn begin_listen(&mut self, shard: Shard) {
-        let lane = self.lanes.entry(shard).or_default();
-        lane.floor = lane.applied;
-        lane.recent = Some(Vec::new());
+        let progress = self.batches.entry(shard).or_default();
+        progress.floor = progress.applied;
+        progress.recent = Some(Vec::new());
     }
 
-    /// Whether a stream says something whose snapshot was refused: all of it belongs to that snapshot, and
-    /// comes again after the next.
-    pub(super) fn is_unheard(&self, shard: Shard, event: &Event) -> bool {
+    /// Whether `event` follows a rejected snapshot. Such events are dropped; the next stream
+    /// repeats them.
+    pub(super) fn follows_stale_snapshot(&self, shard: Shard, event: &Event) -> bool {
         let begun = matches!(event, Event::Snapshot { .. } | Event::Ended);
-        !begun && self.lanes.get(&shard).is_some_and(|lane| lane.recent.is_some())
+        !begun && self.batches.get(&shard).is_some_and(|progress| progress.recent.is_some())
     }
 
-    /// There are so many shards.
-    pub(super) fn grown(&mut self, shards: u32) -> Vec<Effect> {
-        if shards <= self.atlas.shards.max(1) || shards > Shard::MAX_COUNT {
+    /// Records the number of shards, if it has grown.
+    pub(super) fn set_shard_count(&mut self, shards: u32) -> Vec<Effect> {
+        if shards <= self.shard_map.shards.max(1) || shards > Shard::MAX_COUNT {
             return Vec::new();
         }
-        self.atlas.shards = shards;
+        self.shard_map.shards = shards;
         vec![Effect::Shards(shards)]
     }
 
-    /// Hints for names of a group that goes elsewhere get nothing: they never wait.
+    /// Completes the queued hints for a moving group without sending them, because hints never
+    /// wait.
     fn drop_hints(&mut self, group: LockGroup) -> Vec<Effect> {
         let mut effects = Vec::new();
-        let mut gone = Vec::new();
-        self.queue.retain(|ask| match ask {
-            LockOp::Hint { ticket, .. } if about(ask, group) => {
-                gone.push(*ticket);
+        let mut dropped = Vec::new();
+        self.queue.retain(|op| match op {
+            LockOp::Hint { ticket, .. } if touches_group(op, group) => {
+                dropped.push(*ticket);
                 false
             }
             _ => true,
         });
-        for ticket in gone {
-            if let Some(question) = self.questions.remove(&ticket) {
-                effects.extend(self.answer(ticket, &question));
+        for ticket in dropped {
+            if let Some(pending_acquire) = self.pending_acquires.remove(&ticket) {
+                effects.extend(self.complete(ticket, &pending_acquire));
             }
         }
         effects
     }
 
     fn is_in_flight(&self, group: LockGroup) -> bool {
-        let mut asks = self.lanes.values().filter_map(|lane| lane.in_flight.as_ref());
-        asks.any(|(_, asks)| asks.iter().any(|ask| about(ask, group)))
+        let mut ops = self.batches.values().filter_map(|progress| progress.in_flight.as_ref());
+        ops.any(|(_, ops)| ops.iter().any(|op| touches_group(op, group)))
     }
 
-    /// From here on the clerk believes what `shard` says of the group.
+    /// Records that `shard` now serves `group`.
     fn switch(&mut self, group: LockGroup, by: MoveId, shard: Shard) -> Vec<Effect> {
-        self.atlas.views.insert(group, (by, shard));
-        self.atlas.blocked.retain(|blocked, until| *blocked != group || *until > by);
+        self.shard_map.views.insert(group, (by, shard));
+        self.shard_map.blocked.retain(|blocked, until| *blocked != group || *until > by);
         let mut effects = self.drop_hints(group);
         effects.push(Effect::Send);
         effects
     }
 
-    /// Makes what is known equal to what a shard says, plus what is still on its way there.
+    /// Reconciles local state with a shard's snapshot and the operations that it does not yet
+    /// include.
     pub(super) fn snapshot(
         &mut self,
         shard: Shard,
         (seq, newest): (Seq, Grant),
         view: Option<ShardView>,
-        told: &Told<'_>,
+        reported: &ReportedState<'_>,
     ) -> Vec<Effect> {
-        let lane = self.lanes.entry(shard).or_default();
-        if seq < lane.floor {
+        let progress = self.batches.entry(shard).or_default();
+        if seq < progress.floor {
             return vec![Effect::Stale(shard)];
         }
         let mut effects = Vec::new();
         let covered = match view {
             None => None,
             Some(view) => {
-                let news = view.here.iter().filter(|(group, by)| *by > self.atlas.view(*group).0);
-                let news: Vec<(LockGroup, MoveId)> = news.copied().collect();
-                if news.iter().any(|(group, _)| self.is_in_flight(*group)) {
+                let newer_moves =
+                    view.here.iter().filter(|(group, by)| *by > self.shard_map.view(*group).0);
+                let newer_moves: Vec<(LockGroup, MoveId)> = newer_moves.copied().collect();
+                if newer_moves.iter().any(|(group, _)| self.is_in_flight(*group)) {
                     return vec![Effect::Stale(shard)];
                 }
-                effects.extend(self.grown(view.shards));
-                for (group, by) in news {
+                effects.extend(self.set_shard_count(view.shards));
+                for (group, by) in newer_moves {
                     effects.extend(self.switch(group, by, shard));
                 }
-                let believed = view
+                let current = view
                     .here
                     .into_iter()
-                    .filter(|(group, by)| self.atlas.view(*group) == (*by, shard));
-                Some(believed.map(|(group, _)| group).collect())
+                    .filter(|(group, by)| self.shard_map.view(*group) == (*by, shard));
+                Some(current.map(|(group, _)| group).collect())
             }
         };
         self.newest = self.newest.max(newest);
-        let lane = self.lanes.entry(shard).or_default();
-        let unseen = lane.recent.take().into_iter().flatten().chain(lane.in_flight.clone());
+        let progress = self.batches.entry(shard).or_default();
+        let unseen = progress.recent.take().into_iter().flatten().chain(progress.in_flight.clone());
         let mut pending: Vec<LockOp> =
-            unseen.filter(|(sent, _)| *sent > seq).flat_map(|(_, asks)| asks.to_vec()).collect();
+            unseen.filter(|(sent, _)| *sent > seq).flat_map(|(_, ops)| ops.to_vec()).collect();
         pending.extend(self.queue.iter().cloned());
-        effects.extend(self.replace((shard, covered), &pending, told, true));
+        effects.extend(self.reconcile((shard, covered), &pending, reported, true));
         effects
     }
 
-    /// A shard serves a group from here on.
+    /// Handles the event that `shard` now serves `group`.
     pub(super) fn adopted(
         &mut self,
         shard: Shard,
         (group, by): (LockGroup, MoveId),
-        told: &Told<'_>,
+        reported: &ReportedState<'_>,
     ) -> Vec<Effect> {
-        if by <= self.atlas.view(group).0 {
+        if by <= self.shard_map.view(group).0 {
             return Vec::new();
         }
         if self.is_in_flight(group) {
@@ -320,81 +333,87 @@ impl Machine {
         let mut effects = self.switch(group, by, shard);
         let pending = self.queue.clone();
         let covered = Some(BTreeSet::from([group]));
-        effects.extend(self.replace((shard, covered), &pending, told, false));
+        effects.extend(self.reconcile((shard, covered), &pending, reported, false));
         effects
     }
 
-    /// What is known of the groups that are covered becomes what was told, less what is still to be
-    /// given back; and what is no longer open there is answered.
-    fn replace(
+    /// Replaces the held locks in the covered groups with the reported ones, minus pending
+    /// releases. Completes the requests that the shard has applied and no longer lists as waiting.
+    fn reconcile(
         &mut self,
         (shard, covered): (Shard, Covered),
         pending: &[LockOp],
-        told: &Told<'_>,
-        whole: bool,
+        reported: &ReportedState<'_>,
+        is_snapshot: bool,
     ) -> Vec<Effect> {
-        let mut now = HeldLocks::default();
-        for held in told.held.iter().filter(|held| covers(&covered, held.span)) {
-            now.set(*held, self.now);
+        let mut reconciled = HeldLocks::default();
+        for held in reported.held.iter().filter(|held| covers(&covered, held.span)) {
+            reconciled.set(*held, self.now);
             if held.mode == Mode::Exclusive {
-                // Perhaps it was given at another shard, which could not tell any more.
+                // The grant may come from a previous shard whose event never arrived.
                 self.newest = self.newest.max(held.grant);
             }
         }
-        let (mut unasked, mut cancelled) = (Vec::new(), Vec::new());
-        for ask in pending {
-            match ask {
-                LockOp::Release(gone) => now.change(gone, None, self.now),
-                LockOp::Downgrade(less) => now.change(less, Some(Mode::Shared), self.now),
+        let (mut unapplied, mut cancelled) = (Vec::new(), Vec::new());
+        for op in pending {
+            match op {
+                LockOp::Release(dropped) => reconciled.change(dropped, None, self.now),
+                LockOp::Downgrade(downgraded) => {
+                    reconciled.change(downgraded, Some(Mode::Shared), self.now)
+                }
                 LockOp::Acquire(Acquire { ticket, .. })
                 | LockOp::Hint { ticket, .. }
-                | LockOp::Claim { ticket, .. } => unasked.push(*ticket),
+                | LockOp::Claim { ticket, .. } => unapplied.push(*ticket),
                 LockOp::Cancel(ticket) => cancelled.push(*ticket),
                 LockOp::Able | LockOp::Seen(_) | LockOp::At(..) => {}
             }
         }
         let known: Vec<Held> =
             self.held.all().into_iter().filter(|old| covers(&covered, old.span)).collect();
-        let lost = known.iter().find(|old| now.covers(old.span, old.mode).is_none());
+        let lost = known.iter().find(|old| reconciled.covers(old.span, old.mode).is_none());
         if let Some(lost) = lost {
-            tracing::error!(?lost, "the lock service no longer knows of a lock; session given up");
+            tracing::error!(
+                ?lost,
+                "the lock service has no record of a held lock; ending the session"
+            );
             return self.end(crate::protocol::error::Error::Expired);
         }
         if covered.is_none() {
-            self.held = now;
+            self.held = reconciled;
         } else {
             known.iter().for_each(|old| self.held.remove(old.span));
-            now.all().into_iter().for_each(|held| self.held.set(held, self.now));
+            reconciled.all().into_iter().for_each(|held| self.held.set(held, self.now));
         }
         let settled: Vec<Ticket> = self
-            .questions
+            .pending_acquires
             .iter()
-            .filter(|(_, question)| match question.need {
+            .filter(|(_, pending_acquire)| match pending_acquire.need {
                 Some(need) => covers(&covered, need),
-                None => whole && question.shard == shard,
+                None => is_snapshot && pending_acquire.shard == shard,
             })
             .map(|(ticket, _)| *ticket)
-            .filter(|ticket| !unasked.contains(ticket) && !told.waiting.contains(ticket))
+            .filter(|ticket| !unapplied.contains(ticket) && !reported.waiting.contains(ticket))
             .collect();
         let mut effects = vec![Effect::Changed];
-        if whole && shard == Shard::HOME {
-            effects.extend(self.ask_again(&unasked, told.waiting));
+        if is_snapshot && shard == Shard::HOME {
+            effects.extend(self.resend_advisory(&unapplied, reported.waiting));
         }
         if covered.is_some() {
-            effects.extend(self.cancel_again(&cancelled, told.waiting));
+            effects.extend(self.resend_cancels(&cancelled, reported.waiting));
         }
         for ticket in settled {
-            if let Some(question) = self.questions.remove(&ticket) {
-                effects.extend(self.answer(ticket, &question));
+            if let Some(pending_acquire) = self.pending_acquires.remove(&ticket) {
+                effects.extend(self.complete(ticket, &pending_acquire));
             }
         }
         effects
     }
 
-    /// A cancel that reached a shard after it had lost the group did nothing there.
-    fn cancel_again(&mut self, cancelled: &[Ticket], waiting: &[Ticket]) -> Vec<Effect> {
+    /// Resends cancellations: one that reached a shard after the group had left had no effect.
+    fn resend_cancels(&mut self, cancelled: &[Ticket], waiting: &[Ticket]) -> Vec<Effect> {
         let open = |ticket: &&Ticket| {
-            !cancelled.contains(ticket) && self.questions.get(ticket).is_some_and(|q| q.cancelled)
+            !cancelled.contains(ticket)
+                && self.pending_acquires.get(ticket).is_some_and(|q| q.cancelled)
         };
         let again: Vec<LockOp> = waiting.iter().filter(open).map(|t| LockOp::Cancel(*t)).collect();
         let sends = if again.is_empty() { Vec::new() } else { vec![Effect::Send] };
@@ -402,34 +421,38 @@ impl Machine {
         sends
     }
 
-    /// The answer that follows from what is held. The pin is made here, before any later revoke
-    /// can be looked at: it is the least time that a fresh grant is held.
-    pub(super) fn answer(&mut self, ticket: Ticket, question: &PendingAcquire) -> Vec<Effect> {
-        if question.cancelled {
+    /// Completes a request from the held locks. Pinning here, before any later revocation is
+    /// processed, guarantees that the caller gets to use a new grant.
+    pub(super) fn complete(
+        &mut self,
+        ticket: Ticket,
+        pending_acquire: &PendingAcquire,
+    ) -> Vec<Effect> {
+        if pending_acquire.cancelled {
             return vec![Effect::Changed];
         }
-        let answer = match question.need {
+        let completion = match pending_acquire.need {
             None => Completion::Hinted,
-            // A part that was held before may be on its way out: a pin comes too late for it.
-            Some(need) => match self.held.covers(need, question.mode) {
-                Some(held) if !self.is_going(need) => Completion::Granted(self.pin(need), held),
+            // A previously held part may already be flushing, and then cannot be pinned.
+            Some(need) => match self.held.covers(need, pending_acquire.mode) {
+                Some(held) if !self.is_flushing(need) => Completion::Granted(self.pin(need), held),
                 Some(_) | None => Completion::Refused,
             },
         };
-        vec![Effect::Answer(ticket, answer), Effect::Changed]
+        vec![Effect::Answer(ticket, completion), Effect::Changed]
     }
 
-    /// Nothing more is sent.
-    pub(super) fn stop_lanes(&mut self) {
+    /// Discards all queued and in-flight operations.
+    pub(super) fn discard_batches(&mut self) {
         self.queue.clear();
-        for lane in self.lanes.values_mut() {
-            lane.in_flight = None;
+        for progress in self.batches.values_mut() {
+            progress.in_flight = None;
         }
     }
 
-    /// How many shards there are, as far as is known.
+    /// The number of shards that the clerk knows.
     #[must_use]
     pub fn shards(&self) -> u32 {
-        self.atlas.shards.max(1)
+        self.shard_map.shards.max(1)
     }
 }

@@ -1,12 +1,14 @@
-//! Who holds which bytes of one file. The lock service keeps one for each file, and so may a client for a file that
-//! nobody else can claim. Whoever waits is not known here.
+//! The advisory locks held on one file, excluding waiters.
+//!
+//! The lock service keeps one set per file. A client may keep its own for a file that no other
+//! client can lock.
 
 use std::collections::BTreeMap;
 
-use super::{LockRequest, Conflict, ByteRange};
+use super::{ByteRange, Conflict, LockRequest};
 use crate::protocol::name::Mode;
 
-/// What one claimant holds from a byte on.
+/// One owner's locked range. The map key holds its first byte.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Entry {
     last: u64,
@@ -14,8 +16,10 @@ struct Entry {
     process: u32,
 }
 
-/// What each of `W` holds of a file. Nobody's exclusive bytes are another's, too, if every claim was asked for with
-/// [`FileLocks::in_the_way`] before.
+/// The ranges that owners of type `W` have locked in one file.
+///
+/// The set is free of conflicts only if the caller checks [`FileLocks::conflicts`] before each
+/// [`FileLocks::set`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileLocks<W>(BTreeMap<(W, u64), Entry>);
 
@@ -26,85 +30,90 @@ impl<W> Default for FileLocks<W> {
 }
 
 impl<W: Copy + Ord> FileLocks<W> {
-    /// What of others keeps `who` from having a claim.
-    pub fn conflicts(&self, who: W, claim: &LockRequest) -> impl Iterator<Item = (W, Conflict)> {
-        let (stretch, mode) = (claim.stretch, claim.mode);
+    /// Returns the locks of other owners that conflict with `request`.
+    pub fn conflicts(
+        &self,
+        owner: W,
+        request: &LockRequest,
+    ) -> impl Iterator<Item = (W, Conflict)> {
+        let (stretch, mode) = (request.stretch, request.mode);
         self.iter().filter(move |(holder, held)| {
             let conflict = |mode| mode == Mode::Exclusive || held.mode == Mode::Exclusive;
-            *holder != who && held.stretch.overlaps(stretch) && mode.is_some_and(conflict)
+            *holder != owner && held.stretch.overlaps(stretch) && mode.is_some_and(conflict)
         })
     }
 
-    /// Makes what `who` holds of the claim's bytes what it says. Whether others may profit.
-    pub fn set(&mut self, who: W, claim: &LockRequest) -> bool {
-        let (first, last) = (claim.stretch.first(), claim.stretch.last());
+    /// Applies `request` for `owner`. Returns whether a lock was released or downgraded, in which
+    /// case waiters may be able to proceed.
+    pub fn set(&mut self, owner: W, request: &LockRequest) -> bool {
+        let (first, last) = (request.stretch.first(), request.stretch.last());
         let own: Vec<(u64, Entry)> = self
             .0
-            .range((who, 0)..=(who, last))
+            .range((owner, 0)..=(owner, last))
             .filter(|(_, part)| part.last >= first)
             .map(|(&(_, from), part)| (from, *part))
             .collect();
         let mut freed = false;
         for (from, part) in own {
-            self.0.remove(&(who, from));
+            self.0.remove(&(owner, from));
             if from < first {
-                self.0.insert((who, from), Entry { last: first - 1, ..part });
+                self.0.insert((owner, from), Entry { last: first - 1, ..part });
             }
             if part.last > last {
-                self.0.insert((who, last + 1), part);
+                self.0.insert((owner, last + 1), part);
             }
-            freed |= claim.mode.is_none_or(|mode| mode < part.mode);
+            freed |= request.mode.is_none_or(|mode| mode < part.mode);
         }
-        if let Some(mode) = claim.mode {
-            self.0.insert((who, first), Entry { last, mode, process: claim.process });
-            self.join(who, first, last);
+        if let Some(mode) = request.mode {
+            self.0.insert((owner, first), Entry { last, mode, process: request.process });
+            self.merge_adjacent(owner, first, last);
         }
         freed
     }
 
-    /// Joins what is held alike at both ends of a part.
-    fn join(&mut self, who: W, first: u64, last: u64) {
-        let before = self.0.range((who, 0)..(who, first)).next_back();
+    /// Merges the range `first..=last` with adjacent ranges of the same owner and mode.
+    fn merge_adjacent(&mut self, owner: W, first: u64, last: u64) {
+        let before = self.0.range((owner, 0)..(owner, first)).next_back();
         let before = before.map(|(&(_, from), part)| (from, *part));
         if let Some((from, part)) = before
-            && let Some(mine) = self.0.get(&(who, first)).copied()
+            && let Some(current) = self.0.get(&(owner, first)).copied()
             && part.last.checked_add(1) == Some(first)
-            && part.mode == mine.mode
+            && part.mode == current.mode
         {
-            self.0.remove(&(who, first));
-            self.0.insert((who, from), mine);
+            self.0.remove(&(owner, first));
+            self.0.insert((owner, from), current);
         }
         let Some(next) = last.checked_add(1) else { return };
-        let behind = self.0.get(&(who, next)).copied();
-        let mine = self.0.range_mut((who, 0)..=(who, last)).next_back();
-        if let (Some(behind), Some((_, mine))) = (behind, mine)
-            && behind.mode == mine.mode
+        let after = self.0.get(&(owner, next)).copied();
+        let current = self.0.range_mut((owner, 0)..=(owner, last)).next_back();
+        if let (Some(after), Some((_, current))) = (after, current)
+            && after.mode == current.mode
         {
-            mine.last = behind.last;
-            self.0.remove(&(who, next));
+            current.last = after.last;
+            self.0.remove(&(owner, next));
         }
     }
 
-    /// Takes away what others than those of `keep` hold.
+    /// Removes the locks of every owner for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(W) -> bool) {
-        self.0.retain(|(who, _), _| keep(*who));
+        self.0.retain(|(owner, _), _| keep(*owner));
     }
 
-    /// All that is held, by holder.
+    /// Iterates over all locks, ordered by owner.
     pub fn iter(&self) -> impl Iterator<Item = (W, Conflict)> {
-        self.0.iter().filter_map(|(&(who, first), part)| {
+        self.0.iter().filter_map(|(&(owner, first), part)| {
             let stretch = ByteRange::new(first, part.last)?;
-            Some((who, Conflict { stretch, mode: part.mode, process: part.process }))
+            Some((owner, Conflict { stretch, mode: part.mode, process: part.process }))
         })
     }
 
-    /// How many parts are held.
+    /// The number of locked ranges.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nobody holds anything.
+    /// Whether no range is locked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

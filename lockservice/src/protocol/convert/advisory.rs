@@ -1,14 +1,20 @@
-//! Advisory locks as messages, and back.
+//! Protobuf conversions for advisory locks.
 
-use super::{Odd, Read, mode_of, mode_to, option_of, some_mode_of};
+use super::{DecodeError, Decoded, decode_mode, decode_required_mode, encode_mode, required};
 use crate::protocol::{
-    advisory::{LockRequest, AdvisoryLockRow, LockOwner, LockOutcome, Conflict, WaitMode, ByteRange},
-    convert::id_of,
+    advisory::{
+        AdvisoryLockRow, ByteRange, Conflict, LockOutcome, LockOwner, LockRequest, WaitMode,
+    },
+    convert::decode_session_id,
     message::Ticket,
     proto,
 };
 
-pub(crate) fn claim_to(ticket: Ticket, claim: &LockRequest, patience: WaitMode) -> proto::Claim {
+pub(crate) fn encode_lock_request(
+    ticket: Ticket,
+    claim: &LockRequest,
+    wait_mode: WaitMode,
+) -> proto::Claim {
     proto::Claim {
         ticket: ticket.0,
         file: claim.file,
@@ -16,8 +22,8 @@ pub(crate) fn claim_to(ticket: Ticket, claim: &LockRequest, patience: WaitMode) 
         process: claim.process,
         first: claim.stretch.first(),
         last: claim.stretch.last(),
-        mode: mode_to(claim.mode),
-        patience: match patience {
+        mode: encode_mode(claim.mode),
+        patience: match wait_mode {
             WaitMode::Try => proto::Patience::Try,
             WaitMode::Wait => proto::Patience::Wait,
             WaitMode::Test => proto::Patience::Test,
@@ -25,28 +31,28 @@ pub(crate) fn claim_to(ticket: Ticket, claim: &LockRequest, patience: WaitMode) 
     }
 }
 
-fn stretch_of(first: u64, last: u64) -> Read<ByteRange> {
-    ByteRange::new(first, last).ok_or(Odd("bytes that end before they begin"))
+fn decode_byte_range(first: u64, last: u64) -> Decoded<ByteRange> {
+    ByteRange::new(first, last).ok_or(DecodeError("byte range ends before it starts"))
 }
 
-pub(crate) fn claim_of(claim: proto::Claim) -> Read<(Ticket, LockRequest, WaitMode)> {
-    let patience = match proto::Patience::try_from(claim.patience) {
+pub(crate) fn decode_lock_request(claim: proto::Claim) -> Decoded<(Ticket, LockRequest, WaitMode)> {
+    let wait_mode = match proto::Patience::try_from(claim.patience) {
         Ok(proto::Patience::Try) => WaitMode::Try,
         Ok(proto::Patience::Wait) => WaitMode::Wait,
         Ok(proto::Patience::Test) => WaitMode::Test,
-        Err(_) => return Err(Odd("an unknown patience")),
+        Err(_) => return Err(DecodeError("unknown wait mode")),
     };
-    let what = LockRequest {
+    let decoded = LockRequest {
         file: claim.file,
         by: LockOwner(claim.by),
         process: claim.process,
-        stretch: stretch_of(claim.first, claim.last)?,
-        mode: mode_of(claim.mode)?,
+        stretch: decode_byte_range(claim.first, claim.last)?,
+        mode: decode_mode(claim.mode)?,
     };
-    Ok((Ticket(claim.ticket), what, patience))
+    Ok((Ticket(claim.ticket), decoded, wait_mode))
 }
 
-pub(super) fn claimed_to(ticket: Ticket, claimed: &LockOutcome) -> proto::Claimed {
+pub(super) fn encode_outcome(ticket: Ticket, claimed: &LockOutcome) -> proto::Claimed {
     use proto::ClaimAnswer as P;
     let answer = match claimed {
         LockOutcome::Done => P::ClaimDone,
@@ -62,39 +68,39 @@ pub(super) fn claimed_to(ticket: Ticket, claimed: &LockOutcome) -> proto::Claime
             answer,
             first: stretch.first(),
             last: stretch.last(),
-            mode: mode_to(Some(*mode)),
+            mode: encode_mode(Some(*mode)),
             process: *process,
         },
         _ => proto::Claimed { ticket, answer, ..proto::Claimed::default() },
     }
 }
 
-pub(super) fn claimed_of(claimed: &proto::Claimed) -> Read<(Ticket, LockOutcome)> {
+pub(super) fn decode_outcome(claimed: &proto::Claimed) -> Decoded<(Ticket, LockOutcome)> {
     use proto::ClaimAnswer as P;
-    let what = match P::try_from(claimed.answer) {
+    let decoded = match P::try_from(claimed.answer) {
         Ok(P::ClaimDone) => LockOutcome::Done,
         Ok(P::ClaimBusy) => LockOutcome::Busy(Conflict {
-            stretch: stretch_of(claimed.first, claimed.last)?,
-            mode: some_mode_of(claimed.mode)?,
+            stretch: decode_byte_range(claimed.first, claimed.last)?,
+            mode: decode_required_mode(claimed.mode)?,
             process: claimed.process,
         }),
         Ok(P::ClaimDeadlock) => LockOutcome::Deadlock,
         Ok(P::ClaimCancelled) => LockOutcome::Cancelled,
         Ok(P::ClaimFull) => LockOutcome::Full,
-        Ok(P::ClaimUnknown) | Err(_) => return Err(Odd("an unknown answer to a claim")),
+        Ok(P::ClaimUnknown) | Err(_) => return Err(DecodeError("unknown advisory lock outcome")),
     };
-    Ok((Ticket(claimed.ticket), what))
+    Ok((Ticket(claimed.ticket), decoded))
 }
 
-pub(super) fn claim_row_to(row: &AdvisoryLockRow) -> proto::ClaimRow {
+pub(super) fn encode_advisory_row(row: &AdvisoryLockRow) -> proto::ClaimRow {
     proto::ClaimRow {
         session: row.session.0,
-        claim: Some(claim_to(Ticket(0), &row.claim, WaitMode::Try)),
+        claim: Some(encode_lock_request(Ticket(0), &row.claim, WaitMode::Try)),
         waits: row.waits,
     }
 }
 
-pub(super) fn claim_row_of(row: proto::ClaimRow) -> Read<AdvisoryLockRow> {
-    let (_, claim, _) = claim_of(option_of(row.claim)?)?;
-    Ok(AdvisoryLockRow { session: id_of(row.session)?, claim, waits: row.waits })
+pub(super) fn decode_advisory_row(row: proto::ClaimRow) -> Decoded<AdvisoryLockRow> {
+    let (_, claim, _) = decode_lock_request(required(row.claim)?)?;
+    Ok(AdvisoryLockRow { session: decode_session_id(row.session)?, claim, waits: row.waits })
 }

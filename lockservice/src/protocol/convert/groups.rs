@@ -1,46 +1,48 @@
-//! What is said about shards and lock groups, as messages and back. Numbers of groups are checked here;
-//! how much a message may hold the transport bounds.
+//! Protobuf conversions for shards and lock groups.
+//!
+//! Decoding validates group numbers. The transport limits the message size.
 
 use super::{
-    Odd, Read, acquire_of, held_to, helds_of, id_of, option_of, owner_of, owner_to, span_of,
+    DecodeError, Decoded, decode_acquire, decode_held_list, decode_owner, decode_session_id,
+    decode_span, encode_held, encode_owner, required,
 };
 use crate::protocol::{
     group::{LockGroup, MoveId, Shard},
     message::{
-        Acquire, LockOp, Assignment, LocksToRecover, GroupCommand, GroupReply, GroupRow, LoadRow, SessionUpdate, GroupPart,
-        ShardView,
+        Acquire, Assignment, GroupCommand, GroupPart, GroupReply, GroupRow, LoadRow, LockOp,
+        LocksToRecover, SessionUpdate, ShardView,
     },
     name::{Grant, Name, SessionId},
     proto,
 };
 
-pub(crate) fn group_of(number: u32) -> Read<LockGroup> {
-    u8::try_from(number).ok().and_then(LockGroup::new).ok_or(Odd("no such lock group"))
+pub(crate) fn decode_group(number: u32) -> Decoded<LockGroup> {
+    u8::try_from(number).ok().and_then(LockGroup::new).ok_or(DecodeError("no such lock group"))
 }
 
-pub(crate) fn at_to(group: LockGroup, by: MoveId) -> proto::GroupAt {
+pub(crate) fn encode_group_at(group: LockGroup, by: MoveId) -> proto::GroupAt {
     proto::GroupAt { group: u32::from(group.number()), by: by.0 }
 }
 
-pub(crate) fn at_of(at: Option<proto::GroupAt>) -> Read<(LockGroup, MoveId)> {
-    let at = option_of(at)?;
-    Ok((group_of(at.group)?, MoveId(at.by)))
+pub(crate) fn decode_group_at(at: Option<proto::GroupAt>) -> Decoded<(LockGroup, MoveId)> {
+    let at = required(at)?;
+    Ok((decode_group(at.group)?, MoveId(at.by)))
 }
 
-pub(crate) fn view_to(view: &ShardView) -> proto::View {
-    let here = view.here.iter().map(|(group, by)| at_to(*group, *by)).collect();
+pub(crate) fn encode_view(view: &ShardView) -> proto::View {
+    let here = view.here.iter().map(|(group, by)| encode_group_at(*group, *by)).collect();
     proto::View { shards: view.shards, here }
 }
 
-pub(crate) fn view_of(view: proto::View) -> Read<ShardView> {
-    let here = view.here.into_iter().map(|at| at_of(Some(at))).collect::<Read<_>>()?;
+pub(crate) fn decode_view(view: proto::View) -> Decoded<ShardView> {
+    let here = view.here.into_iter().map(|at| decode_group_at(Some(at))).collect::<Decoded<_>>()?;
     if view.shards > Shard::MAX_COUNT {
-        return Err(Odd("too many shards"));
+        return Err(DecodeError("too many shards"));
     }
     Ok(ShardView { shards: view.shards, here })
 }
 
-pub(crate) fn waiter_to(number: u64, session: SessionId, ask: &Acquire) -> proto::Waiter {
+pub(crate) fn encode_waiter(number: u64, session: SessionId, ask: &Acquire) -> proto::Waiter {
     let acquire = match (&LockOp::Acquire(*ask)).into() {
         proto::Ask { ask: Some(proto::ask::Ask::Acquire(acquire)) } => Some(acquire),
         proto::Ask { .. } => None,
@@ -48,9 +50,9 @@ pub(crate) fn waiter_to(number: u64, session: SessionId, ask: &Acquire) -> proto
     proto::Waiter { number, session: session.0, acquire }
 }
 
-pub(crate) fn waiter_of(waiter: proto::Waiter) -> Read<(u64, SessionId, Acquire)> {
-    let ask = acquire_of(option_of(waiter.acquire)?)?;
-    Ok((waiter.number, id_of(waiter.session)?, ask))
+pub(crate) fn decode_waiter(waiter: proto::Waiter) -> Decoded<(u64, SessionId, Acquire)> {
+    let ask = decode_acquire(required(waiter.acquire)?)?;
+    Ok((waiter.number, decode_session_id(waiter.session)?, ask))
 }
 
 impl From<&GroupPart> for proto::GroupPart {
@@ -59,11 +61,11 @@ impl From<&GroupPart> for proto::GroupPart {
             crate::protocol::name::Span,
             Vec<crate::protocol::message::Owner>,
         )| {
-            let owners = owners.iter().copied().map(owner_to).collect();
+            let owners = owners.iter().copied().map(encode_owner).collect();
             proto::GroupPiece { span: Some((*span).into()), owners }
         };
         let waiters =
-            part.waiters.iter().map(|(place, session, ask)| waiter_to(*place, *session, ask));
+            part.waiters.iter().map(|(place, session, ask)| encode_waiter(*place, *session, ask));
         Self {
             from: part.from.0,
             to: part.to.0,
@@ -74,57 +76,58 @@ impl From<&GroupPart> for proto::GroupPart {
     }
 }
 
-pub(crate) fn part_of(part: proto::GroupPart) -> Read<GroupPart> {
+pub(crate) fn decode_part(part: proto::GroupPart) -> Decoded<GroupPart> {
     let piece = |piece: proto::GroupPiece| {
-        let owners = piece.owners.into_iter().map(owner_of).collect::<Read<Vec<_>>>()?;
+        let owners = piece.owners.into_iter().map(decode_owner).collect::<Decoded<Vec<_>>>()?;
         let exclusive =
             owners.iter().any(|owner| owner.mode == crate::protocol::name::Mode::Exclusive);
         if owners.is_empty() || (exclusive && owners.len() > 1) {
-            return Err(Odd("a piece that nobody holds, or conflicting owners"));
+            return Err(DecodeError("span has no owner or conflicting owners"));
         }
-        Ok((span_of(piece.span)?, owners))
+        Ok((decode_span(piece.span)?, owners))
     };
     Ok(GroupPart {
         from: Name(part.from),
         to: Name(part.to),
-        pieces: part.pieces.into_iter().map(piece).collect::<Read<_>>()?,
-        waiters: part.waiters.into_iter().map(waiter_of).collect::<Read<_>>()?,
+        pieces: part.pieces.into_iter().map(piece).collect::<Decoded<_>>()?,
+        waiters: part.waiters.into_iter().map(decode_waiter).collect::<Decoded<_>>()?,
         newest: Grant(part.newest),
     })
 }
 
-fn ids_to(sessions: &[SessionId]) -> Vec<u64> {
+fn encode_session_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
 
-fn ids_of(sessions: Vec<u64>) -> Read<Vec<SessionId>> {
-    sessions.into_iter().map(id_of).collect()
+fn decode_session_ids(sessions: Vec<u64>) -> Decoded<Vec<SessionId>> {
+    sessions.into_iter().map(decode_session_id).collect()
 }
 
-fn news_to(news: &SessionUpdate) -> proto::News {
-    let fresh = news
+fn encode_session_update(update: &SessionUpdate) -> proto::News {
+    let fresh = update
         .fresh
         .iter()
         .map(|(session, live)| proto::FreshSession { session: session.0, live: *live });
     proto::News {
-        after: news.after.0,
-        until: news.until.0,
+        after: update.after.0,
+        until: update.until.0,
         fresh: fresh.collect(),
-        died: ids_to(&news.died),
-        ended: ids_to(&news.ended),
-        newest: news.newest.0,
+        died: encode_session_ids(&update.died),
+        ended: encode_session_ids(&update.ended),
+        newest: update.newest.0,
     }
 }
 
-fn news_of(news: proto::News) -> Read<SessionUpdate> {
-    let fresh = news.fresh.into_iter().map(|fresh| Ok((id_of(fresh.session)?, fresh.live)));
+fn decode_session_update(update: proto::News) -> Decoded<SessionUpdate> {
+    let fresh =
+        update.fresh.into_iter().map(|fresh| Ok((decode_session_id(fresh.session)?, fresh.live)));
     Ok(SessionUpdate {
-        after: SessionId(news.after),
-        until: SessionId(news.until),
-        fresh: fresh.collect::<Read<_>>()?,
-        died: ids_of(news.died)?,
-        ended: ids_of(news.ended)?,
-        newest: Grant(news.newest),
+        after: SessionId(update.after),
+        until: SessionId(update.until),
+        fresh: fresh.collect::<Decoded<_>>()?,
+        died: decode_session_ids(update.died)?,
+        ended: decode_session_ids(update.ended)?,
+        newest: Grant(update.newest),
     })
 }
 
@@ -136,43 +139,45 @@ impl From<&GroupCommand> for proto::GroupCommand {
             GroupCommand::Move { group, to } => {
                 P::Move(proto::MoveGroup { group: u32::from(group.number()), to: to.0 })
             }
-            GroupCommand::Placed { group, by } => P::Placed(at_to(*group, *by)),
+            GroupCommand::Placed { group, by } => P::Placed(encode_group_at(*group, *by)),
             GroupCommand::Ended(sessions) => {
-                P::Ended(proto::Sessions { sessions: ids_to(sessions) })
+                P::Ended(proto::Sessions { sessions: encode_session_ids(sessions) })
             }
-            GroupCommand::News(news) => P::News(news_to(news)),
-            GroupCommand::Freeze { group, by } => P::Freeze(at_to(*group, *by)),
+            GroupCommand::News(update) => P::News(encode_session_update(update)),
+            GroupCommand::Freeze { group, by } => P::Freeze(encode_group_at(*group, *by)),
             GroupCommand::Adopt { group, by, part } => P::Adopt(proto::AdoptGroup {
-                group: Some(at_to(*group, *by)),
+                group: Some(encode_group_at(*group, *by)),
                 part: Some(part.into()),
             }),
-            GroupCommand::Forget { group, by } => P::Forget(at_to(*group, *by)),
+            GroupCommand::Forget { group, by } => P::Forget(encode_group_at(*group, *by)),
         };
         Self { command: Some(command) }
     }
 }
 
-pub(crate) fn command_of(command: proto::GroupCommand) -> Read<GroupCommand> {
+pub(crate) fn decode_group_command(command: proto::GroupCommand) -> Decoded<GroupCommand> {
     use proto::group_command::Command as P;
-    Ok(match option_of(command.command)? {
+    Ok(match required(command.command)? {
         P::Shards(shards) => GroupCommand::Shards(shards),
-        P::Move(moved) => GroupCommand::Move { group: group_of(moved.group)?, to: Shard(moved.to) },
+        P::Move(moved) => {
+            GroupCommand::Move { group: decode_group(moved.group)?, to: Shard(moved.to) }
+        }
         P::Placed(at) => {
-            let (group, by) = at_of(Some(at))?;
+            let (group, by) = decode_group_at(Some(at))?;
             GroupCommand::Placed { group, by }
         }
-        P::Ended(sessions) => GroupCommand::Ended(ids_of(sessions.sessions)?),
-        P::News(news) => GroupCommand::News(news_of(news)?),
+        P::Ended(sessions) => GroupCommand::Ended(decode_session_ids(sessions.sessions)?),
+        P::News(update) => GroupCommand::News(decode_session_update(update)?),
         P::Freeze(at) => {
-            let (group, by) = at_of(Some(at))?;
+            let (group, by) = decode_group_at(Some(at))?;
             GroupCommand::Freeze { group, by }
         }
         P::Adopt(adopt) => {
-            let (group, by) = at_of(adopt.group)?;
-            GroupCommand::Adopt { group, by, part: part_of(option_of(adopt.part)?)? }
+            let (group, by) = decode_group_at(adopt.group)?;
+            GroupCommand::Adopt { group, by, part: decode_part(required(adopt.part)?)? }
         }
         P::Forget(at) => {
-            let (group, by) = at_of(Some(at))?;
+            let (group, by) = decode_group_at(Some(at))?;
             GroupCommand::Forget { group, by }
         }
     })
@@ -191,9 +196,9 @@ impl From<GroupReply> for proto::GroupReply {
     }
 }
 
-pub(crate) fn reply_of(reply: proto::GroupReply) -> Read<GroupReply> {
+pub(crate) fn decode_group_reply(reply: proto::GroupReply) -> Decoded<GroupReply> {
     use proto::group_reply::Reply as P;
-    Ok(match option_of(reply.reply)? {
+    Ok(match required(reply.reply)? {
         P::Done(_) => GroupReply::Done,
         P::Refused(_) => GroupReply::Refused,
         P::Needs(name) => GroupReply::Needs(Name(name)),
@@ -222,22 +227,22 @@ impl From<&Assignment> for proto::Assignment {
     }
 }
 
-pub(crate) fn assignment_of(assignment: proto::Assignment) -> Read<Assignment> {
+pub(crate) fn decode_assignment(assignment: proto::Assignment) -> Decoded<Assignment> {
     let row = |row: proto::GroupRow| {
         Ok(GroupRow {
-            group: group_of(row.group)?,
+            group: decode_group(row.group)?,
             shard: Shard(row.shard),
             by: MoveId(row.by),
             moving: row.moving.then_some((Shard(row.to), MoveId(row.r#move))),
         })
     };
     if assignment.shards == 0 || assignment.shards > Shard::MAX_COUNT {
-        return Err(Odd("no shards, or too many"));
+        return Err(DecodeError("shard count is out of range"));
     }
     Ok(Assignment {
         shards: assignment.shards,
         newest: MoveId(assignment.newest),
-        groups: assignment.groups.into_iter().map(row).collect::<Read<_>>()?,
+        groups: assignment.groups.into_iter().map(row).collect::<Decoded<_>>()?,
     })
 }
 
@@ -248,21 +253,21 @@ impl From<&LoadRow> for proto::LoadRow {
     }
 }
 
-pub(crate) fn loads_of(loads: proto::Loads) -> Read<Vec<LoadRow>> {
+pub(crate) fn decode_loads(loads: proto::Loads) -> Decoded<Vec<LoadRow>> {
     let row = |row: proto::LoadRow| {
-        let group = group_of(row.group)?;
+        let group = decode_group(row.group)?;
         Ok(LoadRow { group, spans: row.spans, waiters: row.waiters, asked: row.asked })
     };
     loads.rows.into_iter().map(row).collect()
 }
 
-pub(crate) fn estate_to(estate: &LocksToRecover) -> proto::Estate {
-    let held = estate.held.iter().map(held_to).collect();
-    let here = estate.here.iter().map(|group| u32::from(group.number())).collect();
-    proto::Estate { held, newest: estate.newest.0, here }
+pub(crate) fn encode_locks_to_recover(locks: &LocksToRecover) -> proto::Estate {
+    let held = locks.held.iter().map(encode_held).collect();
+    let here = locks.here.iter().map(|group| u32::from(group.number())).collect();
+    proto::Estate { held, newest: locks.newest.0, here }
 }
 
-pub(crate) fn estate_of(estate: &proto::Estate) -> Read<LocksToRecover> {
-    let here = estate.here.iter().map(|group| group_of(*group)).collect::<Read<_>>()?;
-    Ok(LocksToRecover { held: helds_of(&estate.held)?, here, newest: Grant(estate.newest) })
+pub(crate) fn decode_locks_to_recover(locks: &proto::Estate) -> Decoded<LocksToRecover> {
+    let here = locks.here.iter().map(|group| decode_group(*group)).collect::<Decoded<_>>()?;
+    Ok(LocksToRecover { held: decode_held_list(&locks.held)?, here, newest: Grant(locks.newest) })
 }

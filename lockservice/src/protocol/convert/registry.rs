@@ -1,19 +1,19 @@
-//! Between the generated messages and ours. What came from outside is checked here.
+//! Protobuf conversions for the registry. Decoding validates paths, sizes and enum values.
 
 use crate::protocol::{
-    convert::{Odd, Read, option_of},
+    convert::{DecodeError, Decoded, required},
     message::registry::{
-        QueryResults, Change, OpResults, OpOutput, ChangeKind, MAX_NODE_DATA_LEN, CreateOptions, Node, Op, Query,
-        NodeError, Revision, Scope, Stat, WatchBatch, WatchSpec, QueryKind,
+        Change, ChangeKind, CreateOptions, MAX_NODE_DATA_LEN, Node, NodeError, Op, OpOutput,
+        OpResults, Query, QueryKind, QueryResults, Revision, Scope, Stat, WatchBatch, WatchSpec,
     },
     name::SessionId,
     path::NodePath,
     proto,
-    store::MOST_ASKED,
+    store::MAX_BATCH_LEN,
 };
 
-pub(crate) fn path_of(text: String) -> Read<NodePath> {
-    NodePath::new(text).map_err(|_| Odd("a path of the registry that is none"))
+pub(crate) fn decode_path(text: String) -> Decoded<NodePath> {
+    NodePath::new(text).map_err(|_| DecodeError("invalid registry path"))
 }
 
 impl From<&Op> for proto::NodeOp {
@@ -40,33 +40,39 @@ impl From<&Op> for proto::NodeOp {
     }
 }
 
-fn op_of(op: proto::NodeOp) -> Read<Op> {
+fn decode_op(op: proto::NodeOp) -> Decoded<Op> {
     use proto::node_op::Op as P;
     let data = |data: Vec<u8>| {
-        if data.len() > MAX_NODE_DATA_LEN { Err(Odd("a node too large")) } else { Ok(data.into()) }
+        if data.len() > MAX_NODE_DATA_LEN {
+            Err(DecodeError("node data is too large"))
+        } else {
+            Ok(data.into())
+        }
     };
-    Ok(match option_of(op.op)? {
+    Ok(match required(op.op)? {
         P::Create(create) => Op::Create {
-            path: path_of(create.path)?,
+            path: decode_path(create.path)?,
             data: data(create.data)?,
             make: CreateOptions { ephemeral: create.ephemeral, sequential: create.sequential },
             version: create.version,
         },
-        P::Delete(delete) => Op::Delete { path: path_of(delete.path)?, version: delete.version },
+        P::Delete(delete) => {
+            Op::Delete { path: decode_path(delete.path)?, version: delete.version }
+        }
         P::Set(set) => {
-            Op::Set { path: path_of(set.path)?, data: data(set.data)?, version: set.version }
+            Op::Set { path: decode_path(set.path)?, data: data(set.data)?, version: set.version }
         }
     })
 }
 
-pub(crate) fn ops_of(ops: Vec<proto::NodeOp>) -> Read<Vec<Op>> {
-    if ops.len() > MOST_ASKED {
-        return Err(Odd("more changes of the registry than one call may ask for"));
+pub(crate) fn decode_ops(ops: Vec<proto::NodeOp>) -> Decoded<Vec<Op>> {
+    if ops.len() > MAX_BATCH_LEN {
+        return Err(DecodeError("too many registry operations in one call"));
     }
-    ops.into_iter().map(op_of).collect()
+    ops.into_iter().map(decode_op).collect()
 }
 
-pub(crate) fn stat_to(stat: &Stat) -> proto::NodeStat {
+pub(crate) fn encode_stat(stat: &Stat) -> proto::NodeStat {
     proto::NodeStat {
         created: stat.created.0,
         changed: stat.changed.0,
@@ -77,8 +83,8 @@ pub(crate) fn stat_to(stat: &Stat) -> proto::NodeStat {
     }
 }
 
-pub(crate) fn stat_of(stat: Option<proto::NodeStat>) -> Read<Stat> {
-    let stat = option_of(stat)?;
+pub(crate) fn decode_stat(stat: Option<proto::NodeStat>) -> Decoded<Stat> {
+    let stat = required(stat)?;
     Ok(Stat {
         created: Revision(stat.created),
         changed: Revision(stat.changed),
@@ -89,9 +95,9 @@ pub(crate) fn stat_of(stat: Option<proto::NodeStat>) -> Read<Stat> {
     })
 }
 
-fn refusal_to(refusal: NodeError) -> proto::NodeRefusal {
+fn encode_node_error(error: NodeError) -> proto::NodeRefusal {
     use proto::RefusalKind as K;
-    let (kind, version) = match refusal {
+    let (kind, version) = match error {
         NodeError::NoNode => (K::NoNode, 0),
         NodeError::NoParent => (K::NoParent, 0),
         NodeError::Exists => (K::Exists, 0),
@@ -103,17 +109,17 @@ fn refusal_to(refusal: NodeError) -> proto::NodeRefusal {
     proto::NodeRefusal { kind: kind as i32, version }
 }
 
-fn refusal_of(refusal: proto::NodeRefusal) -> Read<NodeError> {
+fn decode_node_error(error: proto::NodeRefusal) -> Decoded<NodeError> {
     use proto::RefusalKind as K;
-    Ok(match K::try_from(refusal.kind) {
+    Ok(match K::try_from(error.kind) {
         Ok(K::NoNode) => NodeError::NoNode,
         Ok(K::NoParent) => NodeError::NoParent,
         Ok(K::Exists) => NodeError::Exists,
         Ok(K::NotEmpty) => NodeError::NotEmpty,
-        Ok(K::Version) => NodeError::Version(refusal.version),
+        Ok(K::Version) => NodeError::Version(error.version),
         Ok(K::Forbidden) => NodeError::Forbidden,
         Ok(K::TooLarge) => NodeError::TooLarge,
-        Ok(K::RefusalUnknown) | Err(_) => return Err(Odd("an unknown refusal")),
+        Ok(K::RefusalUnknown) | Err(_) => return Err(DecodeError("unknown node error")),
     })
 }
 
@@ -124,54 +130,56 @@ impl From<&OpResults> for proto::TreeChanged {
             result: Some(match result {
                 Ok(done) => P::Done(proto::NodeDone {
                     path: done.path.to_string(),
-                    stat: Some(stat_to(&done.stat)),
+                    stat: Some(encode_stat(&done.stat)),
                 }),
-                Err(refusal) => P::Refused(refusal_to(*refusal)),
+                Err(error) => P::Refused(encode_node_error(*error)),
             }),
         };
         Self { revision: changed.revision.0, results: changed.results.iter().map(result).collect() }
     }
 }
 
-pub(crate) fn changed_of(changed: proto::TreeChanged) -> Read<OpResults> {
+pub(crate) fn decode_op_results(changed: proto::TreeChanged) -> Decoded<OpResults> {
     use proto::node_result::Result as P;
     let result = |result: proto::NodeResult| {
-        Ok(match option_of(result.result)? {
-            P::Done(done) => Ok(OpOutput { path: path_of(done.path)?, stat: stat_of(done.stat)? }),
-            P::Refused(refusal) => Err(refusal_of(refusal)?),
+        Ok(match required(result.result)? {
+            P::Done(done) => {
+                Ok(OpOutput { path: decode_path(done.path)?, stat: decode_stat(done.stat)? })
+            }
+            P::Refused(error) => Err(decode_node_error(error)?),
         })
     };
     Ok(OpResults {
         revision: Revision(changed.revision),
-        results: changed.results.into_iter().map(result).collect::<Read<_>>()?,
+        results: changed.results.into_iter().map(result).collect::<Decoded<_>>()?,
     })
 }
 
 impl From<&Query> for proto::NodeQuestion {
-    fn from(question: &Query) -> Self {
-        let what = match question.what {
+    fn from(query: &Query) -> Self {
+        let what = match query.what {
             QueryKind::Stat => proto::NodeWhat::Stat,
             QueryKind::Data => proto::NodeWhat::Data,
             QueryKind::Children => proto::NodeWhat::Children,
         };
-        Self { path: question.path.to_string(), what: what as i32, version: question.version }
+        Self { path: query.path.to_string(), what: what as i32, version: query.version }
     }
 }
 
-pub(crate) fn questions_of(questions: Vec<proto::NodeQuestion>) -> Read<Vec<Query>> {
-    if questions.len() > MOST_ASKED {
-        return Err(Odd("more questions to the registry than one call may ask"));
+pub(crate) fn decode_queries(queries: Vec<proto::NodeQuestion>) -> Decoded<Vec<Query>> {
+    if queries.len() > MAX_BATCH_LEN {
+        return Err(DecodeError("too many registry queries in one call"));
     }
-    let question = |question: proto::NodeQuestion| {
-        let what = match proto::NodeWhat::try_from(question.what) {
+    let query = |query: proto::NodeQuestion| {
+        let what = match proto::NodeWhat::try_from(query.what) {
             Ok(proto::NodeWhat::Stat) => QueryKind::Stat,
             Ok(proto::NodeWhat::Data) => QueryKind::Data,
             Ok(proto::NodeWhat::Children) => QueryKind::Children,
-            Err(_) => return Err(Odd("an unknown question")),
+            Err(_) => return Err(DecodeError("unknown query kind")),
         };
-        Ok(Query { path: path_of(question.path)?, what, version: question.version })
+        Ok(Query { path: decode_path(query.path)?, what, version: query.version })
     };
-    questions.into_iter().map(question).collect()
+    queries.into_iter().map(query).collect()
 }
 
 impl From<QueryResults> for proto::TreeAnswers {
@@ -180,11 +188,11 @@ impl From<QueryResults> for proto::TreeAnswers {
         let answer = |answer: Result<Node, NodeError>| proto::NodeAnswer {
             answer: Some(match answer {
                 Ok(node) => P::Node(proto::NodeFound {
-                    stat: Some(stat_to(&node.stat)),
+                    stat: Some(encode_stat(&node.stat)),
                     data: node.data.to_vec(),
                     children: node.children,
                 }),
-                Err(refusal) => P::Refused(refusal_to(refusal)),
+                Err(error) => P::Refused(encode_node_error(error)),
             }),
         };
         Self {
@@ -194,21 +202,21 @@ impl From<QueryResults> for proto::TreeAnswers {
     }
 }
 
-pub(crate) fn answers_of(answers: proto::TreeAnswers) -> Read<QueryResults> {
+pub(crate) fn decode_query_results(answers: proto::TreeAnswers) -> Decoded<QueryResults> {
     use proto::node_answer::Answer as P;
     let answer = |answer: proto::NodeAnswer| {
-        Ok(match option_of(answer.answer)? {
+        Ok(match required(answer.answer)? {
             P::Node(node) => Ok(Node {
-                stat: stat_of(node.stat)?,
+                stat: decode_stat(node.stat)?,
                 data: node.data.into(),
                 children: node.children,
             }),
-            P::Refused(refusal) => Err(refusal_of(refusal)?),
+            P::Refused(error) => Err(decode_node_error(error)?),
         })
     };
     Ok(QueryResults {
         revision: Revision(answers.revision),
-        results: answers.answers.into_iter().map(answer).collect::<Read<_>>()?,
+        results: answers.answers.into_iter().map(answer).collect::<Decoded<_>>()?,
     })
 }
 
@@ -228,18 +236,18 @@ impl From<&WatchSpec> for proto::WatchTree {
     }
 }
 
-pub(crate) fn watching_of(watch: proto::WatchTree) -> Read<WatchSpec> {
+pub(crate) fn decode_watch_spec(watch: proto::WatchTree) -> Decoded<WatchSpec> {
     let scope = match proto::WatchScope::try_from(watch.scope) {
         Ok(proto::WatchScope::OneNode) => Scope::Node,
         Ok(proto::WatchScope::ItsChildren) => Scope::Children,
         Ok(proto::WatchScope::AllBelow) => Scope::Below,
-        Err(_) => return Err(Odd("an unknown scope of a watch")),
+        Err(_) => return Err(DecodeError("unknown watch scope")),
     };
-    Ok(WatchSpec { path: path_of(watch.path)?, scope, since: watch.since.map(Revision) })
+    Ok(WatchSpec { path: decode_path(watch.path)?, scope, since: watch.since.map(Revision) })
 }
 
 impl From<&WatchBatch> for proto::TreeTidings {
-    fn from(tidings: &WatchBatch) -> Self {
+    fn from(batch: &WatchBatch) -> Self {
         let change = |change: &Change| proto::NodeChange {
             revision: change.revision.0,
             path: change.path.to_string(),
@@ -250,24 +258,24 @@ impl From<&WatchBatch> for proto::TreeTidings {
                 ChangeKind::Resumed => proto::NodeHappened::Resumed,
             } as i32,
         };
-        Self { tide: tidings.tide.0, changes: tidings.changes.iter().map(change).collect() }
+        Self { tide: batch.tide.0, changes: batch.changes.iter().map(change).collect() }
     }
 }
 
-pub(crate) fn tidings_of(tidings: proto::TreeTidings) -> Read<WatchBatch> {
+pub(crate) fn decode_watch_batch(batch: proto::TreeTidings) -> Decoded<WatchBatch> {
     let change = |change: proto::NodeChange| {
         let happened = match proto::NodeHappened::try_from(change.happened) {
             Ok(proto::NodeHappened::Created) => ChangeKind::Created,
             Ok(proto::NodeHappened::WasSet) => ChangeKind::Set,
             Ok(proto::NodeHappened::Deleted) => ChangeKind::Deleted,
             Ok(proto::NodeHappened::Resumed) => ChangeKind::Resumed,
-            Err(_) => return Err(Odd("an unknown change of a node")),
+            Err(_) => return Err(DecodeError("unknown change kind")),
         };
-        let (revision, path) = (Revision(change.revision), path_of(change.path)?);
+        let (revision, path) = (Revision(change.revision), decode_path(change.path)?);
         Ok(Change { revision, path, happened })
     };
     Ok(WatchBatch {
-        tide: Revision(tidings.tide),
-        changes: tidings.changes.into_iter().map(change).collect::<Read<_>>()?,
+        tide: Revision(batch.tide),
+        changes: batch.changes.into_iter().map(change).collect::<Decoded<_>>()?,
     })
 }

@@ -1,5 +1,7 @@
-//! What shards and coordinators say to each other about sessions and lock groups. Every command here can be
-//! repeated, also late and by a leader that was deposed: it takes effect once or not at all.
+//! Messages between shards about sessions and lock groups.
+//!
+//! Every command is idempotent, even when it arrives late or comes from a deposed leader. A move
+//! transfers a group from its *source* shard to its *destination* shard.
 
 use crate::protocol::{
     group::{LockGroup, MoveId, Shard},
@@ -7,32 +9,32 @@ use crate::protocol::{
     name::{Grant, Held, Name, SessionId, Span},
 };
 
-/// What a shard serves, as the first event of a stream says it.
+/// The groups that a shard serves, as reported in a snapshot event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardView {
-    /// How many shards there are; 0 if this shard does not know.
+    /// The number of shards, or 0 if this shard does not know.
     pub shards: u32,
     /// The groups that are served here, each with the move that brought it.
     pub here: Vec<(LockGroup, MoveId)>,
 }
 
-/// A part of the state of a group on its way to another shard.
+/// One page of a group's state, transferred to the destination shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupPart {
-    /// The first name that it tells of.
+    /// The first name covered.
     pub from: Name,
-    /// The name behind the last; [`Name`] `u64::MAX` at the end.
+    /// The end of the covered range, exclusive. `u64::MAX` marks the last page.
     pub to: Name,
-    /// Who holds what of the names between.
+    /// The held spans in the range, with their holders.
     pub pieces: Vec<(Span, Vec<Owner>)>,
-    /// Who waits for a need that begins there: the place of each, and what it asked.
+    /// The waiters whose `need` starts in the range: queue position, session and request.
     pub waiters: Vec<(u64, SessionId, Acquire)>,
-    /// The newest number of a grant where it comes from.
+    /// The highest grant number on the source shard.
     pub newest: Grant,
 }
 
 impl GroupPart {
-    /// One that says nothing: it asks how far the gaining shard is.
+    /// An empty page, used to query the destination shard's progress.
     #[must_use]
     pub const fn probe() -> Self {
         let (from, to) = (Name(0), Name(0));
@@ -40,129 +42,131 @@ impl GroupPart {
     }
 }
 
-/// What home tells another shard of sessions.
+/// The home shard's report to another shard of sessions that opened, died or ended.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SessionUpdate {
-    /// The newest session that the shard has met, as home believes.
+    /// The newest session that the receiver last acknowledged.
     pub after: SessionId,
-    /// The newest session that there is.
+    /// The newest session opened so far.
     pub until: SessionId,
-    /// The sessions between them that have not come to their end, and whether each lives. Counts only
-    /// if `after` is right: so a late message never brings back one that is long gone.
+    /// The sessions in `after + 1..=until` that have not ended, and whether each is live. Applied
+    /// only if `after` matches the receiver's state, so a late message cannot revive an ended
+    /// session.
     pub fresh: Vec<(SessionId, bool)>,
     /// Sessions that died.
     pub died: Vec<SessionId>,
-    /// Sessions that have come to their end, recovery included: their locks pass on.
+    /// Sessions that closed or were recovered. Their locks are released.
     pub ended: Vec<SessionId>,
-    /// The highest number of a grant that an ended one was given, or more.
+    /// An upper bound of the grant numbers given to the ended sessions.
     pub newest: Grant,
 }
 
-/// An entry of the log of a shard that is about groups.
+/// A log command about shards and lock groups. Each variant names the shard that applies it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
-    /// Home: there are so many shards. Fewer than before is refused; more begins to spread the groups.
+    /// Home: sets the shard count. A decrease is refused; an increase starts rebalancing the
+    /// groups.
     Shards(u32),
-    /// Home: a group is to be moved.
+    /// Home: starts moving a group.
     Move {
-        /// Which.
+        /// The group.
         group: LockGroup,
-        /// Where to.
+        /// The destination shard.
         to: Shard,
     },
-    /// Home: a move is done.
+    /// Home: records that a move is complete.
     Placed {
-        /// Which group.
+        /// The group.
         group: LockGroup,
-        /// By which move.
+        /// The move.
         by: MoveId,
     },
-    /// Home: all shards know that these sessions have come to their end.
+    /// Home: drops these ended sessions, which every shard has acknowledged.
     Ended(Vec<SessionId>),
-    /// Another shard: what became of sessions.
+    /// Other shards: applies a session update.
     News(SessionUpdate),
-    /// The losing shard: the group is served no more.
+    /// Source: stops serving the group.
     Freeze {
-        /// Which.
+        /// The group.
         group: LockGroup,
-        /// By which move.
+        /// The move.
         by: MoveId,
     },
-    /// The gaining shard: a part of the group's state; with the last one it begins to serve it.
+    /// Destination: installs one page of the group's state, and starts serving after the last.
     Adopt {
-        /// Which.
+        /// The group.
         group: LockGroup,
-        /// By which move.
+        /// The move.
         by: MoveId,
-        /// The part.
+        /// The page.
         part: GroupPart,
     },
-    /// The losing shard: what is left of the group is forgotten.
+    /// Source: discards the group's state.
     Forget {
-        /// Which.
+        /// The group.
         group: LockGroup,
-        /// By which move.
+        /// The move.
         by: MoveId,
     },
 }
 
-/// What a shard answers about groups.
+/// The result of a [`GroupCommand`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GroupReply {
-    /// Done, now or before.
+    /// The command was applied, now or by an earlier attempt.
     Done,
-    /// It cannot be; for a freeze: a lock spans several groups.
+    /// The command is not valid in this state. For a freeze: a lock crosses group boundaries.
     Refused,
-    /// The gaining shard needs the state from this name on.
+    /// The destination shard needs the page that starts at this name.
     Needs(Name),
-    /// The newest session that the shard has met is this one: tell it of the others first.
+    /// The newest session that the shard knows. Later sessions must be announced first.
     Met(SessionId),
 }
 
-/// Where a group lies.
+/// The placement of one group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupRow {
-    /// Which.
+    /// The group.
     pub group: LockGroup,
-    /// At which shard.
+    /// The shard that has the group.
     pub shard: Shard,
-    /// The move that brought it there.
+    /// The move that brought the group there.
     pub by: MoveId,
-    /// A move that is under way: where to, and its number.
+    /// The destination and ID of a move in progress.
     pub moving: Option<(Shard, MoveId)>,
 }
 
-/// The assignment of all groups, as home records it.
+/// The placement of all groups, as recorded by the home shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Assignment {
-    /// How many shards there are.
+    /// The number of shards.
     pub shards: u32,
-    /// The number of the last move that began.
+    /// The most recently started move.
     pub newest: MoveId,
     /// Every group.
     pub groups: Vec<GroupRow>,
 }
 
-/// How much a shard has to do with a group.
+/// The load that one group puts on its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LoadRow {
-    /// Which.
+    /// The group.
     pub group: LockGroup,
-    /// Spans of it that are held.
+    /// The number of held spans.
     pub spans: u64,
-    /// Who waits for it.
+    /// The number of waiting acquires.
     pub waiters: u64,
-    /// Requests for names of it since its leader came to lead.
+    /// The number of requests during the current leader's term.
     pub asked: u64,
 }
 
-/// What a dead session holds at a shard.
+/// A dead session's locks on one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocksToRecover {
-    /// All that it holds there of groups that are served there.
+    /// The session's locks in the groups that the shard serves.
     pub held: Vec<Held>,
-    /// Those groups.
+    /// The groups that the shard serves.
     pub here: Vec<LockGroup>,
-    /// The newest number of a grant there.
+    /// The highest grant number on the shard.
     pub newest: Grant,
 }

@@ -1,5 +1,4 @@
-//! What is asked of the registry and what it answers. How these look as bytes is in `convert`, what
-//! they do in `tree`.
+//! Registry operations, queries, results and watch notifications.
 
 use bytes::Bytes;
 
@@ -8,185 +7,185 @@ use crate::protocol::{name::SessionId, path::NodePath};
 /// The maximum size of one node's data, in bytes.
 pub(crate) const MAX_NODE_DATA_LEN: usize = 256 << 10;
 
-/// How many changes the registry has seen: a point of its history. A client carries the last one
-/// that it saw, so that no server shows it an earlier one.
+/// A position in the registry's history: the number of changes so far. A client sends the highest
+/// revision it has seen, so that no server returns older state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Revision(pub u64);
 
-/// How a node is made.
+/// Options for creating a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CreateOptions {
-    /// It goes when the session that made it ends. It has no children.
+    /// Deletes the node when the creating session ends. An ephemeral node cannot have children.
     pub ephemeral: bool,
-    /// Ten digits that only grow are put behind its name.
+    /// Appends a ten-digit, increasing sequence number to the name.
     pub sequential: bool,
 }
 
-/// A change that is asked for.
+/// A write operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
-    /// A new node.
+    /// Creates a node.
     Create {
-        /// Where; of a sequential node without its number.
+        /// The path, without the suffix of a sequential node.
         path: NodePath,
-        /// What it says; at most [`super::Tree::MOST_DATA`] bytes.
+        /// The data, at most [`Tree::MAX_DATA_LEN`](crate::registry::Tree::MAX_DATA_LEN) bytes.
         data: Bytes,
-        /// How.
+        /// The kind of node to create.
         make: CreateOptions,
-        /// The children version that the parent must have.
+        /// If set, the parent's expected [`Stat::children_version`].
         version: Option<u64>,
     },
-    /// A node without children goes.
+    /// Deletes a node that has no children.
     Delete {
-        /// Which.
+        /// The node.
         path: NodePath,
-        /// The version that it must have.
+        /// If set, the expected version.
         version: Option<u64>,
     },
-    /// A node says something else.
+    /// Replaces a node's data.
     Set {
-        /// Which.
+        /// The node.
         path: NodePath,
-        /// What.
+        /// The new data.
         data: Bytes,
-        /// The version that it must have.
+        /// If set, the expected version.
         version: Option<u64>,
     },
 }
 
-/// What is known of a node besides its data.
+/// A node's metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stat {
-    /// The change that made it.
+    /// The revision that created the node.
     pub created: Revision,
-    /// The last change of its data.
+    /// The revision that last changed the data.
     pub changed: Revision,
-    /// How often its data was changed.
+    /// The number of data changes.
     pub version: u64,
-    /// How often its children changed.
+    /// The number of child creations and deletions.
     pub children_version: u64,
-    /// How many children it has.
+    /// The number of children.
     pub children: u64,
-    /// Whose end ends it.
+    /// The session that owns the node, if the node is ephemeral.
     pub owner: Option<SessionId>,
 }
 
-/// What is asked of a node.
+/// What a query returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueryKind {
-    /// Whether it is there, and its [`Stat`].
+    /// Only the [`Stat`].
     Stat,
-    /// Its data too.
+    /// The [`Stat`] and the data.
     Data,
-    /// Its children's names too.
+    /// The [`Stat`] and the names of the children.
     Children,
 }
 
-/// A question.
+/// A read of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Query {
-    /// Of which node.
+    /// The node.
     pub path: NodePath,
-    /// What.
+    /// What to return.
     pub what: QueryKind,
-    /// The version that it must have.
+    /// If set, the expected version.
     pub version: Option<u64>,
 }
 
-/// A node as a question found it.
+/// The result of a successful [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Node {
-    /// What is known of it.
+    /// The metadata.
     pub stat: Stat,
-    /// What it says; empty if that was not asked.
+    /// The data. Empty unless requested.
     pub data: Bytes,
-    /// Its children's names in order; empty if that was not asked.
+    /// The sorted names of the children. Empty unless requested.
     pub children: Vec<String>,
 }
 
-/// A change that was made.
+/// The result of a successful [`Op`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpOutput {
-    /// The node; of a sequential one with its number.
+    /// The path, including the suffix of a sequential node.
     pub path: NodePath,
-    /// As it is now; of a deleted one as it was.
+    /// The metadata after the operation, or before it for a delete.
     pub stat: Stat,
 }
 
-/// Why a change was not made or a question has no answer.
+/// Why an operation or query on a node failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NodeError {
     /// There is no such node.
     #[error("there is no such node")]
     NoNode,
-    /// The node above does not exist.
-    #[error("the node above does not exist; create it first")]
+    /// The parent node does not exist.
+    #[error("the parent node does not exist; create it first")]
     NoParent,
-    /// There is one already.
-    #[error("the node exists")]
+    /// The node already exists.
+    #[error("the node already exists")]
     Exists,
-    /// It has children.
+    /// The node has children.
     #[error("the node has children; delete them first")]
     NotEmpty,
-    /// Its version is another one.
+    /// The expected version does not match this, the actual version.
     #[error("the node has version {0}; read it again")]
     Version(u64),
-    /// Nodes that end with a session have no children; the root cannot be deleted.
-    #[error("this node cannot have that done to it")]
+    /// Ephemeral nodes cannot have children, and the root cannot be deleted.
+    #[error("operation not permitted on this node")]
     Forbidden,
-    /// More bytes than a node, or more nodes and bytes than the registry, may have.
-    #[error("the registry takes no more, or not so large a node")]
+    /// The node or the whole registry would exceed its size limit.
+    #[error("the node is too large or the registry is full")]
     TooLarge,
 }
 
-/// What a watch is told of.
+/// Which changes a watch reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// The node comes, changes, goes.
+    /// Creation, update and deletion of the node.
     Node,
-    /// Its children come and go; or it goes itself.
+    /// Creation and deletion of the node and its direct children.
     Children,
-    /// Everything at and below it.
+    /// Every change in the subtree, including its root.
     Below,
 }
 
-/// What happened to a node.
+/// The kind of a [`Change`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeKind {
-    /// It is there now.
+    /// The node was created.
     Created,
-    /// It says something else.
+    /// The node's data was replaced.
     Set,
-    /// It is gone.
+    /// The node was deleted.
     Deleted,
-    /// The connection was lost and the registry changed meanwhile: look again.
+    /// The watch may have missed changes, for example while disconnected. Read the state again.
     Resumed,
 }
 
-/// A change that a watch is told of.
+/// A change that a watch reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// When.
+    /// The revision of the change.
     pub revision: Revision,
-    /// To which node.
+    /// The changed node.
     pub path: NodePath,
-    /// What.
+    /// The kind of change.
     pub happened: ChangeKind,
 }
 
-/// What a watch is opened with.
+/// The parameters of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchSpec {
-    /// Where.
+    /// The watched node.
     pub path: NodePath,
-    /// Of what it is told.
+    /// Which changes to report.
     pub scope: Scope,
-    /// Opened again after a loss: until where it has heard everything.
+    /// When resuming a watch: the revision up to which all changes were received.
     pub since: Option<Revision>,
 }
 
 impl WatchSpec {
-    /// Whether it is told of `change`.
+    /// Whether the watch reports `change`.
     #[must_use]
     pub fn matches(&self, change: &Change) -> bool {
         match self.scope {
@@ -202,29 +201,29 @@ impl WatchSpec {
     }
 }
 
-/// What a watch is told at a time: all that happened up to `tide`.
+/// One message of a watch stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchBatch {
-    /// What happened, in order.
+    /// The matching changes, in order.
     pub changes: Vec<Change>,
-    /// Everything until here was told.
+    /// The revision up to which all matching changes have been delivered.
     pub tide: Revision,
 }
 
-/// The answers to a batch of changes.
+/// The results of a batch of operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpResults {
-    /// Where the registry was after the batch.
+    /// The registry's revision after the batch.
     pub revision: Revision,
-    /// One for each.
+    /// One result per operation.
     pub results: Vec<Result<OpOutput, NodeError>>,
 }
 
-/// The answers to questions.
+/// The results of a batch of queries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QueryResults {
-    /// Where the registry was.
+    /// The revision that was read.
     pub revision: Revision,
-    /// One for each.
+    /// One result per query.
     pub results: Vec<Result<Node, NodeError>>,
 }

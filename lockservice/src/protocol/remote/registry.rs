@@ -1,5 +1,4 @@
-//! The registry over gRPC: the calling side ([`Remote`]) and the answering side ([`adapter`]). Both
-//! only translate.
+//! The registry over gRPC: the client stub ([`Remote`]) and the server side ([`adapter`]).
 
 use std::sync::Arc;
 
@@ -10,13 +9,16 @@ use world::{Time, World};
 
 use crate::protocol::{
     convert::{
-        id_of,
-        registry::{answers_of, changed_of, ops_of, questions_of, tidings_of, watching_of},
+        decode_session_id,
+        registry::{
+            decode_op_results, decode_ops, decode_queries, decode_query_results,
+            decode_watch_batch, decode_watch_spec,
+        },
     },
     error::Error,
     message::{
         Seq,
-        registry::{QueryResults, OpResults, Op, Query, Revision, WatchSpec},
+        registry::{Op, OpResults, Query, QueryResults, Revision, WatchSpec},
     },
     name::SessionId,
     proto::{
@@ -24,7 +26,7 @@ use crate::protocol::{
         registry_client::RegistryClient,
         registry_server::{Registry, RegistryServer},
     },
-    remote::{LONGEST, Remote, bad, error_of, odd, status_of},
+    remote::{MAX_RPC_TIMEOUT, Remote, from_status, invalid_reply, invalid_request, to_status},
     store::{Store, WatchBatches},
 };
 
@@ -41,27 +43,27 @@ impl Store for Remote {
         let message = proto::ChangeTree { session: session.0, seq: seq.0, ops };
         let mut client = self.registry();
         let call = |request| async move { client.change(request).await };
-        changed_of(self.ask(deadline, message, call).await?).map_err(odd)
+        decode_op_results(self.unary(deadline, message, call).await?).map_err(invalid_reply)
     }
 
     async fn read(
         &self,
-        questions: &[Query],
+        queries: &[Query],
         seen: Revision,
         deadline: Time,
     ) -> Result<QueryResults, Error> {
-        let questions = questions.iter().map(Into::into).collect();
-        let message = proto::ReadTree { questions, seen: seen.0 };
+        let queries = queries.iter().map(Into::into).collect();
+        let message = proto::ReadTree { questions: queries, seen: seen.0 };
         let mut client = self.registry();
         let call = |request| async move { client.read(request).await };
-        answers_of(self.ask(deadline, message, call).await?).map_err(odd)
+        decode_query_results(self.unary(deadline, message, call).await?).map_err(invalid_reply)
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
         let mut client = self.registry();
         let call = |request| async move { client.sync(request).await };
         let proto::TreeRevision { revision } =
-            self.ask(deadline, proto::Question { shard: 0 }, call).await?;
+            self.unary(deadline, proto::Question { shard: 0 }, call).await?;
         Ok(Revision(revision))
     }
 
@@ -76,12 +78,12 @@ impl Store for Remote {
         let watch = client.watch(Request::new(message));
         let stream = match self.world().until(deadline, watch).await {
             Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) => return Err(error_of(status)),
+            Ok(Err(status)) => return Err(from_status(status)),
             Err(_) => return Err(Error::Unreachable),
         };
-        // Whatever cannot be read ends the stream; the next one says that something was missed.
-        let read = |tidings: Result<proto::TreeTidings, Status>| tidings_of(tidings.ok()?).ok();
-        Ok(stream.scan((), move |(), tidings| std::future::ready(read(tidings))).boxed())
+        // An undecodable message ends the stream. The next stream reports any missed changes.
+        let read = |batch: Result<proto::TreeTidings, Status>| decode_watch_batch(batch.ok()?).ok();
+        Ok(stream.scan((), move |(), batch| std::future::ready(read(batch))).boxed())
     }
 }
 
@@ -91,13 +93,13 @@ impl Remote {
     }
 }
 
-/// The answering side: any store, as gRPC. Its name is only of interest to [`wire::Server`].
+/// Exposes a [`Store`] over gRPC. Created by [`adapter`].
 pub struct Adapter {
     world: World,
     store: Arc<dyn Store>,
 }
 
-/// Serves `store` by gRPC: add it to the coordinator's [`wire::Server`].
+/// Wraps `store` for registration with the coordinator's [`wire::Server`].
 #[must_use]
 pub fn adapter(world: &World, store: Arc<dyn Store>) -> RegistryServer<Adapter> {
     wire::limits!(RegistryServer::new(Adapter { world: world.clone(), store }))
@@ -105,7 +107,7 @@ pub fn adapter(world: &World, store: Arc<dyn Store>) -> RegistryServer<Adapter> 
 
 impl Adapter {
     fn deadline(&self) -> Time {
-        self.world.clock.now() + LONGEST
+        self.world.clock.now() + MAX_RPC_TIMEOUT
     }
 }
 
@@ -115,22 +117,22 @@ type RpcResult<R> = Result<Response<R>, Status>;
 impl Registry for Adapter {
     async fn change(&self, request: Request<proto::ChangeTree>) -> RpcResult<proto::TreeChanged> {
         let change = request.into_inner();
-        let session = id_of(change.session).map_err(bad)?;
-        let ops = ops_of(change.ops).map_err(bad)?;
+        let session = decode_session_id(change.session).map_err(invalid_request)?;
+        let ops = decode_ops(change.ops).map_err(invalid_request)?;
         let changed = self.store.change(session, Seq(change.seq), &ops, self.deadline()).await;
-        changed.map(|changed| Response::new((&changed).into())).map_err(|e| status_of(&e))
+        changed.map(|changed| Response::new((&changed).into())).map_err(|e| to_status(&e))
     }
 
     async fn read(&self, request: Request<proto::ReadTree>) -> RpcResult<proto::TreeAnswers> {
         let read = request.into_inner();
-        let questions = questions_of(read.questions).map_err(bad)?;
-        let answers = self.store.read(&questions, Revision(read.seen), self.deadline()).await;
-        answers.map(|answers| Response::new(answers.into())).map_err(|e| status_of(&e))
+        let queries = decode_queries(read.questions).map_err(invalid_request)?;
+        let answers = self.store.read(&queries, Revision(read.seen), self.deadline()).await;
+        answers.map(|answers| Response::new(answers.into())).map_err(|e| to_status(&e))
     }
 
     async fn sync(&self, _: Request<proto::Question>) -> RpcResult<proto::TreeRevision> {
         let revision = self.store.sync(self.deadline()).await;
-        let revision = revision.map_err(|error| status_of(&error))?.0;
+        let revision = revision.map_err(|error| to_status(&error))?.0;
         Ok(Response::new(proto::TreeRevision { revision }))
     }
 
@@ -139,9 +141,9 @@ impl Registry for Adapter {
     async fn watch(&self, request: Request<proto::WatchTree>) -> RpcResult<Self::WatchStream> {
         let watch = request.into_inner();
         let seen = Revision(watch.seen);
-        let watching = watching_of(watch).map_err(bad)?;
-        let tidings = self.store.watch(watching, seen, self.deadline()).await;
-        let tidings = tidings.map_err(|error| status_of(&error))?;
-        Ok(Response::new(tidings.map(|tidings| Ok((&tidings).into())).boxed()))
+        let watching = decode_watch_spec(watch).map_err(invalid_request)?;
+        let batch = self.store.watch(watching, seen, self.deadline()).await;
+        let batch = batch.map_err(|error| to_status(&error))?;
+        Ok(Response::new(batch.map(|batch| Ok((&batch).into())).boxed()))
     }
 }

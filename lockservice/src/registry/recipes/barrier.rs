@@ -1,14 +1,14 @@
-//! A double barrier: so many clients begin together, and nobody goes on before all have ended.
+//! A double barrier: a fixed number of clients start together and finish together.
 
 use bytes::Bytes;
 use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
+    registry::{CreateOptions, NodeError, NodePath, Registry, Scope},
 };
 
-/// A barrier for a number of clients at a node. It serves one round; take another node for the next.
+/// A single-use barrier. Use a new node for each round.
 pub struct DoubleBarrier {
     registry: Registry,
     node: NodePath,
@@ -26,10 +26,10 @@ impl DoubleBarrier {
         Ok(self.node.child("members")?)
     }
 
-    /// Enters under `name` and waits until all have entered.
+    /// Enters as `name` and waits until all clients have entered.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if some did not come until then.
+    /// [`Error::Deadline`] if some have not entered by `deadline`.
     pub async fn enter(&self, name: &str, deadline: Time) -> Result<(), Error> {
         let (members, ready) = (self.members()?, self.node.child("ready")?);
         self.registry.ensure(&members).await?;
@@ -48,15 +48,15 @@ impl DoubleBarrier {
         Ok(())
     }
 
-    /// Leaves, and waits until all have left.
+    /// Leaves, and waits until all clients have left.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if some did not leave until then.
+    /// [`Error::Deadline`] if some have not left by `deadline`.
     pub async fn leave(&self, name: &str, deadline: Time) -> Result<(), Error> {
         let members = self.members()?;
         self.registry.delete(&members.child(name)?, None).await?;
         loop {
-            // Everybody watches the one that is first by name; when it has left, the next.
+            // Watch the first remaining member until it leaves, then the next.
             let names = self.registry.children(&members).await?;
             let Some(other) = names.first() else { return Ok(()) };
             let other = members.child(other)?;

@@ -1,14 +1,14 @@
-//! Configuration of several nodes that readers see whole: a ready node is away while it changes.
+//! Multi-node configuration with consistent reads. A `ready` node is absent during updates.
 
 use bytes::Bytes;
 use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
+    registry::{CreateOptions, NodeError, NodePath, Registry, Scope},
 };
 
-/// Settings at a node, by name. One client writes them at a time (let it be elected).
+/// Named settings under a node. Only one client may write at a time, such as an elected leader.
 pub struct Configuration {
     registry: Registry,
     node: NodePath,
@@ -21,11 +21,10 @@ impl Configuration {
         Self { registry: registry.clone(), node }
     }
 
-    /// Replaces all settings. The calls are pipelined: no reader can see `ready` and a setting of
-    /// the round before.
+    /// Replaces all settings. No reader can see the new `ready` node together with an old setting.
     ///
     /// # Errors
-    /// As any call; then the settings are not ready, and writing them again mends that.
+    /// If a registry call fails. The settings then stay unreadable until a write succeeds.
     pub async fn write(&self, settings: &[(String, Bytes)]) -> Result<(), Error> {
         let values = self.node.child("values")?;
         let ready = self.node.child("ready")?;
@@ -42,11 +41,11 @@ impl Configuration {
         }
         for (name, value) in settings {
             let path = values.child(name)?;
-            let made = self.registry.create(&path, value.clone(), CreateOptions::default());
-            calls.push((made, self.registry.set(&path, value.clone(), None)));
+            let created = self.registry.create(&path, value.clone(), CreateOptions::default());
+            calls.push((created, self.registry.set(&path, value.clone(), None)));
         }
-        for (made, set) in calls {
-            match made.await {
+        for (created, set) in calls {
+            match created.await {
                 Ok(_) | Err(Error::Node { why: NodeError::Exists, .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -55,10 +54,10 @@ impl Configuration {
         self.registry.create(&ready, Bytes::new(), CreateOptions::default()).await.map(|_| ())
     }
 
-    /// Waits until there are settings that are whole, and reads them.
+    /// Waits until a complete set of settings exists, and reads it.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if there were none until then.
+    /// [`Error::Deadline`] if there is none by `deadline`.
     pub async fn read(&self, deadline: Time) -> Result<Vec<(String, Bytes)>, Error> {
         let values = self.node.child("values")?;
         let ready = self.node.child("ready")?;
@@ -75,8 +74,8 @@ impl Configuration {
                     settings.push((name, node.data));
                 }
             }
-            // It is whole if the same ready node is still there: a change of it would have been
-            // told of before any value of the next round was read.
+            // The read is consistent if the same `ready` node still exists, because a writer
+            // deletes that node before changing any value.
             let ended = self.registry.exists(&ready).await?;
             if ended.is_some_and(|ended| ended.created == begun.created) {
                 return Ok(settings);

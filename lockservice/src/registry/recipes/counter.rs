@@ -1,5 +1,4 @@
-//! A counter that many clients add to: read, add, write if nobody else did; else wait a little,
-//! longer each time, and try again.
+//! A shared counter that uses compare-and-set with exponential backoff.
 
 use std::time::Duration;
 
@@ -7,17 +6,18 @@ use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{CreateOptions, NodePath, NodeError, Registry},
+    registry::{CreateOptions, NodeError, NodePath, Registry},
 };
 
-/// A number at a node.
+/// An integer stored in a node.
 pub struct Counter {
     registry: Registry,
     node: NodePath,
 }
 
-/// The first pause after a lost race, and the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(256));
+/// The first and the longest backoff after a conflicting update.
+const MIN_BACKOFF: Duration = Duration::from_millis(1);
+const MAX_BACKOFF: Duration = Duration::from_millis(256);
 
 impl Counter {
     /// The counter at `node`.
@@ -26,42 +26,46 @@ impl Counter {
         Self { registry: registry.clone(), node }
     }
 
-    /// What it says; 0 if there is none yet.
+    /// Returns the value, or 0 if the node does not exist.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails or the node does not hold an integer.
     pub async fn get(&self) -> Result<i64, Error> {
-        Ok(self.look().await?.1)
+        Ok(self.read_versioned().await?.1)
     }
 
-    async fn look(&self) -> Result<(Option<u64>, i64), Error> {
+    async fn read_versioned(&self) -> Result<(Option<u64>, i64), Error> {
         let Some(node) = self.registry.get(&self.node).await? else { return Ok((None, 0)) };
         let text = std::str::from_utf8(&node.data).ok();
         let value = text.and_then(|text| text.parse().ok());
-        let value =
-            value.ok_or_else(|| Error::Protocol(format!("{} holds no number", self.node)))?;
+        let value = value
+            .ok_or_else(|| Error::Protocol(format!("{} does not hold an integer", self.node)))?;
         Ok((Some(node.stat.version), value))
     }
 
-    /// Adds `by`; what it says then. Each call adds once.
+    /// Adds `by` exactly once and returns the new value.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if others were always faster until then.
+    /// [`Error::Deadline`] if every attempt until `deadline` conflicts with another update.
     pub async fn add(&self, by: i64, deadline: Time) -> Result<i64, Error> {
-        if let Some(above) = self.node.parent() {
-            self.registry.ensure(&above).await?;
+        if let Some(parent) = self.node.parent() {
+            self.registry.ensure(&parent).await?;
         }
         let world = self.registry.world().clone();
-        let mut pause = PAUSE.0;
+        let mut backoff = MIN_BACKOFF;
         loop {
-            let (version, value) = self.look().await?;
+            let (version, value) = self.read_versioned().await?;
             let next = value.wrapping_add(by);
             let data = next.to_string();
             let written = match version {
                 Some(version) => {
                     self.registry.set(&self.node, data, Some(version)).await.map(|_| ())
                 }
-                None => self.registry.create(&self.node, data, CreateOptions::default()).await.map(|_| ()),
+                None => self
+                    .registry
+                    .create(&self.node, data, CreateOptions::default())
+                    .await
+                    .map(|_| ()),
             };
             match written {
                 Ok(()) => return Ok(next),
@@ -74,11 +78,11 @@ impl Counter {
             if world.clock.now() >= deadline {
                 return Err(Error::Deadline);
             }
-            // Between half and all of the pause, so that those who met do not meet again.
-            let nanos = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
-            let rest = Duration::from_nanos(nanos / 2 + world.dice.roll() % (nanos / 2 + 1));
-            world.clock.sleep(rest).await;
-            pause = (pause * 2).min(PAUSE.1);
+            // Jitter between 50% and 100% of the backoff, so that competing clients spread out.
+            let nanos = u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX);
+            let delay = Duration::from_nanos(nanos / 2 + world.dice.roll() % (nanos / 2 + 1));
+            world.clock.sleep(delay).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Leader election: the candidate that came first leads until it resigns or its session ends.
+//! Leader election: the earliest candidate leads until it resigns or its session ends.
 //!
-//! The number of the candidacy ([`Candidate::term`]) only grows from leader to leader: whoever
-//! takes orders refuses those of a smaller one.
+//! [`Candidate::term`] increases with each leader and serves as a fencing token.
 
 use bytes::Bytes;
 use world::Time;
@@ -28,18 +27,18 @@ impl Election {
         Self { registry: registry.clone(), node }
     }
 
-    /// Stands for election; `data` tells others how to reach this candidate.
+    /// Joins the election. `data` tells other clients how to reach this candidate.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn campaign(&self, data: impl Into<Bytes>) -> Result<Candidate, Error> {
         QueueEntry::join(&self.registry, &self.node, "candidate-", data.into()).await.map(Candidate)
     }
 
-    /// What the present leader said of itself; `None` if there is none.
+    /// Returns the current leader's data, if there is a leader.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn leader(&self) -> Result<Option<Bytes>, Error> {
         let names = self.registry.children(&self.node).await?;
         let Some(first) = names.first() else { return Ok(None) };
@@ -48,25 +47,25 @@ impl Election {
 }
 
 impl Candidate {
-    /// Waits until it leads.
+    /// Waits until this candidate is the leader.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if others led until then; it is still a candidate.
+    /// [`Error::Deadline`] if it is not the leader by `deadline`. It remains a candidate.
     pub async fn lead(&self, deadline: Time) -> Result<(), Error> {
         self.0.first(deadline, |_| true).await
     }
 
-    /// The number of the candidacy.
+    /// The candidate's sequence number.
     #[must_use]
     pub fn term(&self) -> u64 {
         let name = self.0.path().name();
         name.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or_default()
     }
 
-    /// Leads no more, or stands no more.
+    /// Gives up the leadership or the candidacy.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn resign(self) -> Result<(), Error> {
         self.0.leave().await
     }

@@ -1,10 +1,10 @@
-//! Membership: who is there now, by name, with what it says of itself.
+//! Group membership: each live member is an ephemeral node with a name and data.
 
 use bytes::Bytes;
 
 use crate::{
     protocol::error::Error,
-    registry::{CreateOptions, NodePath, NodeError, Registry, Scope, Watch},
+    registry::{CreateOptions, NodeError, NodePath, Registry, Scope, Watch},
 };
 
 /// The members of a group at a node.
@@ -20,11 +20,11 @@ impl Members {
         Self { registry: registry.clone(), node }
     }
 
-    /// Is a member from now until the session ends. A node that an older session left under that
-    /// name is replaced.
+    /// Joins until the session ends. Replaces a node that an older session left under the same
+    /// name.
     ///
     /// # Errors
-    /// As any call; also if somebody else joins under the same name at the same time.
+    /// If a registry call fails, or another client joins under the same name concurrently.
     pub async fn join(&self, name: &str, data: impl Into<Bytes>) -> Result<(), Error> {
         self.registry.ensure(&self.node).await?;
         let (path, data) = (self.node.child(name)?, data.into());
@@ -38,15 +38,15 @@ impl Members {
                 return self.registry.set(&path, data, None).await.map(|_| ());
             }
             Some(_) => self.leave(name).await?,
-            None => tracing::debug!(%older, "it went by itself"),
+            None => tracing::debug!(%older, "the previous member node is already gone"),
         }
         self.registry.create(&path, data, make).await.map(|_| ())
     }
 
-    /// Is a member no more.
+    /// Removes the member `name`.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn leave(&self, name: &str) -> Result<(), Error> {
         match self.registry.delete(&self.node.child(name)?, None).await {
             Err(Error::Node { why: NodeError::NoNode, .. }) => Ok(()),
@@ -54,10 +54,10 @@ impl Members {
         }
     }
 
-    /// Who is there now, by name.
+    /// Lists the current members and their data, sorted by name.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn list(&self) -> Result<Vec<(String, Bytes)>, Error> {
         let mut members = Vec::new();
         for name in self.registry.children(&self.node).await? {
@@ -68,10 +68,10 @@ impl Members {
         Ok(members)
     }
 
-    /// Tells when somebody comes or goes.
+    /// Watches for members that join or leave.
     ///
     /// # Errors
-    /// As any call.
+    /// If a registry call fails.
     pub async fn watch(&self) -> Result<Watch, Error> {
         self.registry.watch(&self.node, Scope::Children).await
     }

@@ -1,4 +1,4 @@
-//! Mutual exclusion without a herd: whoever is first in the line has it.
+//! A fair mutex: the first client in the queue holds it.
 
 use bytes::Bytes;
 use world::Time;
@@ -9,7 +9,7 @@ use crate::{
     registry::{NodePath, Registry},
 };
 
-/// A lock that one client has at a time.
+/// A distributed mutex.
 pub struct Mutex {
     registry: Registry,
     node: NodePath,
@@ -22,10 +22,10 @@ impl Mutex {
         Self { registry: registry.clone(), node }
     }
 
-    /// Waits for the lock; it is held until [`QueueEntry::leave`] or the end of the session.
+    /// Waits for the lock, which is held until [`QueueEntry::leave`] or the end of the session.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if others had it until then.
+    /// [`Error::Deadline`] if the lock is not acquired by `deadline`.
     pub async fn lock(&self, deadline: Time) -> Result<QueueEntry, Error> {
         let place = QueueEntry::join(&self.registry, &self.node, "lock-", Bytes::new()).await?;
         match place.first(deadline, |_| true).await {

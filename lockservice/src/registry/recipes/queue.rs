@@ -1,27 +1,28 @@
-//! A line of clients before a node: each an ephemeral, numbered child. The base of election and
-//! locks.
+//! A FIFO queue of clients, stored as ephemeral sequential children. Elections and locks build on
+//! it.
 
 use bytes::Bytes;
 use world::Time;
 
 use crate::{
     protocol::error::Error,
-    registry::{CreateOptions, NodePath, NodeError, Registry, Scope},
+    registry::{CreateOptions, NodeError, NodePath, Registry, Scope},
 };
 
-/// A place in a line; it is given up by [`QueueEntry::leave`], or with the session.
+/// A position in a queue. Removed by [`QueueEntry::leave`] or when the session ends.
 pub struct QueueEntry {
     registry: Registry,
     path: NodePath,
 }
 
-/// The number that the registry put behind a name.
-fn number(name: &str) -> &str {
+/// The sequence suffix of a node name.
+fn sequence_suffix(name: &str) -> &str {
     name.get(name.len().saturating_sub(10)..).unwrap_or(name)
 }
 
 impl QueueEntry {
-    /// Joins the line at `node`, which is made if need be, under a name that begins with `prefix`.
+    /// Joins the queue at `node` with a name that starts with `prefix`. Creates `node` if
+    /// necessary.
     pub(super) async fn join(
         registry: &Registry,
         node: &NodePath,
@@ -34,13 +35,13 @@ impl QueueEntry {
         Ok(Self { registry: registry.clone(), path })
     }
 
-    /// Where it is in the registry.
+    /// The path of the entry's node.
     #[must_use]
     pub fn path(&self) -> &NodePath {
         &self.path
     }
 
-    /// Waits until nobody is before it for whom it must wait.
+    /// Waits until no earlier entry satisfies `waits_for`.
     pub(super) async fn first(
         &self,
         deadline: Time,
@@ -53,24 +54,24 @@ impl QueueEntry {
             if !names.iter().any(|name| name == mine) {
                 return Err(Error::Node { path: self.path.clone(), why: NodeError::NoNode });
             }
-            let before = names
+            let predecessor = names
                 .iter()
-                .filter(|name| number(name) < number(mine) && waits_for(name))
-                .max_by_key(|name| number(name));
-            let Some(before) = before else { return Ok(()) };
-            let before = node.child(before)?;
-            let watch = self.registry.watch(&before, Scope::Node).await?;
-            // It may have gone between the look and the watch.
-            if self.registry.exists(&before).await?.is_some() {
+                .filter(|name| sequence_suffix(name) < sequence_suffix(mine) && waits_for(name))
+                .max_by_key(|name| sequence_suffix(name));
+            let Some(predecessor) = predecessor else { return Ok(()) };
+            let predecessor = node.child(predecessor)?;
+            let watch = self.registry.watch(&predecessor, Scope::Node).await?;
+            // The predecessor may have left before the watch started.
+            if self.registry.exists(&predecessor).await?.is_some() {
                 watch.next(deadline).await?;
             }
         }
     }
 
-    /// Leaves the line.
+    /// Leaves the queue.
     ///
     /// # Errors
-    /// As any call; then the place stays until the session ends.
+    /// If a registry call fails. The entry then stays until the session ends.
     pub async fn leave(self) -> Result<(), Error> {
         match self.registry.delete(&self.path, None).await {
             Err(Error::Node { why: NodeError::NoNode, .. }) | Ok(()) => Ok(()),

@@ -1,4 +1,4 @@
-//! A read/write lock: a reader waits for the writers before it, a writer for everybody before it.
+//! A fair reader/writer lock: a reader waits for earlier writers, a writer for all earlier clients.
 
 use bytes::Bytes;
 use world::Time;
@@ -9,7 +9,7 @@ use crate::{
     registry::{NodePath, Registry},
 };
 
-/// A lock that many readers or one writer have at a time.
+/// A distributed reader/writer lock.
 pub struct ReadWriteLock {
     registry: Registry,
     node: NodePath,
@@ -22,18 +22,18 @@ impl ReadWriteLock {
         Self { registry: registry.clone(), node }
     }
 
-    /// Waits to read.
+    /// Waits for shared access.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if a writer had it, or waited before, until then.
+    /// [`Error::Deadline`] if an earlier writer still holds or awaits the lock at `deadline`.
     pub async fn read(&self, deadline: Time) -> Result<QueueEntry, Error> {
         self.lock("read-", deadline, |name| name.starts_with("write-")).await
     }
 
-    /// Waits to write.
+    /// Waits for exclusive access.
     ///
     /// # Errors
-    /// [`Error::Deadline`] if others had it until then.
+    /// [`Error::Deadline`] if the lock is not acquired by `deadline`.
     pub async fn write(&self, deadline: Time) -> Result<QueueEntry, Error> {
         self.lock("write-", deadline, |_| true).await
     }

@@ -1,9 +1,15 @@
-//! Clerks on the stage: pure machines whose messages the transcript moves one by one.
+//! Transcript commands for clerk machines, whose messages are delivered step by step.
 //!
-//! `clerk NAME..` ; `want C SPAN MODE [wish SPAN] [try]` ; `wish C N,N MODE` (a hint) ; `send C [lost]` ; `deliver C
-//! [N]` ; `flushed C rN` ; `unpin C pN` ; `giveup C SPAN` ; `forget C tN` ; `reconnect C` ; `stream C` (as it is,
-//! without listening again) ; `knows C` ; `time C SECONDS` ; `tidy C SPAN SECONDS MOST` ; `end C` ; `closing C` ; `claiming C` as `claim` ; `back C tN` ;
-//! `leave C tN`.
+//! - `clerk NAME..` creates clerks.
+//! - `want C SPAN MODE [wish SPAN] [try]` acquires, `wish C N,N MODE` hints, and `forget C tN`
+//!   cancels.
+//! - `send C [lost]` sends a batch, `deliver C [N]` delivers events, and `reconnect C` reopens the
+//!   stream.
+//! - `flushed C rN` completes a revocation, `unpin C pN` drops a pin, and `giveup C SPAN` releases.
+//! - `time C SECONDS` sets the clock, and `tidy C SPAN SECONDS LIMIT` releases idle locks.
+//! - `claiming C ..` is like `claim`; `back C tN` cancels that request and `leave C tN` abandons
+//!   it.
+//! - `knows C` prints the held locks, `closing C` starts closing, and `end C` expires the session.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,10 +18,10 @@ use std::{
 
 use world::Time;
 
-use super::{interpreter::Stage, syntax};
+use super::{interpreter::Interpreter, syntax};
 use crate::{
     Error, Name, SessionId, Shard,
-    clerk::machine::{Effect, Machine, PinId, RevocationId, AcquireStatus},
+    clerk::machine::{AcquireStatus, Effect, Machine, PinId, RevocationId},
     protocol::message::{Command, Event, Reply, Ticket},
 };
 
@@ -30,7 +36,7 @@ fn number(word: &str) -> u64 {
     word.trim_start_matches(|c: char| c.is_ascii_alphabetic()).parse().unwrap()
 }
 
-impl Stage {
+impl Interpreter {
     pub(super) fn clerk(&mut self, words: &[&str]) -> Vec<String> {
         if words[0] == "clerk" {
             for name in &words[1..] {
@@ -54,19 +60,20 @@ impl Stage {
             }
             "send" => self.send(session, words.get(2) == Some(&"lost")),
             "deliver" => {
-                let most = words.get(2).map_or(usize::MAX, |word| word.parse().unwrap());
-                self.deliver(session, most)
+                let limit = words.get(2).map_or(usize::MAX, |word| word.parse().unwrap());
+                self.deliver(session, limit)
             }
             "flushed" => self.act(session, |m| m.revoked(RevocationId(number(words[2])))),
             "unpin" => self.act(session, |m| m.unpin(PinId(number(words[2])))),
             "giveup" => self.act(session, |m| m.revoke(syntax::span(words[2]), None)),
             "forget" => self.act(session, |m| m.cancel(Ticket(number(words[2])))),
             "claiming" => {
-                let (claim, patience) = syntax::claim(words);
-                let (ticket, effects) = self.machine(session).request_advisory(claim, patience).unwrap();
-                let mut told = vec![format!("claims as t{}", ticket.0)];
-                told.extend(self.said(&effects));
-                told
+                let (claim, wait_mode) = syntax::claim(words);
+                let (ticket, effects) =
+                    self.machine(session).request_advisory(claim, wait_mode).unwrap();
+                let mut output = vec![format!("claims as t{}", ticket.0)];
+                output.extend(self.format_effects(&effects));
+                output
             }
             "back" => self.act(session, |m| m.cancel_advisory(Ticket(number(words[2])))),
             "leave" => self.act(session, |m| m.abandon_advisory(Ticket(number(words[2])))),
@@ -83,8 +90,8 @@ impl Stage {
             "tidy" => {
                 let within = syntax::span(words[2]);
                 let idle = Duration::from_secs(number(words[3]));
-                let most = words[4].parse().unwrap();
-                self.act(session, |m| m.release_idle(within, idle, most))
+                let limit = words[4].parse().unwrap();
+                self.act(session, |m| m.release_idle(within, idle, limit))
             }
             "knows" => {
                 let machine = self.machine(session);
@@ -109,10 +116,10 @@ impl Stage {
         act: impl FnOnce(&mut Machine) -> Vec<Effect>,
     ) -> Vec<String> {
         let effects = act(self.machine(session));
-        self.said(&effects)
+        self.format_effects(&effects)
     }
 
-    fn said(&self, effects: &[Effect]) -> Vec<String> {
+    fn format_effects(&self, effects: &[Effect]) -> Vec<String> {
         effects.iter().filter_map(|e| syntax::effect(e, |s| self.name(s))).collect()
     }
 
@@ -124,16 +131,18 @@ impl Stage {
         let (want, effects) =
             self.machine(session).acquire((need, wish, syntax::mode(words[3])), wait);
         let first = match want {
-            AcquireStatus::Have(pin, held) => format!("has it, p{}, {}", pin.0, syntax::held(&held)),
+            AcquireStatus::Have(pin, held) => {
+                format!("has it, p{}, {}", pin.0, syntax::held(&held))
+            }
             AcquireStatus::Asked(ticket) => format!("asks as t{}", ticket.0),
             AcquireStatus::Revoking => "waits: it must be given up first".to_owned(),
             AcquireStatus::Asking => "waits: an earlier question is open".to_owned(),
             AcquireStatus::Straddles => "cannot: it lies in several groups".to_owned(),
             AcquireStatus::Over(error) => format!("cannot: {error}"),
         };
-        let mut told = vec![first];
-        told.extend(self.said(&effects));
-        told
+        let mut output = vec![first];
+        output.extend(self.format_effects(&effects));
+        output
     }
 
     fn send(&mut self, session: SessionId, lost: bool) -> Vec<String> {
@@ -142,18 +151,18 @@ impl Stage {
             return vec!["has nothing to send".to_owned()];
         };
         let batch = Command::Batch { session, seq, asks: asks.to_vec() };
-        let mut told = vec![format!("batch {} of {}", seq.0, asks.len())];
+        let mut output = vec![format!("batch {} of {}", seq.0, asks.len())];
         let reply = self.table_reply(batch);
-        told.extend(reply.1);
+        output.extend(reply.1);
         match reply.0 {
             _ if lost => {}
             Reply::Moved { group, by } => {
                 let effects = self.machine(session).batch_rejected(shard, seq, (group, by));
-                told.extend(self.said(&effects));
+                output.extend(self.format_effects(&effects));
             }
             _ => self.machine(session).acked(shard, seq),
         }
-        told
+        output
     }
 
     fn reconnect(&mut self, session: SessionId) {
@@ -163,17 +172,18 @@ impl Stage {
         self.clerks.get_mut(&session).unwrap().streams.insert(shard, events);
     }
 
-    fn deliver(&mut self, session: SessionId, most: usize) -> Vec<String> {
-        let mut told = Vec::new();
-        for _ in 0..most {
+    fn deliver(&mut self, session: SessionId, limit: usize) -> Vec<String> {
+        let mut output = Vec::new();
+        for _ in 0..limit {
             let clerk = self.clerks.get_mut(&session).unwrap();
             let stream = clerk.streams.entry(self.shard).or_default();
             let Some(event) = stream.pop_front() else { break };
-            told.push(format!("hears: {}", syntax::event(&event, |s| self.name(s))));
+            output.push(format!("hears: {}", syntax::event(&event, |s| self.name(s))));
             let shard = self.shard;
             let effects = self.machine(session).event(shard, event);
-            told.extend(self.said(&effects).into_iter().map(|line| format!("  {line}")));
+            output
+                .extend(self.format_effects(&effects).into_iter().map(|line| format!("  {line}")));
         }
-        told
+        output
     }
 }

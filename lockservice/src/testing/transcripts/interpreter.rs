@@ -1,26 +1,31 @@
-//! A table on a stage, and sessions before it: the commands of a transcript.
+//! Runs transcript commands against lock tables. `clerks` and `shards` define further commands.
 //!
-//! `open NAME.. [unable|replace]` ; `get S SPAN MODE [wish SPAN] [try]` ; `hint S N,N MODE` ; `release S
-//! SPAN` ; `downgrade S SPAN` ; `cancel S TICKET` ; `able S` ; `expire S` ; `close S` ; `recovered DEAD by S` ; `listen
-//! S` ; `claim S FILE BYTES MODE by N [try|test]` (`none` gives up) ; `claims` ; `deafen S` ; `restart` ; `held` ; `waiting` ; `again` (the last batch once more) ; `create S PATH
-//! DATA [ephemeral] [sequential] [v=N]` ; `set S PATH DATA [v=N]` ; `delete S PATH [v=N]` ; `read PATH` ; `hear`.
-//! Those for clerks are in `clerks`, those for shards, and `at K COMMAND`, in `shards`.
+//! - Sessions: `open NAME.. [unable|replace]`, `able S`, `expire S`, `close S`, `recovered DEAD by
+//!   S`.
+//! - Streams: `listen S` opens one, and `deafen S` closes it.
+//! - Locks: `get S SPAN MODE [wish SPAN] [try]`, `hint S N,N MODE`, `release S SPAN`, `downgrade S
+//!   SPAN`, `cancel S TICKET`.
+//! - Advisory locks: `claim S FILE BYTES MODE by N [try|test]`, where mode `none` unlocks.
+//! - Registry: `create S PATH DATA [ephemeral] [sequential] [v=N]`, `set S PATH DATA [v=N]`,
+//!   `delete S PATH [v=N]`, `read PATH`. `hear` starts printing changes.
+//! - Listings: `held`, `waiting`, `claims`.
+//! - Faults: `restart` reloads the table from a checkpoint, and `again` repeats the last command.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{clerks::Clerk, syntax};
 use crate::{
     Grant, Held, SessionId, Shard, Span, Table,
-    protocol::message::{Acquire, LockOp, Client, Command, Event, Kind, Reply, Seq, Ticket},
+    protocol::message::{Acquire, Client, Command, Event, Kind, LockOp, Reply, Seq, Ticket},
     registry::{CreateOptions, NodePath, Op, Query, QueryKind},
 };
 
 #[derive(Default)]
-pub(super) struct Stage {
-    /// Of the shard that commands are for.
+pub(super) struct Interpreter {
+    /// The table of the current shard.
     pub(super) table: Table,
     pub(super) shard: Shard,
-    /// Of all other shards.
+    /// The tables of all other shards.
     pub(super) others: BTreeMap<Shard, Table>,
     pub(super) names: BTreeMap<String, SessionId>,
     pub(super) clerks: BTreeMap<SessionId, Clerk>,
@@ -28,10 +33,10 @@ pub(super) struct Stage {
     last: Option<Command>,
 }
 
-impl Stage {
+impl Interpreter {
     pub(super) fn play(&mut self, command: &str) -> Vec<String> {
         let words: Vec<&str> = command.split_whitespace().collect();
-        let mut told = match words[0] {
+        let mut output = match words[0] {
             "open" => self.open(&words[1..]),
             "get" | "hint" | "release" | "downgrade" | "cancel" | "able" | "claim" => {
                 self.ask(&words)
@@ -66,13 +71,13 @@ impl Stage {
             _ => self.clerk(&words),
         };
         self.table.check().unwrap();
-        let told_changes = self.table.tree_mut().drain();
-        told.extend(told_changes.iter().map(syntax::change));
-        told
+        let changes = self.table.tree_mut().drain();
+        output.extend(changes.iter().map(syntax::change));
+        output
     }
 
     pub(super) fn session(&self, name: &str) -> SessionId {
-        *self.names.get(name).unwrap_or_else(|| panic!("nobody is called {name}"))
+        *self.names.get(name).unwrap_or_else(|| panic!("unknown session {name}"))
     }
 
     pub(super) fn name(&self, session: SessionId) -> String {
@@ -80,34 +85,34 @@ impl Stage {
         found.map_or_else(|| session.0.to_string(), |(name, _)| name.clone())
     }
 
-    /// Applies a command; what was answered and told to those who listen.
+    /// Applies a command, and formats the reply and the events.
     pub(super) fn run(&mut self, command: Command) -> Vec<String> {
         self.table_reply(command).1
     }
 
-    /// As [`Stage::run`], with the reply as it is.
+    /// Like [`Interpreter::run`], and also returns the raw reply.
     pub(super) fn table_reply(&mut self, command: Command) -> (Reply, Vec<String>) {
         let reply = self.table.handle(command.clone());
         self.last = Some(command);
-        let said = syntax::reply(&reply, |session| self.name(session));
-        let mut told: Vec<String> = said.into_iter().collect();
+        let formatted_reply = syntax::reply(&reply, |session| self.name(session));
+        let mut output: Vec<String> = formatted_reply.into_iter().collect();
         for (session, event) in self.table.drain() {
             if let Some(clerk) = self.clerks.get_mut(&session) {
                 clerk.streams.entry(self.shard).or_default().push_back(event);
             } else {
-                told.push(self.told(session, &event));
+                output.push(self.format_event(session, &event));
             }
         }
-        (reply, told)
+        (reply, output)
     }
 
-    fn told(&self, session: SessionId, event: &Event) -> String {
+    fn format_event(&self, session: SessionId, event: &Event) -> String {
         format!("{}: {}", self.name(session), syntax::event(event, |s| self.name(s)))
     }
 
     fn open(&mut self, words: &[&str]) -> Vec<String> {
         let flag = |flag: &str| words.contains(&flag);
-        let mut told = Vec::new();
+        let mut output = Vec::new();
         for name in words.iter().filter(|word| !["unable", "replace"].contains(word)) {
             self.next += 1;
             let client = Client {
@@ -118,21 +123,22 @@ impl Stage {
                 nonce: self.next,
             };
             let before: Vec<SessionId> = self.table.live_sessions().collect();
-            let mut answer = self.run(Command::Open { client, replace: flag("replace") });
-            let session = self.table.live_sessions().find(|session| !before.contains(session)).unwrap();
+            let mut lines = self.run(Command::Open { client, replace: flag("replace") });
+            let session =
+                self.table.live_sessions().find(|session| !before.contains(session)).unwrap();
             self.names.insert((*name).to_owned(), session);
-            answer.remove(0);
-            told.extend(answer);
+            lines.remove(0);
+            output.extend(lines);
             let listening = self.table.listen(session);
-            told.extend(listening[1..].iter().map(|event| self.told(session, event)));
+            output.extend(listening[1..].iter().map(|event| self.format_event(session, event)));
         }
-        told
+        output
     }
 
     fn listen(&mut self, name: &str) -> Vec<String> {
         let session = self.session(name);
         let events = self.table.listen(session);
-        events.iter().map(|event| self.told(session, event)).collect()
+        events.iter().map(|event| self.format_event(session, event)).collect()
     }
 
     fn parts(&self, session: SessionId, within: Span) -> Vec<Held> {
@@ -157,9 +163,11 @@ impl Stage {
                 let names = words[2].split(',').map(syntax::name).collect();
                 vec![LockOp::Hint { ticket, names, mode: syntax::mode(words[3]) }]
             }
-            "release" => {
-                self.parts(session, syntax::span(words[2])).into_iter().map(LockOp::Release).collect()
-            }
+            "release" => self
+                .parts(session, syntax::span(words[2]))
+                .into_iter()
+                .map(LockOp::Release)
+                .collect(),
             "downgrade" => self
                 .parts(session, syntax::span(words[2]))
                 .into_iter()
@@ -167,16 +175,16 @@ impl Stage {
                 .collect(),
             "able" => vec![LockOp::Able],
             "claim" => {
-                let (claim, patience) = syntax::claim(words);
-                vec![LockOp::Claim { ticket, claim, patience }]
+                let (claim, wait_mode) = syntax::claim(words);
+                vec![LockOp::Claim { ticket, claim, patience: wait_mode }]
             }
             _ => vec![LockOp::Cancel(Ticket(words[2].trim_start_matches('t').parse().unwrap()))],
         };
         let seq = Seq(self.next);
-        // Whoever speaks here has heard of every move.
-        let heard = self.table.view().into_iter().flat_map(|view| view.here);
-        let heard = heard.map(|(group, by)| LockOp::At(group, by));
-        let asks = heard.filter(|_| words[0] != "able").chain(asks).collect();
+        // Scripted sessions know every move.
+        let known_moves = self.table.view().into_iter().flat_map(|view| view.here);
+        let known_moves = known_moves.map(|(group, by)| LockOp::At(group, by));
+        let asks = known_moves.filter(|_| words[0] != "able").chain(asks).collect();
         self.run(Command::Batch { session, seq, asks })
     }
 
@@ -203,8 +211,7 @@ impl Stage {
 
     fn read(&self, path: &str) -> Vec<String> {
         let path = NodePath::new(path).unwrap();
-        let ask =
-            |what| self.table.tree().read(&Query { path: path.clone(), what, version: None });
+        let ask = |what| self.table.tree().read(&Query { path: path.clone(), what, version: None });
         match (ask(QueryKind::Data), ask(QueryKind::Children)) {
             (Ok(mut node), Ok(with)) => {
                 node.children = with.children;
@@ -233,8 +240,8 @@ impl Stage {
         let row = |row: &crate::protocol::advisory::AdvisoryLockRow| {
             let claim = &row.claim;
             let verb = if row.waits { "waits for" } else { "has" };
-            let (what, file) = (syntax::said_stretch(claim.stretch), claim.file);
-            let mode = claim.mode.map_or("nothing", syntax::said_mode);
+            let (what, file) = (syntax::format_byte_range(claim.stretch), claim.file);
+            let mode = claim.mode.map_or("nothing", syntax::format_mode);
             let who = self.name(row.session);
             format!("{} of {who} {verb} {what} of file {file} {mode}", claim.by.0)
         };
@@ -247,7 +254,7 @@ impl Stage {
         let rows = self.table.list_locks(&none, &none_of);
         let row = |row: &crate::protocol::message::WaiterRow| {
             let on: Vec<String> = row.on.iter().map(|session| self.name(*session)).collect();
-            let (need, mode) = (syntax::said(row.need), syntax::said_mode(row.mode));
+            let (need, mode) = (syntax::format_span(row.need), syntax::format_mode(row.mode));
             format!("{} for {need} {mode}, which {} holds", self.name(row.session), on.join(" "))
         };
         rows.waiters.iter().map(row).collect()

@@ -1,22 +1,28 @@
-//! Several shards on the stage. A group is named by one of its segments.
+//! Transcript commands for shards. A group is identified by one of its segments.
 //!
-//! `shards N [later]` (and all spread at once, or not yet) ; `at K COMMAND` (of the shard K; without it: home) ; `move SEG to K` ; the steps
-//! of a move: `probe SEG` , `freeze SEG` , `bring SEG MOST` (a part of so many pieces) , `drop SEG` , `placed SEG` , or
-//! `place SEG` (all of them) ; `where SEG` ; `news K` ; `retire` ; `estate S` (of this shard) ; `seen S N`.
+//! - `shards N [later]` sets the shard count and, without `later`, completes the resulting moves.
+//! - `at K COMMAND` runs a command on shard K instead of the home shard.
+//! - `move SEG to K` starts a move, and `where SEG` prints the placement.
+//! - `probe SEG`, `freeze SEG`, `bring SEG PIECES`, `drop SEG` and `placed SEG` are the steps of a
+//!   move. `place SEG` runs all of them.
+//! - `news K` sends shard K a session update, and `retire` drops ended sessions.
+//! - `estate S` prints a dead session's locks on this shard, and `seen S N` reports a grant number.
 
-use super::interpreter::Stage;
+use super::interpreter::Interpreter;
 use crate::{
     Grant, LockGroup, MoveId, Name, SessionId, Shard, Table,
-    protocol::message::{LockOp, Command, GroupCommand, GroupReply, GroupRow, GroupPart, Reply, Seq},
+    protocol::message::{
+        Command, GroupCommand, GroupPart, GroupReply, GroupRow, LockOp, Reply, Seq,
+    },
 };
 
-impl Stage {
+impl Interpreter {
     pub(super) fn shards(&mut self, words: &[&str]) -> Vec<String> {
         match words[0] {
             "shards" => self.grow(words[1].parse().unwrap(), words.get(2) == Some(&"later")),
             "at" => {
                 let shard = Shard(words[1].parse().unwrap());
-                self.at(shard, |stage| stage.play(&words[2..].join(" ")))
+                self.at(shard, |interpreter| interpreter.play(&words[2..].join(" ")))
             }
             "move" => {
                 let (group, to) = (of_segment(words[1]), Shard(words[3].parse().unwrap()));
@@ -30,8 +36,8 @@ impl Stage {
             }
             "news" => self.news(Shard(words[1].parse().unwrap())),
             "retire" => {
-                let over = self.table.session_update(SessionId(0)).ended;
-                self.group(Shard::HOME, GroupCommand::Ended(over)).1
+                let ended = self.table.session_update(SessionId(0)).ended;
+                self.group(Shard::HOME, GroupCommand::Ended(ended)).1
             }
             "estate" => {
                 let estate = self.table.locks_to_recover(self.session(words[1]));
@@ -49,16 +55,16 @@ impl Stage {
         }
     }
 
-    /// Plays at another shard.
+    /// Runs `play` on another shard.
     fn at<R>(&mut self, shard: Shard, play: impl FnOnce(&mut Self) -> R) -> R {
         let before = self.shard;
-        self.turn_to(shard);
+        self.switch_to(shard);
         let result = play(self);
-        self.turn_to(before);
+        self.switch_to(before);
         result
     }
 
-    fn turn_to(&mut self, shard: Shard) {
+    fn switch_to(&mut self, shard: Shard) {
         if shard != self.shard {
             let table = self.others.remove(&shard).expect("there is such a shard");
             let left = std::mem::replace(&mut self.table, table);
@@ -68,9 +74,10 @@ impl Stage {
     }
 
     fn group(&mut self, shard: Shard, command: GroupCommand) -> (GroupReply, Vec<String>) {
-        let (reply, told) = self.at(shard, |stage| stage.table_reply(Command::Group(command)));
+        let (reply, output) =
+            self.at(shard, |interpreter| interpreter.table_reply(Command::Group(command)));
         let Reply::Group(reply) = reply else { panic!("{reply:?}") };
-        (reply, told)
+        (reply, output)
     }
 
     fn row(&self, group: LockGroup) -> GroupRow {
@@ -82,7 +89,7 @@ impl Stage {
         for shard in (1..shards).map(Shard) {
             self.others.entry(shard).or_insert_with(|| Table::for_shard(shard));
         }
-        let told = self.group(Shard::HOME, GroupCommand::Shards(shards)).1;
+        let output = self.group(Shard::HOME, GroupCommand::Shards(shards)).1;
         for shard in (1..shards).map(Shard) {
             self.news(shard);
         }
@@ -91,7 +98,7 @@ impl Stage {
                 self.place(&row);
             }
         }
-        told
+        output
     }
 
     fn news(&mut self, shard: Shard) -> Vec<String> {
@@ -99,26 +106,26 @@ impl Stage {
         loop {
             let news = self.table.session_update(after);
             let until = news.until;
-            let (reply, told) = self.group(shard, GroupCommand::News(news));
+            let (reply, output) = self.group(shard, GroupCommand::News(news));
             let GroupReply::Met(met) = reply else { panic!("{reply:?}") };
             if met >= until {
-                return told;
+                return output;
             }
             after = met;
         }
     }
 
-    /// All steps of a move; what those who listen are told.
+    /// Runs all steps of a move and returns the resulting events.
     fn place(&mut self, row: &GroupRow) -> Vec<String> {
         let Some((to, by)) = row.moving else { return Vec::new() };
         let group = row.group;
         let mut part = GroupPart::probe();
-        let mut told = Vec::new();
+        let mut output = Vec::new();
         loop {
-            let (reply, mut said) = self.group(to, GroupCommand::Adopt { group, by, part });
+            let (reply, mut events) = self.group(to, GroupCommand::Adopt { group, by, part });
             let GroupReply::Needs(from) = reply else {
                 assert_eq!(reply, GroupReply::Done);
-                told.append(&mut said);
+                output.append(&mut events);
                 break;
             };
             let (frozen, _) = self.group(row.shard, GroupCommand::Freeze { group, by });
@@ -127,7 +134,7 @@ impl Stage {
         }
         self.group(row.shard, GroupCommand::Forget { group, by });
         self.group(Shard::HOME, GroupCommand::Placed { group, by });
-        told
+        output
     }
 
     fn export(
@@ -135,25 +142,28 @@ impl Stage {
         from: Shard,
         (group, by): (LockGroup, MoveId),
         name: Name,
-        most: usize,
+        limit: usize,
     ) -> GroupPart {
-        self.at(from, |stage| stage.table.export(group, by, name, most)).expect("it is frozen")
+        self.at(from, |interpreter| interpreter.table.export(group, by, name, limit))
+            .expect("it is frozen")
     }
 
-    /// One step of a move, in the order that the transcript likes.
+    /// Runs one step of a move. A transcript may order the steps freely.
     fn step(&mut self, words: &[&str]) -> Vec<String> {
         let group = of_segment(words[1]);
         let row = self.row(group);
-        // One that is done can be done again.
+        // Steps of a completed move can be repeated.
         let (to, by) = row.moving.unwrap_or((row.shard, row.by));
         match words[0] {
             "place" => self.place(&row),
-            "probe" => self.group(to, GroupCommand::Adopt { group, by, part: GroupPart::probe() }).1,
+            "probe" => {
+                self.group(to, GroupCommand::Adopt { group, by, part: GroupPart::probe() }).1
+            }
             "freeze" => self.group(row.shard, GroupCommand::Freeze { group, by }).1,
             "bring" => {
                 let part = GroupPart::probe();
-                let (reply, told) = self.group(to, GroupCommand::Adopt { group, by, part });
-                let GroupReply::Needs(name) = reply else { return told };
+                let (reply, output) = self.group(to, GroupCommand::Adopt { group, by, part });
+                let GroupReply::Needs(name) = reply else { return output };
                 let part = self.export(row.shard, (group, by), name, words[2].parse().unwrap());
                 self.group(to, GroupCommand::Adopt { group, by, part }).1
             }

@@ -1,16 +1,16 @@
-//! How spans, events, effects and nodes are written in a transcript.
+//! Parses and formats the spans, events, effects and nodes in transcripts.
 
 use crate::{
     Held, Mode, Name, SessionId, Span,
     clerk::machine::{Completion, Effect},
     protocol::{
-        advisory::{LockRequest, LockOwner, LockOutcome, Conflict, WaitMode, ByteRange},
+        advisory::{ByteRange, Conflict, LockOutcome, LockOwner, LockRequest, WaitMode},
         message::{Event, GroupReply, Reply},
     },
-    registry::{Change, OpResults, ChangeKind, Node, NodeError},
+    registry::{Change, ChangeKind, Node, NodeError, OpResults},
 };
 
-/// `5`, or `2/5` for the fifth of segment 2.
+/// Parses `5`, or `2/5` for index 5 of segment 2.
 pub(super) fn name(text: &str) -> Name {
     match text.split_once('/') {
         Some((segment, index)) => Name::new(0, segment.parse().unwrap(), index.parse().unwrap()),
@@ -26,17 +26,17 @@ pub(super) fn span(text: &str) -> Span {
     }
 }
 
-fn said_name(name: Name) -> String {
+fn format_name(name: Name) -> String {
     match name.segment() {
         0 => name.0.to_string(),
         segment => format!("{segment}/{}", name.index()),
     }
 }
 
-pub(super) fn said(span: Span) -> String {
+pub(super) fn format_span(span: Span) -> String {
     let (start, end) = (span.start(), span.end());
-    let first = said_name(start);
-    if end.0 - start.0 == 1 { first } else { format!("{first}..{}", said_name(end)) }
+    let first = format_name(start);
+    if end.0 - start.0 == 1 { first } else { format!("{first}..{}", format_name(end)) }
 }
 
 pub(super) fn mode(text: &str) -> Mode {
@@ -47,7 +47,7 @@ pub(super) fn mode(text: &str) -> Mode {
     }
 }
 
-pub(super) fn said_mode(mode: Mode) -> &'static str {
+pub(super) fn format_mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Shared => "shared",
         Mode::Exclusive => "exclusive",
@@ -55,11 +55,11 @@ pub(super) fn said_mode(mode: Mode) -> &'static str {
 }
 
 fn keep(keep: Option<Mode>) -> &'static str {
-    keep.map_or("nothing", said_mode)
+    keep.map_or("nothing", format_mode)
 }
 
 pub(super) fn held(held: &Held) -> String {
-    format!("{} {} #{}", said(held.span), said_mode(held.mode), held.grant.0)
+    format!("{} {} #{}", format_span(held.span), format_mode(held.mode), held.grant.0)
 }
 
 pub(super) fn all(helds: &[Held]) -> String {
@@ -86,7 +86,7 @@ pub(super) fn event(event: &Event, name: impl Fn(SessionId) -> String) -> String
         Event::Refused(ticket) => format!("t{} refused", ticket.0),
         Event::Full(ticket) => format!("t{} full", ticket.0),
         Event::Revoke { span, keep: kept } => {
-            format!("revoke {}, keep {}", said(*span), keep(*kept))
+            format!("revoke {}, keep {}", format_span(*span), keep(*kept))
         }
         Event::Recover { dead, held } => format!("recover {} with {}", name(*dead), all(held)),
         Event::Claimed(ticket, what) => format!("t{} {}", ticket.0, claimed(what)),
@@ -101,7 +101,7 @@ pub(super) fn event(event: &Event, name: impl Fn(SessionId) -> String) -> String
     }
 }
 
-/// `5`, `5..8`, `all`: bytes, the last one included.
+/// Parses an inclusive byte range: `5`, `5..8` or `all`.
 pub(super) fn stretch(text: &str) -> ByteRange {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     if text == "all" {
@@ -111,7 +111,7 @@ pub(super) fn stretch(text: &str) -> ByteRange {
     }
 }
 
-pub(super) fn said_stretch(stretch: ByteRange) -> String {
+pub(super) fn format_byte_range(stretch: ByteRange) -> String {
     match (stretch.first(), stretch.last()) {
         (0, u64::MAX) => "all".to_owned(),
         (first, last) if first == last => first.to_string(),
@@ -124,7 +124,7 @@ fn claimed(claimed: &LockOutcome) -> String {
         LockOutcome::Done => "done".to_owned(),
         LockOutcome::Busy(Conflict { stretch, mode, process }) => {
             let who = if *process == 0 { "another's".to_owned() } else { format!("{process}'s") };
-            format!("busy: {} is {who}, {}", said_stretch(*stretch), said_mode(*mode))
+            format!("busy: {} is {who}, {}", format_byte_range(*stretch), format_mode(*mode))
         }
         LockOutcome::Deadlock => "would wait for itself".to_owned(),
         LockOutcome::Cancelled => "cancelled".to_owned(),
@@ -145,7 +145,7 @@ pub(super) fn effect(effect: &Effect, name: impl Fn(SessionId) -> String) -> Opt
             format!("answers t{}: {answer}", ticket.0)
         }
         Effect::Revoke(id, span, kept) => {
-            format!("calls its holder r{}: {} down to {}", id.0, said(*span), keep(*kept))
+            format!("calls its holder r{}: {} down to {}", id.0, format_span(*span), keep(*kept))
         }
         Effect::Recover(dead, held) => format!("recovers {} with {}", name(*dead), all(held)),
         Effect::Claimed(ticket, Ok(what)) => format!("answers t{}: {}", ticket.0, claimed(what)),
@@ -171,7 +171,9 @@ pub(super) fn reply(reply: &Reply, name: impl Fn(SessionId) -> String) -> Option
         Reply::Unmet => "not met yet".to_owned(),
         Reply::Group(GroupReply::Done) => return None,
         Reply::Group(GroupReply::Refused) => "refused".to_owned(),
-        Reply::Group(GroupReply::Needs(from)) => format!("needs all from {} on", said_name(*from)),
+        Reply::Group(GroupReply::Needs(from)) => {
+            format!("needs all from {} on", format_name(*from))
+        }
         Reply::Group(GroupReply::Met(session)) => format!("has met all up to {}", name(*session)),
     })
 }
@@ -222,10 +224,10 @@ pub(super) fn claim(words: &[&str]) -> (LockRequest, WaitMode) {
         stretch: stretch(words[3]),
         mode: (words[4] != "none").then(|| mode(words[4])),
     };
-    let patience = match words.get(7) {
+    let wait_mode = match words.get(7) {
         Some(&"try") => WaitMode::Try,
         Some(&"test") => WaitMode::Test,
         _ => WaitMode::Wait,
     };
-    (claim, patience)
+    (claim, wait_mode)
 }
