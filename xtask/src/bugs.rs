@@ -1,84 +1,87 @@
-//! Bugs that are made on purpose, each of which a test must catch. The table of docs/reliability.md says which test; it is
-//! the only place that does. The bugs that schedules of the simulator find are hunted by the simulator itself.
+//! `cargo xtask bugs`: enables each seeded bug in turn and checks that its test fails.
+//!
+//! The list comes from `plumeria-sim --list-bugs`. Bugs that only the simulator catches are covered
+//! by `cargo xtask soak` instead.
 
-use std::{path::Path, process::Command};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::{run, seeded};
+use crate::{cargo::run, seeded};
 
-/// How nextest ends when a test has failed, and not when there is none or it cannot be built.
+/// The exit code of nextest when a test fails, as opposed to a build error or an empty selection.
 const TEST_FAILED: i32 = 100;
 
-/// A bug, and the test that catches it.
+/// A seeded bug and the test that catches it.
 #[derive(Debug, PartialEq, Eq)]
-struct Row {
+struct Case {
     bug: String,
     test: String,
 }
 
-/// The rows whose bug is caught by a test: its name is in backticks in the column `caught by`.
-fn rows(text: &str) -> Vec<Row> {
-    let cells = |line: &str| -> Vec<String> {
-        line.trim().trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
-    };
-    let mut columns = None;
-    let mut rows = Vec::new();
-    for line in text.lines() {
-        if !line.starts_with('|') {
-            columns = None;
-            continue;
-        }
-        let cells = cells(line);
-        let find = |name: &str| cells.iter().position(|cell| cell == name);
-        if let (Some(bug), Some(test)) = (find("seeded bug"), find("caught by")) {
-            columns = Some((bug, test));
-        } else if let Some((bug, test)) = columns
-            && let (Some(bug), Some(test)) = (cells.get(bug), cells.get(test))
-            && let Some(test) = test.strip_prefix('`').and_then(|test| test.strip_suffix('`'))
-        {
-            rows.push(Row { bug: bug.clone(), test: test.to_owned() });
+/// Parses the output of `--list-bugs`, omitting the bugs that have no test.
+fn parse_cases(listing: &str) -> Result<Vec<Case>> {
+    let mut cases = Vec::new();
+    for line in listing.lines() {
+        match line.splitn(4, '\t').collect::<Vec<_>>()[..] {
+            [_crate, _bug, "-", _description] => {}
+            [_crate, bug, test, _description] => {
+                cases.push(Case { bug: bug.to_owned(), test: test.to_owned() });
+            }
+            _ => bail!("`plumeria-sim --list-bugs` printed a line without four fields: {line:?}"),
         }
     }
-    rows
+    if cases.is_empty() {
+        bail!("`plumeria-sim --list-bugs` lists no bug that a test catches");
+    }
+    Ok(cases)
 }
 
-/// The tests that may catch a bug. Always of the whole workspace, or the crates of others would be compiled once more.
+fn list_cases() -> Result<Vec<Case>> {
+    let mut command = seeded::Build::locate()?.simulator()?;
+    command.arg("--list-bugs");
+    let output = command.output().with_context(|| format!("start {command:?}"))?;
+    if !output.status.success() {
+        bail!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    parse_cases(&String::from_utf8_lossy(&output.stdout))
+}
+
+/// A nextest command for the test targets that catch bugs. It selects the whole workspace, because
+/// selecting one package would change the features of third-party crates and rebuild them.
 fn seeded_tests() -> Result<Command> {
     let mut command = seeded::Build::locate()?.cargo(&["nextest", "run", "--lib"]);
     command.args(["--test", "integration", "--test", "jobs", "--test", "model"]);
     Ok(command)
 }
 
-/// Runs one test, with a bug or without any; tells whether it passed.
+/// Runs one test, with `bug` enabled if given, and returns whether the test passed.
 fn passes(test: &str, bug: Option<&str>) -> Result<bool> {
     let mut command = seeded_tests()?;
     command.args(["--cargo-quiet", "--status-level", "none"]);
     command.arg("-E").arg(format!("test(/(^|::){test}$/)"));
     command.envs(bug.map(|bug| ("PLUMERIA_BUG", bug)));
-    let ended = command.output().with_context(|| format!("start {command:?}"))?;
-    match ended.status.code() {
+    let output = command.output().with_context(|| format!("start {command:?}"))?;
+    match output.status.code() {
         Some(0) => Ok(true),
         Some(TEST_FAILED) => Ok(false),
-        _ => bail!("{test} was not run: {}", String::from_utf8_lossy(&ended.stderr)),
+        _ => bail!("{test} was not run: {}", String::from_utf8_lossy(&output.stderr)),
     }
 }
 
-/// Each bug that a test catches, or those named in `only`, must make its test fail, which passes without it.
-pub(crate) fn check(root: &Path, only: &[String]) -> Result<()> {
-    let path = root.join("docs/reliability.md");
-    let text =
-        std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    let mut rows = rows(&text);
-    if let Some(odd) = only.iter().find(|only| rows.iter().all(|row| row.bug != **only)) {
-        bail!("docs/reliability.md names no test that catches {odd:?}");
+/// Checks that each bug's test passes without the bug and fails with it. A non-empty `only` selects
+/// bugs by name.
+pub(crate) fn check(only: &[String]) -> Result<()> {
+    let mut cases = list_cases()?;
+    if let Some(unknown) = only.iter().find(|name| cases.iter().all(|case| case.bug != **name)) {
+        bail!("no test catches a bug named {unknown:?}; see `plumeria-sim --list-bugs`");
     }
-    rows.retain(|row| only.is_empty() || only.contains(&row.bug));
+    cases.retain(|case| only.is_empty() || only.contains(&case.bug));
     let mut build = seeded_tests()?;
     build.arg("--no-run");
     run(build)?;
     let mut missed = Vec::new();
-    for Row { bug, test } in rows {
+    for Case { bug, test } in cases {
         if !passes(&test, None)? {
             bail!("{test} fails without any bug");
         }
@@ -93,13 +96,18 @@ pub(crate) fn check(root: &Path, only: &[String]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Row, rows};
+    use super::{Case, parse_cases};
 
     #[test]
-    fn rows_with_a_test_are_read_and_those_of_schedules_are_not() {
-        let text = "| other | caught by |\n|---|---|\n| no | `x` |\n\n| room | seeded bug | caught by |\n|---|---|---|\n\
-                    | `a` | one | `catches_one` |\n| `a` | two | an invariant |\n";
-        let row = Row { bug: "one".to_owned(), test: "catches_one".to_owned() };
-        assert_eq!(rows(text), [row]);
+    fn simulator_only_bugs_are_skipped() {
+        let listing = "fs\tone\tcatches_one\ta description\nraft\ttwo\t-\tanother\n";
+        let case = Case { bug: "one".to_owned(), test: "catches_one".to_owned() };
+        assert_eq!(parse_cases(listing).unwrap(), [case]);
+    }
+
+    #[test]
+    fn malformed_or_empty_listing_is_an_error() {
+        assert!(parse_cases("fs one catches_one\n").is_err());
+        assert!(parse_cases("").is_err());
     }
 }

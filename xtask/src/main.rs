@@ -1,102 +1,79 @@
-//! `cargo xtask`: the project's own chores. `verify` only reads; `fix` writes; the rest starts the
-//! simulator and the benchmarks. It holds no logic of the product.
+//! `cargo xtask`: development tasks such as checks, formatting, simulations and benchmarks.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a command-line tool talks to its user"
+    reason = "a command-line tool prints its results"
 )]
-#![expect(clippy::disallowed_methods, reason = "a chore touches the machine directly")]
+#![expect(clippy::disallowed_methods, reason = "development tasks use the OS directly")]
 
 mod bugs;
+mod cargo;
 mod seeded;
+mod soak;
 mod tidy;
 
-use std::{
-    ffi::OsStr,
-    path::{Path, PathBuf},
-    process::{Command, ExitCode},
-    time::Instant,
-};
+use std::{process::ExitCode, time::Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
 
-/// The chores of the project.
+use crate::cargo::{build, cargo, root, run, run_binary};
+
+/// Development tasks for Plumeria.
 #[derive(Parser)]
 #[command(name = "cargo xtask", version)]
 struct Arguments {
     #[command(subcommand)]
-    chore: Chore,
+    task: Task,
 }
 
 #[derive(Subcommand)]
-enum Chore {
-    /// Check everything without writing anything: format, lints, tests, documents, tidiness.
+enum Task {
+    /// Check formatting, lints, docs, tests and repository rules, without changing any file.
     Verify {
         /// Only the named steps: fmt, tidy, clippy, docs, tests, doctests, sim.
         #[arg(long, value_delimiter = ',')]
         only: Vec<String>,
     },
-    /// Mend what can be mended mechanically: format and lint suggestions.
+    /// Apply rustfmt and clippy's automatic fixes.
     Fix,
     /// Run seeded simulations, for instance `cargo xtask sim raft --seeds 0..2000`.
     Sim {
-        /// Arguments of the simulator; `--help` lists them.
+        /// Arguments for the simulator; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Make bugs on purpose, one after the other, and see that the test named in docs/reliability.md catches each.
+    /// Enable each seeded bug in turn and check that its test catches it.
     Bugs {
-        /// Only these; all if none is named.
+        /// The bugs to check. Default: every bug that a test catches.
         names: Vec<String>,
     },
-    /// Run the full counts whose results stand in docs/reliability.md.
+    /// Run the long simulations, seeded-bug checks and stress tests.
     Soak,
     /// Compare the mounted file system with bindfs over the local disk.
     Bench {
-        /// Arguments of the benchmark; `--help` lists them.
+        /// Arguments for the benchmark; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
 }
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().chore {
-        Chore::Verify { only } => verify(&only),
-        Chore::Fix => fix(),
-        Chore::Sim { arguments } => run_binary("plumeria-sim", &arguments),
-        Chore::Bugs { names } => bugs::check(&root(), &names),
-        Chore::Soak => soak(),
-        Chore::Bench { arguments } => bench(&arguments),
+    let result = match Arguments::parse().task {
+        Task::Verify { only } => verify(&only),
+        Task::Fix => fix(),
+        Task::Sim { arguments } => run_binary("plumeria-sim", &arguments),
+        Task::Bugs { names } => bugs::check(&names),
+        Task::Soak => soak::soak(),
+        Task::Bench { arguments } => bench(&arguments),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
         }
     }
-}
-
-/// The root of the workspace. Asked of cargo at run time: with one target directory for several
-/// checkouts the program may have been built in another one.
-fn root() -> PathBuf {
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| "xtask".into(), PathBuf::from);
-    here.parent().map(Path::to_path_buf).unwrap_or(here)
-}
-
-fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(arguments).current_dir(root());
-    command
-}
-
-fn run(mut command: Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("start {command:?}"))?;
-    if !status.success() {
-        bail!("{command:?} ended with {status}");
-    }
-    Ok(())
 }
 
 fn verify(only: &[String]) -> Result<()> {
@@ -121,9 +98,9 @@ fn verify(only: &[String]) -> Result<()> {
             continue;
         }
         println!("== verify {name}");
-        let begun = Instant::now();
+        let started = Instant::now();
         step().with_context(|| format!("verify {name}"))?;
-        println!("== verify {name}: ok in {:.1} s", begun.elapsed().as_secs_f64());
+        println!("== verify {name}: ok in {:.1} s", started.elapsed().as_secs_f64());
     }
     Ok(())
 }
@@ -147,13 +124,13 @@ fn docs() -> Result<()> {
     run(command)
 }
 
-/// All tests but the mounted ones, which `make test` runs by themselves.
+/// Runs all tests except those that mount, which `make test` runs separately.
 fn tests() -> Result<()> {
     if has_nextest() {
         let filter = "not binary(/mounted/)";
         run(cargo(&["nextest", "run", "--release", "--workspace", "-E", filter]))
     } else {
-        // The runner of cargo itself cannot filter by binary: the mounted tests run here already.
+        // `cargo test` cannot exclude a test binary, so this includes the tests that mount.
         run(cargo(&["test", "--release", "--workspace", "--all-targets", "--", "--test-threads=2"]))
     }
 }
@@ -176,26 +153,7 @@ fn fix() -> Result<()> {
     run(cargo(&["fmt", "--all"]))
 }
 
-/// Builds a program of the workspace and runs it.
-fn run_binary(binary: &str, arguments: &[String]) -> Result<()> {
-    build(binary)?;
-    run_built(binary, arguments)
-}
-
-/// Builds a program with the features that the whole workspace has: nothing is compiled a second time.
-fn build(binary: &str) -> Result<()> {
-    run(cargo(&["build", "--release", "--quiet", "--workspace", "--bin", binary]))
-}
-
-/// Runs a program that was built a moment ago: it lies beside this one.
-fn run_built<S: AsRef<OsStr>>(binary: &str, arguments: &[S]) -> Result<()> {
-    let here = std::env::current_exe().context("find this program")?;
-    let mut command = Command::new(here.with_file_name(binary));
-    command.args(arguments).current_dir(root());
-    run(command)
-}
-
-/// Seeds of every verification, by machine; `soak` runs all.
+/// The seeds that `verify` runs for each simulator target. `soak` runs many more.
 const SEEDS: [(&str, &str); 6] = [
     ("raft", "0..500"),
     ("lockservice", "0..250"),
@@ -205,92 +163,13 @@ const SEEDS: [(&str, &str); 6] = [
     ("shell", "0..20"),
 ];
 
-/// The part of the simulation that every verification runs, histories included.
+/// Runs the short simulations.
 fn simulate() -> Result<()> {
-    for (machine, seeds) in SEEDS {
-        let arguments = [machine, "--seeds", seeds].map(str::to_owned);
+    for (target, seeds) in SEEDS {
+        let arguments = [target, "--seeds", seeds].map(str::to_owned);
         run_binary("plumeria-sim", &arguments)?;
     }
     Ok(())
-}
-
-/// Runs the simulator with the seeded bugs built in; fails unless each is found.
-fn find_bugs(machine: &str, more: &[&str]) -> Result<()> {
-    let build = seeded::Build::locate()?;
-    run(build.cargo(&["build", "--quiet", "--bin", "plumeria-sim"]))?;
-    let mut simulator = Command::new(build.program("plumeria-sim"));
-    simulator.args([machine, "--strict"]).args(more).current_dir(root());
-    run(simulator)
-}
-
-/// Everything in full; what it prints stands in docs/reliability.md.
-fn soak() -> Result<()> {
-    for arguments in [
-        &["raft", "--seeds", "0..100000"][..],
-        &["raft-timing"],
-        &["lockservice", "--seeds", "0..50000"],
-        &["blockstore", "--seeds", "0..100000"],
-        &["fs", "--seeds", "0..20000"],
-        &["cluster", "--seeds", "0..20000"],
-        &["shell", "--seeds", "0..2000"],
-    ] {
-        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
-        run_binary("plumeria-sim", &arguments)?;
-    }
-    find_bugs("raft-bugs", &[])?;
-    find_bugs("lockservice-bugs", &[])?;
-    find_bugs("blockstore-bugs", &[])?;
-    find_bugs("fs-bugs", &["--only", "keep-old-loads"])?;
-    bugs::check(&root(), &[])?;
-    files()?;
-    jobs()
-}
-
-/// The judgement of others on a mount, the model, and the tests of two mounts and of memory, at full count.
-fn files() -> Result<()> {
-    build("plumeria")?;
-    let mut oracles = Command::new(root().join("scripts/oracles"));
-    oracles.arg("1000000");
-    run(oracles)?;
-    let mut programs = Command::new(root().join("scripts/programs"));
-    programs.arg("400");
-    run(programs)?;
-    let test = |binary| cargo(&["test", "--release", "--quiet", "--workspace", "--test", binary]);
-    // Of each of seven kinds.
-    let mut model = test("model");
-    model.env("PLUMERIA_MODEL_RUNS", "3400");
-    run(model)?;
-    for (filter, count) in
-        [("posix::", "200000"), ("memory::a_directory", "1000000"), ("memory::a_stream", "96000")]
-    {
-        let mut mounted = test("mounted");
-        mounted.arg(filter).env("PLUMERIA_OPERATIONS", count);
-        run(mounted)?;
-    }
-    Ok(())
-}
-
-/// Splitting and scheduling of jobs at full count, a coordinator lost in each of its calls, the seven classic behaviours a
-/// hundred times, the status page in a browser, and the programs of others as oracles.
-fn jobs() -> Result<()> {
-    let tests = |filter: &str| {
-        let mut command = cargo(&["nextest", "run", "--release", "--workspace", "-E"]);
-        command.arg(format!("package(plumeria-mapreduce) & {filter}"));
-        command
-    };
-    let mut counts = tests("test(/record::tests|simulation|failover::/)");
-    counts.env("PLUMERIA_CASES", "100000");
-    run(counts)?;
-    let mut classic = tests("test(/^lab::/)");
-    classic.args(["--stress-count", "100"]);
-    run(classic)?;
-    build("plumeria")?;
-    run(Command::new(root().join("scripts/page-in-browser")))?;
-    run(Command::new(root().join("scripts/job-oracles")))?;
-    let mut oracles = tests("test(/^oracle::/)");
-    // Not skipped if they are missing.
-    oracles.env("CI", "true");
-    run(oracles)
 }
 
 fn bench(arguments: &[String]) -> Result<()> {

@@ -8,6 +8,8 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
+use crate::cargo::{cargo, root, run};
+
 /// The build with seeded bugs that belongs to an ordinary target directory.
 pub(crate) struct Build {
     ordinary_target: PathBuf,
@@ -27,15 +29,23 @@ impl Build {
     /// Intermediate files stay in the ordinary directory. Cargo names them by their features, so
     /// nothing is overwritten there and RocksDB is not compiled a second time.
     pub(crate) fn cargo(&self, arguments: &[&str]) -> Command {
-        let mut command = crate::cargo(arguments);
+        let mut command = cargo(arguments);
         command.args(["--release", "--workspace", "--features", "plumeria-sim/seeded-bugs"]);
         command.env("CARGO_TARGET_DIR", self.target());
         command.env("CARGO_BUILD_BUILD_DIR", &self.ordinary_target);
         command
     }
 
+    /// Builds the simulator and returns a command that runs it.
+    pub(crate) fn simulator(&self) -> Result<Command> {
+        run(self.cargo(&["build", "--quiet", "--bin", "plumeria-sim"]))?;
+        let mut command = Command::new(self.program("plumeria-sim"));
+        command.current_dir(root());
+        Ok(command)
+    }
+
     /// Where [`Self::cargo`] puts a program.
-    pub(crate) fn program(&self, name: &str) -> PathBuf {
+    fn program(&self, name: &str) -> PathBuf {
         self.target().join("release").join(name)
     }
 
@@ -49,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeded_programs_are_built_outside_the_ordinary_release_directory() {
+    fn seeded_build_has_its_own_directory() {
         let build = Build { ordinary_target: "/target".into() };
         let command = build.cargo(&["build"]);
         let (_, target) = command.get_envs().find(|(name, _)| *name == "CARGO_TARGET_DIR").unwrap();

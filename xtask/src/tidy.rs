@@ -1,9 +1,12 @@
-//! Tidiness that no compiler checks: the dependency table, the size of files, the head of every
-//! file, the paths that documents name. It knows nothing of what the code does.
+//! Repository rules that the compiler does not check: crate dependencies, module cycles, the tests
+//! of seeded bugs, source file conventions, and paths in documents.
 //!
-//! The size of functions is checked by clippy (`too_many_lines`, 70 lines).
+//! Clippy checks the length of functions (`too_many_lines`, 70 lines).
 
+mod bug_tests;
+mod cycles;
 mod dependencies;
+mod tokens;
 
 use std::{
     path::{Path, PathBuf},
@@ -12,32 +15,40 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// Lines that a source file may have.
-const LINES_MAX: usize = 600;
+/// The maximum number of lines in a source file.
+const MAX_FILE_LINES: usize = 600;
 
-/// Reports everything that is untidy under `root`.
+/// Checks the workspace at `root` and reports all violations.
 pub(crate) fn check(root: &Path) -> Result<()> {
-    let files = tracked(root)?;
+    let files = list_files(root)?;
     let members = dependencies::members(root)?;
     let mut findings = dependencies::check(root, &members)?;
+    let mut sources = tokens::Sources::new();
     for file in &files {
         let bytes =
             std::fs::read(root.join(file)).with_context(|| format!("read {}", file.display()))?;
         let Ok(text) = String::from_utf8(bytes) else { continue };
         match file.extension().and_then(|extension| extension.to_str()) {
-            Some("rs") => source(file, &text, &mut findings),
-            Some("md") => document(root, file, &text, &mut findings),
+            Some("rs") => {
+                check_source(file, &text, &mut findings);
+                sources.insert(file.clone(), text);
+            }
+            Some("md") => check_document(root, file, &text, &mut findings),
             _ => {}
         }
+    }
+    for member in &members {
+        findings.extend(cycles::check(member, &sources)?);
+        findings.extend(bug_tests::check(member, &sources)?);
     }
     if findings.is_empty() {
         return Ok(());
     }
-    bail!("{} untidy places:\n  {}", findings.len(), findings.join("\n  "));
+    bail!("{} problems:\n  {}", findings.len(), findings.join("\n  "));
 }
 
-/// The files that git tracks or would track.
-fn tracked(root: &Path) -> Result<Vec<PathBuf>> {
+/// The tracked files, and the untracked ones that are not ignored.
+fn list_files(root: &Path) -> Result<Vec<PathBuf>> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root)
@@ -54,40 +65,46 @@ fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
-fn source(file: &Path, text: &str, findings: &mut Vec<String>) {
+fn check_source(file: &Path, text: &str, findings: &mut Vec<String>) {
     let name = file.display();
     if !text.starts_with("//!") {
-        findings
-            .push(format!("{name}: does not begin with `//!` (what, why, what it does not know)"));
+        findings.push(format!(
+            "{name}: must start with a `//!` comment that says what the file is for"
+        ));
     }
     let lines = text.lines().count();
-    if lines > LINES_MAX {
-        findings.push(format!("{name}: {lines} lines; split it by role below {LINES_MAX}"));
+    if lines > MAX_FILE_LINES {
+        findings
+            .push(format!("{name}: {lines} lines, more than {MAX_FILE_LINES}; split it by role"));
     }
-    // Spelled in two halves so that this file does not find itself.
-    let marks = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
+    // Each marker is split so that this file passes its own check.
+    let markers = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
     for (number, line) in text.lines().enumerate().map(|(index, line)| (index + 1, line)) {
         if !line.is_ascii() {
             findings.push(format!("{name}:{number}: not ASCII"));
         }
         if line.trim_end() != line {
-            findings.push(format!("{name}:{number}: trailing blanks"));
+            findings.push(format!("{name}:{number}: trailing whitespace"));
         }
         // Compatibility aliases mirror whole modules under their released paths.
         let is_alias = file.iter().any(|part| part == "compat.rs" || part == "compat")
             || line.contains("compat::");
         if !is_alias && line.trim_start().starts_with("pub use") && line.contains("::*") {
-            findings.push(format!("{name}:{number}: `pub use ...::*` hides what is public"));
+            findings.push(format!(
+                "{name}:{number}: list the re-exported items instead of using a glob"
+            ));
         }
-        if marks.iter().any(|mark| line.contains(mark)) {
-            findings.push(format!("{name}:{number}: a leftover mark; do it or open an issue"));
+        if markers.iter().any(|marker| line.contains(marker)) {
+            findings.push(format!(
+                "{name}:{number}: leftover marker comment; resolve it or open an issue"
+            ));
         }
     }
 }
 
-/// Every path that a document names in backticks exists. A word counts as a path if its first part
-/// is an entry of the root and it has a slash or a file ending.
-fn document(root: &Path, file: &Path, text: &str, findings: &mut Vec<String>) {
+/// Checks that paths in backticks exist. A word counts as a path if it contains a slash and its
+/// first component exists in the workspace root.
+fn check_document(root: &Path, file: &Path, text: &str, findings: &mut Vec<String>) {
     let mut fenced = false;
     for (index, line) in text.lines().enumerate() {
         if line.trim_start().starts_with("```") {
@@ -102,7 +119,7 @@ fn document(root: &Path, file: &Path, text: &str, findings: &mut Vec<String>) {
             let named = word.contains('/') && !first.is_empty() && root.join(first).exists();
             if plain && named && !root.join(word).exists() {
                 findings.push(format!(
-                    "{}:{}: names `{word}`, which is not there",
+                    "{}:{}: path `{word}` does not exist",
                     file.display(),
                     index + 1
                 ));
@@ -116,16 +133,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_headless_file_is_reported_twice() {
+    fn missing_header_and_length_are_reported() {
         let mut findings = Vec::new();
-        source(Path::new("x.rs"), &"fn f() {}\n".repeat(LINES_MAX + 1), &mut findings);
+        check_source(Path::new("x.rs"), &"fn f() {}\n".repeat(MAX_FILE_LINES + 1), &mut findings);
         assert_eq!(findings.len(), 2, "{findings:?}");
     }
 
     #[test]
-    fn a_good_file_is_not_reported() {
+    fn clean_file_passes() {
         let mut findings = Vec::new();
-        source(Path::new("x.rs"), "//! Head.\n\nfn f() {}\n", &mut findings);
+        check_source(Path::new("x.rs"), "//! Head.\n\nfn f() {}\n", &mut findings);
         assert_eq!(findings, Vec::<String>::new());
     }
 }

@@ -1,0 +1,49 @@
+//! Runs cargo and the workspace's binaries.
+
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context as _, Result, bail};
+
+/// The workspace root. Read at run time, because checkouts that share a target directory may share
+/// this binary.
+pub(crate) fn root() -> PathBuf {
+    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| "xtask".into(), PathBuf::from);
+    here.parent().map(Path::to_path_buf).unwrap_or(here)
+}
+
+pub(crate) fn cargo(arguments: &[&str]) -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(arguments).current_dir(root());
+    command
+}
+
+pub(crate) fn run(mut command: Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("start {command:?}"))?;
+    if !status.success() {
+        bail!("{command:?} failed with {status}");
+    }
+    Ok(())
+}
+
+/// Builds and runs a workspace binary.
+pub(crate) fn run_binary(binary: &str, arguments: &[String]) -> Result<()> {
+    build(binary)?;
+    run_built(binary, arguments)
+}
+
+/// Builds a binary with the features of the whole workspace, so that dependencies are not rebuilt.
+pub(crate) fn build(binary: &str) -> Result<()> {
+    run(cargo(&["build", "--release", "--quiet", "--workspace", "--bin", binary]))
+}
+
+/// Runs a binary from the directory of this program.
+fn run_built<S: AsRef<OsStr>>(binary: &str, arguments: &[S]) -> Result<()> {
+    let here = std::env::current_exe().context("find this program")?;
+    let mut command = Command::new(here.with_file_name(binary));
+    command.args(arguments).current_dir(root());
+    run(command)
+}

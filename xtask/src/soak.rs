@@ -1,0 +1,89 @@
+//! `cargo xtask soak`: the long simulations, seeded-bug checks and stress tests.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::{
+    bugs,
+    cargo::{build, cargo, root, run, run_binary},
+    seeded,
+};
+
+/// Runs the simulator with each seeded bug of `target`, and fails unless it finds them all.
+fn find_bugs(target: &str, extra_arguments: &[&str]) -> Result<()> {
+    let mut simulator = seeded::Build::locate()?.simulator()?;
+    simulator.args([target, "--strict"]).args(extra_arguments);
+    run(simulator)
+}
+
+/// Runs every long check at full size.
+pub(crate) fn soak() -> Result<()> {
+    for arguments in [
+        &["raft", "--seeds", "0..100000"][..],
+        &["raft-timing"],
+        &["lockservice", "--seeds", "0..50000"],
+        &["blockstore", "--seeds", "0..100000"],
+        &["fs", "--seeds", "0..20000"],
+        &["cluster", "--seeds", "0..20000"],
+        &["shell", "--seeds", "0..2000"],
+    ] {
+        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
+        run_binary("plumeria-sim", &arguments)?;
+    }
+    find_bugs("raft-bugs", &[])?;
+    find_bugs("lockservice-bugs", &[])?;
+    find_bugs("blockstore-bugs", &[])?;
+    find_bugs("fs-bugs", &["--only", "keep-old-loads"])?;
+    bugs::check(&[])?;
+    soak_file_system()?;
+    soak_mapreduce()
+}
+
+/// Runs third-party file system test suites, the model tests, and the POSIX and memory tests on
+/// mounts.
+fn soak_file_system() -> Result<()> {
+    build("plumeria")?;
+    let mut oracles = Command::new(root().join("scripts/oracles"));
+    oracles.arg("1000000");
+    run(oracles)?;
+    let mut programs = Command::new(root().join("scripts/programs"));
+    programs.arg("400");
+    run(programs)?;
+    let test = |binary| cargo(&["test", "--release", "--quiet", "--workspace", "--test", binary]);
+    // This many runs for each of the seven model tests.
+    let mut model = test("model");
+    model.env("PLUMERIA_MODEL_RUNS", "3400");
+    run(model)?;
+    for (filter, count) in
+        [("posix::", "200000"), ("memory::a_directory", "1000000"), ("memory::a_stream", "96000")]
+    {
+        let mut mounted = test("mounted");
+        mounted.arg(filter).env("PLUMERIA_OPERATIONS", count);
+        run(mounted)?;
+    }
+    Ok(())
+}
+
+/// Runs the MapReduce checks at full size: input splitting, scheduling, coordinator failover, 100
+/// rounds of the `lab` tests, the status page in a browser, and comparisons with third-party tools.
+fn soak_mapreduce() -> Result<()> {
+    let tests = |filter: &str| {
+        let mut command = cargo(&["nextest", "run", "--release", "--workspace", "-E"]);
+        command.arg(format!("package(plumeria-mapreduce) & {filter}"));
+        command
+    };
+    let mut counts = tests("test(/record::tests|simulation|failover::/)");
+    counts.env("PLUMERIA_CASES", "100000");
+    run(counts)?;
+    let mut classic = tests("test(/^lab::/)");
+    classic.args(["--stress-count", "100"]);
+    run(classic)?;
+    build("plumeria")?;
+    run(Command::new(root().join("scripts/page-in-browser")))?;
+    run(Command::new(root().join("scripts/job-oracles")))?;
+    let mut oracles = tests("test(/^oracle::/)");
+    // With `CI` set, a missing tool fails the test instead of skipping it.
+    oracles.env("CI", "true");
+    run(oracles)
+}
