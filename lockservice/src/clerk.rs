@@ -191,7 +191,7 @@ impl Clerk {
             host: config.host,
             kind: config.kind,
             able: false,
-            nonce: world.dice.roll(),
+            nonce: world.rng().next_u64(),
         };
         let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
         let deadline = world.clock.now() + acquire_timeout;
@@ -246,7 +246,7 @@ impl Clerk {
         });
         let world = &shared.world;
         let renewing = Arc::clone(&shared);
-        world.apart("lock-renew", move |world| {
+        world.spawn_dedicated("lock-renew", move |world| {
             let service = renewal_service(&world);
             tasks::renew(renewing, world, service, sent)
         });

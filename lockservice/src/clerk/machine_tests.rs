@@ -360,7 +360,7 @@ impl Run {
                 }
             }
             Step::Reconnect { client_index, shard } => {
-                self.reconnect(client_index, shard % self.tables.len())
+                self.reconnect(client_index, shard % self.tables.len());
             }
             Step::Move { .. } | Step::Drive { .. } | Step::Late { .. }
                 if self.is_single_shard() => {}

@@ -41,7 +41,7 @@ pub(super) async fn dead_session_locks(
                 "lock groups moved while listing a dead session's locks; retrying"
             ),
             Ok(Err(error)) => {
-                tracing::debug!(%error, dead = dead.0, "cannot list a dead session's locks; retrying")
+                tracing::debug!(%error, dead = dead.0, "cannot list a dead session's locks; retrying");
             }
             Err(_) => {}
         }

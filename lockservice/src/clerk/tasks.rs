@@ -90,7 +90,7 @@ pub(super) async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
             },
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "cannot open the lock event stream; retrying")
+                tracing::debug!(%error, "cannot open the lock event stream; retrying");
             }
             Err(_) => {}
         }
@@ -177,7 +177,7 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
         shared.run(effects);
     }
     attached.holder.revoke(span, keep).await;
-    shared.world.pass("clerk: a flushed lock goes").await;
+    shared.world.fault_point("clerk: a flushed lock goes").await;
     let effects = shared.state.lock().machine.revoked(id);
     shared.run(effects);
 }
@@ -203,7 +203,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
         match recoverer.recover(dead, held.clone()).await {
             Ok(()) => break,
             Err(error) => {
-                tracing::warn!(dead = dead.0, %error, "session recovery failed; retrying")
+                tracing::warn!(dead = dead.0, %error, "session recovery failed; retrying");
             }
         }
         if !shared.check_lease() {
@@ -211,7 +211,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
         }
         shared.world.clock.sleep(retry_interval).await;
     }
-    shared.world.pass("clerk: a recovery is told").await;
+    shared.world.fault_point("clerk: a recovery is told").await;
     while shared.end_reason().is_none() {
         shared.messages.fetch_add(1, Ordering::Relaxed);
         let deadline = shared.world.clock.now() + RPC_TIMEOUT;

@@ -139,7 +139,7 @@ async fn follow(
             match core.world.until(deadline, resume).await {
                 Ok(Ok(stream)) => break stream,
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot resume a registry watch; retrying")
+                    tracing::debug!(%error, "cannot resume a registry watch; retrying");
                 }
                 Err(_) => {}
             }

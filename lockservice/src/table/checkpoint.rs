@@ -17,8 +17,8 @@ use super::{
 use crate::protocol::{
     advisory::WaitMode,
     convert::{
-        decode_client, decode_lock_request, decode_owner, decode_session_id, decode_span,
-        encode_lock_request, encode_owner,
+        DecodeError, decode_client, decode_lock_request, decode_owner, decode_session_id,
+        decode_span, encode_lock_request, encode_owner,
         groups::{
             decode_assignment, decode_group_at, decode_waiter, encode_group_at, encode_waiter,
         },
@@ -146,29 +146,10 @@ impl Table {
             ..Self::default()
         };
         table.queue.set_next(saved.next_waiter);
-        let corrupt = |e: crate::protocol::convert::DecodeError| CorruptCheckpoint(e.to_string());
+        let corrupt = |e: DecodeError| CorruptCheckpoint(e.to_string());
         for row in saved.sessions {
-            let state = match (row.live, row.recoverer) {
-                _ if row.over => State::Ended,
-                (true, _) => State::Live,
-                (false, 0) => State::Dead { recoverer: None },
-                (false, by) => State::Dead { recoverer: Some(SessionId(by)) },
-            };
-            let client = decode_client(required(row.client).map_err(corrupt)?).map_err(corrupt)?;
-            let session = Session {
-                client,
-                seq: Seq(row.seq),
-                refused: row
-                    .refused
-                    .map(|at| decode_group_at(Some(at)))
-                    .transpose()
-                    .map_err(corrupt)?,
-                newest: Grant(row.newest),
-                state,
-                tree_seq: Seq(row.tree_seq),
-                tree_last: row.tree_last.map(decode_op_results).transpose().map_err(corrupt)?,
-            };
-            table.sessions.insert(decode_session_id(row.session).map_err(corrupt)?, session);
+            let id = decode_session_id(row.session).map_err(corrupt)?;
+            table.sessions.insert(id, decode_session(row).map_err(corrupt)?);
         }
         for piece in saved.pieces {
             let span = decode_span(piece.span).map_err(corrupt)?;
@@ -205,7 +186,7 @@ impl Table {
     fn load_groups(
         &mut self,
         (shard, slots, directory): (u32, Vec<proto::Slot>, Option<proto::Assignment>),
-    ) -> Result<(), crate::protocol::convert::DecodeError> {
+    ) -> Result<(), DecodeError> {
         self.slots.shard = Shard(shard);
         for slot in slots {
             let (group, slot) = decode_slot(slot)?;
@@ -227,7 +208,7 @@ impl Table {
         &mut self,
         (claims, waits, next): (Vec<proto::ClaimRow>, Vec<proto::ClaimWait>, u64),
     ) -> Result<(), CorruptCheckpoint> {
-        let corrupt = |e: crate::protocol::convert::DecodeError| CorruptCheckpoint(e.to_string());
+        let corrupt = |e: DecodeError| CorruptCheckpoint(e.to_string());
         for row in claims {
             let (_, claim, _) =
                 decode_lock_request(required(row.claim).map_err(corrupt)?).map_err(corrupt)?;
@@ -254,6 +235,25 @@ impl Table {
     }
 }
 
+fn decode_session(row: proto::SessionState) -> Result<Session, DecodeError> {
+    let state = match (row.live, row.recoverer) {
+        _ if row.over => State::Ended,
+        (true, _) => State::Live,
+        (false, 0) => State::Dead { recoverer: None },
+        (false, by) => State::Dead { recoverer: Some(SessionId(by)) },
+    };
+    let client = decode_client(required(row.client)?)?;
+    Ok(Session {
+        client,
+        seq: Seq(row.seq),
+        refused: row.refused.map(|at| decode_group_at(Some(at))).transpose()?,
+        newest: Grant(row.newest),
+        state,
+        tree_seq: Seq(row.tree_seq),
+        tree_last: row.tree_last.map(decode_op_results).transpose()?,
+    })
+}
+
 fn encode_slot(group: LockGroup, slot: &Slot) -> proto::Slot {
     use proto::SlotStanding as P;
     let mut saved =
@@ -275,9 +275,7 @@ fn encode_slot(group: LockGroup, slot: &Slot) -> proto::Slot {
     saved
 }
 
-fn decode_slot(
-    saved: proto::Slot,
-) -> Result<(LockGroup, Slot), crate::protocol::convert::DecodeError> {
+fn decode_slot(saved: proto::Slot) -> Result<(LockGroup, Slot), DecodeError> {
     use proto::SlotStanding as P;
     let standing = saved.standing();
     let (group, by) = decode_group_at(saved.group)?;

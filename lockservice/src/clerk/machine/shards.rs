@@ -359,7 +359,7 @@ impl Machine {
             match op {
                 LockOp::Release(dropped) => reconciled.change(dropped, None, self.now),
                 LockOp::Downgrade(downgraded) => {
-                    reconciled.change(downgraded, Some(Mode::Shared), self.now)
+                    reconciled.change(downgraded, Some(Mode::Shared), self.now);
                 }
                 LockOp::Acquire(Acquire { ticket, .. })
                 | LockOp::Hint { ticket, .. }

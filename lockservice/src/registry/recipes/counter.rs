@@ -80,7 +80,7 @@ impl Counter {
             }
             // Jitter between 50% and 100% of the backoff, so that competing clients spread out.
             let nanos = u64::try_from(backoff.as_nanos()).unwrap_or(u64::MAX);
-            let delay = Duration::from_nanos(nanos / 2 + world.dice.roll() % (nanos / 2 + 1));
+            let delay = Duration::from_nanos(nanos / 2 + world.rng().next_u64() % (nanos / 2 + 1));
             world.clock.sleep(delay).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
