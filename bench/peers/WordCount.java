@@ -1,4 +1,4 @@
-// Hadoop's word count on its local runner, with a combiner and two threads of each kind.
+// Hadoop word count on the local runner, with a combiner, two map threads and two reduce threads.
 import java.io.IOException;
 import java.util.StringTokenizer;
 import org.apache.hadoop.conf.Configuration;

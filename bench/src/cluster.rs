@@ -1,5 +1,6 @@
-//! What is measured: a `plumeria dev` cluster, a bindfs mount and a directory, all in one scratch directory, all gone when
-//! the value is dropped, also after a failure.
+//! The file systems under test: a `plumeria dev` cluster, a bindfs mount and a local directory.
+//!
+//! All live in one scratch directory, and are unmounted and removed on drop.
 
 use std::{
     fs,
@@ -9,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// The file systems, mounted.
+/// The mounted file systems.
 pub(crate) struct Cluster {
     root: PathBuf,
     program: PathBuf,
@@ -22,43 +23,43 @@ pub(crate) struct Counters {
     pub(crate) disk_requests: u64,
 }
 
-/// A further mount of the cluster, by a process of its own; dropping it unmounts.
+/// An additional mount with its own daemon. Unmounts on drop.
 pub(crate) struct Mount<'a> {
     cluster: &'a Cluster,
     pub(crate) path: PathBuf,
     pub(crate) pid: u32,
 }
 
-/// One of the file systems.
+/// A file system under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Which {
-    Ours,
+pub(crate) enum Target {
+    Plumeria,
     Bindfs,
     Local,
 }
 
-impl Which {
-    pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Bindfs, Self::Local];
+impl Target {
+    pub(crate) const ALL: [Self; 3] = [Self::Plumeria, Self::Bindfs, Self::Local];
 }
 
-/// A new directory on one of them.
-pub(crate) struct Place<'a> {
+/// A fresh directory on one of the file systems.
+pub(crate) struct TestDir<'a> {
     cluster: &'a Cluster,
-    which: Which,
+    target: Target,
     name: String,
 }
 
-/// The same directory when nothing of it is in memory.
-pub(crate) struct Cold<'a> {
+/// A view of a [`TestDir`] with cold caches.
+pub(crate) struct ColdDir<'a> {
     pub(crate) dir: PathBuf,
     _mount: Option<Mount<'a>>,
 }
 
 impl Cluster {
-    /// Mounts both below the new directory `root`.
+    /// Mounts Plumeria and bindfs under the new directory `root`.
     pub(crate) fn start(root: PathBuf) -> Result<Self> {
-        let me = std::env::current_exe().context("find this program")?;
-        let program = me.with_file_name("plumeria");
+        let this_program = std::env::current_exe().context("find this program")?;
+        let program = this_program.with_file_name("plumeria");
         if !program.is_file() {
             bail!(
                 "{} is not built: run `cargo build --release -p plumeria-cli`",
@@ -67,15 +68,15 @@ impl Cluster {
         }
         for dir in ["mnt", "bind", "backing", "local"] {
             fs::create_dir_all(root.join(dir))
-                .with_context(|| format!("make {}", root.display()))?;
+                .with_context(|| format!("create {}", root.display()))?;
         }
         let cluster = Self { root, program };
         let mut dev = Command::new(&cluster.program);
         dev.arg("dev").arg(cluster.root.join("data")).arg(cluster.mounted()).arg("--detach");
-        succeed(dev.stdout(Stdio::null()))?;
+        run_checked(dev.stdout(Stdio::null()))?;
         let mut bind = Command::new("bindfs");
-        bind.arg(cluster.root.join("backing")).arg(cluster.bound());
-        succeed(&mut bind)?;
+        bind.arg(cluster.root.join("backing")).arg(cluster.bindfs_path());
+        run_checked(&mut bind)?;
         Ok(cluster)
     }
 
@@ -85,28 +86,25 @@ impl Cluster {
     }
 
     /// Where bindfs is mounted.
-    fn bound(&self) -> PathBuf {
+    fn bindfs_path(&self) -> PathBuf {
         self.root.join("bind")
     }
 
-    /// Mounts the cluster once more.
+    /// Creates an additional mount of the cluster.
     pub(crate) fn mount(&self, name: &str) -> Result<Mount<'_>> {
         let path = self.root.join(name);
-        fs::create_dir_all(&path).with_context(|| format!("make {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
         let data = self.root.join("data");
         let mut mount = Command::new(&self.program);
         mount.arg("mount").arg(&data).arg(&path).arg("--detach");
-        succeed(mount.stdout(Stdio::null()))?;
-        let note = data.join("run").join(format!("mount-{name}.pid"));
-        let pid = fs::read_to_string(&note).with_context(|| format!("read {}", note.display()))?;
-        Ok(Mount {
-            cluster: self,
-            path,
-            pid: pid.trim().parse().context("the number of a process")?,
-        })
+        run_checked(mount.stdout(Stdio::null()))?;
+        let pid_file = data.join("run").join(format!("mount-{name}.pid"));
+        let pid = fs::read_to_string(&pid_file)
+            .with_context(|| format!("read {}", pid_file.display()))?;
+        Ok(Mount { cluster: self, path, pid: pid.trim().parse().context("parse the PID file")? })
     }
 
-    /// What `plumeria status --json` says.
+    /// Returns the output of `plumeria status --json`.
     fn status(&self) -> Result<serde_json::Value> {
         let output = Command::new(&self.program)
             .args(["status", "--json"])
@@ -119,10 +117,10 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).context("parse the status")
     }
 
-    /// What all mounts have sent so far.
+    /// The messages that all mounts have sent so far.
     pub(crate) fn counters(&self) -> Result<Counters> {
         let status = self.status()?;
-        let mounts = status["mounts"].as_array().context("the status names no mounts")?;
+        let mounts = status["mounts"].as_array().context("the status has no `mounts` array")?;
         let sum =
             |key: &str| mounts.iter().filter_map(|mount| mount["numbers"][key].as_u64()).sum();
         Ok(Counters { lock_messages: sum("lock_messages"), disk_requests: sum("disk_requests") })
@@ -133,48 +131,50 @@ impl Drop for Mount<'_> {
     fn drop(&mut self) {
         let mut umount = Command::new(&self.cluster.program);
         umount.args(["umount", "--force"]).arg(&self.path).stdout(Stdio::null());
-        if let Err(error) = succeed(&mut umount) {
+        if let Err(error) = run_checked(&mut umount) {
             eprintln!("warning: {error:#}");
         }
     }
 }
 
-impl<'a> Place<'a> {
-    /// Makes the directory.
-    pub(crate) fn new(cluster: &'a Cluster, which: Which, name: &str) -> Result<Self> {
-        let place = Self { cluster, which, name: name.to_owned() };
-        fs::create_dir(place.dir()).with_context(|| format!("make {}", place.dir().display()))?;
-        Ok(place)
+impl<'a> TestDir<'a> {
+    /// Creates the directory.
+    pub(crate) fn new(cluster: &'a Cluster, target: Target, name: &str) -> Result<Self> {
+        let test_dir = Self { cluster, target, name: name.to_owned() };
+        fs::create_dir(test_dir.dir())
+            .with_context(|| format!("create {}", test_dir.dir().display()))?;
+        Ok(test_dir)
     }
 
     pub(crate) fn dir(&self) -> PathBuf {
-        let root = match self.which {
-            Which::Ours => self.cluster.mounted(),
-            Which::Bindfs => self.cluster.bound(),
-            Which::Local => self.cluster.root.join("local"),
+        let root = match self.target {
+            Target::Plumeria => self.cluster.mounted(),
+            Target::Bindfs => self.cluster.bindfs_path(),
+            Target::Local => self.cluster.root.join("local"),
         };
         root.join(&self.name)
     }
 
-    /// Writes everything out and has the machine forget it. Of ours, a new mount knows nothing.
-    pub(crate) fn cold(&self) -> Result<Cold<'a>> {
-        succeed(Command::new("sync").arg("-f").arg(self.dir()))?;
-        let mount = (self.which == Which::Ours).then(|| self.cluster.mount("cold")).transpose()?;
-        succeed(&mut Command::new("sync"))?;
-        fs::write("/proc/sys/vm/drop_caches", "3").context("drop the caches of the machine")?;
+    /// Syncs and drops the kernel's caches. For Plumeria, also creates a fresh mount.
+    pub(crate) fn cold(&self) -> Result<ColdDir<'a>> {
+        run_checked(Command::new("sync").arg("-f").arg(self.dir()))?;
+        let mount =
+            (self.target == Target::Plumeria).then(|| self.cluster.mount("cold")).transpose()?;
+        run_checked(&mut Command::new("sync"))?;
+        fs::write("/proc/sys/vm/drop_caches", "3").context("drop the kernel caches")?;
         let dir = mount.as_ref().map_or_else(|| self.dir(), |mount| mount.path.join(&self.name));
-        Ok(Cold { dir, _mount: mount })
+        Ok(ColdDir { dir, _mount: mount })
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         let stop = |command: &mut Command| {
-            if let Err(error) = succeed(command) {
+            if let Err(error) = run_checked(command) {
                 eprintln!("warning: {error:#}");
             }
         };
-        stop(Command::new("umount").arg(self.bound()));
+        stop(Command::new("umount").arg(self.bindfs_path()));
         let data = self.root.join("data");
         stop(
             Command::new(&self.program).args(["stop", "--force"]).arg(&data).stdout(Stdio::null()),
@@ -183,7 +183,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Removes the scratch directory, but never what is still mounted in it.
+/// Removes the scratch directory, unless something is still mounted in it.
 fn remove(root: &Path) {
     let mounted = fs::read_to_string("/proc/self/mounts").is_ok_and(|table| {
         table.lines().any(|line| line.contains(&format!("{}/", root.display())))
@@ -193,11 +193,11 @@ fn remove(root: &Path) {
     }
 }
 
-/// Runs a program that must succeed.
-pub(crate) fn succeed(command: &mut Command) -> Result<()> {
+/// Runs a command and fails if it does.
+pub(crate) fn run_checked(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("start {command:?}"))?;
     if !status.success() {
-        bail!("{command:?} ended with {status}");
+        bail!("{command:?} failed with {status}");
     }
     Ok(())
 }

@@ -1,40 +1,42 @@
-//! The comparison: each workload on the mounted file system, on bindfs over the local disk and on that disk itself, in
-//! turn and in changing order; and what several mounts see of each other. Medians are told beside their goals.
+//! Compares Plumeria with bindfs and the local disk, and measures coherence between mounts.
+//!
+//! Each round runs a workload on all three file systems, in rotating order. The report shows the
+//! medians next to their goals.
 
-mod alone;
-mod rows;
-mod shared;
+mod multi_mount;
+mod single_mount;
+mod workloads;
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 
-use self::rows::{Goal, Row, Run, TESTS, Test};
+use self::workloads::{Goal, Row, Run, WORKLOADS, Workload};
 use crate::{
-    cluster::{Cluster, Place, Which},
+    cluster::{Cluster, Target, TestDir},
     tree,
 };
 
-/// How to compare.
+/// Options of the comparison.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Runs of each workload on each file system; the median counts.
+    /// Runs of each workload on each file system; the median is reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Files of the workloads that make many.
+    /// Number of files in the small-file workloads.
     #[arg(long, default_value_t = 5_000)]
     files: usize,
-    /// MiB of the file that is written and read in order.
+    /// Size of the sequentially written and read file, in MiB.
     #[arg(long, default_value_t = 256)]
     mib: u64,
     /// Only these workloads, separated by commas.
-    #[arg(long, value_delimiter = ',', value_parser = TESTS.iter().map(|test| test.name).collect::<Vec<_>>())]
+    #[arg(long, value_delimiter = ',', value_parser = WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>())]
     only: Vec<String>,
-    /// A directory on the disk to measure; a new one below it is used and removed.
+    /// A directory on the disk to measure; a scratch directory is created in it.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// One JSON line a result.
+    /// Print one JSON line per result.
     #[arg(long)]
     json: bool,
 }
@@ -46,113 +48,117 @@ impl Default for Options {
     }
 }
 
-/// What workloads work with.
+/// The parameters that workloads share.
 struct Input {
     files: usize,
     mib: u64,
-    /// A packed source tree.
+    /// A tar archive of a source tree.
     tar: PathBuf,
 }
 
-/// What one workload told, run by run, for each of its rows.
+/// The results of one workload, indexed by run and then by row.
 type Series = Vec<Vec<f64>>;
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     let root = options.dir.join(format!("plumeria-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&root).with_context(|| format!("make {}", root.display()))?;
+    std::fs::create_dir_all(&root).with_context(|| format!("create {}", root.display()))?;
     let tar = root.join("tree.tar");
     let packed = tree::pack(&tar, 3_300)?;
     let input = Input { files: options.files, mib: options.mib, tar };
     let cluster = Cluster::start(root)?;
     if !options.json {
-        println!("the tree has {} files of {} bytes altogether", packed.files, packed.bytes);
+        println!("source tree: {} files, {} bytes", packed.files, packed.bytes);
         println!("{:48} {:>10} {:>10} {:>10}  goal", "medians", "Plumeria", "bindfs", "local");
     }
-    let wanted =
-        |test: &&Test| options.only.is_empty() || options.only.iter().any(|name| name == test.name);
-    for test in TESTS.iter().filter(wanted) {
-        measure(options, &input, &cluster, test)
-            .with_context(|| format!("the workload `{}`", test.name))?;
+    let wanted = |workload: &&Workload| {
+        options.only.is_empty() || options.only.iter().any(|name| name == workload.name)
+    };
+    for workload in WORKLOADS.iter().filter(wanted) {
+        measure(options, &input, &cluster, workload)
+            .with_context(|| format!("the workload `{}`", workload.name))?;
     }
     Ok(())
 }
 
-/// Runs a workload everywhere, so often, and tells its rows.
-fn measure(options: &Options, input: &Input, cluster: &Cluster, test: &Test) -> Result<()> {
+/// Runs all rounds of a workload and prints its rows.
+fn measure(options: &Options, input: &Input, cluster: &Cluster, workload: &Workload) -> Result<()> {
     let mut series: [Series; 3] = Default::default();
     for round in 0..options.rounds {
-        let name = format!("{}-{round}", test.name);
-        match test.run {
+        let name = format!("{}-{round}", workload.name);
+        match workload.run {
             Run::Everywhere(run) => {
-                for turn in 0..Which::ALL.len() {
-                    let place = (round + turn) % Which::ALL.len();
-                    let told = run(input, &Place::new(cluster, Which::ALL[place], &name)?)?;
-                    add(&mut series[place], test, told)?;
+                for turn in 0..Target::ALL.len() {
+                    let index = (round + turn) % Target::ALL.len();
+                    let results = run(input, &TestDir::new(cluster, Target::ALL[index], &name)?)?;
+                    add(&mut series[index], workload, results)?;
                 }
             }
-            Run::Mounts(run) => add(&mut series[0], test, run(input, cluster, &name)?)?,
+            Run::Mounts(run) => add(&mut series[0], workload, run(input, cluster, &name)?)?,
         }
     }
-    for (number, row) in test.rows.iter().enumerate() {
-        let [ours, bindfs, local] = series.each_ref().map(|told| middle(told, number));
-        tell(options, row, ours.context("no runs: `--rounds` is zero")?, bindfs, local);
+    for (number, row) in workload.rows.iter().enumerate() {
+        let [plumeria, bindfs, local] = series.each_ref().map(|results| median(results, number));
+        print_row(options, row, plumeria.context("no runs: `--rounds` is zero")?, bindfs, local);
     }
     Ok(())
 }
 
-fn add(series: &mut Series, test: &Test, told: Vec<f64>) -> Result<()> {
-    if told.len() != test.rows.len() {
-        bail!("{} numbers for {} rows", told.len(), test.rows.len());
+fn add(series: &mut Series, workload: &Workload, results: Vec<f64>) -> Result<()> {
+    if results.len() != workload.rows.len() {
+        bail!("the workload returned {} results for {} rows", results.len(), workload.rows.len());
     }
-    series.push(told);
+    series.push(results);
     Ok(())
 }
 
 /// The median of a row.
-fn middle(series: &Series, row: usize) -> Option<f64> {
-    let mut all: Vec<f64> = series.iter().map(|told| told[row]).collect();
+fn median(series: &Series, row: usize) -> Option<f64> {
+    let mut all: Vec<f64> = series.iter().map(|results| results[row]).collect();
     all.sort_unstable_by(f64::total_cmp);
     all.get(all.len() / 2).copied()
 }
 
-fn tell(options: &Options, row: &Row, ours: f64, bindfs: Option<f64>, local: Option<f64>) {
+fn print_row(options: &Options, row: &Row, plumeria: f64, bindfs: Option<f64>, local: Option<f64>) {
     let (reached, goal) = match row.goal {
-        Goal::Bindfs(times) => {
-            let speed = bindfs.map(|theirs| row.speed(ours, theirs));
-            (speed.map(|speed| (speed, speed >= times)), format!("{times} x bindfs"))
+        Goal::Bindfs(factor) => {
+            let speed = bindfs.map(|baseline| row.speed(plumeria, baseline));
+            (speed.map(|speed| (speed, speed >= factor)), format!("{factor} x bindfs"))
         }
-        Goal::Local(times) => {
-            let speed = local.map(|theirs| row.speed(ours, theirs));
-            (speed.map(|speed| (speed, speed >= times)), format!("{times:.2} x local"))
+        Goal::Local(factor) => {
+            let speed = local.map(|baseline| row.speed(plumeria, baseline));
+            (speed.map(|speed| (speed, speed >= factor)), format!("{factor:.2} x local"))
         }
         Goal::Value(value) => {
-            let reached = if row.less { ours <= value } else { ours >= value };
-            (Some((ours, reached)), format!("{} {value}", if row.less { "<=" } else { ">=" }))
+            let reached = if row.lower_is_better { plumeria <= value } else { plumeria >= value };
+            (
+                Some((plumeria, reached)),
+                format!("{} {value}", if row.lower_is_better { "<=" } else { ">=" }),
+            )
         }
     };
-    let number = |value: Option<f64>| value.map_or("-".to_owned(), short);
+    let number = |value: Option<f64>| value.map_or("-".to_owned(), format_value);
     if options.json {
         let (value, reached) = reached.unzip();
         println!(
             "{}",
             serde_json::json!({
-                "what": row.name, "plumeria": ours, "bindfs": bindfs, "local": local,
+                "what": row.name, "plumeria": plumeria, "bindfs": bindfs, "local": local,
                 "goal": goal, "value": value, "reached": reached,
             })
         );
     } else {
         let verdict = match reached {
             Some((_, true)) => "reached".to_owned(),
-            Some((value, false)) => format!("missed: {}", short(value)),
+            Some((value, false)) => format!("missed: {}", format_value(value)),
             None => "-".to_owned(),
         };
-        let (ours, bindfs, local) = (short(ours), number(bindfs), number(local));
-        println!("{:48} {ours:>10} {bindfs:>10} {local:>10}  {goal}: {verdict}", row.name);
+        let (plumeria, bindfs, local) = (format_value(plumeria), number(bindfs), number(local));
+        println!("{:48} {plumeria:>10} {bindfs:>10} {local:>10}  {goal}: {verdict}", row.name);
     }
 }
 
-/// Three digits that matter.
-fn short(value: f64) -> String {
+/// Formats a value with about three significant digits.
+fn format_value(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),

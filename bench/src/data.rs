@@ -1,5 +1,4 @@
-//! Input for jobs, the same for the same seed, and the judgement of a sorted output. Which jobs read it is not
-//! known here.
+//! Generates reproducible input for MapReduce jobs, and validates sorted output.
 
 use std::{
     fs::{self, File},
@@ -9,94 +8,84 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 
-/// Words of the vocabulary.
-const WORDS: usize = 200_000;
-/// Entries of the table that words are drawn from; the rarest word has one or two.
-const DRAWS: usize = 1 << 22;
-/// Words of a line.
-const LINE: usize = 10;
-/// Bytes of a record, and of its key: the ASCII layout of gensort.
-const RECORD: usize = 100;
-const KEY: usize = 10;
+/// The size of the vocabulary.
+const VOCABULARY_SIZE: usize = 200_000;
+/// The size of the sampling table. The rarest word has one or two entries.
+const SAMPLE_TABLE_LEN: usize = 1 << 22;
+const WORDS_PER_LINE: usize = 10;
+/// The sizes of a record and of its key, in bytes, as in gensort's ASCII format.
+const RECORD_LEN: usize = 100;
+const KEY_LEN: usize = 10;
 
-/// What to make.
+/// The kind of input to generate.
 #[derive(Subcommand)]
-pub(crate) enum Make {
+pub(crate) enum Generate {
     /// Lines of ten words whose frequencies follow Zipf's law.
     Text(Text),
-    /// Records of 100 bytes, ten of them key, as gensort makes them.
+    /// 100-byte records with 10-byte keys, in gensort's format.
     Records {
-        /// The directory to make.
+        /// The output directory.
         #[arg(long)]
         out: PathBuf,
-        /// Records in all.
+        /// Total number of records.
         #[arg(long, default_value_t = 10_000_000)]
         records: u64,
-        /// Files.
+        /// Number of files.
         #[arg(long, default_value_t = 4)]
         files: u64,
-        /// Other records for another seed.
+        /// Seed of the random keys.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
 }
 
-/// Text.
+/// Options for generating text.
 #[derive(Args)]
 pub(crate) struct Text {
-    /// The directory to make.
+    /// The output directory.
     #[arg(long)]
     out: PathBuf,
-    /// Bytes in all, about.
+    /// Approximate total size in bytes.
     #[arg(long, default_value_t = 1 << 30)]
     bytes: u64,
-    /// Files.
+    /// Number of files.
     #[arg(long, default_value_t = 16)]
     files: u64,
-    /// Other text for another seed.
+    /// Seed of the random text.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// Numbers that look random (splitmix64, Steele, Lea and Flood, OOPSLA'14).
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ mixed >> 31
-    }
-}
-
-pub(crate) fn make(what: &Make) -> Result<()> {
+pub(crate) fn make(what: &Generate) -> Result<()> {
     match what {
-        Make::Text(text) => make_text(text),
-        Make::Records { out, records, files, seed } => {
+        Generate::Text(text) => make_text(text),
+        Generate::Records { out, records, files, seed } => {
             make_records(out, (*records, (*files).max(1)), *seed)
         }
     }
 }
 
-/// A table in which each word stands as often as it is to be drawn.
-fn draws() -> Vec<u32> {
-    let all: f64 = (1..=WORDS).map(|rank| 1.0 / rank as f64).sum();
-    let mut table = Vec::with_capacity(DRAWS);
+/// Builds a table of word ranks in which each rank's share of entries is its Zipf probability.
+fn sample_table() -> Vec<u32> {
+    let all: f64 = (1..=VOCABULARY_SIZE).map(|rank| 1.0 / rank as f64).sum();
+    let mut table = Vec::with_capacity(SAMPLE_TABLE_LEN);
     let mut reached = 0.0;
-    for rank in 1..=WORDS {
+    for rank in 1..=VOCABULARY_SIZE {
         reached += 1.0 / rank as f64 / all;
-        let until = (reached * DRAWS as f64).round() as usize;
-        table.resize(until.min(DRAWS), rank as u32);
+        let until = (reached * SAMPLE_TABLE_LEN as f64).round() as usize;
+        table.resize(until.min(SAMPLE_TABLE_LEN), rank as u32);
     }
-    table.resize(DRAWS, WORDS as u32);
+    table.resize(SAMPLE_TABLE_LEN, VOCABULARY_SIZE as u32);
     table
 }
 
-/// The word of a rank: frequent ones are short, as in a language. With the blank behind it a word takes seven bytes in the
-/// middle.
+/// The word of a rank. Frequent words are short, as in natural language; the mean is seven bytes
+/// with the separator.
 fn word(rank: u32) -> Vec<u8> {
     const SYLLABLES: [&[u8; 2]; 12] =
         [b"ta", b"no", b"ri", b"se", b"mu", b"la", b"de", b"ho", b"pi", b"ku", b"ve", b"go"];
@@ -110,51 +99,52 @@ fn word(rank: u32) -> Vec<u8> {
 }
 
 fn make_text(text: &Text) -> Result<()> {
-    fs::create_dir_all(&text.out).with_context(|| format!("make {}", text.out.display()))?;
-    let words: Vec<_> = (0..=WORDS as u32).map(word).collect();
-    let (draws, mut dice) = (draws(), Dice(text.seed));
+    fs::create_dir_all(&text.out).with_context(|| format!("create {}", text.out.display()))?;
+    let words: Vec<_> = (0..=VOCABULARY_SIZE as u32).map(word).collect();
+    let (sample_table, mut rng) = (sample_table(), SplitMix64::seed_from_u64(text.seed));
     let files = text.files.max(1);
     for number in 0..files {
-        let mut to = begin(&text.out.join(format!("text-{number:05}")))?;
+        let mut writer = create_file(&text.out.join(format!("text-{number:05}")))?;
         let mut written = 0;
         while written < text.bytes / files {
-            for at in 0..LINE {
-                let word = &words[draws[dice.roll() as usize % DRAWS] as usize];
-                to.write_all(word)?;
-                to.write_all(if at + 1 == LINE { b"\n" } else { b" " })?;
+            for at in 0..WORDS_PER_LINE {
+                let word =
+                    &words[sample_table[rng.next_u64() as usize % SAMPLE_TABLE_LEN] as usize];
+                writer.write_all(word)?;
+                writer.write_all(if at + 1 == WORDS_PER_LINE { b"\n" } else { b" " })?;
                 written += word.len() as u64 + 1;
             }
         }
-        to.flush()?;
+        writer.flush()?;
     }
     Ok(())
 }
 
-fn begin(path: &Path) -> Result<BufWriter<File>> {
-    let file = File::create(path).with_context(|| format!("make {}", path.display()))?;
+fn create_file(path: &Path) -> Result<BufWriter<File>> {
+    let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     Ok(BufWriter::with_capacity(1 << 20, file))
 }
 
 fn make_records(out: &Path, (records, files): (u64, u64), seed: u64) -> Result<()> {
-    fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
-    let mut dice = Dice(seed);
+    fs::create_dir_all(out).with_context(|| format!("create {}", out.display()))?;
+    let mut rng = SplitMix64::seed_from_u64(seed);
     let mut number = 0;
     for file in 0..files {
-        let mut to = begin(&out.join(format!("records-{file:05}")))?;
+        let mut writer = create_file(&out.join(format!("records-{file:05}")))?;
         while number < records * (file + 1) / files {
-            to.write_all(&record(number, &mut dice))?;
+            writer.write_all(&record(number, &mut rng))?;
             number += 1;
         }
-        to.flush()?;
+        writer.flush()?;
     }
     Ok(())
 }
 
-/// Key, two blanks, number in hexadecimal, two blanks, filler, and the end of a line.
-fn record(number: u64, dice: &mut Dice) -> [u8; RECORD] {
-    let mut record = [b' '; RECORD];
-    for byte in &mut record[..KEY] {
-        *byte = b' ' + 1 + (dice.roll() % 94) as u8;
+/// A record: key, two spaces, number in hexadecimal, two spaces, filler and CRLF.
+fn record(number: u64, rng: &mut SplitMix64) -> [u8; RECORD_LEN] {
+    let mut record = [b' '; RECORD_LEN];
+    for byte in &mut record[..KEY_LEN] {
+        *byte = b' ' + 1 + (rng.next_u64() % 94) as u8;
     }
     record[12..44].copy_from_slice(format!("{number:032X}").as_bytes());
     for (at, four) in record[46..98].chunks_mut(4).enumerate() {
@@ -164,15 +154,18 @@ fn record(number: u64, dice: &mut Dice) -> [u8; RECORD] {
     record
 }
 
-/// What is the same before and after sorting: as valsort tells it.
+/// An order-independent summary of records, like that of valsort.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sum {
+struct Summary {
     records: u64,
     checksum: u64,
 }
 
-/// Reads the records of a directory's files in the order of their names; those whose names begin with `_` are left out.
-fn each(dir: &Path, mut take: impl FnMut(&[u8; RECORD]) -> Result<()>) -> Result<Sum> {
+/// Visits the records of the files in `dir`, in file name order. Skips names that start with `_`.
+fn for_each_record(
+    dir: &Path,
+    mut take: impl FnMut(&[u8; RECORD_LEN]) -> Result<()>,
+) -> Result<Summary> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("read {}", dir.display()))? {
         let entry = entry?;
@@ -181,23 +174,23 @@ fn each(dir: &Path, mut take: impl FnMut(&[u8; RECORD]) -> Result<()>) -> Result
         }
     }
     paths.sort_unstable();
-    let mut sum = Sum::default();
+    let mut sum = Summary::default();
     for path in paths {
         let file = File::open(&path).with_context(|| format!("open {}", path.display()))?;
         let mut left = file.metadata()?.len();
-        if !left.is_multiple_of(RECORD as u64) {
-            bail!("{} is not made of whole records", path.display());
+        if !left.is_multiple_of(RECORD_LEN as u64) {
+            bail!("{} ends with a partial record", path.display());
         }
-        let mut from = BufReader::with_capacity(1 << 20, file);
-        let mut record = [0; RECORD];
+        let mut reader = BufReader::with_capacity(1 << 20, file);
+        let mut record = [0; RECORD_LEN];
         while left > 0 {
-            match from.read_exact(&mut record) {
+            match reader.read_exact(&mut record) {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                    bail!("{} is shorter than was said", path.display())
+                    bail!("{} was truncated while being read", path.display())
                 }
                 read => read.with_context(|| format!("read {}", path.display()))?,
             }
-            left -= RECORD as u64;
+            left -= RECORD_LEN as u64;
             sum.records += 1;
             sum.checksum += u64::from(crc_fast::crc32_iscsi(&record));
             take(&record)?;
@@ -206,18 +199,17 @@ fn each(dir: &Path, mut take: impl FnMut(&[u8; RECORD]) -> Result<()>) -> Result
     Ok(sum)
 }
 
-/// Whether the files in `output` are the records of those in `input`, in order; tells how many have a key that was there
-/// before.
-pub(crate) fn judge(input: &Path, output: &Path) -> Result<String> {
-    let before = each(input, |_| Ok(()))?;
-    let mut last = [0; KEY];
-    let mut same = 0_u64;
-    let after = each(output, |record| {
-        let key = &record[..KEY];
+/// Checks that `output` holds the records of `input` in key order, and returns a summary line.
+pub(crate) fn validate_sorted(input: &Path, output: &Path) -> Result<String> {
+    let before = for_each_record(input, |_| Ok(()))?;
+    let mut last = [0; KEY_LEN];
+    let mut duplicates = 0_u64;
+    let after = for_each_record(output, |record| {
+        let key = &record[..KEY_LEN];
         if key < &last[..] {
             bail!("{key:?} comes after {last:?}");
         }
-        same += u64::from(key == &last[..]);
+        duplicates += u64::from(key == &last[..]);
         last.copy_from_slice(key);
         Ok(())
     })?;
@@ -225,7 +217,7 @@ pub(crate) fn judge(input: &Path, output: &Path) -> Result<String> {
         bail!("the output has {after:?}, the input {before:?}");
     }
     Ok(format!(
-        "{} records in order, checksum {:x}, {same} keys twice",
+        "{} records in order, checksum {:x}, {duplicates} duplicate keys",
         after.records, after.checksum
     ))
 }
@@ -234,8 +226,8 @@ pub(crate) fn judge(input: &Path, output: &Path) -> Result<String> {
 mod tests {
     use std::{fs, path::PathBuf};
 
-    use super::{Text, draws, judge, make_records, make_text};
-    use crate::gauge::Scratch;
+    use super::{Text, make_records, make_text, sample_table, validate_sorted};
+    use crate::measure::Scratch;
 
     fn scratch(name: &str) -> Scratch {
         let dir = std::env::temp_dir().join(format!("{name}-{}", std::process::id()));
@@ -244,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn text_is_the_same_for_the_same_seed_and_its_words_follow_zipf() {
-        let table = draws();
+    fn text_is_reproducible_and_zipfian() {
+        let table = sample_table();
         let times = |rank: u32| table.iter().filter(|drawn| **drawn == rank).count() as f64;
         assert!((times(1) / times(10) - 10.0).abs() < 0.1);
         assert!(times(199_999) > 0.0);
@@ -264,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_accepts_what_is_sorted_and_nothing_else() {
+    fn only_a_sorted_permutation_validates() {
         let dir = scratch("bench-records");
         let (input, output) = (dir.0.join("in"), dir.0.join("out"));
         make_records(&input, (1000, 3), 1).unwrap();
@@ -274,20 +266,21 @@ mod tests {
             all.extend(fs::read(input.join(format!("records-{number:05}"))).unwrap());
         }
         let mut records: Vec<_> = all.chunks(100).map(<[u8]>::to_vec).collect();
-        let say = |records: &[Vec<u8>], path: PathBuf| fs::write(path, records.concat()).unwrap();
-        say(&records, output.join("part-00000"));
-        assert!(judge(&input, &output).unwrap_err().to_string().contains("comes after"));
+        let write_records =
+            |records: &[Vec<u8>], path: PathBuf| fs::write(path, records.concat()).unwrap();
+        write_records(&records, output.join("part-00000"));
+        assert!(validate_sorted(&input, &output).unwrap_err().to_string().contains("comes after"));
         records.sort();
-        say(&records[..500], output.join("part-00000"));
-        say(&records[500..], output.join("part-00001"));
-        say(&[], output.join("_SUCCESS"));
-        assert!(judge(&input, &output).unwrap().starts_with("1000 records in order"));
+        write_records(&records[..500], output.join("part-00000"));
+        write_records(&records[500..], output.join("part-00001"));
+        write_records(&[], output.join("_SUCCESS"));
+        assert!(validate_sorted(&input, &output).unwrap().starts_with("1000 records in order"));
         // One record twice, another missing.
         records[501] = records[500].clone();
-        say(&records[500..], output.join("part-00001"));
-        assert!(judge(&input, &output).unwrap_err().to_string().contains("the input"));
+        write_records(&records[500..], output.join("part-00001"));
+        assert!(validate_sorted(&input, &output).unwrap_err().to_string().contains("the input"));
         records.pop();
-        say(&records[500..], output.join("part-00001"));
-        assert!(judge(&input, &output).is_err());
+        write_records(&records[500..], output.join("part-00001"));
+        assert!(validate_sorted(&input, &output).is_err());
     }
 }

@@ -1,10 +1,12 @@
-//! The virtual disk: three block servers with three copies, beside what the one disk below them does alone, measured in
-//! the same run. What is called `inside` is of servers in this process; all else goes over TCP to real processes.
+//! Benchmarks the virtual disk on three block servers with three replicas, next to the raw speed of
+//! the underlying disk in the same run.
+//!
+//! Results prefixed `inside_` use in-process servers. All others use separate processes over TCP.
 
 mod cluster;
 mod load;
+mod read_balance;
 mod rebuild;
-mod shares;
 
 use std::{
     num::NonZeroU32,
@@ -21,33 +23,33 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Builder;
 use world::World;
 
-use crate::gauge::{Scratch, middle, peak_of, synced_writes, written};
-use cluster::{Inside, Processes};
-use load::{drive, per_second};
+use crate::measure::{Scratch, median, peak_memory_of, sequential_write_rate, synced_writes};
+use cluster::{InProcess, Processes};
+use load::{mb_per_second, run_for};
 
 const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
-/// MiB that small reads are spread over.
-const HOT: u64 = 64;
-/// Pages from one small write to the next, so that each has a block of its own. Those of a log follow each other.
-const SCATTERED: u64 = 17;
+/// The size of the region that small reads cover, in MiB.
+const READ_REGION_MIB: u64 = 64;
+/// The stride of scattered writes, in pages, chosen so that each hits a different block.
+const SCATTERED_STRIDE: u64 = 17;
 
-/// What to measure, and where.
+/// Options of the virtual disk benchmark.
 #[derive(Args)]
 pub(crate) struct Options {
     /// A directory on the disk to be measured; not a tmpfs.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// How long each rate is measured.
+    /// Duration of each rate measurement.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// MiB that are written in order, read again, and rebuilt.
+    /// MiB to write sequentially, read back and rebuild.
     #[arg(long, default_value_t = 512)]
     mib: u64,
-    /// How often a server is lost and filled again; the medians count.
+    /// Number of rebuild rounds; the medians are reported.
     #[arg(long, default_value = "3")]
     rebuilds: NonZeroU32,
-    /// Measure only one: inside, sizes, small, shares, load or rebuild.
+    /// Run only one part: inside, sizes, small, shares, load or rebuild.
     #[arg(long)]
     only: Option<String>,
 }
@@ -58,132 +60,136 @@ impl Options {
     }
 }
 
-type Numbers = Map<String, Value>;
+type Results = Map<String, Value>;
 
-fn put(numbers: &mut Numbers, name: &str, value: impl Into<Value>) {
-    numbers.insert(name.to_owned(), value.into());
+fn put(results: &mut Results, name: &str, value: impl Into<Value>) {
+    results.insert(name.to_owned(), value.into());
 }
 
-/// Two decimals are enough.
-fn short(value: f64) -> f64 {
+/// Rounds to two decimals.
+fn round2(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-/// Measures and prints one object of JSON.
+/// Runs the benchmark and prints one JSON object.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let scratch = Scratch::new(&options.dir)?;
     let runtime =
         |workers| Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let processors = std::thread::available_parallelism()?.get();
-    let mut numbers = Numbers::new();
+    let mut results = Results::new();
     if options.wants("inside") {
-        let own = runtime(processors)?.block_on(inside(&scratch.0, options))?;
-        numbers.extend(own.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
+        let shared = runtime(processors)?.block_on(inside(&scratch.0, options))?;
+        results.extend(shared.into_iter().map(|(name, value)| (format!("inside_{name}"), value)));
     }
     // The clients leave half of the processors to the three servers that are measured.
-    numbers.extend(runtime(processors.div_ceil(2))?.block_on(over_tcp(&scratch.0, options))?);
-    println!("{:#}", Value::Object(numbers));
+    results.extend(runtime(processors.div_ceil(2))?.block_on(over_tcp(&scratch.0, options))?);
+    println!("{:#}", Value::Object(results));
     Ok(())
 }
 
-async fn inside(dir: &Path, options: &Options) -> Result<Numbers> {
-    let inside = Inside::start(&World::real(), &dir.join("inside")).await?;
-    let disk = inside.way.open(1).await?;
-    let (written, read) = in_order(&disk, options.mib).await?;
-    let mut numbers = Numbers::new();
-    put(&mut numbers, "write_mb_s", short(written));
-    put(&mut numbers, "read_mb_s", short(read));
-    put(&mut numbers, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
+async fn inside(dir: &Path, options: &Options) -> Result<Results> {
+    let inside = InProcess::start(&World::real(), &dir.join("inside")).await?;
+    let disk = inside.connector.open(1).await?;
+    let (write_rate, read) = sequential_io(&disk, options.mib).await?;
+    let mut results = Results::new();
+    put(&mut results, "write_mb_s", round2(write_rate));
+    put(&mut results, "read_mb_s", round2(read));
+    put(&mut results, "read_again_mb_s", round2(read_back(&disk, options.mib).await?));
     let time = Duration::from_secs(options.seconds);
-    small(&disk, &dir.join("small"), (options.mib, time), &mut numbers).await?;
+    small(&disk, &dir.join("small"), (options.mib, time), &mut results).await?;
     drop(disk);
     inside.stop().await?;
-    Ok(numbers)
+    Ok(results)
 }
 
-async fn over_tcp(dir: &Path, options: &Options) -> Result<Numbers> {
+async fn over_tcp(dir: &Path, options: &Options) -> Result<Results> {
     let world = World::real();
     let time = Duration::from_secs(options.seconds);
     let wanted = |name: &str| options.wants(name);
-    let mut numbers = Numbers::new();
+    let mut results = Results::new();
     if wanted("rebuild") {
-        // On servers of its own, so that it is known how much they have.
+        // Use a separate cluster, so that the amount of data to rebuild is known.
         let mut cluster = Processes::start(&world, &dir.join("rebuild")).await?;
-        in_order(&cluster.way.open(1).await?, options.mib).await?;
-        rebuild::measure(&mut cluster, dir, options, &mut numbers).await?;
+        sequential_io(&cluster.connector.open(1).await?, options.mib).await?;
+        rebuild::measure(&mut cluster, dir, options, &mut results).await?;
     }
     if !["sizes", "small", "shares", "load"].into_iter().any(wanted) {
-        return Ok(numbers);
+        return Ok(results);
     }
     let cluster = Processes::start(&world, &dir.join("processes")).await?;
-    let disk = cluster.way.open(1).await?;
-    // What is read later is written here.
-    let raw = written(&dir.join("raw"), options.mib)?;
-    let (wrote, read) = in_order(&disk, options.mib).await?;
-    let raw = f64::midpoint(raw, written(&dir.join("raw"), options.mib)?);
-    put(&mut numbers, "raw_write_mb_s", short(raw));
-    put(&mut numbers, "write_and_flush_mb_s", short(wrote));
-    put(&mut numbers, "write_and_flush_of_a_third_of_raw", short(wrote / (raw / 3.0)));
-    put(&mut numbers, "read_mb_s", short(read));
-    put(&mut numbers, "read_again_mb_s", short(read_back(&disk, options.mib).await?));
+    let disk = cluster.connector.open(1).await?;
+    // This also writes the data that later parts read.
+    let raw = sequential_write_rate(&dir.join("raw"), options.mib)?;
+    let (wrote, read) = sequential_io(&disk, options.mib).await?;
+    let raw = f64::midpoint(raw, sequential_write_rate(&dir.join("raw"), options.mib)?);
+    put(&mut results, "raw_write_mb_s", round2(raw));
+    put(&mut results, "write_and_flush_mb_s", round2(wrote));
+    put(&mut results, "write_and_flush_of_a_third_of_raw", round2(wrote / (raw / 3.0)));
+    put(&mut results, "read_mb_s", round2(read));
+    put(&mut results, "read_again_mb_s", round2(read_back(&disk, options.mib).await?));
     if wanted("small") {
-        small(&disk, &dir.join("small"), (options.mib, time), &mut numbers).await?;
+        small(&disk, &dir.join("small"), (options.mib, time), &mut results).await?;
     }
     if wanted("shares") {
-        shares::measure(&cluster, options.mib, time, &mut numbers).await?;
+        read_balance::measure(&cluster, options.mib, time, &mut results).await?;
     }
     if wanted("load") {
-        load::heavy(&cluster.way, time, &mut numbers).await?;
+        load::saturate(&cluster.connector, time, &mut results).await?;
     }
     let peaks: Vec<u64> =
-        cluster.pids().values().map(|pid| peak_of(*pid)).collect::<Result<_>>()?;
-    put(&mut numbers, "server_memory_peak_mib", json!(peaks.iter().max().map(|most| most / MIB)));
-    Ok(numbers)
+        cluster.pids().values().map(|pid| peak_memory_of(*pid)).collect::<Result<_>>()?;
+    put(&mut results, "server_memory_peak_mib", json!(peaks.iter().max().map(|peak| peak / MIB)));
+    Ok(results)
 }
 
-/// Writes so many MiB in order, eight at a time, and flushes; then reads them again. MB a second of both.
-async fn in_order(disk: &Arc<Client>, mib: u64) -> Result<(f64, f64)> {
-    let (own, bytes) = (Arc::clone(disk), piece());
-    let begun = Instant::now();
-    load::each(mib, 8, move |at| {
-        let (disk, bytes) = (Arc::clone(&own), bytes.clone());
+/// Writes `mib` MiB sequentially at queue depth 8, flushes, and reads them back. Returns both rates
+/// in MB/s.
+async fn sequential_io(disk: &Arc<Client>, mib: u64) -> Result<(f64, f64)> {
+    let (shared, bytes) = (Arc::clone(disk), test_block());
+    let started = Instant::now();
+    load::run_times(mib, 8, move |at| {
+        let (disk, bytes) = (Arc::clone(&shared), bytes.clone());
         async move { anyhow::Ok(disk.write(Offset(at * MIB), vec![bytes], Durability::Later).await?) }
     })
     .await?;
     disk.flush().await?;
-    let wrote = per_second(mib * MIB, begun.elapsed());
+    let wrote = mb_per_second(mib * MIB, started.elapsed());
     Ok((wrote, read_back(disk, mib).await?))
 }
 
-fn piece() -> Bytes {
-    load::noise(MIB as usize, 7).into()
+fn test_block() -> Bytes {
+    load::random_bytes(MIB as usize, 7).into()
 }
 
-/// MB a second at which what was written in order is read, four MiB at a time.
+/// Reads the sequential data at queue depth 4, and returns MB/s.
 async fn read_back(disk: &Arc<Client>, mib: u64) -> Result<f64> {
-    let (own, piece) = (Arc::clone(disk), piece());
-    let begun = Instant::now();
-    load::each(mib, 4, move |at| {
-        let (disk, piece) = (Arc::clone(&own), piece.clone());
+    let (shared, test_block) = (Arc::clone(disk), test_block());
+    let started = Instant::now();
+    load::run_times(mib, 4, move |at| {
+        let (disk, test_block) = (Arc::clone(&shared), test_block.clone());
         async move {
-            anyhow::ensure!(disk.read(Offset(at * MIB), MIB).await? == piece, "other bytes");
+            anyhow::ensure!(
+                disk.read(Offset(at * MIB), MIB).await? == test_block,
+                "read returned wrong data"
+            );
             Ok(())
         }
     })
     .await?;
-    Ok(per_second(mib * MIB, begun.elapsed()))
+    Ok(mb_per_second(mib * MIB, started.elapsed()))
 }
 
-/// Flagged writes and reads of 4 KiB.
+/// Measures durable 4 KiB writes and 4 KiB reads.
 async fn small(
     disk: &Arc<Client>,
-    beside: &Path,
+    baseline_path: &Path,
     (mib, time): (u64, Duration),
-    numbers: &mut Numbers,
+    results: &mut Results,
 ) -> Result<()> {
-    let page = Bytes::from(load::noise(PAGE as usize, 3));
-    // Behind what was written in order, over several chunks; so many pages from one to the next.
-    let flagged = |stride: u64| {
+    let page = Bytes::from(load::random_bytes(PAGE as usize, 3));
+    // Write beyond the sequential data, across several chunks, `stride` pages apart.
+    let durable_write = |stride: u64| {
         let (disk, page) = (Arc::clone(disk), page.clone());
         move |at: u64| {
             let (disk, page) = (Arc::clone(&disk), page.clone());
@@ -191,26 +197,26 @@ async fn small(
             async move { anyhow::Ok(disk.write(offset, vec![page], Durability::Now).await?) }
         }
     };
-    let local = middle(synced_writes(beside, 1, time / 2)?);
-    let one = middle(drive(1, time, flagged(SCATTERED)).await?);
-    let local = (local + middle(synced_writes(beside, 1, time / 2)?)) / 2;
-    put(numbers, "local_synced_4k_us", local.as_micros() as u64);
-    // What three servers on this one disk take before they have done anything else.
-    let three = middle(synced_writes(beside, 3, time / 2)?);
-    put(numbers, "three_synced_4k_of_local", short(three.as_secs_f64() / local.as_secs_f64()));
-    put(numbers, "flagged_4k_us", one.as_micros() as u64);
-    put(numbers, "flagged_4k_of_local", short(one.as_secs_f64() / local.as_secs_f64()));
+    let local = median(synced_writes(baseline_path, 1, time / 2)?);
+    let one = median(run_for(1, time, durable_write(SCATTERED_STRIDE)).await?);
+    let local = (local + median(synced_writes(baseline_path, 1, time / 2)?)) / 2;
+    put(results, "local_synced_4k_us", local.as_micros() as u64);
+    // The lower bound for three servers that share this disk.
+    let three = median(synced_writes(baseline_path, 3, time / 2)?);
+    put(results, "three_synced_4k_of_local", round2(three.as_secs_f64() / local.as_secs_f64()));
+    put(results, "flagged_4k_us", one.as_micros() as u64);
+    put(results, "flagged_4k_of_local", round2(one.as_secs_f64() / local.as_secs_f64()));
     for (name, stride) in [
-        ("flagged_4k_per_second_depth_32", SCATTERED),
+        ("flagged_4k_per_second_depth_32", SCATTERED_STRIDE),
         ("flagged_4k_in_order_per_second_depth_32", 1),
     ] {
-        let many = drive(32, time, flagged(stride)).await?.len() as f64;
-        put(numbers, name, short(many / time.as_secs_f64()));
+        let many = run_for(32, time, durable_write(stride)).await?.len() as f64;
+        put(results, name, round2(many / time.as_secs_f64()));
     }
-    // The first reads bring them into the servers' memory: what their disk can do is not the question.
+    // The first pass loads the data into the servers' memory, so the second excludes their disk.
     for name in ["read_4k_cold_per_second_depth_32", "read_4k_per_second_depth_32"] {
-        let reads = load::scattered(disk, mib.min(HOT), time).await?.len() as f64;
-        put(numbers, name, short(reads / time.as_secs_f64()));
+        let reads = load::random_reads(disk, mib.min(READ_REGION_MIB), time).await?.len() as f64;
+        put(results, name, round2(reads / time.as_secs_f64()));
     }
     Ok(())
 }

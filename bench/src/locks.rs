@@ -1,7 +1,7 @@
-//! The lock service by itself: three coordinators in this process with synced logs, and clerks that reach
-//! them by function call. Each number stands beside what the disk does alone, measured in the same run.
+//! Benchmarks the lock service with three in-process coordinators that sync their logs, next to raw
+//! synced appends in the same run.
 
-mod many;
+mod large_table;
 
 use std::{
     path::{Path, PathBuf},
@@ -25,23 +25,23 @@ use serde_json::json;
 use wire::{ClusterId, NodeId};
 use world::World;
 
-use crate::gauge::{Scratch, append_stream, middle, part, used};
+use crate::measure::{Scratch, append_stream, cpu_time, median, percentile};
 
-/// What to measure, and where.
+/// Options of the lock service benchmark.
 #[derive(Args)]
 pub(crate) struct Options {
     /// A directory on the disk to be measured; not a tmpfs.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// How long each rate is measured.
+    /// Duration of each rate measurement.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
 }
 
 const LEASE: Duration = Duration::from_secs(30);
-/// The lease of clients that are killed.
-const SHORT: Duration = Duration::from_secs(8);
-/// How many are killed.
+/// The lease in the crash test.
+const SHORT_LEASE: Duration = Duration::from_secs(8);
+/// The number of clients that crash.
 const KILLS: u32 = 50;
 
 struct Cluster {
@@ -51,7 +51,7 @@ struct Cluster {
     next: std::sync::atomic::AtomicU32,
 }
 
-/// Measures everything and prints one line of JSON.
+/// Runs the benchmark and prints one line of JSON.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let scratch = Scratch::new(&options.dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -61,41 +61,41 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 async fn measure(dir: &Path, time: Duration) -> Result<serde_json::Value> {
-    // What a commit costs at least.
+    // The lower bound of a commit's latency.
     let append = Duration::from_secs_f64(1.0 / append_stream(&dir.join("append"), time)?);
     let cluster = Cluster::start(&dir.join("long"), LEASE).await?;
-    let single = cluster.single().await?;
+    let acquire_latency = cluster.acquire_latency().await?;
     let rate = cluster.rate(64, time).await?;
     let batch = cluster.batch().await?;
-    let turns = cluster.turns(time).await?;
+    let transfers = cluster.transfers(time).await?;
     let renewal = cluster.renewals(10_000).await?;
     cluster.stop().await;
-    let cluster = Cluster::start(&dir.join("short"), SHORT).await?;
-    let after_kill = cluster.kills().await?;
+    let cluster = Cluster::start(&dir.join("short"), SHORT_LEASE).await?;
+    let after_kill = cluster.crash_recovery_latency().await?;
     cluster.stop().await;
-    let many = many::measure(10_000_000)?;
+    let large_table = large_table::measure(10_000_000)?;
     Ok(json!({
         "synced_append_us": append.as_micros(),
-        "acquire_p50_us": single.as_micros(),
-        "acquire_p50_in_appends": ratio(single, append),
+        "acquire_p50_us": acquire_latency.as_micros(),
+        "acquire_p50_in_appends": ratio(acquire_latency, append),
         "acquires_per_second_64_clients": rate,
-        "batch_of_1000_in_single_acquires": ratio(batch, single),
-        "hand_overs_per_second": turns,
+        "batch_of_1000_in_single_acquires": ratio(batch, acquire_latency),
+        "hand_overs_per_second": transfers,
         "core_share_of_10000_sessions_renewing_every_10s": renewal,
         "after_kill_p99_of_50_ms": after_kill.as_millis(),
-        "after_kill_p99_beyond_the_lease_ms": after_kill.saturating_sub(SHORT).as_millis(),
-        "mib_of_ten_million_ranges": many.bytes >> 20,
-        "checkpoint_of_them_freezes_us": many.frozen.as_micros(),
-        "longest_grant_while_they_are_written_us": many.longest.as_micros(),
-        "seconds_to_write_them": many.written.as_secs_f64(),
+        "after_kill_p99_beyond_the_lease_ms": after_kill.saturating_sub(SHORT_LEASE).as_millis(),
+        "mib_of_ten_million_ranges": large_table.bytes >> 20,
+        "checkpoint_of_them_freezes_us": large_table.frozen.as_micros(),
+        "longest_grant_while_they_are_written_us": large_table.longest.as_micros(),
+        "seconds_to_write_them": large_table.written.as_secs_f64(),
     }))
 }
 
-/// Finds nothing to recover.
-struct Empty;
+/// A recoverer that succeeds immediately.
+struct NoopRecoverer;
 
 #[async_trait]
-impl Recoverer for Empty {
+impl Recoverer for NoopRecoverer {
     async fn recover(&self, _: SessionId, _: Vec<Held>) -> std::result::Result<(), RecoverError> {
         Ok(())
     }
@@ -112,8 +112,8 @@ impl Cluster {
         let ids: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let (mut hosts, mut servers) = (Vec::new(), Vec::new());
         for id in &ids {
-            let home = dir.join(format!("node{id}"));
-            let config = GroupConfig::new(ClusterId(7), GroupId(1), *id, ids.clone(), home);
+            let data_dir = dir.join(format!("node{id}"));
+            let config = GroupConfig::new(ClusterId(7), GroupId(1), *id, ids.clone(), data_dir);
             let host = Host::open(&world, config, Table::new(), mesh.transport(*id)).await?;
             let engine = Arc::new(Replicated::new(host.clone()));
             servers.push(Server::start(world.clone(), engine, server::Config { lease }));
@@ -141,8 +141,8 @@ impl Cluster {
         Ok(clerk)
     }
 
-    /// A name that nobody has asked for.
-    fn fresh(&self) -> Span {
+    /// Returns a name that has never been requested.
+    fn unused_name(&self) -> Span {
         let number = self.next.fetch_add(2, std::sync::atomic::Ordering::Relaxed);
         Span::one(Name::new(9, number >> 20, number & 0xf_ffff))
     }
@@ -151,16 +151,16 @@ impl Cluster {
         clerk.acquire(span, span, Mode::Exclusive).await.map(drop).context("acquire")
     }
 
-    async fn single(&self) -> Result<Duration> {
+    async fn acquire_latency(&self) -> Result<Duration> {
         let clerk = self.clerk("single").await?;
         let mut times = Vec::new();
         for _ in 0..500 {
-            let began = Instant::now();
-            self.get(&clerk, self.fresh()).await?;
-            times.push(began.elapsed());
+            let started = Instant::now();
+            self.get(&clerk, self.unused_name()).await?;
+            times.push(started.elapsed());
         }
         clerk.close().await?;
-        Ok(middle(times))
+        Ok(median(times))
     }
 
     async fn rate(&self, clients: usize, time: Duration) -> Result<f64> {
@@ -168,19 +168,19 @@ impl Cluster {
         for number in 0..clients {
             clerks.push(self.clerk(&format!("rate {number}")).await?);
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let work = clerks.iter().map(|clerk| async move {
             let mut done = 0_u64;
-            // A mount has many operations under way: eight each.
-            while began.elapsed() < time {
-                let eight = (0..8).map(|_| self.get(clerk, self.fresh()));
+            // Keep eight requests in flight per client, as a busy mount would.
+            while started.elapsed() < time {
+                let eight = (0..8).map(|_| self.get(clerk, self.unused_name()));
                 futures_util::future::try_join_all(eight).await?;
                 done += 8;
             }
             anyhow::Ok(done)
         });
         let done: u64 = futures_util::future::try_join_all(work).await?.iter().sum();
-        let rate = done as f64 / began.elapsed().as_secs_f64();
+        let rate = done as f64 / started.elapsed().as_secs_f64();
         for clerk in clerks {
             clerk.close().await?;
         }
@@ -191,33 +191,36 @@ impl Cluster {
         let clerk = self.clerk("batch").await?;
         let mut times = Vec::new();
         for _ in 0..200 {
-            let names: Vec<Name> = (0..1000).map(|_| self.fresh().start()).collect();
-            let began = Instant::now();
+            let names: Vec<Name> = (0..1000).map(|_| self.unused_name().start()).collect();
+            let started = Instant::now();
             clerk.hint(&names, Mode::Exclusive).await?;
-            times.push(began.elapsed());
-            ensure!(clerk.held(names[999], Mode::Exclusive).is_some(), "a free name was not given");
+            times.push(started.elapsed());
+            ensure!(
+                clerk.held(names[999], Mode::Exclusive).is_some(),
+                "a free name was not granted"
+            );
         }
         clerk.close().await?;
-        Ok(middle(times))
+        Ok(median(times))
     }
 
-    async fn turns(&self, time: Duration) -> Result<f64> {
+    async fn transfers(&self, time: Duration) -> Result<f64> {
         let (one, two) = (self.clerk("one").await?, self.clerk("two").await?);
-        let span = self.fresh();
-        let began = Instant::now();
-        let mut turns = 0_u64;
-        while began.elapsed() < time {
+        let span = self.unused_name();
+        let started = Instant::now();
+        let mut transfers = 0_u64;
+        while started.elapsed() < time {
             self.get(&one, span).await?;
             self.get(&two, span).await?;
-            turns += 2;
+            transfers += 2;
         }
-        let rate = turns as f64 / began.elapsed().as_secs_f64();
+        let rate = transfers as f64 / started.elapsed().as_secs_f64();
         one.close().await?;
         two.close().await?;
         Ok(rate)
     }
 
-    /// The share of one core that so many sessions cost, renewing every third of a 30 s lease.
+    /// The fraction of a core that `sessions` sessions use when each renews every 10 s.
     async fn renewals(&self, sessions: u64) -> Result<f64> {
         let router = self.router();
         let deadline = self.world.clock.now() + Duration::from_secs(600);
@@ -231,39 +234,39 @@ impl Cluster {
             });
             open.extend(futures_util::future::try_join_all(some).await?);
         }
-        let before = used()?;
+        let before = cpu_time()?;
         for group in open.chunks(500) {
             let renew = |one: &lockservice::message::Opened| {
                 router.renew(one.session, Renewal::default(), deadline)
             };
             futures_util::future::try_join_all(group.iter().map(renew)).await?;
         }
-        // Until the next round 10 s pass.
-        Ok((used()? - before).as_secs_f64() / 10.0)
+        // One round of renewals is due every 10 s.
+        Ok((cpu_time()? - before).as_secs_f64() / 10.0)
     }
 
-    /// From the end of a client without a word to the grant of its lock to another, who waits for it:
-    /// all but the slowest of a hundred. There is nothing to fence and no log to replay.
-    async fn kills(&self) -> Result<Duration> {
-        let heir = self.clerk("heir").await?;
-        heir.attach(Arc::new(Nothing), Some(Arc::new(Empty)));
+    /// The p99 time from a client's crash to the grant of its lock to a waiter. Excludes fencing
+    /// and journal replay.
+    async fn crash_recovery_latency(&self) -> Result<Duration> {
+        let survivor = self.clerk("heir").await?;
+        survivor.attach(Arc::new(Nothing), Some(Arc::new(NoopRecoverer)));
         let killed = (0..KILLS).map(|number| {
-            let heir = &heir;
+            let survivor = &survivor;
             async move {
                 let clerk = self.clerk(&format!("killed {number}")).await?;
-                let span = self.fresh();
+                let span = self.unused_name();
                 self.get(&clerk, span).await?;
-                // At any time since its last renewal.
-                self.world.clock.sleep(SHORT * number / KILLS).await;
+                // Spread the crashes over the renewal cycle.
+                self.world.clock.sleep(SHORT_LEASE * number / KILLS).await;
                 clerk.abandon();
-                let began = Instant::now();
-                self.get(heir, span).await?;
-                anyhow::Ok(began.elapsed())
+                let started = Instant::now();
+                self.get(survivor, span).await?;
+                anyhow::Ok(started.elapsed())
             }
         });
         let times = futures_util::future::try_join_all(killed).await?;
-        heir.close().await?;
-        Ok(part(times, 99))
+        survivor.close().await?;
+        Ok(percentile(times, 99))
     }
 
     async fn stop(self) {

@@ -1,10 +1,9 @@
-//! Workloads and comparisons: the mounted file system against bindfs over the local disk, pair by
-//! pair in one run; replicated commands and locks against a synced append stream; the virtual disk against the disk below
-//! it; the consensus core by itself. File system and groups are measured from outside.
+//! Benchmarks of the mounted file system, the virtual disk, the lock service, replication and the
+//! Raft core, each next to a baseline from the same run. Also generates input for MapReduce jobs.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a command-line tool talks to its user"
+    reason = "a command-line tool prints its results"
 )]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads real clocks and real files")]
 
@@ -12,10 +11,10 @@ mod cluster;
 mod compare;
 mod data;
 mod disk;
-mod gauge;
-mod groups;
 mod locks;
+mod measure;
 mod raft_core;
+mod replication;
 mod tree;
 
 use std::{path::PathBuf, process::ExitCode};
@@ -23,7 +22,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-/// Measure Plumeria.
+/// Benchmarks for Plumeria.
 #[derive(Parser)]
 #[command(name = "plumeria-bench", version)]
 struct Arguments {
@@ -33,33 +32,33 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare the mounted file system with bindfs and the local disk, and its mounts with each other (the default).
+    /// Compare Plumeria with bindfs and the local disk, and measure several mounts (default).
     Compare(compare::Options),
-    /// Measure the consensus core alone, in one thread.
+    /// Measure the Raft state machine alone, in one thread.
     RaftCore(raft_core::Options),
-    /// Measure replicated commands, catching up, and idle groups.
-    Raft(groups::Options),
-    /// Measure the lock service: acquires, hand-overs, renewals, memory.
+    /// Measure replicated commands, follower catch-up and idle groups.
+    Raft(replication::Options),
+    /// Measure the lock service: acquires, lock transfers, renewals and memory.
     Locks(locks::Options),
-    /// Measure the virtual disk: order, small requests, shares of replicas, a rebuild, memory.
+    /// Measure the virtual disk: sequential and small I/O, read balance, rebuild and memory.
     Disk(disk::Options),
-    /// Pack a real source tree from the Cargo cache, the same one each time.
+    /// Pack a reproducible source tree from the Cargo cache into a tar file.
     Tree {
         /// The tar file to write.
         #[arg(long)]
         out: PathBuf,
-        /// At least this many files.
+        /// Minimum number of files.
         #[arg(long, default_value_t = 3_300)]
         files: usize,
     },
-    /// Make input for jobs: text, or records to be sorted.
+    /// Generate input for MapReduce jobs: text, or records to sort.
     #[command(subcommand)]
-    Data(data::Make),
-    /// Judge a sorted output: all records of the input, in order.
+    Data(data::Generate),
+    /// Check that a sort's output has all input records in key order.
     Sorted {
-        /// The directory that was sorted.
+        /// The sort's input directory.
         input: PathBuf,
-        /// The directory of parts.
+        /// The sort's output directory.
         output: PathBuf,
     },
 }
@@ -78,12 +77,12 @@ fn run(command: Option<Command>) -> Result<()> {
     match command.unwrap_or(Command::Compare(compare::Options::default())) {
         Command::Compare(options) => compare::run(&options),
         Command::RaftCore(options) => raft_core::run(&options),
-        Command::Raft(options) => groups::run(&options),
+        Command::Raft(options) => replication::run(&options),
         Command::Locks(options) => locks::run(&options),
         Command::Disk(options) => disk::run(&options),
-        Command::Data(what) => data::make(&what),
+        Command::Data(kind) => data::make(&kind),
         Command::Sorted { input, output } => {
-            println!("{}", data::judge(&input, &output)?);
+            println!("{}", data::validate_sorted(&input, &output)?);
             Ok(())
         }
         Command::Tree { out, files } => {

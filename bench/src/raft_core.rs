@@ -1,5 +1,5 @@
-//! The consensus core alone: three members in one thread, messages in memory, a disk that syncs at
-//! once. What it measures is the cost of the protocol itself, per command.
+//! Measures the CPU cost per command of the Raft protocol alone: one thread, in-memory messages,
+//! and storage that syncs instantly.
 
 use std::{
     collections::VecDeque,
@@ -15,36 +15,36 @@ use raft::{
 };
 use serde::Serialize;
 
-/// A checkpoint is reported after so many entries, so that the log in memory stays bounded.
-const CHECKPOINT: u64 = 100_000;
+/// A checkpoint is reported after this many entries, which bounds the in-memory log.
+const CHECKPOINT_INTERVAL: u64 = 100_000;
 
-/// How the core is driven.
+/// Options of the Raft core benchmark.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Members of the group.
+    /// Number of members in the group.
     #[arg(long, default_value_t = 3)]
     members: u64,
-    /// Commands that are proposed before the effects are done: what comes in during one sync.
+    /// Commands proposed per batch, as if they arrived during one sync.
     #[arg(long, default_value_t = 256)]
     batch: u64,
-    /// Bytes of a command.
+    /// Size of a command in bytes.
     #[arg(long, default_value_t = 16)]
     bytes: usize,
-    /// How long to measure, after a second of warming up.
+    /// Duration of the measurement, after one second of warm-up.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// One line of JSON instead of a table.
+    /// Print one line of JSON instead of a table.
     #[arg(long)]
     json: bool,
 }
 
-/// What was measured.
+/// The results.
 #[derive(Serialize)]
 struct Row {
     members: u64,
     batch: u64,
     bytes: usize,
-    /// Applied on the leader.
+    /// The number of commands that the leader applied.
     commands: u64,
     seconds: f64,
     commands_per_second: f64,
@@ -61,7 +61,7 @@ struct Member {
 
 struct Group {
     members: Vec<Member>,
-    mail: VecDeque<Message>,
+    in_flight: VecDeque<Message>,
     now: Duration,
     messages: u64,
 }
@@ -76,53 +76,55 @@ impl Group {
             let applied = Position::default();
             members.push(Member { node, checkpointed: 0, applied, commands: 0 });
         }
-        Ok(Self { members, mail: VecDeque::new(), now: Duration::ZERO, messages: 0 })
+        Ok(Self { members, in_flight: VecDeque::new(), now: Duration::ZERO, messages: 0 })
     }
 
-    fn event(&mut self, place: usize, event: Event) {
-        self.members[place].node.handle(self.now, event);
+    fn event(&mut self, member_index: usize, event: Event) {
+        self.members[member_index].node.handle(self.now, event);
     }
 
-    /// Does everything that a member asks for.
-    fn drain(&mut self, place: usize) {
-        while let Some(effect) = self.members[place].node.poll() {
+    /// Executes all pending effects of a member.
+    fn drain(&mut self, member_index: usize) {
+        while let Some(effect) = self.members[member_index].node.poll() {
             match effect {
                 Effect::Send(message) => {
                     self.messages += 1;
-                    self.mail.push_back(message);
+                    self.in_flight.push_back(message);
                 }
-                Effect::Persist(persist) => self.event(place, Event::Persisted(persist.sequence)),
+                Effect::Persist(persist) => {
+                    self.event(member_index, Event::Persisted(persist.sequence));
+                }
                 Effect::Apply(entries) => {
-                    let member = &mut self.members[place];
+                    let member = &mut self.members[member_index];
                     member.commands += entries.len() as u64;
                     member.applied = entries.last().map_or(member.applied, |e| e.position());
                 }
                 _ => {}
             }
         }
-        let member = &mut self.members[place];
-        if member.applied.index.0 >= member.checkpointed + CHECKPOINT {
+        let member = &mut self.members[member_index];
+        if member.applied.index.0 >= member.checkpointed + CHECKPOINT_INTERVAL {
             member.checkpointed = member.applied.index.0;
             let configuration = member.node.status().configuration;
             let last = member.applied;
             let checkpoint = Checkpoint { last, configuration, size: 0, digest: 0 };
-            self.event(place, Event::CheckpointTaken(checkpoint));
+            self.event(member_index, Event::CheckpointTaken(checkpoint));
         }
     }
 
     fn deliver(&mut self) {
-        while let Some(message) = self.mail.pop_front() {
-            let place = (message.to.0 - 1) as usize;
-            self.event(place, Event::Received(message));
-            self.drain(place);
+        while let Some(message) = self.in_flight.pop_front() {
+            let member_index = (message.to.0 - 1) as usize;
+            self.event(member_index, Event::Received(message));
+            self.drain(member_index);
         }
     }
 
     /// Elects the first member.
     fn elect(&mut self) -> Result<()> {
-        for place in 0..self.members.len() {
-            self.event(place, Event::Wake);
-            self.drain(place);
+        for member_index in 0..self.members.len() {
+            self.event(member_index, Event::Wake);
+            self.drain(member_index);
         }
         if let Some(due) = self.members[0].node.deadline() {
             self.now = due;
@@ -131,7 +133,10 @@ impl Group {
         }
         self.deliver();
         let role = self.members[0].node.status().role;
-        ensure!(role == Role::Leader { ready: true }, "the first member does not lead: {role:?}");
+        ensure!(
+            role == Role::Leader { ready: true },
+            "the first member is not the leader: {role:?}"
+        );
         Ok(())
     }
 
@@ -144,20 +149,20 @@ impl Group {
     }
 }
 
-/// Measures, and prints a row.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let mut group = Group::new(options.members)?;
     group.elect()?;
     let command = Bytes::from(vec![7; options.bytes]);
     let run = |group: &mut Group, length: Duration| {
-        let (begun, before) = (Instant::now(), group.members[0].commands);
-        while begun.elapsed() < length {
+        let (started, before) = (Instant::now(), group.members[0].commands);
+        while started.elapsed() < length {
             for _ in 0..16 {
                 group.batch(options.batch, &command);
             }
             group.now += Duration::from_millis(1);
         }
-        (group.members[0].commands - before, begun.elapsed().as_secs_f64())
+        (group.members[0].commands - before, started.elapsed().as_secs_f64())
     };
     run(&mut group, Duration::from_secs(1));
     let messages = group.messages;
@@ -179,7 +184,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.json {
         println!("{}", serde_json::to_string(&row)?);
     } else {
-        println!("| members | batch | bytes | commands/s | ns a command | commands a message |");
+        println!("| members | batch | bytes | commands/s | ns/command | commands/message |");
         println!("|---|---|---|---|---|---|");
         println!(
             "| {} | {} | {} | {:.0} | {:.0} | {:.1} |",

@@ -1,8 +1,7 @@
-//! Replicated commands: their rate beside that of one synced append stream on the same disk in the
-//! same run, what a follower costs that is far behind, and what idle groups cost.
+//! Benchmarks the `replica` crate with three in-process nodes, each with its own log on disk.
 //!
-//! Three nodes in this process, each with its own log on the disk. It measures from outside what the
-//! `replica` room does; what a command means is nobody's business here.
+//! Measures command throughput next to raw synced appends, the catch-up of a lagging follower, and
+//! the cost of idle groups.
 
 use std::{
     collections::BTreeMap,
@@ -27,31 +26,31 @@ use serde::Serialize;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, Time, World};
 
-use crate::gauge::{Scratch, append_stream, resident, used};
+use crate::measure::{Scratch, append_stream, cpu_time, resident_memory};
 
 const CLUSTER: ClusterId = ClusterId(1);
 const NODES: u64 = 3;
-/// Bytes of a command.
-const COMMAND: usize = 16;
-/// Commands in a piece of the ledger.
-const PIECE: usize = 4096;
+/// The size of a command, in bytes.
+const COMMAND_LEN: usize = 16;
+/// The number of commands in one chunk of the ledger.
+const CHUNK_COMMANDS: usize = 4096;
 
-/// What is measured, and for how long.
+/// Options of the replication benchmark.
 #[derive(Args)]
 pub(crate) struct Options {
     /// A directory on the disk to be measured; not a tmpfs.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// How long each rate is measured.
+    /// Duration of each rate measurement.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Commands that the follower is behind.
+    /// Number of commands by which the follower lags.
     #[arg(long, default_value_t = 1_000_000)]
     behind: u64,
-    /// Idle groups.
+    /// Number of idle groups.
     #[arg(long, default_value_t = 100)]
     groups: u64,
-    /// Measure only one: rates, behind or idle.
+    /// Run only one part: rates, behind or idle.
     #[arg(long)]
     only: Option<String>,
     /// Print JSON.
@@ -60,7 +59,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Default, Serialize)]
-struct Numbers {
+struct Results {
     append_stream_per_second: Option<f64>,
     one_client_per_second: Option<f64>,
     one_client_percent_of_stream: Option<f64>,
@@ -74,7 +73,7 @@ struct Numbers {
     idle_memory_mib_per_node: Option<f64>,
 }
 
-/// Keeps every command, in pieces that a checkpoint shares.
+/// A state machine that keeps every command, in chunks that checkpoints share.
 #[derive(Default)]
 struct Ledger {
     full: Vec<Arc<Vec<u8>>>,
@@ -82,18 +81,18 @@ struct Ledger {
     count: u64,
 }
 
-struct Frozen(Vec<Arc<Vec<u8>>>);
+struct LedgerImage(Vec<Arc<Vec<u8>>>);
 
-impl Image for Frozen {
+impl Image for LedgerImage {
     fn write(self: Box<Self>, out: &mut dyn std::io::Write) -> std::io::Result<()> {
-        self.0.iter().try_for_each(|piece| out.write_all(piece))
+        self.0.iter().try_for_each(|chunk| out.write_all(chunk))
     }
 }
 
 impl StateMachine for Ledger {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         self.last.extend_from_slice(command);
-        if self.last.len() >= PIECE * COMMAND {
+        if self.last.len() >= CHUNK_COMMANDS * COMMAND_LEN {
             self.full.push(Arc::new(std::mem::take(&mut self.last)));
         }
         self.count += 1;
@@ -101,27 +100,27 @@ impl StateMachine for Ledger {
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {
-        let mut pieces = self.full.clone();
-        pieces.push(Arc::new(self.last.clone()));
-        Box::new(Frozen(pieces))
+        let mut chunks = self.full.clone();
+        chunks.push(Arc::new(self.last.clone()));
+        Box::new(LedgerImage(chunks))
     }
 
     fn restore(&mut self, checkpoint: &mut dyn Read) -> Result<(), Damaged> {
         *self = Self::default();
         loop {
-            let mut piece = Vec::with_capacity(PIECE * COMMAND);
-            checkpoint.take((PIECE * COMMAND) as u64).read_to_end(&mut piece)?;
-            self.count += (piece.len() / COMMAND) as u64;
-            if piece.len() < PIECE * COMMAND {
-                self.last = piece;
+            let mut chunk = Vec::with_capacity(CHUNK_COMMANDS * COMMAND_LEN);
+            checkpoint.take((CHUNK_COMMANDS * COMMAND_LEN) as u64).read_to_end(&mut chunk)?;
+            self.count += (chunk.len() / COMMAND_LEN) as u64;
+            if chunk.len() < CHUNK_COMMANDS * COMMAND_LEN {
+                self.last = chunk;
                 return Ok(());
             }
-            self.full.push(Arc::new(piece));
+            self.full.push(Arc::new(chunk));
         }
     }
 }
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -129,26 +128,26 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         .build()
         .context("start the runtime")?;
     let scratch = Scratch::new(&options.dir)?;
-    let mut numbers = Numbers::default();
+    let mut results = Results::default();
     let wanted = |name: &str| options.only.as_deref().is_none_or(|only| only == name);
     runtime.block_on(async {
         let world = World::real();
         if wanted("rates") {
-            rates(&world, &scratch.0, options, &mut numbers).await?;
+            rates(&world, &scratch.0, options, &mut results).await?;
         }
         if wanted("idle") {
-            idle(&world, &scratch.0.join("idle"), options.groups, &mut numbers).await?;
+            idle(&world, &scratch.0.join("idle"), options.groups, &mut results).await?;
         }
         if wanted("behind") {
-            behind(&world, &scratch.0.join("behind"), options.behind, &mut numbers).await?;
+            behind(&world, &scratch.0.join("behind"), options.behind, &mut results).await?;
         }
         anyhow::Ok(())
     })?;
-    print(&numbers, options.json)
+    print(&results, options.json)
 }
 
-fn print(numbers: &Numbers, json: bool) -> Result<()> {
-    let value = serde_json::to_value(numbers)?;
+fn print(results: &Results, json: bool) -> Result<()> {
+    let value = serde_json::to_value(results)?;
     if json {
         println!("{value:#}");
         return Ok(());
@@ -171,21 +170,21 @@ async fn open(world: &World, mesh: &LocalMesh, dir: &Path, me: NodeId) -> Result
 }
 
 async fn leader(world: &World, hosts: &BTreeMap<NodeId, Host<Ledger>>) -> Result<NodeId> {
-    let patience = soon(world);
+    let deadline = default_deadline(world);
     loop {
         for (node, host) in hosts {
-            if host.role().borrow().leads() {
+            if host.role().borrow().is_ready_leader() {
                 return Ok(*node);
             }
         }
-        if world.clock.now() > patience {
+        if world.clock.now() > deadline {
             bail!("no leader was elected");
         }
         world.clock.sleep(Duration::from_millis(5)).await;
     }
 }
 
-fn soon(world: &World) -> Time {
+fn default_deadline(world: &World) -> Time {
     world.clock.now() + Duration::from_secs(60)
 }
 
@@ -193,7 +192,7 @@ fn command(number: u64) -> Bytes {
     Bytes::copy_from_slice(&u128::from(number).to_le_bytes())
 }
 
-async fn rates(world: &World, dir: &Path, options: &Options, numbers: &mut Numbers) -> Result<()> {
+async fn rates(world: &World, dir: &Path, options: &Options, results: &mut Results) -> Result<()> {
     let time = Duration::from_secs(options.seconds);
     let mesh = LocalMesh::new(world);
     let mut hosts = BTreeMap::new();
@@ -201,32 +200,32 @@ async fn rates(world: &World, dir: &Path, options: &Options, numbers: &mut Numbe
         hosts.insert(node, open(world, &mesh, &dir.join("rates"), node).await?);
     }
     let host = hosts[&leader(world, &hosts).await?].clone();
-    // Before and after, so that a disk that changes its mind is noticed.
+    // Measure the baseline before and after, because disk speed drifts.
     let before = append_stream(&dir.join("stream-1"), time / 2)?;
     let one = clients(world, &host, 1, time).await?;
     let after = append_stream(&dir.join("stream-2"), time / 2)?;
     let stream = f64::midpoint(before, after);
     let many = clients(world, &host, 256, time).await?;
-    numbers.append_stream_per_second = Some(stream);
-    numbers.one_client_per_second = Some(one);
-    numbers.one_client_percent_of_stream = Some(one / stream * 100.0);
-    numbers.many_clients = Some(256);
-    numbers.many_clients_per_second = Some(many);
+    results.append_stream_per_second = Some(stream);
+    results.one_client_per_second = Some(one);
+    results.one_client_percent_of_stream = Some(one / stream * 100.0);
+    results.many_clients = Some(256);
+    results.many_clients_per_second = Some(many);
     for host in hosts.values() {
         host.stop().await;
     }
     Ok(())
 }
 
-/// Commands per second of so many clients, each of which waits for its answer.
+/// Commands per second from `count` closed-loop clients.
 async fn clients(world: &World, host: &Host<Ledger>, count: u64, time: Duration) -> Result<f64> {
-    let (over, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let deadline = soon(world);
-    let begun = Instant::now();
+    let (stopping, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let deadline = default_deadline(world);
+    let started = Instant::now();
     let clients = (0..count).map(|number| {
-        let (host, over, done) = (host.clone(), over.clone(), done.clone());
+        let (host, stopping, done) = (host.clone(), stopping.clone(), done.clone());
         tokio::spawn(async move {
-            while !over.load(Ordering::Relaxed) {
+            while !stopping.load(Ordering::Relaxed) {
                 host.propose(command(number), deadline).await?;
                 done.fetch_add(1, Ordering::Relaxed);
             }
@@ -235,23 +234,23 @@ async fn clients(world: &World, host: &Host<Ledger>, count: u64, time: Duration)
     });
     let clients: Vec<_> = clients.collect();
     world.clock.sleep(time).await;
-    over.store(true, Ordering::Relaxed);
+    stopping.store(true, Ordering::Relaxed);
     for client in clients {
         client.await??;
     }
-    Ok(done.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64())
+    Ok(done.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
 }
 
-/// One of three nodes misses many commands and catches up while memory is watched.
-async fn behind(world: &World, dir: &Path, count: u64, numbers: &mut Numbers) -> Result<()> {
+/// Measures the time and memory that one node needs to catch up on `count` missed commands.
+async fn behind(world: &World, dir: &Path, count: u64, results: &mut Results) -> Result<()> {
     let mesh = LocalMesh::new(world);
     let mut hosts = BTreeMap::new();
     for node in (1..=NODES).map(NodeId) {
         hosts.insert(node, open(world, &mesh, dir, node).await?);
     }
     let first = leader(world, &hosts).await?;
-    let late = NodeId(first.0 % NODES + 1);
-    if let Some(host) = hosts.remove(&late) {
+    let lagging = NodeId(first.0 % NODES + 1);
+    if let Some(host) = hosts.remove(&lagging) {
         host.stop().await;
     }
     let host = hosts[&first].clone();
@@ -272,22 +271,22 @@ async fn behind(world: &World, dir: &Path, count: u64, numbers: &mut Numbers) ->
     for client in fill.collect::<Vec<_>>() {
         client.await??;
     }
-    // The last checkpoint of the fill may still be on its way to the disk.
+    // Let the last checkpoint finish writing.
     world.clock.sleep(Duration::from_secs(1)).await;
-    let resting = resident()?;
-    let begun = Instant::now();
-    let joined = open(world, &mesh, dir, late).await?;
-    let mut most = resting;
+    let baseline = resident_memory()?;
+    let started = Instant::now();
+    let joined = open(world, &mesh, dir, lagging).await?;
+    let mut peak = baseline;
     while joined.with(|ledger| ledger.count) < count {
-        most = most.max(resident()?);
-        if begun.elapsed() > Duration::from_secs(120) {
+        peak = peak.max(resident_memory()?);
+        if started.elapsed() > Duration::from_secs(120) {
             bail!("the follower did not catch up: {:?}", joined.status());
         }
         world.clock.sleep(Duration::from_millis(5)).await;
     }
-    numbers.behind_commands = Some(count);
-    numbers.behind_seconds = Some(begun.elapsed().as_secs_f64());
-    numbers.behind_memory_mib = Some(mib(most.max(resident()?).saturating_sub(resting)));
+    results.behind_commands = Some(count);
+    results.behind_seconds = Some(started.elapsed().as_secs_f64());
+    results.behind_memory_mib = Some(mib(peak.max(resident_memory()?).saturating_sub(baseline)));
     joined.stop().await;
     for host in hosts.values() {
         host.stop().await;
@@ -295,10 +294,10 @@ async fn behind(world: &World, dir: &Path, count: u64, numbers: &mut Numbers) ->
     Ok(())
 }
 
-/// Three nodes with many groups that do nothing, connected by sockets.
-async fn idle(world: &World, dir: &Path, groups: u64, numbers: &mut Numbers) -> Result<()> {
+/// Measures three nodes with many idle groups, connected by sockets.
+async fn idle(world: &World, dir: &Path, groups: u64, results: &mut Results) -> Result<()> {
     fs::create_dir_all(dir)?;
-    let resting = resident()?;
+    let baseline = resident_memory()?;
     let address = |node: NodeId| Address::Unix(dir.join(format!("socket-{node}")));
     let addresses: BTreeMap<_, _> =
         (1..=NODES).map(|node| (NodeId(node), address(NodeId(node)))).collect();
@@ -309,8 +308,8 @@ async fn idle(world: &World, dir: &Path, groups: u64, numbers: &mut Numbers) -> 
         let mesh = Mesh::new(world, identity, &addresses);
         let server = wire::Server::new(world, identity).service(mesh.service());
         let serving = server.serve(&address(me)).await?;
-        let home = dir.join(format!("node-{me}"));
-        let runtime = Runtime::open(world, identity, &home, true).await?;
+        let data_dir = dir.join(format!("node-{me}"));
+        let runtime = Runtime::open(world, identity, &data_dir, true).await?;
         let transport: Arc<dyn Transport> = mesh.clone();
         let mut hosts = Vec::new();
         for group in 1..=groups {
@@ -323,18 +322,18 @@ async fn idle(world: &World, dir: &Path, groups: u64, numbers: &mut Numbers) -> 
     }
     leader(world, &first).await?;
     world.clock.sleep(Duration::from_secs(3)).await;
-    let (cpu, begun) = (used()?, Instant::now());
+    let (cpu, started) = (cpu_time()?, Instant::now());
     world.clock.sleep(Duration::from_secs(10)).await;
-    let share = (used()? - cpu).as_secs_f64() / begun.elapsed().as_secs_f64();
+    let share = (cpu_time()? - cpu).as_secs_f64() / started.elapsed().as_secs_f64();
     let all_led = kept.iter().flat_map(|(_, _, _, hosts)| hosts);
-    let leaders = all_led.filter(|host| host.role().borrow().leads()).count() as u64;
+    let leaders = all_led.filter(|host| host.role().borrow().is_ready_leader()).count() as u64;
     if leaders != groups {
         bail!("{leaders} of {groups} groups have a leader");
     }
-    numbers.idle_groups = Some(groups);
-    numbers.idle_percent_of_core_per_node = Some(share * 100.0 / NODES as f64);
-    numbers.idle_memory_mib_per_node =
-        Some(mib(resident()?.saturating_sub(resting)) / NODES as f64);
+    results.idle_groups = Some(groups);
+    results.idle_percent_of_core_per_node = Some(share * 100.0 / NODES as f64);
+    results.idle_memory_mib_per_node =
+        Some(mib(resident_memory()?.saturating_sub(baseline)) / NODES as f64);
     drop(first);
     for (_, _, runtime, hosts) in kept {
         for host in hosts {

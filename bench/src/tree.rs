@@ -1,5 +1,6 @@
-//! A real source tree: crates of the Cargo cache, in order of name, until there are enough files.
-//! Crates with few large files are passed over, so that the tree is one of many small files.
+//! Builds a realistic source tree from the crates in the Cargo cache, taken in name order.
+//!
+//! Large crates and crates of large files are skipped, so that the tree has many small files.
 
 use std::{
     fs,
@@ -9,12 +10,12 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// Bytes that a crate may have to be taken: beyond, it holds generated or binary data.
-const CRATE_BYTES_MAX: u64 = 2_500_000;
-/// Bytes that a file of it may have on average.
-const FILE_BYTES_MAX: u64 = 24_000;
+/// Larger crates are skipped, because they usually hold generated or binary data.
+const MAX_CRATE_BYTES: u64 = 2_500_000;
+/// Crates with a larger mean file size are skipped.
+const MAX_MEAN_FILE_BYTES: u64 = 24_000;
 
-/// What was packed.
+/// The size of a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Tree {
     pub(crate) files: usize,
@@ -26,17 +27,17 @@ pub(crate) fn pack(out: &Path, files: usize) -> Result<Tree> {
     let source = source()?;
     let mut chosen = Vec::new();
     let mut total = Tree::default();
-    for one in sorted(&source)? {
-        let size = measure(&one)?;
+    for entry in sorted(&source)? {
+        let size = measure(&entry)?;
         if size.files == 0
-            || size.bytes > CRATE_BYTES_MAX
-            || size.bytes / size.files as u64 > FILE_BYTES_MAX
+            || size.bytes > MAX_CRATE_BYTES
+            || size.bytes / size.files as u64 > MAX_MEAN_FILE_BYTES
         {
             continue;
         }
         total.files += size.files;
         total.bytes += size.bytes;
-        chosen.push(one);
+        chosen.push(entry);
         if total.files >= files {
             break;
         }
@@ -49,7 +50,7 @@ pub(crate) fn pack(out: &Path, files: usize) -> Result<Tree> {
     tar.arg("-C").arg(&source).arg("--sort=name").arg("-cf").arg(out).args(names);
     let status = tar.status().context("start tar")?;
     if !status.success() {
-        bail!("tar ended with {status}");
+        bail!("tar failed with {status}");
     }
     Ok(total)
 }
@@ -64,7 +65,7 @@ fn source() -> Result<PathBuf> {
     let mut best = None;
     for registry in sorted(&registries)? {
         let count = sorted(&registry)?.len();
-        if best.as_ref().is_none_or(|(most, _)| *most < count) {
+        if best.as_ref().is_none_or(|(max_count, _)| *max_count < count) {
             best = Some((count, registry));
         }
     }
@@ -85,8 +86,8 @@ fn measure(path: &Path) -> Result<Tree> {
         return Ok(Tree { files: usize::from(meta.is_file()), bytes: meta.len() });
     }
     let mut total = Tree::default();
-    for one in sorted(path)? {
-        let size = measure(&one)?;
+    for entry in sorted(path)? {
+        let size = measure(&entry)?;
         total.files += size.files;
         total.bytes += size.bytes;
     }

@@ -1,4 +1,4 @@
-//! What several mounts of one cluster see of each other, and what they cost.
+//! Workloads on several mounts of one cluster: coherence latency, contention and overhead.
 
 use std::{
     fs,
@@ -13,37 +13,38 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Input, alone};
+use super::{Input, single_mount};
 use crate::{
     cluster::Cluster,
-    gauge::{machine_used, middle, part, resident_of, used_by},
+    measure::{cpu_time_of, median, percentile, resident_memory_of, system_cpu_time},
 };
 
-/// Changes of each kind that another mount looks at.
+/// The number of changes of each kind in the visibility workload.
 const CHANGES: u64 = 500;
-/// Appends of two mounts in turn.
+/// The total number of alternating appends.
 const APPENDS: u64 = 2_000;
-/// Lines that a mount writes while another one reads them, and how long it waits after each.
+/// The number of lines in the tail workload.
 const LINES: u64 = 1_500;
-const BETWEEN: Duration = Duration::from_millis(2);
-/// How long a counter is counted up.
-const COUNTING: Duration = Duration::from_secs(2);
-/// How long an idle mount is watched.
-const IDLE: Duration = Duration::from_secs(10);
-/// The longest that anything may take to be seen.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The writer's pause after each line.
+const LINE_INTERVAL: Duration = Duration::from_millis(2);
+/// The duration of the counter workload.
+const COUNTER_DURATION: Duration = Duration::from_secs(2);
+/// How long the idle mount is measured.
+const IDLE_DURATION: Duration = Duration::from_secs(10);
+/// How long a change may take to become visible before the workload fails.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A new directory, as the first mount has it.
+/// Creates a directory through the first mount.
 fn directory(cluster: &Cluster, name: &str) -> Result<std::path::PathBuf> {
     let dir = cluster.mounted().join(name);
-    fs::create_dir(&dir).with_context(|| format!("make {}", dir.display()))?;
+    fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
     Ok(dir)
 }
 
 pub(super) fn messages(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let dir = directory(cluster, name)?;
     let before = cluster.counters()?;
-    alone::untar(&input.tar, &dir)?;
+    single_mount::untar(&input.tar, &dir)?;
     let after = cluster.counters()?;
     let requests = after.disk_requests - before.disk_requests;
     Ok(vec![(after.lock_messages - before.lock_messages) as f64, requests as f64])
@@ -53,12 +54,12 @@ pub(super) fn stat(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f
     let dir = directory(cluster, name)?;
     let rate = |work: &dyn Fn(&Path) -> Result<usize>| {
         let other = cluster.mount("other")?;
-        let begun = Instant::now();
+        let started = Instant::now();
         let count = work(&other.path.join(name))?;
         ensure!(count == input.files, "{count} of {} files", input.files);
-        Ok(count as f64 / begun.elapsed().as_secs_f64())
+        Ok(count as f64 / started.elapsed().as_secs_f64())
     };
-    alone::fill(&dir, input.files)?;
+    single_mount::fill(&dir, input.files)?;
     let by_name = |dir: &Path| {
         let exists = |number: &usize| dir.join(format!("file-{number:06}")).metadata().is_ok();
         Ok((0..input.files).filter(exists).count())
@@ -70,106 +71,118 @@ pub(super) fn stat(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f
     Ok(vec![rate(&by_name)?, rate(&listed)?])
 }
 
-/// How long after a change was done `there` shows `content`, and whether the first look did not.
-fn seen(there: &Path, content: &[u8]) -> Result<(Duration, bool)> {
-    let begun = Instant::now();
+/// Polls `path` until it has `content`. Returns the delay, and whether the first read was stale.
+fn wait_until_visible(path: &Path, content: &[u8]) -> Result<(Duration, bool)> {
+    let started = Instant::now();
     let mut stale = false;
-    while fs::read(there).ok().as_deref() != Some(content) {
+    while fs::read(path).ok().as_deref() != Some(content) {
         stale = true;
-        ensure!(begun.elapsed() < PATIENCE, "{} stays as it was", there.display());
+        ensure!(
+            started.elapsed() < VISIBILITY_TIMEOUT,
+            "timed out waiting for a change to {}",
+            path.display()
+        );
     }
-    Ok((begun.elapsed(), stale))
+    Ok((started.elapsed(), stale))
 }
 
 pub(super) fn visible(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let here = directory(cluster, name)?;
+    let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
-    let there = other.path.join(name);
-    let same = fs::File::create_new(here.join("same"))?;
+    let second_path = other.path.join(name);
+    let same = fs::File::create_new(first_path.join("same"))?;
     let (mut times, mut stale) = ([const { Vec::new() }; 3], 0);
     for number in 0..CHANGES {
         let (new, content) = (format!("new-{number}"), format!("{number:08}"));
-        ensure!(!there.join(&new).exists(), "{new} is there already");
-        fs::write(here.join(&new), &content)?;
-        let fresh = seen(&there.join(&new), content.as_bytes())?;
+        ensure!(!second_path.join(&new).exists(), "{new} already exists");
+        fs::write(first_path.join(&new), &content)?;
+        let fresh = wait_until_visible(&second_path.join(&new), content.as_bytes())?;
         same.write_all_at(content.as_bytes(), 0)?;
-        let overwritten = seen(&there.join("same"), content.as_bytes())?;
-        fs::write(here.join("next"), &content)?;
-        fs::rename(here.join("next"), here.join("replaced"))?;
-        let replaced = seen(&there.join("replaced"), content.as_bytes())?;
-        for (times, (time, late)) in times.iter_mut().zip([fresh, overwritten, replaced]) {
+        let overwritten = wait_until_visible(&second_path.join("same"), content.as_bytes())?;
+        fs::write(first_path.join("next"), &content)?;
+        fs::rename(first_path.join("next"), first_path.join("replaced"))?;
+        let replaced = wait_until_visible(&second_path.join("replaced"), content.as_bytes())?;
+        for (times, (time, was_stale)) in times.iter_mut().zip([fresh, overwritten, replaced]) {
             times.push(time);
-            stale += u32::from(late);
+            stale += u32::from(was_stale);
         }
     }
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
-    let mut told = times.each_ref().map(|times| ms(middle(times.clone()))).to_vec();
-    told.extend([ms(part(times.concat(), 99)), f64::from(stale)]);
-    Ok(told)
+    let mut results = times.each_ref().map(|times| ms(median(times.clone()))).to_vec();
+    results.extend([ms(percentile(times.concat(), 99)), f64::from(stale)]);
+    Ok(results)
 }
 
 pub(super) fn appends(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let here = directory(cluster, name)?;
+    let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
     let open = |dir: &Path| fs::File::options().append(true).create(true).open(dir.join("log"));
-    let mut ends = [open(&here)?, open(&other.path.join(name))?];
-    let begun = Instant::now();
+    let mut files = [open(&first_path)?, open(&other.path.join(name))?];
+    let started = Instant::now();
     for (number, end) in (0..APPENDS).zip([0, 1].into_iter().cycle()) {
-        ends[end].write_all(format!("{number:08}\n").as_bytes())?;
+        files[end].write_all(format!("{number:08}\n").as_bytes())?;
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let expected: String = (0..APPENDS).map(|number| format!("{number:08}\n")).collect();
-    ensure!(fs::read_to_string(here.join("log"))? == expected, "appends were lost or mixed up");
+    ensure!(
+        fs::read_to_string(first_path.join("log"))? == expected,
+        "appends were lost or reordered"
+    );
     Ok(vec![APPENDS as f64 / took.as_secs_f64()])
 }
 
 pub(super) fn tail(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let here = directory(cluster, name)?;
+    let first_path = directory(cluster, name)?;
     let other = cluster.mount("other")?;
-    let mut log = fs::File::create_new(here.join("log"))?;
+    let mut log = fs::File::create_new(first_path.join("log"))?;
     let mut reader = fs::File::open(other.path.join(name).join("log"))?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let write = move || {
         for number in 0..LINES {
-            let time = begun.elapsed().as_nanos();
-            // In one write, as any log has it.
+            let time = started.elapsed().as_nanos();
+            // One write per line, like a typical logger.
             log.write_all(format!("{number:08} {time:020} {}\n", "x".repeat(60)).as_bytes())?;
-            thread::sleep(BETWEEN);
+            thread::sleep(LINE_INTERVAL);
         }
         anyhow::Ok(())
     };
-    let (mut times, mut garbled, mut rest) = (Vec::new(), 0, Vec::new());
+    let (mut times, mut corrupt, mut rest) = (Vec::new(), 0, Vec::new());
     let writer = thread::spawn(write);
-    while (times.len() as u64) + garbled < LINES {
-        ensure!(begun.elapsed() < PATIENCE + BETWEEN * LINES as u32, "lines do not come");
+    while (times.len() as u64) + corrupt < LINES {
+        ensure!(
+            started.elapsed() < VISIBILITY_TIMEOUT + LINE_INTERVAL * LINES as u32,
+            "timed out waiting for lines"
+        );
         if reader.read_to_end(&mut rest)? == 0 {
-            thread::sleep(BETWEEN / 10);
+            thread::sleep(LINE_INTERVAL / 10);
         }
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         for line in rest.drain(..whole).collect::<Vec<_>>().split_inclusive(|byte| *byte == b'\n') {
-            match written(line, times.len() as u64 + garbled) {
-                Some(written) => times.push(begun.elapsed().saturating_sub(written)),
-                None => garbled += 1,
+            match line_timestamp(line, times.len() as u64 + corrupt) {
+                Some(written_at) => {
+                    times.push(started.elapsed().saturating_sub(written_at));
+                }
+                None => corrupt += 1,
             }
         }
     }
-    writer.join().map_err(|_| anyhow::anyhow!("the writer ended badly"))??;
-    Ok(vec![middle(times).as_secs_f64() * 1e3, garbled as f64])
+    writer.join().map_err(|_| anyhow::anyhow!("the writer thread panicked"))??;
+    Ok(vec![median(times).as_secs_f64() * 1e3, corrupt as f64])
 }
 
-/// When this line was written, if it is whole and the one of this number.
-fn written(line: &[u8], number: u64) -> Option<Duration> {
+/// Returns the timestamp of `line` if it is intact and has the expected `number`.
+fn line_timestamp(line: &[u8], number: u64) -> Option<Duration> {
     let mut fields = std::str::from_utf8(line).ok()?.trim_end().split(' ');
-    let right = fields.next()?.parse() == Ok(number);
+    let has_number = fields.next()?.parse() == Ok(number);
     let nanos = fields.next()?.parse().ok()?;
-    (right && fields.next()? == "x".repeat(60)).then(|| Duration::from_nanos(nanos))
+    (has_number && fields.next()? == "x".repeat(60)).then(|| Duration::from_nanos(nanos))
 }
 
-/// Counts the number in this file up, until it is over; returns how often.
-fn count(path: &Path, over: &AtomicBool) -> Result<u64> {
+/// Increments the counter file under `flock` until `stop` is set. Returns the number of increments.
+fn count(path: &Path, stop: &AtomicBool) -> Result<u64> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     let mut counted = 0;
-    while !over.load(Relaxed) {
+    while !stop.load(Relaxed) {
         flock(&file, FlockOperation::LockExclusive)?;
         let mut number = [0; 8];
         file.read_exact_at(&mut number, 0)?;
@@ -181,58 +194,65 @@ fn count(path: &Path, over: &AtomicBool) -> Result<u64> {
 }
 
 pub(super) fn counter(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let here = directory(cluster, name)?.join("number");
+    let first_path = directory(cluster, name)?.join("number");
     let other = cluster.mount("other")?;
-    let there = other.path.join(name).join("number");
-    fs::write(&here, 0_u64.to_le_bytes())?;
-    let over = AtomicBool::new(false);
-    let begun = Instant::now();
+    let second_path = other.path.join(name).join("number");
+    fs::write(&first_path, 0_u64.to_le_bytes())?;
+    let stop = AtomicBool::new(false);
+    let started = Instant::now();
     let counted = thread::scope(|scope| {
-        let both = [&here, &there].map(|path| scope.spawn(|| count(path, &over)));
-        thread::sleep(COUNTING);
-        over.store(true, Relaxed);
+        let both = [&first_path, &second_path].map(|path| scope.spawn(|| count(path, &stop)));
+        thread::sleep(COUNTER_DURATION);
+        stop.store(true, Relaxed);
         let ended = both.into_iter().map(|one| match one.join() {
             Ok(counted) => counted,
-            Err(_) => bail!("a counter ended badly"),
+            Err(_) => bail!("a counter thread panicked"),
         });
         ended.sum::<Result<u64>>()
     })?;
-    let took = begun.elapsed();
-    let number = fs::read(&here)?.try_into().ok().map(u64::from_le_bytes).context("the number")?;
+    let took = started.elapsed();
+    let number = fs::read(&first_path)?
+        .try_into()
+        .ok()
+        .map(u64::from_le_bytes)
+        .context("read the counter")?;
     Ok(vec![counted as f64 / took.as_secs_f64(), counted as f64 - number as f64])
 }
 
 pub(super) fn scale(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
-    let one = cost(input, cluster, name, 1)?;
-    Ok(vec![cost(input, cluster, name, 2)? / one, cost(input, cluster, name, 4)? / one])
+    let one = cpu_per_create(input, cluster, name, 1)?;
+    Ok(vec![
+        cpu_per_create(input, cluster, name, 2)? / one,
+        cpu_per_create(input, cluster, name, 4)? / one,
+    ])
 }
 
-/// Processor time of the whole machine for a create, when so many mounts work in directories of their own.
-fn cost(input: &Input, cluster: &Cluster, name: &str, mounts: usize) -> Result<f64> {
+/// System-wide CPU seconds per create while `mounts` mounts each fill their own directory.
+fn cpu_per_create(input: &Input, cluster: &Cluster, name: &str, mounts: usize) -> Result<f64> {
     let mounts = (0..mounts).map(|number| cluster.mount(&format!("scale-{number}")));
     let mounts: Vec<_> = mounts.collect::<Result<_>>()?;
     let own = |number: usize| mounts[number].path.join(format!("{name}-{}-{number}", mounts.len()));
     (0..mounts.len()).try_for_each(|number| fs::create_dir(own(number)))?;
-    let before = machine_used()?;
+    let before = system_cpu_time()?;
     thread::scope(|scope| {
-        let fill = |number: usize| alone::fill(&own(number), input.files);
+        let fill = |number: usize| single_mount::fill(&own(number), input.files);
         let all: Vec<_> =
             (0..mounts.len()).map(|number| scope.spawn(move || fill(number))).collect();
         all.into_iter().try_for_each(|one| match one.join() {
             Ok(filled) => filled,
-            Err(_) => bail!("a program ended badly"),
+            Err(_) => bail!("a workload thread panicked"),
         })
     })?;
-    let used = machine_used()? - before;
+    let used = system_cpu_time()? - before;
     Ok(used.as_secs_f64() / (mounts.len() * input.files) as f64)
 }
 
 pub(super) fn idle(_: &Input, cluster: &Cluster, _: &str) -> Result<Vec<f64>> {
     let other = cluster.mount("idle")?;
     thread::sleep(Duration::from_secs(1));
-    let before = used_by(other.pid)?;
-    thread::sleep(IDLE);
-    let used = used_by(other.pid)? - before;
-    let memory = resident_of(other.pid)? as f64 / f64::from(1 << 20);
-    Ok(vec![100.0 * used.as_secs_f64() / IDLE.as_secs_f64(), memory])
+    let before = cpu_time_of(other.pid)?;
+    thread::sleep(IDLE_DURATION);
+    let used = cpu_time_of(other.pid)? - before;
+    let memory = resident_memory_of(other.pid)? as f64 / f64::from(1 << 20);
+    Ok(vec![100.0 * used.as_secs_f64() / IDLE_DURATION.as_secs_f64(), memory])
 }

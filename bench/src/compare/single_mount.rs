@@ -1,4 +1,4 @@
-//! What is done to a directory and timed: the same for every file system.
+//! Timed workloads that run unchanged on every file system.
 
 use std::{
     fs,
@@ -12,20 +12,20 @@ use anyhow::{Context as _, Result};
 
 use super::Input;
 use crate::{
-    cluster::{Place, succeed},
-    gauge::middle,
+    cluster::{TestDir, run_checked},
+    measure::median,
 };
 
-/// Synced operations of a run.
-const SYNCED: usize = 1_000;
-/// Directories of a run.
+/// The number of operations in the fsync workloads.
+const FSYNC_OPERATIONS: usize = 1_000;
+/// The number of directories that the mkdir workload creates.
 const DIRECTORIES: usize = 2_000;
-/// What a small file has.
-const SMALL: [u8; 4096] = [0x5a; 4096];
-/// What large files are written and read by.
-const PIECE: usize = 1 << 20;
-/// Commits one row a time; told are commits a second.
-const COMMITS: &str = "
+/// The contents of a small file.
+const SMALL_FILE: [u8; 4096] = [0x5a; 4096];
+/// The I/O size for large files, in bytes.
+const IO_SIZE: usize = 1 << 20;
+/// A Python script that commits one row at a time and prints commits per second.
+const SQLITE_SCRIPT: &str = "
 import sqlite3, sys, time
 db = sqlite3.connect(sys.argv[1], isolation_level=None)
 db.execute('create table t (number integer, text text)')
@@ -36,14 +36,14 @@ print(500 / (time.monotonic() - begun))
 assert db.execute('pragma integrity_check').fetchone()[0] == 'ok'
 ";
 
-/// Seconds that something takes.
+/// Returns the duration of `work` in seconds.
 fn timed(work: impl FnOnce() -> Result<()>) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     work()?;
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(started.elapsed().as_secs_f64())
 }
 
-/// How often a second.
+/// Returns operations per second, given that `work` does `count` of them.
 fn rate(count: usize, work: impl FnOnce() -> Result<()>) -> Result<f64> {
     Ok(count as f64 / timed(work)?)
 }
@@ -52,37 +52,37 @@ fn rate(count: usize, work: impl FnOnce() -> Result<()>) -> Result<f64> {
 pub(super) fn fill(dir: &Path, count: usize) -> Result<()> {
     for number in 0..count {
         let path = dir.join(format!("file-{number:06}"));
-        let made = fs::File::create_new(&path);
-        made.with_context(|| format!("create {}", path.display()))?.write_all(&SMALL)?;
+        let created = fs::File::create_new(&path);
+        created.with_context(|| format!("create {}", path.display()))?.write_all(&SMALL_FILE)?;
     }
     Ok(())
 }
 
-pub(super) fn create(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
-    Ok(vec![rate(input.files, || fill(&place.dir(), input.files))?])
+pub(super) fn create(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    Ok(vec![rate(input.files, || fill(&test_dir.dir(), input.files))?])
 }
 
-pub(super) fn create_synced(_: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
-    let dir = place.dir();
+pub(super) fn create_synced(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let dir = test_dir.dir();
     let parent = fs::File::open(&dir)?;
     let create = || {
-        for number in 0..SYNCED {
+        for number in 0..FSYNC_OPERATIONS {
             let mut file = fs::File::create_new(dir.join(format!("file-{number:06}")))?;
-            file.write_all(&SMALL)?;
+            file.write_all(&SMALL_FILE)?;
             file.sync_all()?;
             parent.sync_all()?;
         }
         Ok(())
     };
-    Ok(vec![rate(SYNCED, create)?])
+    Ok(vec![rate(FSYNC_OPERATIONS, create)?])
 }
 
 /// Unpacks the tar file `tar` into `dir`.
 pub(super) fn untar(tar: &Path, dir: &Path) -> Result<()> {
-    succeed(Command::new("tar").arg("-C").arg(dir).arg("-xf").arg(tar))
+    run_checked(Command::new("tar").arg("-C").arg(dir).arg("-xf").arg(tar))
 }
 
-/// `git`, without what this machine's user has set.
+/// Runs `git` without the user's or the system's configuration.
 fn git(dir: &Path, arguments: &[&str]) -> Result<()> {
     let mut git = Command::new("git");
     git.arg("-C").arg(dir).args(["-c", "safe.directory=*", "-c", "gc.auto=0"]).args(arguments);
@@ -91,7 +91,7 @@ fn git(dir: &Path, arguments: &[&str]) -> Result<()> {
         git.env(format!("GIT_{role}_NAME"), "bench");
         git.env(format!("GIT_{role}_EMAIL"), "bench@localhost");
     }
-    succeed(git.stdout(Stdio::null()))
+    run_checked(git.stdout(Stdio::null()))
 }
 
 fn status(dir: &Path) -> Result<f64> {
@@ -101,27 +101,27 @@ fn status(dir: &Path) -> Result<f64> {
 fn grep(dir: &Path) -> Result<f64> {
     let mut grep = Command::new("grep");
     grep.args(["-r", "--exclude-dir=.git", "-c", "struct"]).arg(dir);
-    timed(|| succeed(grep.stdout(Stdio::null())))
+    timed(|| run_checked(grep.stdout(Stdio::null())))
 }
 
-/// The life of a source tree.
-pub(super) fn tree(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
-    let dir = place.dir();
+/// Unpacks, commits, scans and removes a source tree.
+pub(super) fn tree(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let dir = test_dir.dir();
     let unpack = timed(|| untar(&input.tar, &dir))?;
     let commit = timed(|| {
         git(&dir, &["init", "-q"])?;
         git(&dir, &["add", "-A"])?;
         git(&dir, &["commit", "-q", "-m", "all"])
     })?;
-    let cold = |look: fn(&Path) -> Result<f64>| look(&place.cold()?.dir);
-    // `sync` does not reach a mount: only the first look from elsewhere makes it write back.
-    let looks = [status(&dir)?, grep(&dir)?, cold(status)?, cold(status)?, cold(grep)?];
-    let remove = timed(|| succeed(Command::new("rm").arg("-rf").arg(&dir)))?;
-    Ok([&[unpack, commit], &looks[..], &[remove]].concat())
+    let cold = |scan: fn(&Path) -> Result<f64>| scan(&test_dir.cold()?.dir);
+    // `sync` does not reach the mount, so the first cold scan also triggers its write-back.
+    let scans = [status(&dir)?, grep(&dir)?, cold(status)?, cold(status)?, cold(grep)?];
+    let remove = timed(|| run_checked(Command::new("rm").arg("-rf").arg(&dir)))?;
+    Ok([&[unpack, commit], &scans[..], &[remove]].concat())
 }
 
-pub(super) fn names(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
-    let dir = place.dir();
+pub(super) fn names(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let dir = test_dir.dir();
     fill(&dir, input.files)?;
     let name = |kind: &str, number: usize| dir.join(format!("{kind}-{number:06}"));
     let each = |count: usize, work: &dyn Fn(usize) -> std::io::Result<()>| {
@@ -134,46 +134,46 @@ pub(super) fn names(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
     ])
 }
 
-pub(super) fn append(_: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
-    let mut file = fs::File::create_new(place.dir().join("log"))?;
+pub(super) fn append(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let mut file = fs::File::create_new(test_dir.dir().join("log"))?;
     let mut one = || {
-        let begun = Instant::now();
-        file.write_all(&SMALL)?;
+        let started = Instant::now();
+        file.write_all(&SMALL_FILE)?;
         file.sync_all()?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     };
-    let times: Vec<Duration> = (0..SYNCED).map(|_| one()).collect::<Result<_>>()?;
-    Ok(vec![middle(times).as_secs_f64() * 1e6])
+    let times: Vec<Duration> = (0..FSYNC_OPERATIONS).map(|_| one()).collect::<Result<_>>()?;
+    Ok(vec![median(times).as_secs_f64() * 1e6])
 }
 
-pub(super) fn stream(input: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
+pub(super) fn stream(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     const NAME: &str = "large";
-    let piece = vec![0x5a; PIECE];
+    let buffer = vec![0x5a; IO_SIZE];
     let bytes = (input.mib << 20) as f64 / 1e6;
     let write = timed(|| {
-        let mut file = fs::File::create_new(place.dir().join(NAME))?;
-        (0..input.mib).try_for_each(|_| file.write_all(&piece))?;
+        let mut file = fs::File::create_new(test_dir.dir().join(NAME))?;
+        (0..input.mib).try_for_each(|_| file.write_all(&buffer))?;
         Ok(file.sync_all()?)
     })?;
     let read = |dir: &Path| {
-        let mut piece = vec![0; PIECE];
+        let mut buffer = vec![0; IO_SIZE];
         timed(|| {
             let mut file = fs::File::open(dir.join(NAME))?;
-            while file.read(&mut piece)? > 0 {}
+            while file.read(&mut buffer)? > 0 {}
             Ok(())
         })
     };
-    let cold = place.cold()?;
+    let cold = test_dir.cold()?;
     let (first, second) = (read(&cold.dir)?, read(&cold.dir)?);
     Ok([write, first, second].map(|time| bytes / time).to_vec())
 }
 
-pub(super) fn sqlite(_: &Input, place: &Place<'_>) -> Result<Vec<f64>> {
+pub(super) fn sqlite(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     let mut python = Command::new("python3");
-    let output = python.args(["-c", COMMITS]).arg(place.dir().join("db")).output();
-    let output = output.context("start python3, whose sqlite3 is used")?;
-    let told = String::from_utf8_lossy(&output.stdout);
-    let rate = told.trim().parse().with_context(|| {
+    let output = python.args(["-c", SQLITE_SCRIPT]).arg(test_dir.dir().join("db")).output();
+    let output = output.context("start python3 for the SQLite workload")?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let rate = stdout.trim().parse().with_context(|| {
         format!("python3 and sqlite: {}", String::from_utf8_lossy(&output.stderr))
     })?;
     Ok(vec![rate])

@@ -1,174 +1,174 @@
-//! What is measured and what is to be reached: one row a number. How, is in `alone` (one mount) and `shared` (several).
+//! The table of workloads, with their result rows and goals. `single_mount` and `multi_mount`
+//! implement them.
 
 use anyhow::Result;
 
-use super::{Input, alone, shared};
-use crate::cluster::{Cluster, Place};
+use super::{Input, multi_mount, single_mount};
+use crate::cluster::{Cluster, TestDir};
 
-/// What a number is to be measured by.
+/// The target for a result.
 pub(super) enum Goal {
-    /// At least so many times as fast as bindfs over the local disk.
+    /// At least this many times the speed of bindfs over the local disk.
     Bindfs(f64),
-    /// At least this part of the local disk's speed.
+    /// At least this fraction of the local disk's speed.
     Local(f64),
-    /// This itself, or better.
+    /// This absolute value or better.
     Value(f64),
 }
 
-/// A number.
+/// One result of a workload.
 pub(super) struct Row {
     pub(super) name: &'static str,
-    /// Less of it is better.
-    pub(super) less: bool,
+    pub(super) lower_is_better: bool,
     pub(super) goal: Goal,
 }
 
 impl Row {
-    /// How many times as fast `ours` is as `theirs`.
-    pub(super) fn speed(&self, ours: f64, theirs: f64) -> f64 {
-        if self.less { theirs / ours } else { ours / theirs }
+    /// The speed of `plumeria` relative to `baseline`.
+    pub(super) fn speed(&self, plumeria: f64, baseline: f64) -> f64 {
+        if self.lower_is_better { baseline / plumeria } else { plumeria / baseline }
     }
 }
 
-/// How a workload is run. It tells a number for each of its rows.
+/// How a workload runs. The function returns one value per row.
 pub(super) enum Run {
-    /// On each file system by itself.
-    Everywhere(fn(&Input, &Place<'_>) -> Result<Vec<f64>>),
-    /// On several mounts of the cluster, in directories of this name.
+    /// On each file system in turn.
+    Everywhere(fn(&Input, &TestDir<'_>) -> Result<Vec<f64>>),
+    /// On several Plumeria mounts, in a directory with the given name.
     Mounts(fn(&Input, &Cluster, &str) -> Result<Vec<f64>>),
 }
 
 /// A workload.
-pub(super) struct Test {
+pub(super) struct Workload {
     pub(super) name: &'static str,
     pub(super) rows: &'static [Row],
     pub(super) run: Run,
 }
 
-const fn more(name: &'static str, goal: Goal) -> Row {
-    Row { name, less: false, goal }
+const fn higher_is_better(name: &'static str, goal: Goal) -> Row {
+    Row { name, lower_is_better: false, goal }
 }
 
-const fn less(name: &'static str, goal: Goal) -> Row {
-    Row { name, less: true, goal }
+const fn lower_is_better(name: &'static str, goal: Goal) -> Row {
+    Row { name, lower_is_better: true, goal }
 }
 
-/// All of them.
-pub(super) const TESTS: &[Test] = &[
-    Test {
+/// All workloads, in the order in which they run.
+pub(super) const WORKLOADS: &[Workload] = &[
+    Workload {
         name: "create",
-        rows: &[more("create and write 4 KiB, files/s", Goal::Bindfs(1.5))],
-        run: Run::Everywhere(alone::create),
+        rows: &[higher_is_better("create and write 4 KiB, files/s", Goal::Bindfs(1.5))],
+        run: Run::Everywhere(single_mount::create),
     },
-    Test {
+    Workload {
         name: "synced",
-        rows: &[more("create, fsync file and directory, files/s", Goal::Bindfs(0.6))],
-        run: Run::Everywhere(alone::create_synced),
+        rows: &[higher_is_better("create, fsync file and directory, files/s", Goal::Bindfs(0.6))],
+        run: Run::Everywhere(single_mount::create_synced),
     },
-    Test {
+    Workload {
         name: "tree",
         rows: &[
-            less("unpack the tree, s", Goal::Bindfs(4.0)),
-            less("git init, add, commit, s", Goal::Bindfs(1.5)),
-            less("git status, warm, s", Goal::Bindfs(1.0)),
-            less("grep -r, warm, s", Goal::Bindfs(1.0)),
-            less("git status, cold and not written back, s", Goal::Bindfs(1.0)),
-            less("git status, cold, s", Goal::Bindfs(1.0)),
-            less("grep -r, cold, s", Goal::Bindfs(1.0)),
-            less("rm -rf, s", Goal::Bindfs(1.0)),
+            lower_is_better("unpack the tree, s", Goal::Bindfs(4.0)),
+            lower_is_better("git init, add, commit, s", Goal::Bindfs(1.5)),
+            lower_is_better("git status, warm, s", Goal::Bindfs(1.0)),
+            lower_is_better("grep -r, warm, s", Goal::Bindfs(1.0)),
+            lower_is_better("git status, cold, before write-back, s", Goal::Bindfs(1.0)),
+            lower_is_better("git status, cold, s", Goal::Bindfs(1.0)),
+            lower_is_better("grep -r, cold, s", Goal::Bindfs(1.0)),
+            lower_is_better("rm -rf, s", Goal::Bindfs(1.0)),
         ],
-        run: Run::Everywhere(alone::tree),
+        run: Run::Everywhere(single_mount::tree),
     },
-    Test {
+    Workload {
         name: "names",
         rows: &[
-            more("rename, 1/s", Goal::Bindfs(1.0)),
-            more("unlink, 1/s", Goal::Bindfs(1.0)),
-            more("mkdir, 1/s", Goal::Bindfs(1.0)),
+            higher_is_better("rename, 1/s", Goal::Bindfs(1.0)),
+            higher_is_better("unlink, 1/s", Goal::Bindfs(1.0)),
+            higher_is_better("mkdir, 1/s", Goal::Bindfs(1.0)),
         ],
-        run: Run::Everywhere(alone::names),
+        run: Run::Everywhere(single_mount::names),
     },
-    Test {
+    Workload {
         name: "append",
-        rows: &[less("append 4 KiB and fsync, median, us", Goal::Local(1.0 / 3.5))],
-        run: Run::Everywhere(alone::append),
+        rows: &[lower_is_better("append 4 KiB and fsync, median, us", Goal::Local(1.0 / 3.5))],
+        run: Run::Everywhere(single_mount::append),
     },
-    Test {
+    Workload {
         name: "stream",
         rows: &[
-            more("write in order, fsync, MB/s", Goal::Local(0.2)),
-            more("read in order, cold, MB/s", Goal::Local(0.5)),
-            more("read in order, warm, MB/s", Goal::Bindfs(1.0)),
+            higher_is_better("sequential write and fsync, MB/s", Goal::Local(0.2)),
+            higher_is_better("sequential read, cold, MB/s", Goal::Local(0.5)),
+            higher_is_better("sequential read, warm, MB/s", Goal::Bindfs(1.0)),
         ],
-        run: Run::Everywhere(alone::stream),
+        run: Run::Everywhere(single_mount::stream),
     },
-    Test {
+    Workload {
         name: "sqlite",
-        rows: &[more("commits of sqlite, 1/s", Goal::Local(0.25))],
-        run: Run::Everywhere(alone::sqlite),
+        rows: &[higher_is_better("SQLite commits, 1/s", Goal::Local(0.25))],
+        run: Run::Everywhere(single_mount::sqlite),
     },
-    Test {
+    Workload {
         name: "messages",
         rows: &[
-            less("lock messages of one unpacking", Goal::Value(0.0)),
-            less("disk requests of one unpacking", Goal::Value(500.0)),
+            lower_is_better("lock messages per unpack", Goal::Value(0.0)),
+            lower_is_better("disk requests per unpack", Goal::Value(500.0)),
         ],
-        run: Run::Mounts(shared::messages),
+        run: Run::Mounts(multi_mount::messages),
     },
-    Test {
+    Workload {
         name: "stat",
         rows: &[
-            more("stat of another mount's files, 1/s", Goal::Value(40_000.0)),
-            more("ls -l of another mount's files, 1/s", Goal::Value(40_000.0)),
+            higher_is_better("stat of another mount's files, 1/s", Goal::Value(40_000.0)),
+            higher_is_better("ls -l of another mount's files, 1/s", Goal::Value(40_000.0)),
         ],
-        run: Run::Mounts(shared::stat),
+        run: Run::Mounts(multi_mount::stat),
     },
-    Test {
+    Workload {
         name: "visible",
         rows: &[
-            less("new file seen on another mount, median, ms", Goal::Value(1.0)),
-            less("overwritten, likewise", Goal::Value(1.0)),
-            less("replaced, likewise", Goal::Value(1.0)),
-            less("the slowest of 99 % of them, ms", Goal::Value(5.0)),
-            less("stale reads among them", Goal::Value(0.0)),
+            lower_is_better("create visible on another mount, median, ms", Goal::Value(1.0)),
+            lower_is_better("overwrite visible on another mount, median, ms", Goal::Value(1.0)),
+            lower_is_better("rename visible on another mount, median, ms", Goal::Value(1.0)),
+            lower_is_better("change visible on another mount, p99, ms", Goal::Value(5.0)),
+            lower_is_better("stale reads", Goal::Value(0.0)),
         ],
-        run: Run::Mounts(shared::visible),
+        run: Run::Mounts(multi_mount::visible),
     },
-    Test {
+    Workload {
         name: "appends",
-        rows: &[more("appends by two mounts in turn, 1/s", Goal::Value(1_000.0))],
-        run: Run::Mounts(shared::appends),
+        rows: &[higher_is_better("alternating appends from two mounts, 1/s", Goal::Value(1_000.0))],
+        run: Run::Mounts(multi_mount::appends),
     },
-    Test {
+    Workload {
         name: "tail",
         rows: &[
-            less("a line read while another mount writes, median, ms", Goal::Value(5.0)),
-            less("garbled lines among them", Goal::Value(0.0)),
+            lower_is_better("tail latency across mounts, median, ms", Goal::Value(5.0)),
+            lower_is_better("corrupt lines", Goal::Value(0.0)),
         ],
-        run: Run::Mounts(shared::tail),
+        run: Run::Mounts(multi_mount::tail),
     },
-    Test {
+    Workload {
         name: "counter",
         rows: &[
-            more("counter under flock from two mounts, 1/s", Goal::Value(2_000.0)),
-            less("lost counts", Goal::Value(0.0)),
+            higher_is_better("counter under flock from two mounts, 1/s", Goal::Value(2_000.0)),
+            lower_is_better("lost updates", Goal::Value(0.0)),
         ],
-        run: Run::Mounts(shared::counter),
+        run: Run::Mounts(multi_mount::counter),
     },
-    Test {
+    Workload {
         name: "scale",
         rows: &[
-            less("processor time of a create: two mounts / one", Goal::Value(1.1)),
-            less("four mounts / one", Goal::Value(1.1)),
+            lower_is_better("CPU time per create, 2 mounts / 1 mount", Goal::Value(1.1)),
+            lower_is_better("CPU time per create, 4 mounts / 1 mount", Goal::Value(1.1)),
         ],
-        run: Run::Mounts(shared::scale),
+        run: Run::Mounts(multi_mount::scale),
     },
-    Test {
+    Workload {
         name: "idle",
         rows: &[
-            less("idle mount, % of a processor", Goal::Value(0.5)),
-            less("idle mount, MiB", Goal::Value(40.0)),
+            lower_is_better("idle mount, % of a core", Goal::Value(0.5)),
+            lower_is_better("idle mount, MiB", Goal::Value(40.0)),
         ],
-        run: Run::Mounts(shared::idle),
+        run: Run::Mounts(multi_mount::idle),
     },
 ];

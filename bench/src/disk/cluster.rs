@@ -1,5 +1,5 @@
-//! The block servers that are measured: three processes of their own behind a coordinator, all reached over TCP, or three
-//! in this process. What is asked of them is not known here.
+//! The block servers under test: either three processes and a coordinator over TCP, or three
+//! in-process servers.
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +14,12 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use blockstore::{
     Fence,
-    bulk::Lines,
     client::{Client, ClientConfig},
     engine::{Engine, EngineConfig},
-    map::{MapClient, MapConfig, MapServer, MapService, MapWire, ServerState},
-    message::Dial,
-    place::{GroupBits, ServerId, Volume},
+    ids::{GroupBits, ServerId, Volume},
+    map::{MapClient, MapConfig, MapServer, MapService, RemoteMap, ServerState},
+    protocol::bulk::ConnectionPool,
+    protocol::message::Dial,
     server::{Server, ServerConfig},
 };
 use wire::{ClusterId, Identity, NodeId, Role};
@@ -27,40 +27,40 @@ use world::{Address, World};
 
 pub(super) const SERVERS: [u64; 3] = [11, 12, 13];
 const CLUSTER: u128 = 5;
-/// A volume that no file system is on.
+/// A volume that holds no file system.
 pub(super) const VOLUME: Volume = Volume(9);
-/// How long a cluster may take to serve.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a cluster may take to become healthy at startup.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How clients reach a cluster.
+/// What a client needs to connect to a cluster.
 #[derive(Clone)]
-pub(super) struct Way {
+pub(super) struct Connector {
     pub(super) world: World,
     pub(super) map: MapClient,
-    pub(super) lines: Arc<dyn Dial>,
+    pub(super) dialer: Arc<dyn Dial>,
 }
 
-impl Way {
+impl Connector {
     /// Opens the disk for a session.
     pub(super) async fn open(&self, session: u64) -> Result<Arc<Client>> {
         let config = ClientConfig { volume: VOLUME, ..ClientConfig::new(Fence(session)) };
-        let lines = Arc::clone(&self.lines);
-        Ok(Client::open(&self.world, self.map.clone(), lines, config).await?)
+        let dialer = Arc::clone(&self.dialer);
+        Ok(Client::open(&self.world, self.map.clone(), dialer, config).await?)
     }
 
-    /// Waits until every server is up and whole.
-    pub(super) async fn whole(&self, patience: Duration) -> Result<()> {
-        let end = self.world.clock.now() + patience;
+    /// Waits until every server is up and has all its replicas.
+    pub(super) async fn wait_until_healthy(&self, timeout: Duration) -> Result<()> {
+        let deadline = self.world.clock.now() + timeout;
         loop {
-            let servers = self.map.servers(end).await?;
-            let whole = |one: &blockstore::map::ServerInfo| {
+            let servers = self.map.servers(deadline).await?;
+            let is_healthy = |one: &blockstore::map::ServerInfo| {
                 one.state == ServerState::Up && one.missing == 0 && one.groups > 0
             };
-            if servers.len() == SERVERS.len() && servers.iter().all(whole) {
+            if servers.len() == SERVERS.len() && servers.iter().all(is_healthy) {
                 return Ok(());
             }
-            if self.world.clock.now() > end {
-                bail!("the block servers do not come to serve: {servers:?}");
+            if self.world.clock.now() > deadline {
+                bail!("the block servers did not become healthy: {servers:?}");
             }
             self.world.clock.sleep(Duration::from_millis(20)).await;
         }
@@ -78,7 +78,7 @@ pub(super) struct Processes {
     client: String,
     coordinator: Child,
     servers: BTreeMap<u64, Child>,
-    pub(super) way: Way,
+    pub(super) connector: Connector,
 }
 
 impl Processes {
@@ -94,20 +94,20 @@ impl Processes {
         );
         let role = format!("node = 1\nreplicas = 3\nservers = {SERVERS:?}\n");
         let coordinator = spawn(&program, dir, "coordinator", &role, &client)?;
-        let map = MapWire::new(world, identity(), &Address::Tcp(address));
+        let map = RemoteMap::new(world, identity(), &Address::Tcp(address));
         let map = MapClient::new(world, vec![(1, Arc::new(map) as Arc<dyn MapService>)]);
-        let lines: Arc<dyn Dial> = Arc::new(Lines::new(world, identity()));
-        let way = Way { world: world.clone(), map, lines };
+        let dialer: Arc<dyn Dial> = Arc::new(ConnectionPool::new(world, identity()));
+        let connector = Connector { world: world.clone(), map, dialer };
         let (dir, servers) = (dir.to_owned(), BTreeMap::new());
-        let mut cluster = Self { dir, program, client, coordinator, servers, way };
+        let mut cluster = Self { dir, program, client, coordinator, servers, connector };
         for server in SERVERS {
             cluster.run(server)?;
         }
-        cluster.way.whole(PATIENCE).await?;
+        cluster.connector.wait_until_healthy(STARTUP_TIMEOUT).await?;
         Ok(cluster)
     }
 
-    /// Starts a block server on what is in its directory.
+    /// Starts a block server, reusing its data directory if there is one.
     pub(super) fn run(&mut self, server: u64) -> Result<()> {
         let role = format!("node = {server}\nlisten = \"127.0.0.1:0\"\n");
         let dir = self.dir.join(server.to_string());
@@ -117,9 +117,9 @@ impl Processes {
         Ok(())
     }
 
-    /// The server is gone, and its disk with it.
-    pub(super) fn lose(&mut self, server: u64) -> Result<()> {
-        let mut child = self.servers.remove(&server).context("it runs")?;
+    /// Kills a server and deletes its data.
+    pub(super) fn destroy_server(&mut self, server: u64) -> Result<()> {
+        let mut child = self.servers.remove(&server).context("the server is not running")?;
         child.kill()?;
         child.wait()?;
         fs::remove_dir_all(self.dir.join(server.to_string()))?;
@@ -131,7 +131,7 @@ impl Processes {
     }
 }
 
-/// Starts a role with its configuration, data and log below `dir`.
+/// Starts a role with its configuration, data and log in `dir`.
 fn spawn(program: &Path, dir: &Path, role: &str, config: &str, client: &str) -> Result<Child> {
     let file = dir.join(format!("{role}.toml"));
     let data = dir.join("data");
@@ -145,7 +145,7 @@ fn spawn(program: &Path, dir: &Path, role: &str, config: &str, client: &str) -> 
 impl Drop for Processes {
     fn drop(&mut self) {
         for child in self.servers.values_mut().chain([&mut self.coordinator]) {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -153,12 +153,12 @@ impl Drop for Processes {
 }
 
 /// Three block servers in this process, reached by function call.
-pub(super) struct Inside {
+pub(super) struct InProcess {
     servers: Vec<Arc<Server>>,
-    pub(super) way: Way,
+    pub(super) connector: Connector,
 }
 
-impl Inside {
+impl InProcess {
     pub(super) async fn start(world: &World, dir: &Path) -> Result<Self> {
         let map = MapServer::solo(
             world,
@@ -174,22 +174,22 @@ impl Inside {
             },
         );
         let map = MapClient::new(world, vec![(1, map)]);
-        let lines = Lines::new(world, identity());
+        let dialer = ConnectionPool::new(world, identity());
         let mut servers = Vec::new();
         for id in SERVERS.map(ServerId) {
-            let home = dir.join(id.to_string());
-            fs::create_dir_all(&home)?;
-            let (own, config) = (world.clone(), EngineConfig::new(home, CLUSTER, id));
+            let data_dir = dir.join(id.to_string());
+            fs::create_dir_all(&data_dir)?;
+            let (own, config) = (world.clone(), EngineConfig::new(data_dir, CLUSTER, id));
             let store = Arc::new(world.blocking(move || Engine::open(&own, config)).await?);
             let config = ServerConfig::new(id, Address::Unix(format!("/nowhere/{id}").into()));
-            let (link, dial) = (Arc::new(map.clone()), Arc::new(lines.clone()));
+            let (link, dial) = (Arc::new(map.clone()), Arc::new(dialer.clone()));
             let server = Server::start(world, config, store, link, dial).await?;
-            lines.attach(id, server.clone());
+            dialer.attach(id, server.clone());
             servers.push(server);
         }
-        let way = Way { world: world.clone(), map, lines: Arc::new(lines) };
-        way.whole(PATIENCE).await?;
-        Ok(Self { servers, way })
+        let connector = Connector { world: world.clone(), map, dialer: Arc::new(dialer) };
+        connector.wait_until_healthy(STARTUP_TIMEOUT).await?;
+        Ok(Self { servers, connector })
     }
 
     pub(super) async fn stop(self) -> Result<()> {

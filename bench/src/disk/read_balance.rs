@@ -1,4 +1,4 @@
-//! How reads spread over clean replicas, and what one costs a replica, by its place in the chain.
+//! Measures how reads spread over a chain's replicas, and their CPU cost at each chain position.
 
 use std::{
     collections::BTreeMap,
@@ -9,31 +9,31 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use async_trait::async_trait;
 use blockstore::{
-    message::{Dial, Freshness, Reply, Request, Service, Unanswered},
-    place::ServerId,
+    ids::ServerId,
+    protocol::message::{Dial, Freshness, Reply, Request, Service, Unanswered},
 };
 use parking_lot::Mutex;
 use serde_json::json;
 use world::{Address, Time};
 
 use super::{
-    Numbers, PAGE,
-    cluster::{Processes, VOLUME, Way},
-    load::{drive, scattered},
-    put, short,
+    PAGE, Results,
+    cluster::{Connector, Processes, VOLUME},
+    load::{random_reads, run_for},
+    put, round2,
 };
-use crate::gauge::used_by;
+use crate::measure::cpu_time_of;
 
-/// Members are asked in turn, so often: the pace of a machine changes from second to second.
+/// The members are measured in this many alternating turns, because machine speed drifts.
 const TURNS: u32 = 30;
-/// A turn that is so much too long has measured something else than reads.
-const HELD_UP: Duration = Duration::from_secs(1);
+/// A turn that overruns by this much was stalled, and its measurement is invalid.
+const MAX_OVERRUN: Duration = Duration::from_secs(1);
 
 type Counts = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 /// Counts the reads that each server answers.
 struct Counting {
-    lines: Arc<dyn Dial>,
+    dialer: Arc<dyn Dial>,
     counts: Counts,
 }
 
@@ -45,7 +45,7 @@ struct Counted {
 
 impl Dial for Counting {
     fn dial(&self, server: ServerId, address: &Address) -> Arc<dyn Service> {
-        let service = self.lines.dial(server, address);
+        let service = self.dialer.dial(server, address);
         Arc::new(Counted { service, server: server.0, counts: Arc::clone(&self.counts) })
     }
 }
@@ -65,31 +65,33 @@ pub(super) async fn measure(
     cluster: &Processes,
     mib: u64,
     time: Duration,
-    numbers: &mut Numbers,
+    results: &mut Results,
 ) -> Result<()> {
     let counts = Counts::default();
-    let lines = Counting { lines: Arc::clone(&cluster.way.lines), counts: Arc::clone(&counts) };
-    let way = Way { lines: Arc::new(lines), ..cluster.way.clone() };
-    let disk = way.open(50).await?;
-    scattered(&disk, mib, time).await?;
+    let dialer =
+        Counting { dialer: Arc::clone(&cluster.connector.dialer), counts: Arc::clone(&counts) };
+    let connector = Connector { dialer: Arc::new(dialer), ..cluster.connector.clone() };
+    let disk = connector.open(50).await?;
+    random_reads(&disk, mib, time).await?;
     let counts = counts.lock().clone();
     let all: u64 = counts.values().sum();
-    let shares: Vec<f64> = counts.values().map(|n| short(*n as f64 * 100.0 / all as f64)).collect();
-    put(numbers, "share_of_reads_percent", json!(shares));
-    put(numbers, "read_cpu_us_from_head_to_tail", json!(costs(cluster, time).await?));
+    let shares: Vec<f64> =
+        counts.values().map(|n| round2(*n as f64 * 100.0 / all as f64)).collect();
+    put(results, "share_of_reads_percent", json!(shares));
+    put(results, "read_cpu_us_from_head_to_tail", json!(costs(cluster, time).await?));
     Ok(())
 }
 
-/// Processor time for a read of 4 KiB at each member of one chain, head first.
+/// CPU time in microseconds per 4 KiB read on each member of one chain, head first.
 async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
-    let (way, pids) = (&cluster.way, cluster.pids());
-    let soon = way.world.clock.now() + Duration::from_secs(5);
-    let chart = way.map.chart(0, soon).await?.context("a chart")?;
-    let chain = chart.chain(chart.group_of(VOLUME, 0)).context("a chain")?;
+    let (connector, pids) = (&cluster.connector, cluster.pids());
+    let deadline = connector.world.clock.now() + Duration::from_secs(5);
+    let view = connector.map.view(0, deadline).await?.context("no volume map")?;
+    let chain = view.chain(view.group_of(VOLUME, 0)).context("the group has no chain")?;
     let mut sums = vec![(Duration::ZERO, 0); chain.members.len()];
-    for (place, member) in (0..TURNS).flat_map(|_| chain.members.iter().enumerate()) {
-        let service = way.lines.dial(member.server, &member.address);
-        let (group, version, world) = (chain.group, chain.version, way.world.clone());
+    for (position, member) in (0..TURNS).flat_map(|_| chain.members.iter().enumerate()) {
+        let service = connector.dialer.dial(member.server, &member.address);
+        let (group, version, world) = (chain.group, chain.version, connector.world.clone());
         let read = move |at: u64| {
             let (service, deadline) =
                 (Arc::clone(&service), world.clock.now() + Duration::from_secs(5));
@@ -107,15 +109,15 @@ async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
                 Ok(())
             }
         };
-        let pid = pids.get(&member.server.0).context("it runs")?;
-        let (before, begun) = (used_by(*pid)?, Instant::now());
-        let reads = drive(32, time / TURNS, read).await?.len();
-        let used = used_by(*pid)? - before;
-        ensure!(begun.elapsed() < time / TURNS + HELD_UP, "the reads were held up");
-        sums[place] = (sums[place].0 + used, sums[place].1 + reads);
+        let pid = pids.get(&member.server.0).context("the server is not running")?;
+        let (before, started) = (cpu_time_of(*pid)?, Instant::now());
+        let reads = run_for(32, time / TURNS, read).await?.len();
+        let used = cpu_time_of(*pid)? - before;
+        ensure!(started.elapsed() < time / TURNS + MAX_OVERRUN, "the reads stalled");
+        sums[position] = (sums[position].0 + used, sums[position].1 + reads);
     }
     Ok(sums
         .into_iter()
-        .map(|(used, reads)| short(used.as_secs_f64() * 1e6 / reads as f64))
+        .map(|(used, reads)| round2(used.as_secs_f64() * 1e6 / reads as f64))
         .collect())
 }

@@ -74,7 +74,7 @@ fn sequence_numbers_increase_and_sort() {
     let last = Op::Delete { path: path("/q/n-0000000002"), version: None };
     tree.change(ONE, &last).unwrap();
     let done = tree.change(ONE, &create("/q/n-", SEQUENTIAL)).unwrap();
-    assert_eq!(done.path, path("numbers are not reused"), "a number is not used again");
+    assert_eq!(done.path, path("/q/n-0000000003"), "numbers are not reused");
     assert_eq!(names(&tree, "/q"), ["n-0000000000", "n-0000000001", "n-0000000003"]);
 }
 
@@ -124,11 +124,7 @@ fn ephemeral_nodes_end_with_the_session() {
     }
     table.handle(Command::Expire(one));
     table.check().unwrap();
-    assert_eq!(
-        names(table.tree(), "deleted at expiry, before recovery"),
-        ["e2", "e3"],
-        "although it awaits its recovery"
-    );
+    assert_eq!(names(table.tree(), "/"), ["e2", "e3"], "deleted at expiry, before recovery");
     table.handle(Command::Close(two));
     table.check().unwrap();
     assert_eq!(names(table.tree(), "/"), ["e3"]);
