@@ -166,7 +166,7 @@ impl Client {
             world: world.clone(),
             map,
             dial,
-            writer: Writer { session: config.session, client: world.dice.roll() },
+            writer: Writer { session: config.session, client: world.rng().next_u64() },
             table: RwLock::new(Arc::new(GroupTable::new(view.bits))),
             config,
             map_cache: MapCache::new(view),

@@ -362,8 +362,8 @@ impl ServerCore {
                 self.mutate((group, chain), ticket, change, deadline).await
             }
             Request::Forward { group, chain, order, ticket, change } => {
-                let link = mutate::OrderedMutation { chain, order, ticket, change };
-                self.forward(group, link, deadline).await
+                let mutation = mutate::OrderedMutation { chain, order, ticket, change };
+                self.forward(group, mutation, deadline).await
             }
             Request::Flush { groups } => self.flush(&groups).await,
             Request::Applied { group, chain } => self.applied(group, chain),

@@ -128,7 +128,7 @@ impl Dir {
 
 fn random_id(world: &World) -> u128 {
     let mut bytes = [0; 16];
-    world.dice.fill(&mut bytes);
+    world.rng().fill(&mut bytes);
     u128::from_le_bytes(bytes)
 }
 
@@ -147,8 +147,8 @@ fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Vers
     let Ok(version) = field("version").parse().map(Version) else {
         return refused("has no format version; it is damaged or predates versioning".to_owned());
     };
-    if !versions.know(version) {
-        return refused(format!("cannot be used: {}", versions.refusal(version)));
+    if !versions.contains(version) {
+        return refused(format!("cannot be used: {}", versions.explain_unsupported(version)));
     }
     if field("cluster") != format!("{cluster:032x}") {
         let actual = field("cluster");

@@ -218,7 +218,7 @@ impl MapServer {
             let mut leader = self.leader.lock();
             if leader.term != term {
                 let mut random = [0; 16];
-                self.world.dice.fill(&mut random);
+                self.world.rng().fill(&mut random);
                 let (leadership, since) = (u128::from_le_bytes(random), self.world.clock.now());
                 *leader = LeaderState { term, leadership, since, ..LeaderState::default() };
             }

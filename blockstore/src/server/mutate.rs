@@ -160,10 +160,10 @@ impl ServerCore {
             replica.machine.lock().acknowledge(mutation.chain, mutation.order);
             replica.waiters_for(mutation.order).notify_waiters();
         }
-        self.world.pass("chain: ordered").await;
+        self.world.fault_point("chain: ordered").await;
         let forwarded = self.forward_until_done(&replica, &mutation);
         let (forwarded, committed) = join(forwarded, self.commit(&mutation.change)).await;
-        self.world.pass("chain: on all members").await;
+        self.world.fault_point("chain: on all members").await;
         if let Err(error) = committed {
             self.refuse(&error);
             return;

@@ -36,7 +36,7 @@ impl ServerCore {
         let (world, server) = (&self.world, self.config.server);
         let fresh = || {
             let mut start = [0; 16];
-            world.dice.fill(&mut start);
+            world.rng().fill(&mut start);
             u128::from_le_bytes(start)
         };
         let mut registration = Registration {

@@ -85,7 +85,7 @@ impl ServerCore {
                 }
             }
         };
-        self.world.pass("chain: read").await;
+        self.world.fault_point("chain: read").await;
         // Checked after the read, so that the tail must have every mutation that the data may
         // include.
         let (dirty, tail) = {

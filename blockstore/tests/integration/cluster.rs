@@ -21,7 +21,7 @@ use blockstore::{
     testing::MemStore,
 };
 use bytes::Bytes;
-use wire::{ClusterId, Identity, NodeId, Role, Serving};
+use wire::{ClusterId, Identity, NodeId, Role, ServerHandle};
 use world::{Address, World};
 
 /// How servers are reached.
@@ -36,7 +36,7 @@ pub(crate) enum Transport {
 pub(crate) struct Cluster {
     transport: Transport,
     /// The listeners of servers that use TCP.
-    serving: BTreeMap<u64, Serving>,
+    serving: BTreeMap<u64, ServerHandle>,
     pub(crate) world: World,
     coordinator: Arc<MapServer>,
     map: MapClient,

@@ -44,7 +44,11 @@ impl Cluster {
     }
 
     fn leader(&self) -> NodeId {
-        let leads = self.nodes.iter().zip(1..).find(|((host, _), _)| host.role().borrow().leads());
+        let leads = self
+            .nodes
+            .iter()
+            .zip(1..)
+            .find(|((host, _), _)| host.role().borrow().is_ready_leader());
         NodeId(leads.unwrap().1)
     }
 }
@@ -94,7 +98,7 @@ async fn map_survives_failover_and_restart() {
     let before = client.view(0, deadline()).await.unwrap().unwrap();
 
     let began = cluster.world.clock.now();
-    cluster.mesh.cut(cluster.leader());
+    cluster.mesh.isolate(cluster.leader());
     let after = client.view(0, deadline()).await.unwrap().unwrap();
     assert_eq!(before, after);
 
