@@ -92,7 +92,7 @@ fn parse_moved(at: &str) -> Option<Error> {
     Some(Error::Moved { group, by: MoveId(by.parse().ok()?) })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "its only use is in map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
 pub(crate) fn invalid_reply(invalid_reply: DecodeError) -> Error {
     Error::Protocol(invalid_reply.to_string())
 }
@@ -370,7 +370,7 @@ fn done(result: Result<(), Error>) -> Result<Response<proto::Done>, Status> {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "its only use is in map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to map_err")]
 pub(crate) fn invalid_request(invalid_reply: DecodeError) -> Status {
     to_status(&Error::Protocol(invalid_reply.to_string()))
 }

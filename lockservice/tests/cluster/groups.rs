@@ -169,7 +169,7 @@ async fn moves_survive_leader_failure() {
         start_move(&cluster, &service, segment).await;
     }
     let leader = cluster.leader().await;
-    cluster.mesh.cut(NodeId(leader as u64 + 1));
+    cluster.mesh.isolate(NodeId(leader as u64 + 1));
     cluster.nodes[leader].stop().await;
     settled(&cluster, &service, 2).await;
     let (b, _) = cluster.join(cluster.router(), "b").await;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use replica::{GroupConfig, GroupId, Host, LocalMesh, Role};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
-use wire::{ClusterId, Identity, NodeId, Serving};
+use wire::{ClusterId, Identity, NodeId, ServerHandle};
 use world::{Address, World};
 
 pub(crate) const LEASE: Duration = Duration::from_millis(1500);
@@ -160,7 +160,7 @@ impl Node {
 pub(crate) struct Endpoint {
     pub(crate) me: Identity,
     pub(crate) address: Address,
-    serving: Serving,
+    serving: ServerHandle,
 }
 
 impl Endpoint {

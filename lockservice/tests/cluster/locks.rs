@@ -24,7 +24,7 @@ async fn locks_survive_leader_failure() {
     drop(get(&a, 1).await);
     let before = a.held(Name::new(1, 0, 1), Mode::Exclusive).unwrap();
     let leader = cluster.leader().await;
-    cluster.mesh.cut(NodeId(leader as u64 + 1));
+    cluster.mesh.isolate(NodeId(leader as u64 + 1));
     cluster.nodes[leader].server.stop();
     cluster.nodes[leader].host.stop().await;
 

@@ -145,7 +145,7 @@ impl Interpreter {
         limit: usize,
     ) -> GroupPart {
         self.at(from, |interpreter| interpreter.table.export(group, by, name, limit))
-            .expect("it is frozen")
+            .expect("the group is frozen")
     }
 
     /// Runs one step of a move. A transcript may order the steps freely.
