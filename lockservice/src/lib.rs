@@ -2,7 +2,8 @@
 //! locks, and the registry.
 //!
 //! Lock names are opaque to this crate. A client supplies a [`Holder`], which flushes its state
-//! when a lock is revoked, and a [`Recoverer`], which fences a dead session and replays its journal.
+//! when a lock is revoked, and a [`Recoverer`], which fences a dead session and replays its
+//! journal.
 //!
 //! | Module | Role |
 //! |---|---|

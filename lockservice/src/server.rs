@@ -86,7 +86,7 @@ pub struct Server {
     siblings: OnceLock<Vec<Weak<Self>>>,
     peers: Mutex<Peers>,
     /// Request counts in the current term, indexed by lock group.
-    asked: Vec<AtomicU64>,
+    request_counts: Vec<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -132,7 +132,7 @@ impl Server {
             shard,
             siblings: OnceLock::new(),
             peers: Mutex::default(),
-            asked: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
+            request_counts: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
         });
         let monitor = Self::monitor(Arc::downgrade(&server), server.world.clone());
         *server.monitor.lock() = Some(server.world.spawn("lock-server", monitor));
@@ -180,7 +180,7 @@ impl Server {
             inner.leases.clear();
             inner.marks.clear();
             inner.resent_at.clear();
-            self.asked.iter().for_each(|asked| asked.store(0, Ordering::Relaxed));
+            self.request_counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
             // Even if this replica leads again, it produced no events for the terms in between.
             self.end_streams(&mut inner);
         }

@@ -88,8 +88,8 @@ pub trait Locks: Send + Sync {
     ) -> Result<LockOutcome, Error>;
 
     /// The live sessions that do not hold `name`. Includes every such session that was opened
-    /// before the call. The service lists only the lowest [`crate::Table::MOST_ROWS`] locks of a
-    /// shard, so for a higher name the result may include holders.
+    /// before the call. The service lists only the lowest [`crate::Table::MAX_LISTED_ROWS`] locks
+    /// of a shard, so for a higher name the result may include holders.
     async fn sessions_without(&self, _name: Name) -> Result<Vec<SessionRow>, Error> {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }

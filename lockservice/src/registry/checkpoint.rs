@@ -23,14 +23,14 @@ impl From<&Tree> for proto::TreeState {
     }
 }
 
-/// The tree of a checkpoint.
+/// Rebuilds the tree from a checkpoint.
 pub(crate) fn decode_tree(state: proto::TreeState) -> Decoded<Tree> {
     let mut tree = Tree::default();
     tree.revision = Revision(state.revision);
     for row in state.rows {
         let (path, stat) = (decode_path(row.path)?, decode_stat(row.stat)?);
         let row = Row { data: row.data.into(), stat, next: row.next, ..Row::default() };
-        // In order of paths a parent comes before its children.
+        // Rows are sorted by path, so a parent precedes its children.
         let Some(parent) = path.parent() else {
             tree.rows.insert(path, Row { stat: Stat { children: 0, ..row.stat }, ..row });
             continue;

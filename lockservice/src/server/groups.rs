@@ -78,10 +78,10 @@ impl Server {
             let mut tasks = Vec::new();
             if server.shard == Shard::HOME {
                 let world = &server.world;
-                let update =
+                let announcer =
                     announce_sessions(Arc::downgrade(server), world.clone(), peers.to_vec());
                 let moves = execute_moves(Arc::downgrade(server), world.clone(), peers.to_vec());
-                tasks.push(world.spawn("lock-news", update));
+                tasks.push(world.spawn("lock-news", announcer));
                 tasks.push(world.spawn("lock-moves", moves));
             }
             *server.peers.lock() = Peers { shards: peers.to_vec(), tasks };
@@ -110,7 +110,7 @@ impl Server {
                 }
             };
             let group = usize::from(LockGroup::of(name).number());
-            self.asked[group].fetch_add(1, Ordering::Relaxed);
+            self.request_counts[group].fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -118,8 +118,8 @@ impl Server {
     pub(super) fn loads(&self) -> Vec<LoadRow> {
         let mut rows = self.look(|table| table.loads());
         for row in &mut rows {
-            let asked = &self.asked[usize::from(row.group.number())];
-            row.asked = asked.load(Ordering::Relaxed);
+            let count = &self.request_counts[usize::from(row.group.number())];
+            row.asked = count.load(Ordering::Relaxed);
         }
         rows
     }
@@ -246,7 +246,7 @@ async fn announce_sessions(server: Weak<Server>, world: World, peers: Vec<Arc<dy
             for shard in 1..shards {
                 acked.entry(Shard(shard)).or_default();
             }
-            let each = acked.iter_mut().map(|(shard, acked)| {
+            let updates = acked.iter_mut().map(|(shard, acked)| {
                 let (server, peer) = (&server, peers.get(shard.0 as usize));
                 async move {
                     match peer {
@@ -255,9 +255,9 @@ async fn announce_sessions(server: Weak<Server>, world: World, peers: Vec<Arc<dy
                     }
                 }
             });
-            let results = join_all(each).await;
-            let retired = server.drop_ended_sessions(&acked).await;
-            let failed = results.into_iter().chain([retired]).find_map(Result::err);
+            let results = join_all(updates).await;
+            let dropped = server.drop_ended_sessions(&acked).await;
+            let failed = results.into_iter().chain([dropped]).find_map(Result::err);
             match failed {
                 None => seen = Some(version),
                 Some(error) => {
@@ -289,8 +289,8 @@ async fn execute_moves(server: Weak<Server>, world: World, peers: Vec<Arc<dyn Se
                     tracing::debug!(%error, "cannot record the shard count; retrying");
                 }
             }
-            let open = server.look(|table| table.assignment()).groups;
-            for row in open {
+            let rows = server.look(|table| table.assignment()).groups;
+            for row in rows {
                 let Some((to, by)) = row.moving else { continue };
                 if let Err(error) = server.execute_move(&row, to, by, &peers).await {
                     tracing::debug!(%error, group = row.group.number(), "lock group move failed; retrying");

@@ -319,15 +319,16 @@ impl Table {
 
     /// Grants a waiter's request if nothing blocks it.
     fn serve(&mut self, position: u64, waiter: Waiter) -> bool {
-        let could = self.slots.serves(waiter.request.need) && self.is_grantable(position, &waiter);
-        if could {
+        let grantable =
+            self.slots.serves(waiter.request.need) && self.is_grantable(position, &waiter);
+        if grantable {
             self.queue.remove(position);
             // Advance the counter so that this shared grant is distinguishable from older ones.
             self.newest.0 += u64::from(waiter.request.mode == Mode::Shared);
             self.grant(waiter.session, &waiter.request);
             self.retry_session_waiters(waiter.session, waiter.request.need);
         }
-        could
+        grantable
     }
 
     /// Called after `session` is granted `need`. The session's other requests may now overtake the
@@ -363,11 +364,8 @@ impl Table {
         candidates.extend(
             self.pieces.overlaps(need).flat_map(|(_, hold)| hold.owners()).map(|o| o.session),
         );
-        let blocking_waiter =
-            self.blocking_waiter(position, blocked.session, need, blocked.request.mode);
-        if let Some(earlier) =
-            blocking_waiter.and_then(|blocking_waiter| self.queue.get(blocking_waiter)).copied()
-        {
+        let blocker = self.blocking_waiter(position, blocked.session, need, blocked.request.mode);
+        if let Some(earlier) = blocker.and_then(|position| self.queue.get(position)).copied() {
             candidates.insert(earlier.session);
             let holders = self.pieces.overlaps(earlier.request.need);
             candidates
@@ -398,14 +396,14 @@ impl Table {
 
     /// The holders that block `waiter`.
     pub(super) fn blockers_of(&self, waiter: &Waiter) -> Vec<SessionId> {
-        let mut on: Vec<SessionId> = self
+        let mut blockers: Vec<SessionId> = self
             .conflicting_holders(waiter.session, waiter.request.need, waiter.request.mode)
             .into_iter()
             .map(|(holder, ..)| holder)
             .collect();
-        on.sort_unstable();
-        on.dedup();
-        on
+        blockers.sort_unstable();
+        blockers.dedup();
+        blockers
     }
 
     /// Returns the live sessions that have blocked a waiter since `mark`: both the grant and the
