@@ -1,4 +1,4 @@
-//! What submitters, coordinators and workers share: job specs, status reports, the worker RPC
+//! Types shared by submitters, coordinators and workers: job specs, status reports, the worker RPC
 //! service and its client, the coordinator election and the job history.
 
 mod client;

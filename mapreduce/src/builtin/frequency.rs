@@ -10,9 +10,9 @@ use crate::{
 /// Extracts the tokens to count from a line.
 pub(super) trait Tokenizer: 'static {
     /// Group and name of the counter of tokens found.
-    const FOUND: (&'static str, &'static str);
+    const FOUND_COUNTER: (&'static str, &'static str);
     /// Name of the counter of lines without a token, if the job has one.
-    const NONE: Option<&'static str>;
+    const UNMATCHED_COUNTER: Option<&'static str>;
 
     /// Calls `take` with each token in `line`.
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error>;
@@ -50,9 +50,9 @@ impl<T: Tokenizer> Mapper for Map<T> {
     }
 
     fn finish(&mut self, out: &mut Emitter<'_, Raw, u64>) -> Result<(), Error> {
-        let (group, found) = T::FOUND;
+        let (group, found) = T::FOUND_COUNTER;
         out.count(group, found, self.found);
-        if let Some(unmatched) = T::NONE {
+        if let Some(unmatched) = T::UNMATCHED_COUNTER {
             out.count(group, unmatched, self.unmatched);
         }
         Ok(())

@@ -17,8 +17,8 @@ fn url(line: &[u8]) -> Option<&[u8]> {
 pub(super) enum Urls {}
 
 impl Tokenizer for Urls {
-    const FOUND: (&'static str, &'static str) = ("urls", "requests");
-    const NONE: Option<&'static str> = Some("other lines");
+    const FOUND_COUNTER: (&'static str, &'static str) = ("urls", "requests");
+    const UNMATCHED_COUNTER: Option<&'static str> = Some("other lines");
 
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         url(line).map_or(Ok(()), take)

@@ -61,8 +61,8 @@ pub(super) fn words<E>(line: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>
 pub(super) enum Words {}
 
 impl Tokenizer for Words {
-    const FOUND: (&'static str, &'static str) = ("wordcount", "words");
-    const NONE: Option<&'static str> = None;
+    const FOUND_COUNTER: (&'static str, &'static str) = ("wordcount", "words");
+    const UNMATCHED_COUNTER: Option<&'static str> = None;
 
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         words(line, take)

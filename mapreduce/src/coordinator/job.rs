@@ -19,7 +19,7 @@ use world::World;
 use super::{
     journal::{Begin, Entry, Journal},
     locality::HostList,
-    machine::Machine,
+    machine::StateMachine,
     output::{self, Upload},
     sample,
     scheduler::Event,
@@ -146,7 +146,7 @@ pub async fn run(
     let addresses = workers.iter().map(|place| place.0.clone()).collect();
     let output = spec.output.clone();
     let begin = Begin::new(id, spec.encode(), splits, addresses);
-    let machine = Machine::new(&spec, &begin.splits, &begin.workers);
+    let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
     let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
     job.since = started;
     let done = match prepare_output(&mut job, uploads).await {
@@ -178,7 +178,7 @@ pub(crate) async fn resume(
     world: &World,
     cluster: &Cluster,
     term: Term,
-    (begin, machine, (after, length)): (Begin, Machine, (Term, u64)),
+    (begin, machine, (after, length)): (Begin, StateMachine, (Term, u64)),
 ) -> Result<Summary, Error> {
     let spec = JobSpec::decode(&begin.spec)?;
     let files = user::for_user(&cluster.files, &spec.user);
@@ -289,7 +289,7 @@ async fn plan(
         false => spec.split_bytes,
     };
     let split_options =
-        SplitOptions { target, rule: spec.records.clone(), together: spec.together };
+        SplitOptions { target, record_format: spec.records.clone(), together: spec.together };
     let splits = plan::splits(&input, &split_options);
     if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
         let job = programs.build(name, arguments)?;

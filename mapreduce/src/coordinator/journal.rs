@@ -62,7 +62,7 @@ impl Begin {
     }
 
     /// Whether the journal has the current version, in which case replay must match exactly.
-    pub(crate) fn is_of_this_release(&self) -> bool {
+    pub(crate) fn is_current_version(&self) -> bool {
         self.version == VERSION
     }
 }
@@ -192,8 +192,8 @@ impl RecentEntries {
         }
     }
 
-    /// The bytes to send to a standby that has replayed `replayed` of `length` durable bytes, and the
-    /// offset to replay to. If no bytes are returned, the standby reads the file.
+    /// The bytes to send to a standby that has replayed `replayed` of `length` durable bytes, and
+    /// the offset to replay to. If no bytes are returned, the standby reads the file.
     pub(crate) fn entries_for(&self, replayed: u64, length: u64) -> (Vec<u8>, u64) {
         match self.since(replayed) {
             Some(entries) if !entries.is_empty() => {
@@ -204,8 +204,8 @@ impl RecentEntries {
         }
     }
 
-    /// Up to [`READ_BYTES`] bytes from the entry boundary `offset`. `None` if those bytes are no longer
-    /// in memory or the first entry is too large to send.
+    /// Up to [`READ_BYTES`] bytes from the entry boundary `offset`. `None` if those bytes are no
+    /// longer in memory or the first entry is too large to send.
     fn since(&self, offset: u64) -> Option<Vec<u8>> {
         let recent = self.0.lock();
         let begin = offset.checked_sub(recent.0)? as usize;
@@ -316,14 +316,14 @@ impl Journal {
 pub(crate) struct JournalReader {
     path: String,
     /// Length of the entries returned so far.
-    taken: u64,
-    /// Bytes read beyond `taken`.
+    consumed: u64,
+    /// Bytes read beyond `consumed`.
     rest: Vec<u8>,
 }
 
 impl JournalReader {
     pub(crate) fn new(path: String) -> Self {
-        Self { path, taken: 0, rest: Vec::new() }
+        Self { path, consumed: 0, rest: Vec::new() }
     }
 
     /// Whether no bytes are buffered.
@@ -332,13 +332,13 @@ impl JournalReader {
     }
 
     /// Length of the entries returned so far.
-    pub(crate) fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) fn consumed(&self) -> u64 {
+        self.consumed
     }
 
     /// Buffers bytes that were received at offset `from`, unless they would leave a gap.
     pub(crate) fn fill(&mut self, from: u64, bytes: &[u8]) {
-        let at = self.taken + self.rest.len() as u64;
+        let at = self.consumed + self.rest.len() as u64;
         let overlap = at.checked_sub(from).and_then(|overlap| usize::try_from(overlap).ok());
         if let Some(new) = overlap.and_then(|overlap| bytes.get(overlap..)) {
             self.rest.extend_from_slice(new);
@@ -352,7 +352,7 @@ impl JournalReader {
         length: u64,
     ) -> Result<Vec<Entry>, Error> {
         let failed = |error| Error::files(format!("reading the journal {}", self.path), error);
-        let mut at = self.taken + self.rest.len() as u64;
+        let mut at = self.consumed + self.rest.len() as u64;
         let (mut ino, mut end) = (InodeNo(0), at);
         if at < length {
             let Some(stat) = files.stat(&self.path).await.map_err(failed)? else {
@@ -377,7 +377,7 @@ impl JournalReader {
             entries.push(entry);
         }
         self.rest.drain(..used);
-        self.taken += used as u64;
+        self.consumed += used as u64;
         Ok(entries)
     }
 }
@@ -436,6 +436,12 @@ mod tests {
             ),
         ];
         assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn heartbeat_keeps_its_json_name() {
+        let json = serde_json::to_string(&Event::Heartbeat { worker: WorkerNo(1) }).unwrap();
+        assert_eq!(json, "{\"Heard\":{\"worker\":1}}");
     }
 
     #[test]

@@ -42,7 +42,7 @@ const MAX_SKIP_REASON_CHARS: usize = 1000;
 type SplitLocality = (u64, Vec<(NodeNo, u64)>);
 
 /// The state machine of a job.
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     pub(crate) scheduler: Scheduler,
     workers: Vec<String>,
     held: Vec<SplitLocality>,
@@ -60,7 +60,7 @@ pub(crate) struct Machine {
     at: Time,
 }
 
-impl Machine {
+impl StateMachine {
     /// Creates the initial state of a job.
     pub(crate) fn new(spec: &JobSpec, splits: &[Split], workers: &[String]) -> Self {
         let limits = Limits {
@@ -114,7 +114,7 @@ impl Machine {
         for (worker, how, attempts) in self.scheduler.take_lost() {
             let attempt = |(task, attempt): (Task, u32)| format!("{task} attempt {attempt}");
             let attempts = attempts.into_iter().map(attempt).collect();
-            let worker = self.place(worker);
+            let worker = self.worker_address(worker);
             push_recent(&mut self.lost, LostWorker { worker, how: how.to_owned(), attempts });
         }
         if let Some((task, record, reason)) = bad
@@ -146,7 +146,7 @@ impl Machine {
             task: task.to_string(),
             attempt: *attempt,
             label: task.label(*attempt),
-            worker: self.place(*worker),
+            worker: self.worker_address(*worker),
             reason: reason.clone(),
         })
     }
@@ -190,7 +190,7 @@ impl Machine {
     }
 
     /// The address of a worker.
-    pub(crate) fn place(&self, worker: WorkerNo) -> String {
+    pub(crate) fn worker_address(&self, worker: WorkerNo) -> String {
         self.workers.get(worker.0 as usize).cloned().unwrap_or_default()
     }
 
@@ -222,7 +222,7 @@ impl Machine {
     }
 
     /// Number of tasks that have finished at least once.
-    pub(crate) fn done(&self) -> usize {
+    pub(crate) fn finished_tasks(&self) -> usize {
         self.counters.len()
     }
 
@@ -259,7 +259,7 @@ fn bad_record(event: &Event) -> Option<(Task, u64, String)> {
 mod tests {
     use world::Time;
 
-    use super::Machine;
+    use super::StateMachine;
     use crate::{
         coordinator::scheduler::{Event, Sizes, WorkerNo},
         data::{
@@ -278,7 +278,7 @@ mod tests {
         };
         let splits = [split(100, 0, 80), split(50, 1, 50), Split { bytes: 7, ..Split::default() }];
         let workers = ["a".to_owned(), "b".to_owned()];
-        let mut machine = Machine::new(&JobSpec::default(), &splits, &workers);
+        let mut machine = StateMachine::new(&JobSpec::default(), &splits, &workers);
         for number in 0..2 {
             let (worker, node) = (WorkerNo(number), Some(NodeNo(number)));
             let joined = Event::Joined { worker, incarnation: 1, slots: 3, node };
@@ -308,7 +308,7 @@ mod tests {
             sizes: Sizes::new(&[1]),
         };
         let later = Time::ZERO + std::time::Duration::from_secs(9);
-        machine.apply(later, Event::Heard { worker: WorkerNo(1) }, None);
+        machine.apply(later, Event::Heartbeat { worker: WorkerNo(1) }, None);
         machine.apply(later, Event::Tick, None);
         machine.apply(Time(4), done, Some(Counters::default()));
         let counted = machine.counters();
@@ -319,7 +319,8 @@ mod tests {
     /// A job started by an earlier release can only be resumed if this text stays the same.
     #[test]
     fn digest_input_is_stable() {
-        let mut machine = Machine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
+        let mut machine =
+            StateMachine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
         let joined = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
         machine.apply(Time(1), joined, None);
         let text = "00000000 [Start { worker: WorkerNo(0), task: Map(0), attempt: 0, skip: [] }]";
@@ -329,7 +330,7 @@ mod tests {
     #[test]
     fn lost_worker_lists_its_attempts() {
         let workers = ["a".to_owned(), "b".to_owned()];
-        let mut machine = Machine::new(&JobSpec::default(), &[Split::default()], &workers);
+        let mut machine = StateMachine::new(&JobSpec::default(), &[Split::default()], &workers);
         for worker in [WorkerNo(1), WorkerNo(0)] {
             let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };
             machine.apply(Time(1), joined, None);
@@ -348,7 +349,7 @@ mod tests {
     #[test]
     fn record_is_skipped_after_two_failures() {
         let spec = JobSpec { skip: 5, ..JobSpec::default() };
-        let mut machine = Machine::new(&spec, &[Split::default()], &["w".to_owned()]);
+        let mut machine = StateMachine::new(&spec, &[Split::default()], &["w".to_owned()]);
         let worker = WorkerNo(0);
         let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };
         machine.apply(Time(1), joined, None);
@@ -372,7 +373,7 @@ mod tests {
 
     #[test]
     fn counts_accepted_attempts_and_digests() {
-        let new = || Machine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
+        let new = || StateMachine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
         let (mut one, mut other) = (new(), new());
         let worker = WorkerNo(0);
         let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };

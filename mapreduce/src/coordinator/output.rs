@@ -2,8 +2,8 @@
 //!
 //! The directory is prepared under a hidden staging name that contains the job ID, and is then
 //! renamed into place. If the job fails, the directory is renamed back before it is deleted. Users
-//! therefore never see a partly created or deleted directory, and a successor coordinator can tell
-//! which job owns it. While the job runs, the directory contains `_temporary` for attempt output
+//! therefore never see a partly created or deleted directory, and a successor coordinator can
+//! identify the owner. While the job runs, the directory contains `_temporary` for attempt output
 //! and `_journal`. Other jobs ignore both as hidden names.
 //!
 //! A user may remove or move the directory of a running job and start another job at the same path.
@@ -161,7 +161,11 @@ pub(super) async fn commit_part(
 }
 
 /// Creates `_SUCCESS`. Idempotent.
-pub(super) async fn succeed(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
+pub(super) async fn write_success_marker(
+    files: &dyn Files,
+    output: &str,
+    job: u64,
+) -> Result<(), Error> {
     let failed = |error| Error::files(format!("finishing the output {output}"), error);
     if !is_owned_by(files, output, job).await.map_err(failed)? {
         return Err(output_gone(files, output, "the output parts are missing".to_owned()).await);

@@ -94,8 +94,10 @@ pub(crate) async fn ranges(
         let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
         let mut parser = match (&spec.records, Compression::of(&piece.path)) {
             (RecordFormat::Whole, _) => RecordParser::new(&RecordFormat::Whole, 0, 0),
-            (rule, Compression::No) => RecordParser::new(rule, piece.offset, piece.offset + length),
-            (rule, _) => RecordParser::new(rule, piece.offset.min(1), u64::MAX),
+            (record_format, Compression::No) => {
+                RecordParser::new(record_format, piece.offset, piece.offset + length)
+            }
+            (record_format, _) => RecordParser::new(record_format, piece.offset.min(1), u64::MAX),
         };
         let mut mapper = (job.mapper)(false);
         for part in parts {

@@ -53,7 +53,8 @@ pub(crate) enum Event {
     /// and lost its state.
     Joined { worker: WorkerNo, incarnation: u64, slots: u32, node: Option<NodeNo> },
     /// A heartbeat.
-    Heard { worker: WorkerNo },
+    #[serde(rename = "Heard")]
+    Heartbeat { worker: WorkerNo },
     /// The progress of an attempt, from 0 to 1000.
     Progress { worker: WorkerNo, task: Task, attempt: u32, thousandths: u32 },
     /// An attempt succeeded. For a map, `sizes` holds the partition sizes.
@@ -151,7 +152,7 @@ struct Worker {
     slots: u32,
     node: Option<NodeNo>,
     running: BTreeMap<(Task, u32), Running>,
-    last_heard: Time,
+    last_heartbeat: Time,
     /// Consecutive failures. Workers with fewer failures are preferred.
     failures: u32,
     /// When a slot last became free.
@@ -239,36 +240,38 @@ impl Scheduler {
         }
         match event {
             Event::Joined { worker, incarnation, slots, node } => {
-                let restarted = |known: &Worker| known.incarnation != incarnation;
+                let restarted = |info: &Worker| info.incarnation != incarnation;
                 if self.workers.get(&worker).is_some_and(restarted) {
                     let cause = Departure::Lost("was started again");
-                    self.lose(now, worker, cause, &mut effects);
+                    self.remove_worker(now, worker, cause, &mut effects);
                 }
                 self.join(now, worker, (incarnation, slots, node));
             }
-            Event::Heard { worker } => self.record_heartbeat(now, worker),
+            Event::Heartbeat { worker } => self.record_heartbeat(now, worker),
             Event::Progress { worker, task, attempt, thousandths } => {
                 self.record_heartbeat(now, worker);
-                let known = self.workers.get_mut(&worker);
-                if let Some(running) = known.and_then(|w| w.running.get_mut(&(task, attempt))) {
+                let info = self.workers.get_mut(&worker);
+                if let Some(running) = info.and_then(|w| w.running.get_mut(&(task, attempt))) {
                     running.thousandths = thousandths.min(1000).max(running.thousandths);
                 }
             }
             Event::Done { worker, task, attempt, sizes } => {
                 self.record_heartbeat(now, worker);
-                self.done(now, worker, (task, attempt), sizes, &mut effects);
+                self.on_done(now, worker, (task, attempt), sizes, &mut effects);
             }
-            Event::Committed { task, attempt } => self.committed(task, attempt),
+            Event::Committed { task, attempt } => self.on_committed(task, attempt),
             Event::Failed { worker, task, attempt, reason, lost, record } => {
                 self.record_heartbeat(now, worker);
-                self.lost_maps(&lost, &reason, &mut effects);
+                self.on_lost_outputs(&lost, &reason, &mut effects);
                 let failure = FailureInfo { reason, record, lost: !lost.is_empty() };
-                self.failed(now, worker, (task, attempt), failure, &mut effects);
+                self.on_failed(now, worker, (task, attempt), failure, &mut effects);
             }
             Event::Lost { worker } => {
-                self.lose(now, worker, Departure::Lost("was lost"), &mut effects);
+                self.remove_worker(now, worker, Departure::Lost("was lost"), &mut effects);
             }
-            Event::Left { worker } => self.lose(now, worker, Departure::Left, &mut effects),
+            Event::Left { worker } => {
+                self.remove_worker(now, worker, Departure::Left, &mut effects)
+            }
             Event::Tick => self.tick(now, &mut effects),
             Event::Resumed => self.resume(now, &mut effects),
         }
@@ -286,7 +289,7 @@ impl Scheduler {
     }
 
     /// Whether the task writes a part of the job's output.
-    fn writes(&self, task: Task) -> bool {
+    fn writes_output(&self, task: Task) -> bool {
         matches!(task, Task::Reduce(_)) || self.reduces.len() == 0
     }
 
@@ -301,9 +304,9 @@ impl Scheduler {
     fn resume(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let numbers: Vec<_> = self.workers.keys().copied().collect();
         for number in numbers {
-            let Some(known) = self.workers.get_mut(&number) else { continue };
-            (known.last_heard, known.idle_since) = (now, now);
-            for (task, attempt) in std::mem::take(&mut known.running).into_keys() {
+            let Some(info) = self.workers.get_mut(&number) else { continue };
+            (info.last_heartbeat, info.idle_since) = (now, now);
+            for (task, attempt) in std::mem::take(&mut info.running).into_keys() {
                 let (tasks, which) = self.tasks(task);
                 tasks.end_attempt(which, number, attempt);
                 tasks.idle_if_unassigned(which);
@@ -331,14 +334,14 @@ impl Scheduler {
             slots: slots.max(1),
             node,
             running: BTreeMap::new(),
-            last_heard: now,
+            last_heartbeat: now,
             failures: 0,
             idle_since: now,
             excluded: false,
             rates: (None, None),
         };
         self.reduces_saturated &= self.workers.contains_key(&worker);
-        self.workers.entry(worker).or_insert(fresh).last_heard = now;
+        self.workers.entry(worker).or_insert(fresh).last_heartbeat = now;
         self.update_free(worker);
     }
 
@@ -353,21 +356,26 @@ impl Scheduler {
 
     fn record_heartbeat(&mut self, now: Time, worker: WorkerNo) {
         if let Some(worker) = self.workers.get_mut(&worker) {
-            worker.last_heard = now;
+            worker.last_heartbeat = now;
         }
     }
 
     /// Removes a running attempt from a worker. `None` if the attempt was already dropped.
-    fn take(&mut self, now: Time, worker: WorkerNo, attempt: (Task, u32)) -> Option<Running> {
-        let known = self.workers.get_mut(&worker)?;
-        let running = known.running.remove(&attempt)?;
-        known.idle_since = now;
+    fn remove_attempt(
+        &mut self,
+        now: Time,
+        worker: WorkerNo,
+        attempt: (Task, u32),
+    ) -> Option<Running> {
+        let info = self.workers.get_mut(&worker)?;
+        let running = info.running.remove(&attempt)?;
+        info.idle_since = now;
         self.reduces_saturated = false;
         self.update_free(worker);
         Some(running)
     }
 
-    fn done(
+    fn on_done(
         &mut self,
         now: Time,
         worker: WorkerNo,
@@ -375,17 +383,17 @@ impl Scheduler {
         sizes: Sizes,
         effects: &mut Vec<Effect>,
     ) {
-        let taken = self.take(now, worker, (task, attempt));
-        if let Some(known) = self.workers.get_mut(&worker) {
-            known.failures = 0;
+        let taken = self.remove_attempt(now, worker, (task, attempt));
+        if let Some(info) = self.workers.get_mut(&worker) {
+            info.failures = 0;
         }
-        let writes = self.writes(task);
+        let writes_output = self.writes_output(task);
         let (tasks, number) = self.tasks(task);
         // A lost worker's map output is unreachable, but an output part is in the file system and
         // stays valid.
         if !tasks.is_open(number)
             || !tasks.was_started(number, attempt)
-            || (taken.is_none() && !writes)
+            || (taken.is_none() && !writes_output)
         {
             return;
         }
@@ -396,7 +404,7 @@ impl Scheduler {
             self.record_rate(worker, task, took);
         }
         let (tasks, number) = self.tasks(task);
-        if writes {
+        if writes_output {
             tasks.set(number, State::Committing { attempt });
             effects.push(Effect::Accept { task, attempt });
             effects.push(Effect::Commit { task, attempt });
@@ -407,7 +415,7 @@ impl Scheduler {
         self.cancel_others(now, task, effects);
     }
 
-    fn committed(&mut self, task: Task, attempt: u32) {
+    fn on_committed(&mut self, task: Task, attempt: u32) {
         let (tasks, number) = self.tasks(task);
         if tasks.state(number) == Some(&State::Committing { attempt }) {
             tasks.set(number, State::Done { worker: None, attempt, sizes: Sizes::default() });
@@ -418,7 +426,7 @@ impl Scheduler {
     fn cancel_others(&mut self, now: Time, task: Task, effects: &mut Vec<Effect>) {
         let (tasks, number) = self.tasks(task);
         for (worker, attempt) in tasks.take_runners(number) {
-            if self.take(now, worker, (task, attempt)).is_some() {
+            if self.remove_attempt(now, worker, (task, attempt)).is_some() {
                 effects.push(Effect::Cancel { worker, task, attempt });
             }
         }
@@ -433,7 +441,7 @@ impl Scheduler {
             return;
         }
         let later = |then: &mut Time| *then = (*then + paused).min(now);
-        self.workers.values_mut().map(|worker| &mut worker.last_heard).for_each(later);
+        self.workers.values_mut().map(|worker| &mut worker.last_heartbeat).for_each(later);
         self.no_workers_since.iter_mut().for_each(later);
     }
 
@@ -443,11 +451,11 @@ impl Scheduler {
         let silent: Vec<_> = self
             .workers
             .iter()
-            .filter(|(_, worker)| now.since(worker.last_heard) >= worker_timeout)
+            .filter(|(_, worker)| now.since(worker.last_heartbeat) >= worker_timeout)
             .map(|(worker, _)| *worker)
             .collect();
         for worker in silent {
-            self.lose(now, worker, Departure::Lost("fell silent"), effects);
+            self.remove_worker(now, worker, Departure::Lost("fell silent"), effects);
         }
         if !self.workers.is_empty() {
             self.no_workers_since = None;
@@ -476,8 +484,8 @@ impl Scheduler {
             return self.start_early_reduces(now, effects);
         }
         let order = |number: &WorkerNo| {
-            let known = self.workers.get(number)?;
-            Some((known.failures, known.load(), *number))
+            let info = self.workers.get(number)?;
+            Some((info.failures, info.load(), *number))
         };
         let mut free: Vec<_> = self.free.iter().filter_map(order).collect();
         while !free.is_empty() {
@@ -508,9 +516,9 @@ impl Scheduler {
 
     /// Picks a task for a free worker.
     fn pick(&mut self, now: Time, worker: WorkerNo) -> Option<Task> {
-        let known = self.workers.get(&worker)?;
-        let waited = now.since(known.idle_since) >= self.limits.locality_delay;
-        if let Some((map, local)) = self.maps.pick(known.node, waited, self.eligible_for(worker)) {
+        let info = self.workers.get(&worker)?;
+        let waited = now.since(info.idle_since) >= self.limits.locality_delay;
+        if let Some((map, local)) = self.maps.pick(info.node, waited, self.eligible_for(worker)) {
             match local {
                 Some(true) => self.stats.local += 1,
                 Some(false) => self.stats.remote += 1,
@@ -536,10 +544,10 @@ impl Scheduler {
     ) {
         let (tasks, number) = self.tasks(task);
         let (attempt, skip) = tasks.begin(number, worker);
-        if let Some(known) = self.workers.get_mut(&worker) {
+        if let Some(info) = self.workers.get_mut(&worker) {
             let waits = matches!(task, Task::Reduce(_)) && !self.reducing;
             let running = Running { since: now, thousandths: 0, backup, waits };
-            known.running.insert((task, attempt), running);
+            info.running.insert((task, attempt), running);
         }
         self.update_free(worker);
         effects.push(Effect::Start { worker, task, attempt, skip });

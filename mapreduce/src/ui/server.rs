@@ -135,7 +135,11 @@ impl Site {
             ("/logs", _) => (HTML, self.logs(&status, "").await),
             (_, Some(label)) => (HTML, self.logs(&status, label).await),
             _ => {
-                return response(StatusCode::NOT_FOUND, "text/plain", "page not found\n".to_owned());
+                return response(
+                    StatusCode::NOT_FOUND,
+                    "text/plain",
+                    "page not found\n".to_owned(),
+                );
             }
         };
         response(StatusCode::OK, content_type, body)

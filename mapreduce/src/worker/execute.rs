@@ -18,7 +18,7 @@ use super::{
 use crate::{
     data::{
         counters::{BYTES, Counters, name},
-        input::read::{QUEUE, Reader},
+        input::read::{QUEUE_CAPACITY, Reader},
         shuffle::sorted::SkipGroups,
     },
     error::Error,
@@ -33,12 +33,12 @@ pub(crate) struct MapDone {
 
 /// Runs a map attempt and adds its output to the store.
 pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone, Error> {
-    let (to, inbox) = mpsc::channel(QUEUE);
-    ctx.monitor.all.store(work.pieces.iter().map(|piece| piece.length).sum(), Ordering::Relaxed);
+    let (to, inbox) = mpsc::channel(QUEUE_CAPACITY);
+    ctx.monitor.total.store(work.pieces.iter().map(|piece| piece.length).sum(), Ordering::Relaxed);
     let reader = Reader {
         world: ctx.world.clone(),
         files: ctx.files.clone(),
-        rule: ctx.spec.records.clone(),
+        record_format: ctx.spec.records.clone(),
         pieces: work.pieces.clone(),
         to,
         read: ctx.monitor.read.clone(),

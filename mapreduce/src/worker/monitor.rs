@@ -34,7 +34,7 @@ pub(crate) struct AttemptMonitor {
     /// Input bytes read.
     pub(crate) read: Arc<AtomicU64>,
     /// Total input bytes.
-    pub(crate) all: AtomicU64,
+    pub(crate) total: AtomicU64,
     /// Number of records of the split that have been started.
     pub(crate) records: AtomicU64,
     /// The record or key group that a native function is processing.
@@ -49,7 +49,7 @@ pub(crate) struct AttemptMonitor {
     cancelled: AtomicBool,
     cancel: Notify,
     feed: Mutex<NewSources>,
-    fed: Notify,
+    sources_added: Notify,
     /// True once a reduce has been sent the locations of all map outputs.
     complete: watch::Sender<bool>,
     has_slot: AtomicBool,
@@ -169,7 +169,7 @@ impl AttemptMonitor {
         let mut feed = self.feed.lock();
         feed.sources.extend(sources);
         feed.complete |= complete;
-        self.fed.notify_one();
+        self.sources_added.notify_one();
         if complete {
             self.complete.send_replace(true);
         }
@@ -192,7 +192,7 @@ impl AttemptMonitor {
 
     /// Waits for new map output locations and takes them.
     pub(crate) async fn next_sources(&self) -> NewSources {
-        self.fed.notified().await;
+        self.sources_added.notified().await;
         let mut feed = self.feed.lock();
         NewSources { sources: std::mem::take(&mut feed.sources), complete: feed.complete }
     }

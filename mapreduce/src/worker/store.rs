@@ -172,7 +172,7 @@ impl JobStore {
                     number: *number,
                     attempt: *attempt,
                     read: monitor.read.load(Ordering::Relaxed),
-                    all: monitor.all.load(Ordering::Relaxed),
+                    all: monitor.total.load(Ordering::Relaxed),
                     status: monitor.status(),
                     counters: Some((&monitor.live_counters(!reduce)).into()),
                 })

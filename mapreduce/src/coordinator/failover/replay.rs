@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::{
     coordinator::{
         journal::{self, Begin, Entry, JournalReader},
-        machine::Machine,
+        machine::StateMachine,
     },
     data::files::Files,
     error::Error,
@@ -32,9 +32,9 @@ pub(crate) struct Replica {
     output: String,
     /// The term of the journal being read.
     term: Term,
-    tail: JournalReader,
+    reader: JournalReader,
     /// `None` until the first entry has been replayed.
-    machine: Option<(Begin, Machine)>,
+    machine: Option<(Begin, StateMachine)>,
     /// Number of entries replayed.
     entries: u64,
     /// The last term in which a task finished for the first time.
@@ -46,15 +46,15 @@ impl Replica {
     /// Creates an empty replica of the job with this output directory.
     pub(crate) fn new(files: &Arc<dyn Files>, job: u64, output: &str) -> Self {
         let term = Term::default();
-        let tail = JournalReader::new(String::new());
+        let reader = JournalReader::new(String::new());
         let (files, output) = (files.clone(), output.to_owned());
         let (machine, last_progress_term, pushed) = (None, Term::default(), None);
-        Self { files, job, output, term, tail, machine, entries: 0, last_progress_term, pushed }
+        Self { files, job, output, term, reader, machine, entries: 0, last_progress_term, pushed }
     }
 
     /// The term and byte offset up to which the journals have been replayed.
     pub(crate) fn position(&self) -> (Term, u64) {
-        (self.term, self.tail.taken())
+        (self.term, self.reader.consumed())
     }
 
     /// Supplies journal bytes, so that they need not be read from the file.
@@ -86,17 +86,17 @@ impl Replica {
         let mut before = 0;
         for (number, (term, length)) in path.into_iter().rev().enumerate() {
             if self.term != term {
-                if number > 0 && self.tail.taken() != before {
+                if number > 0 && self.reader.consumed() != before {
                     return Err(Error::Journal(format!(
                         "term {} continues at byte {before} of the journal of term {}, whose \
                          entries end at byte {}",
                         term.0,
                         self.term.0,
-                        self.tail.taken()
+                        self.reader.consumed()
                     )));
                 }
                 self.term = term;
-                self.tail = JournalReader::new(journal::path(&self.output, term));
+                self.reader = JournalReader::new(journal::path(&self.output, term));
             }
             self.replay_to(length).await?;
             before = length;
@@ -106,13 +106,13 @@ impl Replica {
 
     /// The term and valid length of the journal that precedes the journal of `term`.
     async fn predecessor(&self, term: Term) -> Result<Option<(Term, u64)>, Error> {
-        let mut tail = JournalReader::new(journal::path(&self.output, term));
+        let mut reader = JournalReader::new(journal::path(&self.output, term));
         if let Some(pushed) = self.pushed.as_ref().filter(|pushed| pushed.term == term) {
-            tail.fill(pushed.from, &pushed.entries);
+            reader.fill(pushed.from, &pushed.entries);
         }
-        let length = if tail.is_empty() { MAX_CONTINUED_BYTES } else { 0 };
+        let length = if reader.is_empty() { MAX_CONTINUED_BYTES } else { 0 };
         // A `Begin` entry either does not fit in this length or is ignored here.
-        match tail.take(self.files.as_ref(), length).await?.first() {
+        match reader.take(self.files.as_ref(), length).await?.first() {
             Some(Entry::Continued { after, length }) => Ok(Some((*after, *length))),
             _ => Ok(None),
         }
@@ -121,9 +121,9 @@ impl Replica {
     /// Replays the current journal up to byte `length`.
     async fn replay_to(&mut self, length: u64) -> Result<(), Error> {
         if let Some(pushed) = self.pushed.take_if(|pushed| pushed.term == self.term) {
-            self.tail.fill(pushed.from, &pushed.entries);
+            self.reader.fill(pushed.from, &pushed.entries);
         }
-        for entry in self.tail.take(self.files.as_ref(), length).await? {
+        for entry in self.reader.take(self.files.as_ref(), length).await? {
             self.entries += 1;
             match (entry, &mut self.machine) {
                 // The job's output was removed, and another job now uses the path.
@@ -133,19 +133,19 @@ impl Replica {
                 (Entry::Begin(begin), none @ None) => {
                     begin.check()?;
                     let spec = JobSpec::decode(&begin.spec)?;
-                    let machine = Machine::new(&spec, &begin.splits, &begin.workers);
+                    let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
                     *none = Some((*begin, machine));
                 }
                 (Entry::Continued { .. }, Some(_)) => {}
                 (Entry::Applied { at, event, counters, digest }, Some((begin, machine))) => {
-                    let (description, before) = (format!("{event:?}"), machine.done());
+                    let (description, before) = (format!("{event:?}"), machine.finished_tasks());
                     machine.apply(world::Time(at), event, counters);
-                    if machine.done() > before {
+                    if machine.finished_tasks() > before {
                         self.last_progress_term = self.term;
                     }
                     if machine.digest() != digest {
                         let entry = self.entries;
-                        return Err(match begin.is_of_this_release() {
+                        return Err(match begin.is_current_version() {
                             true => Error::Diverged { entry, event: description },
                             false => Error::Release(format!("replay differs at entry {entry}")),
                         });
@@ -175,8 +175,8 @@ impl Replica {
         let Some(mut terms) = terms else { return Ok(None) };
         while let Some((last, _)) = terms.pop() {
             // A coordinator that died before its first entry was durable changed nothing.
-            let mut tail = JournalReader::new(journal::path(&self.output, last));
-            if tail.take(self.files.as_ref(), u64::MAX).await?.is_empty() {
+            let mut reader = JournalReader::new(journal::path(&self.output, last));
+            if reader.take(self.files.as_ref(), u64::MAX).await?.is_empty() {
                 continue;
             }
             self.follow(last, u64::MAX).await?;
@@ -191,12 +191,12 @@ impl Replica {
     }
 
     /// The job's first entry and state machine, once the entry has been replayed.
-    pub(crate) fn known(&self) -> Option<&(Begin, Machine)> {
+    pub(crate) fn state(&self) -> Option<&(Begin, StateMachine)> {
         self.machine.as_ref()
     }
 
     /// The job's first entry, its state machine, and the position where the journals end.
-    pub(crate) fn into_parts(self) -> Option<(Begin, Machine, (Term, u64))> {
+    pub(crate) fn into_parts(self) -> Option<(Begin, StateMachine, (Term, u64))> {
         let at = self.position();
         self.machine.map(|(begin, machine)| (begin, machine, at))
     }
@@ -212,7 +212,7 @@ mod tests {
     use crate::{
         coordinator::{
             journal::{Begin, Entry, Journal, RecentEntries},
-            machine::Machine,
+            machine::StateMachine,
             scheduler::{Event, WorkerNo},
         },
         data::{
@@ -240,8 +240,8 @@ mod tests {
             Self { files, output, begin, _dir: dir }
         }
 
-        fn machine(&self) -> Machine {
-            Machine::new(&JobSpec::default(), &self.begin.splits, &self.begin.workers)
+        fn machine(&self) -> StateMachine {
+            StateMachine::new(&JobSpec::default(), &self.begin.splits, &self.begin.workers)
         }
 
         fn first(&self) -> Entry {
@@ -253,7 +253,12 @@ mod tests {
         }
 
         /// Applies an event to the machine and commits it to the journal.
-        async fn record_event(&self, machine: &mut Machine, journal: &mut Journal, slots: u32) {
+        async fn record_event(
+            &self,
+            machine: &mut StateMachine,
+            journal: &mut Journal,
+            slots: u32,
+        ) {
             let event =
                 Event::Joined { worker: WorkerNo(slots), incarnation: 1, slots, node: None };
             let at = machine.at().0 + 1;

@@ -77,10 +77,11 @@ impl Standbys {
     /// unless another candidate is elected.
     pub(super) fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
         let mut jobs = self.jobs.lock();
-        jobs.entry(job).or_insert_with(|| self.begin((job, Term::default()), output, Some(found)));
+        jobs.entry(job)
+            .or_insert_with(|| self.spawn_standby((job, Term::default()), output, Some(found)));
     }
 
-    fn begin(
+    fn spawn_standby(
         self: &Arc<Self>,
         (job, term): (u64, Term),
         output: &str,
@@ -109,8 +110,9 @@ impl Standbys {
 impl StandbyHost for Standbys {
     fn follow(self: Arc<Self>, job: u64, term: Term, target: &proto::Standby) -> Followed {
         let mut jobs = self.jobs.lock();
-        let handle =
-            jobs.entry(job).or_insert_with(|| self.begin((job, term), &target.output, None));
+        let handle = jobs
+            .entry(job)
+            .or_insert_with(|| self.spawn_standby((job, term), &target.output, None));
         if !target.entries.is_empty() {
             let (from, entries) = (target.from, target.entries.clone());
             *handle.pushed.lock() = Some(PushedEntries { term, from, entries });
@@ -164,26 +166,26 @@ impl Standby {
                     }
                 }
                 if self.is_over() {
-                    return self.forget();
+                    return self.unregister();
                 }
                 self.world.clock.sleep(RETRY_INTERVAL).await;
             };
-            self.stand(candidacy).await;
+            self.follow_then_lead(candidacy).await;
         }
-        self.forget();
+        self.unregister();
     }
 
     fn is_over(&self) -> bool {
         self.target.borrow().0 == Term(u64::MAX)
     }
 
-    fn forget(&self) {
+    fn unregister(&self) {
         if let Some(standbys) = self.standbys.upgrade() {
             standbys.jobs.lock().remove(&self.job);
         }
     }
 
-    async fn stand(&mut self, candidacy: Box<dyn Candidacy>) {
+    async fn follow_then_lead(&mut self, candidacy: Box<dyn Candidacy>) {
         let mut replica = Replica::new(&self.cluster.files, self.job, &self.output);
         self.follow(&mut replica).await;
         match self.wait(candidacy.as_ref(), &mut replica).await {

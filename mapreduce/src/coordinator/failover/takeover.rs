@@ -152,7 +152,7 @@ impl Takeover<'_> {
             ..JobStatus::default()
         };
         let mut workers = Vec::new();
-        if let Some((Begin { spec, splits, workers: addresses, .. }, machine)) = replica.known() {
+        if let Some((Begin { spec, splits, workers: addresses, .. }, machine)) = replica.state() {
             let spec = JobSpec::decode(spec)?;
             let (maps, reduces) = machine.scheduler.counts();
             view.progress.maps = (maps, splits.len() as u32);

@@ -20,7 +20,7 @@ use crate::{
     coordinator::{
         journal::{Begin, Entry, Journal, RecentEntries},
         locality::HostList,
-        machine::Machine,
+        machine::StateMachine,
         output,
         scheduler::{Effect, Event, WorkerNo, explain_give_up},
     },
@@ -76,7 +76,7 @@ impl Drop for Tasks {
 /// The coordinator of a running job.
 pub(super) struct JobDriver {
     /// The deterministic, journaled state.
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     /// The coordinator's term. 0 means that the job has no election and no journal.
     pub(super) term: Term,
     pub(super) journal: Option<Journal>,
@@ -91,7 +91,7 @@ pub(super) struct JobDriver {
     pub(super) splits: Vec<Split>,
     /// Total size of all splits.
     pub(super) input_bytes: u64,
-    message: mpsc::Sender<Message>,
+    sender: mpsc::Sender<Message>,
     pub(super) inbox: mpsc::Receiver<Message>,
     /// The local clock reading at which the job time was `base`.
     pub(super) since: Time,
@@ -108,8 +108,8 @@ pub(super) struct State {
     pub(super) rates: Vec<u64>,
     pub(super) rate_every: Duration,
     /// Job time and input bytes at the last rate sample.
-    pub(super) rated: (Time, u64),
-    pub(super) maps_began: Time,
+    pub(super) last_rate_sample: (Time, u64),
+    pub(super) maps_started: Time,
     /// `None` while maps are running.
     pub(super) maps_ended: Option<Time>,
     /// When progress was last published.
@@ -141,8 +141,8 @@ impl State {
             running: BTreeMap::new(),
             rates: Vec::new(),
             rate_every: RATE_SAMPLE_INTERVAL,
-            rated: (now, 0),
-            maps_began: now,
+            last_rate_sample: (now, 0),
+            maps_started: now,
             maps_ended: None,
             last_published: now,
             view: watch::Sender::default(),
@@ -163,10 +163,10 @@ impl JobDriver {
         world: &World,
         cluster: &Cluster,
         (spec, begin): (JobSpec, Begin),
-        machine: Machine,
+        machine: StateMachine,
         term: Term,
     ) -> Self {
-        let (message, inbox) = mpsc::channel(INBOX_CAPACITY);
+        let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let base = machine.at();
         let workers: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
         Self {
@@ -182,7 +182,7 @@ impl JobDriver {
             id: begin.job,
             input_bytes: begin.splits.iter().map(|split| split.bytes).sum(),
             splits: begin.splits,
-            message,
+            sender,
             inbox,
             since: world.clock.now(),
             base,
@@ -216,7 +216,7 @@ impl JobDriver {
     }
 
     pub(super) async fn drive(&mut self, watch: &Watch, first: Vec<Event>) -> Result<(), Error> {
-        self.state.maps_began = self.now();
+        self.state.maps_started = self.now();
         let mut events: Vec<_> = first.into_iter().map(|event| (event, None)).collect();
         let mut tick = self.world.clock.now() + TICK_INTERVAL;
         loop {
@@ -315,7 +315,7 @@ impl JobDriver {
     ) -> Result<(), Error> {
         match message {
             Message::Event(Event::Joined { worker, incarnation, slots, node }, _) => {
-                if !self.machine.scheduler.has(worker, incarnation) {
+                if !self.machine.scheduler.has_joined(worker, incarnation) {
                     tracing::debug!(place = %self.workers[worker.0 as usize], incarnation, "worker joined the job");
                     let joined = Event::Joined { worker, incarnation, slots, node };
                     events.push((joined, None));
@@ -360,7 +360,7 @@ impl JobDriver {
             .is_none_or(|before| now.since(*before) >= interval)
         {
             self.state.last_heartbeat.insert(worker, now);
-            events.push((Event::Heard { worker }, None));
+            events.push((Event::Heartbeat { worker }, None));
         }
         let before = self.state.progress.remove(&worker).unwrap_or_default();
         let applied = self.state.progress.entry(worker).or_default();
@@ -402,8 +402,8 @@ impl JobDriver {
     }
 
     /// The sender for messages to the loop.
-    pub(super) fn message(&self) -> mpsc::Sender<Message> {
-        self.message.clone()
+    pub(super) fn sender(&self) -> mpsc::Sender<Message> {
+        self.sender.clone()
     }
 
     pub(super) fn service(&self, worker: WorkerNo) -> Result<Arc<dyn Service>, Error> {
@@ -417,8 +417,8 @@ impl JobDriver {
 
     /// Starts a task that pings `worker`, sending the job status and any standby request.
     fn spawn_pinger(&mut self, worker: WorkerNo) {
-        let (world, message, job, term) =
-            (self.world.clone(), self.message.clone(), self.id, self.term.0);
+        let (world, sender, job, term) =
+            (self.world.clone(), self.sender.clone(), self.id, self.term.0);
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
         let (output, recent) = (self.spec.output.clone(), self.state.recent.clone());
         let service = self.service(worker);
@@ -439,7 +439,7 @@ impl JobDriver {
                         (0, _) => Event::Left { worker },
                         (slots, incarnation) => Event::Joined { worker, incarnation, slots, node },
                     };
-                    if message.send(Message::Event(presence, None)).await.is_err() {
+                    if sender.send(Message::Event(presence, None)).await.is_err() {
                         return;
                     }
                     let view = view.borrow().as_ref().clone();
@@ -453,7 +453,7 @@ impl JobDriver {
                             reply.followed.as_ref().filter(|running| running.term == term);
                         replayed = followed.map_or(0, |followed| followed.length);
                         is_behind = is_standby && (followed.is_none() || replayed < length);
-                        let _ = message.send(Message::Pinged(worker, reply)).await;
+                        let _ = sender.send(Message::Pinged(worker, reply)).await;
                     }
                 }
                 // Wake early when the journal grows or the worker is chosen as a standby.
@@ -491,7 +491,7 @@ impl JobDriver {
                 AttemptRequest::reduce(self, (reduce, attempt), skip)
             }
         };
-        let (message, service) = (self.message.clone(), self.service(worker));
+        let (sender, service) = (self.sender.clone(), self.service(worker));
         self.spawn("job-attempt", async move {
             let outcome = match service {
                 Ok(service) => request.run(service.as_ref()).await,
@@ -512,7 +512,7 @@ impl JobDriver {
                 }
             };
             // The job may already be over.
-            let _ = message.send(Message::Event(event, counters)).await;
+            let _ = sender.send(Message::Event(event, counters)).await;
         });
     }
 
@@ -532,8 +532,8 @@ impl JobDriver {
     fn commit(&mut self, task: Task, attempt: u32) {
         let from = output::temporary(&self.spec, self.id, task, attempt);
         let to = output::part(&self.spec, task);
-        let (files, message, lazy) =
-            (self.cluster.files.clone(), self.message.clone(), self.spec.lazy);
+        let (files, sender, lazy) =
+            (self.cluster.files.clone(), self.sender.clone(), self.spec.lazy);
         self.spawn("job-commit", async move {
             let event = match output::commit_part(files.as_ref(), (&from, &to), lazy).await {
                 Ok(()) => Event::Committed { task, attempt },
@@ -546,14 +546,14 @@ impl JobDriver {
                     record: None,
                 },
             };
-            let _ = message.send(Message::Event(event, None)).await;
+            let _ = sender.send(Message::Event(event, None)).await;
         });
     }
 
     pub(super) async fn finish(&mut self, watch: &Watch) -> Result<Summary, Error> {
         watch.progress.send_replace(self.progress(Phase::Finishing));
         let files = user::for_user(&self.cluster.files, &self.spec.user);
-        output::succeed(files.as_ref(), &self.spec.output, self.id).await?;
+        output::write_success_marker(files.as_ref(), &self.spec.output, self.id).await?;
         let stats = self.machine.scheduler.stats();
         Ok(Summary {
             counters: self.machine.counters(),

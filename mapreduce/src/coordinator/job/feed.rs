@@ -112,7 +112,7 @@ impl JobDriver {
         let sources = attempt::sources(self, sources);
         let (job, term) = (self.id, self.term.0);
         let request = FeedRequest { job, term, reduce, attempt, sources, complete };
-        let (service, message, world) = (self.service(worker), self.message(), self.world.clone());
+        let (service, sender, world) = (self.service(worker), self.sender(), self.world.clone());
         let task = self.world.spawn("job-feed", async move {
             let taken = match service {
                 Ok(service) => service.feed(request).await.is_ok_and(|reply| reply.taken),
@@ -122,7 +122,7 @@ impl JobDriver {
                 world.clock.sleep(RETRY_INTERVAL).await;
             }
             // The job may already be over.
-            let _ = message.send(Message::Fed { target, taken, complete }).await;
+            let _ = sender.send(Message::Fed { target, taken, complete }).await;
         });
         if let Some(delivery) = self.state.feeds.waiting.get_mut(&target) {
             delivery.task = Some(task);

@@ -96,7 +96,7 @@ impl JobDriver {
         let Some(followed) = followed else { return Ok(()) };
         if !followed.diverged.is_empty() {
             return Err(Error::Standby {
-                place: self.machine.place(worker),
+                place: self.machine.worker_address(worker),
                 reason: followed.diverged,
             });
         }
@@ -129,7 +129,7 @@ impl JobDriver {
                     let slow = self.state.followed.iter().min_by_key(|(_, length)| **length);
                     let Some(slow) = slow.map(|(worker, _)| *worker) else { return Ok(()) };
                     tracing::warn!(
-                        worker = self.machine.place(slow),
+                        worker = self.machine.worker_address(slow),
                         "job standby is too slow; replacing it"
                     );
                     self.state.followed.remove(&slow);
@@ -152,7 +152,7 @@ mod tests {
         coordinator::{
             job::{Watch, driver::JobDriver},
             journal::{Begin, Entry, Journal},
-            machine::Machine,
+            machine::StateMachine,
             scheduler::{Event, WorkerNo},
         },
         data::files::{Files, local::LocalFiles},
@@ -172,7 +172,7 @@ mod tests {
         let output = dir.path().display().to_string();
         let spec = JobSpec { output: output.clone(), silence, ..JobSpec::default() };
         let begin = Begin::new(1, spec.encode(), Vec::new(), vec!["standby".to_owned()]);
-        let machine = Machine::new(&spec, &begin.splits, &begin.workers);
+        let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
         let mut job = JobDriver::new(&world, &cluster, (spec, begin), machine, Term(1));
         let first = job.first_entry();
         job.journal = Some(Journal::create(&files, &output, job.term, &first).await.unwrap());
@@ -194,7 +194,7 @@ mod tests {
     async fn report_position(job: &JobDriver, length: u64, diverged: &str) {
         let followed = Followed { term: 1, length, diverged: diverged.to_owned() };
         let reply = PingReply { term: 1, followed: Some(followed), ..PingReply::default() };
-        job.message().send(Message::Pinged(STANDBY, reply)).await.unwrap();
+        job.sender().send(Message::Pinged(STANDBY, reply)).await.unwrap();
     }
 
     #[tokio::test]

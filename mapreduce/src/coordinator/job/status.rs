@@ -33,7 +33,7 @@ impl JobDriver {
         let reading: u64 = reading.map(|(_, attempt)| attempt.read).sum();
         let bytes = (self.machine.counted().input_bytes() + reading).min(total);
         let now = self.now();
-        let mapping = now.since(self.state.maps_began);
+        let mapping = now.since(self.state.maps_started);
         let speed = (u128::from(bytes) * 1000 / mapping.as_millis().max(1)) as u64;
         let eta = match maps == all {
             false => (speed > 0).then(|| Duration::from_secs((total - bytes) / speed)),
@@ -124,7 +124,7 @@ impl JobDriver {
                     task: task.to_string(),
                     attempt,
                     label: task.label(attempt),
-                    worker: self.machine.place(worker),
+                    worker: self.machine.worker_address(worker),
                     thousandths,
                     since,
                     status: status(task, attempt),
@@ -132,7 +132,7 @@ impl JobDriver {
                 .collect(),
             failures: self.machine.failures().cloned().collect(),
             lost: self.machine.lost().cloned().collect(),
-            aside: scheduler.excluded().map(|worker| self.machine.place(worker)).collect(),
+            aside: scheduler.excluded().map(|worker| self.machine.worker_address(worker)).collect(),
             rates: self.state.rates.clone(),
             rate_every: self.state.rate_every,
         };
@@ -143,13 +143,13 @@ impl JobDriver {
     /// Samples the input rate. When there are too many samples, adjacent pairs are averaged.
     fn sample_rate(&mut self, bytes: u64) {
         let now = self.now();
-        let (then, before) = self.state.rated;
+        let (then, before) = self.state.last_rate_sample;
         if now.since(then) < self.state.rate_every {
             return;
         }
         let millis = now.since(then).as_millis().max(1);
         self.state.rates.push((u128::from(bytes.saturating_sub(before)) * 1000 / millis) as u64);
-        self.state.rated = (now, bytes);
+        self.state.last_rate_sample = (now, bytes);
         if self.state.rates.len() > MAX_RATE_SAMPLES {
             let pairs = self.state.rates.chunks(2);
             self.state.rates =
@@ -179,7 +179,7 @@ mod tests {
                 driver::{JobDriver, Message},
             },
             journal::Begin,
-            machine::Machine,
+            machine::StateMachine,
             scheduler::{Event, WorkerNo},
         },
         data::files::local::LocalFiles,
@@ -214,9 +214,9 @@ mod tests {
         let cluster = Cluster { files, peers, ballots: None };
         let (spec, worker) = (JobSpec::default(), WorkerNo(0));
         let begin = Begin::new(1, spec.encode(), Vec::new(), vec!["worker".to_owned()]);
-        let machine = Machine::new(&spec, &begin.splits, &begin.workers);
+        let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
         let mut job = JobDriver::new(&world, &cluster, (spec, begin), machine, Term::default());
-        let heartbeat = || Message::Event(Event::Heard { worker }, None);
+        let heartbeat = || Message::Event(Event::Heartbeat { worker }, None);
         job.state.backlog.extend((0..9).map(|_| heartbeat()));
         let last = PingReply { killed: true, ..PingReply::default() };
         job.state.backlog.push_back(Message::Pinged(worker, last));

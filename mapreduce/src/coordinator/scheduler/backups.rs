@@ -29,8 +29,8 @@ impl Scheduler {
     pub(super) fn start_backups(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let in_maps = !self.maps.are_done();
         let tasks = if in_maps { &self.maps } else { &self.reduces };
-        let (of_maps, of_reduces) = self.limits.backups;
-        let enabled = if in_maps { of_maps } else { of_reduces };
+        let (for_maps, for_reduces) = self.limits.backups;
+        let enabled = if in_maps { for_maps } else { for_reduces };
         if !enabled || tasks.idle() > 0 || self.over.is_some() {
             return;
         }
@@ -48,9 +48,9 @@ impl Scheduler {
 
     /// Records a worker's rate, which is the only evidence of its speed once it is idle.
     pub(super) fn record_rate(&mut self, worker: WorkerNo, task: Task, took: Duration) {
-        let Some(known) = self.workers.get_mut(&worker) else { return };
-        let (of_maps, of_reduces) = &mut known.rates;
-        let rate = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
+        let Some(info) = self.workers.get_mut(&worker) else { return };
+        let (for_maps, for_reduces) = &mut info.rates;
+        let rate = if matches!(task, Task::Map(_)) { for_maps } else { for_reduces };
         let latest = 1000.0 / took.as_secs_f64().max(0.001);
         *rate = Some(rate.map_or(latest, |before| f64::midpoint(before, latest)));
     }
@@ -122,8 +122,8 @@ impl Scheduler {
             *rate = rate.min(candidate.rate);
         }
         let remembered = |worker: &WorkerNo| {
-            let (of_maps, of_reduces) = self.workers.get(worker)?.rates;
-            if in_maps { of_maps } else { of_reduces }
+            let (for_maps, for_reduces) = self.workers.get(worker)?.rates;
+            if in_maps { for_maps } else { for_reduces }
         };
         let fast = |worker: &WorkerNo| {
             let rate = slowest.get(worker).copied().or_else(|| remembered(worker));

@@ -30,7 +30,7 @@ pub(super) enum Blame {
     Task,
     /// The attempt's worker was lost.
     Worker,
-    Nobody,
+    Excused,
 }
 
 /// How a worker left the job.
@@ -52,7 +52,7 @@ pub(crate) fn explain_give_up(reason: &str) -> String {
 impl Scheduler {
     /// Reschedules maps whose output could not be fetched, and counts the failure against the maps.
     /// Otherwise a worker that keeps losing output would fail the reduces or stall the job forever.
-    pub(super) fn lost_maps(
+    pub(super) fn on_lost_outputs(
         &mut self,
         lost: &[(u32, u32)],
         reason: &str,
@@ -70,7 +70,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn failed(
+    pub(super) fn on_failed(
         &mut self,
         now: Time,
         worker: WorkerNo,
@@ -83,12 +83,12 @@ impl Scheduler {
         let committing = tasks.state(number) == Some(&State::Committing { attempt });
         if committing {
             tasks.set(number, State::Idle);
-        } else if self.take(now, worker, (task, attempt)).is_none() {
+        } else if self.remove_attempt(now, worker, (task, attempt)).is_none() {
             return;
         }
         self.stats.failures += 1;
-        let (of_maps, of_reduces) = self.limits.skip;
-        let skip = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
+        let (for_maps, for_reduces) = self.limits.skip;
+        let skip = if matches!(task, Task::Map(_)) { for_maps } else { for_reduces };
         let (tasks, number) = self.tasks(task);
         tasks.end_attempt(number, worker, attempt);
         tasks.record_failed_on(number, worker);
@@ -99,11 +99,11 @@ impl Scheduler {
             // the task.
             self.cancel_others(now, task, effects);
         }
-        if !excused && let Some(known) = self.workers.get_mut(&worker) {
-            known.failures += 1;
+        if !excused && let Some(info) = self.workers.get_mut(&worker) {
+            info.failures += 1;
             self.maybe_exclude(worker);
         }
-        let blame = if excused { Blame::Nobody } else { Blame::Task };
+        let blame = if excused { Blame::Excused } else { Blame::Task };
         self.charge(task, (blame, reason), effects);
     }
 
@@ -111,12 +111,12 @@ impl Scheduler {
     fn maybe_exclude(&mut self, worker: WorkerNo) {
         let excluded = self.workers.values().filter(|worker| worker.excluded).count();
         let within_quota = (excluded + 1) * 4 <= self.workers.len();
-        if let Some(known) = self.workers.get_mut(&worker)
+        if let Some(info) = self.workers.get_mut(&worker)
             && within_quota
-            && !known.excluded
-            && known.failures >= EXCLUDE_AFTER_FAILURES
+            && !info.excluded
+            && info.failures >= EXCLUDE_AFTER_FAILURES
         {
-            known.excluded = true;
+            info.excluded = true;
             self.update_free(worker);
         }
     }
@@ -136,8 +136,8 @@ impl Scheduler {
 
     /// Counts an unsuccessful attempt. The task runs again, or the job fails at the limit.
     fn charge(&mut self, task: Task, (blame, reason): (Blame, String), effects: &mut Vec<Effect>) {
-        let (of_maps, of_reduces) = self.limits.attempts;
-        let limit = if matches!(task, Task::Map(_)) { of_maps } else { of_reduces };
+        let (for_maps, for_reduces) = self.limits.attempts;
+        let limit = if matches!(task, Task::Map(_)) { for_maps } else { for_reduces };
         let limit =
             if blame == Blame::Worker { limit.saturating_mul(LOSS_LIMIT_FACTOR) } else { limit };
         let over = self.over.is_some();
@@ -156,7 +156,7 @@ impl Scheduler {
         std::mem::take(&mut self.lost)
     }
 
-    pub(super) fn lose(
+    pub(super) fn remove_worker(
         &mut self,
         now: Time,
         worker: WorkerNo,
@@ -170,7 +170,7 @@ impl Scheduler {
         }
         let (blame, how) = match cause {
             Departure::Lost(how) => (Blame::Worker, how),
-            Departure::Left => (Blame::Nobody, "left"),
+            Departure::Left => (Blame::Excused, "left"),
         };
         let reason = format!("its worker {how}{REPEATED_LOSS}");
         let running: Vec<_> = gone.running.into_keys().collect();

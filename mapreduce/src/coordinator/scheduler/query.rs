@@ -56,8 +56,8 @@ impl Scheduler {
     }
 
     /// Whether this incarnation of the worker has joined.
-    pub(crate) fn has(&self, worker: WorkerNo, incarnation: u64) -> bool {
-        self.workers.get(&worker).is_some_and(|known| known.incarnation == incarnation)
+    pub(crate) fn has_joined(&self, worker: WorkerNo, incarnation: u64) -> bool {
+        self.workers.get(&worker).is_some_and(|info| info.incarnation == incarnation)
     }
 
     pub(crate) fn is_live(&self, worker: WorkerNo) -> bool {

@@ -198,7 +198,7 @@ impl Simulation {
                 panic!("the event queue is empty")
             };
             self.now = when;
-            assert!(when < 100_000_000, "the job does not end");
+            assert!(when < 100_000_000, "the job did not finish");
             self.handle(sim_event);
         }
         (self.succeeded == Some(true), self.now, self)
@@ -428,7 +428,7 @@ impl Simulation {
             Effect::Start { worker, task, attempt, .. } => {
                 let (reduce, number) = of(task);
                 let finished = reduce && self.parts.contains_key(&number);
-                assert!(!finished, "reduce {number} is done and runs again");
+                assert!(!finished, "finished reduce {number} ran again");
                 let sim_worker = &mut self.workers[worker.0 as usize];
                 let incarnation = sim_worker.incarnation;
                 sim_worker.held.insert((reduce, number, attempt));

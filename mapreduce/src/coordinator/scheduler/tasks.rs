@@ -9,7 +9,7 @@ use std::{
 use super::{Sizes, WorkerNo, failures::Blame};
 use crate::data::input::plan::NodeNo;
 
-/// Failures on the same record or key group after which it is skipped.
+/// A record or key group is skipped after this many failures on it.
 const SKIP_AFTER_FAILURES: u32 = 2;
 /// Number of recent task durations kept for detecting stragglers.
 const MAX_DURATIONS: usize = 128;
@@ -258,9 +258,9 @@ impl Tasks {
         let count = match blame {
             Blame::Task => &mut task.failed,
             Blame::Worker => &mut task.lost,
-            Blame::Nobody => &mut 0,
+            Blame::Excused => &mut 0,
         };
-        *count += u32::from(blame != Blame::Nobody);
+        *count += u32::from(blame != Blame::Excused);
         let count = *count;
         if task.runners.is_empty() {
             self.set(number, State::Idle);

@@ -71,10 +71,10 @@ fn worker_timeout_grows_with_job_age() {
         scheduler.handle(at(since), joined(A, 1));
         scheduler.handle(at(since), joined(B, 1));
         let last = at(since + timeout) - Duration::from_millis(500);
-        scheduler.handle(last, Event::Heard { worker: B });
+        scheduler.handle(last, Event::Heartbeat { worker: B });
         assert_eq!(scheduler.handle(last, Event::Tick), []);
         // The timeout, a quarter of the job's age, has grown a little meanwhile.
-        scheduler.handle(at(since + timeout + 2), Event::Heard { worker: B });
+        scheduler.handle(at(since + timeout + 2), Event::Heartbeat { worker: B });
         run_ticks(&mut scheduler, last, at(since + timeout + 2));
         assert_eq!(scheduler.live_workers().collect::<Vec<_>>(), [B], "after {since} s");
     }
@@ -94,7 +94,7 @@ fn coordinator_pause_keeps_workers() {
         assert_eq!(scheduler.workers(), 2, "{stop} s after {since} s");
         // A worker that stays silent after the pause is still lost.
         let later = now + Duration::from_secs(10);
-        scheduler.handle(later, Event::Heard { worker: B });
+        scheduler.handle(later, Event::Heartbeat { worker: B });
         run_ticks(&mut scheduler, now, later);
         assert_eq!(scheduler.live_workers().collect::<Vec<_>>(), [B], "{stop} s after {since} s");
     }
@@ -243,7 +243,7 @@ fn backup_avoids_slow_workers() {
         scheduler.handle(at(40), done(A, Task::Map(5), 0));
         assert_eq!(scheduler.counts().0, 5);
         // The last map hangs.
-        scheduler.handle(at(40), Event::Heard { worker: C });
+        scheduler.handle(at(40), Event::Heartbeat { worker: C });
         let backup = started(&scheduler.handle(at(40), Event::Tick));
         assert_eq!(backup, [(chosen, Task::Map(2), 1)], "{took} s");
     }

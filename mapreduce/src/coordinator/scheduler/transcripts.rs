@@ -70,7 +70,7 @@ fn event(words: &[&str]) -> Event {
             slots: value(words, "slots").map_or(1, number),
             node: value(words, "node").map(|node| NodeNo(number(node))),
         },
-        "heard" => Event::Heard { worker: worker(1) },
+        "heard" => Event::Heartbeat { worker: worker(1) },
         "lost" => Event::Lost { worker: worker(1) },
         "tick" => Event::Tick,
         "resumed" => Event::Resumed,
@@ -127,7 +127,8 @@ fn replay(transcript: &str) -> String {
         match words.split_first() {
             Some((&"=", rest)) => scheduler = Some(begin(rest)),
             Some((&">", rest)) => {
-                let scheduler: &mut Scheduler = scheduler.as_mut().expect("a line with = first");
+                let scheduler: &mut Scheduler =
+                    scheduler.as_mut().expect("a transcript starts with a `=` line");
                 let seconds: f64 = rest[0].parse().unwrap();
                 let now = Time::ZERO + Duration::from_secs_f64(seconds);
                 let effects = scheduler.handle(now, event(&rest[1..]));

@@ -205,7 +205,7 @@ pub(crate) struct SplitOptions {
     /// Approximate split size in bytes.
     pub(crate) target: u64,
     /// The record format.
-    pub(crate) rule: RecordFormat,
+    pub(crate) record_format: RecordFormat,
     /// Small files may share a task.
     pub(crate) together: bool,
 }
@@ -230,12 +230,12 @@ impl Compression {
     }
 
     /// Whether a file with this compression and record format can be split.
-    fn is_splittable(self, rule: &RecordFormat) -> bool {
+    fn is_splittable(self, record_format: &RecordFormat) -> bool {
         match self {
-            Self::No => rule.is_splittable(),
+            Self::No => record_format.is_splittable(),
             Self::Gzip => false,
             // Offsets in the decompressed data are unknown when planning, so only lines work.
-            Self::Bzip2 => *rule == RecordFormat::Lines,
+            Self::Bzip2 => *record_format == RecordFormat::Lines,
         }
     }
 }
@@ -258,12 +258,17 @@ pub(crate) fn splits(files: &[InputFile], options: &SplitOptions) -> Vec<Split> 
     let mut group_cost = 0;
     // When files are combined, empty files are dropped. Otherwise each gets a map, as in Hadoop.
     let needs_map = |file: &&InputFile| {
-        file.size > 0 || !options.together || options.rule == RecordFormat::Whole
+        file.size > 0 || !options.together || options.record_format == RecordFormat::Whole
     };
     for file in files.iter().filter(needs_map) {
-        let whole = !Compression::of(&file.path).is_splittable(&options.rule);
+        let whole = !Compression::of(&file.path).is_splittable(&options.record_format);
         if !options.together || file.size > target / 2 {
-            split_file(file, if whole { u64::MAX } else { target }, &options.rule, &mut splits);
+            split_file(
+                file,
+                if whole { u64::MAX } else { target },
+                &options.record_format,
+                &mut splits,
+            );
             continue;
         }
         if group_cost > 0 && group_cost + file.size + FILE_COST > target {
@@ -285,12 +290,18 @@ fn piece(file: &InputFile, offset: u64, length: u64) -> Piece {
     Piece { ino: file.ino.0, offset, length, last, path: file.path.clone() }
 }
 
-fn split_file(file: &InputFile, target: u64, rule: &RecordFormat, splits: &mut Vec<Split>) {
+fn split_file(
+    file: &InputFile,
+    target: u64,
+    record_format: &RecordFormat,
+    splits: &mut Vec<Split>,
+) {
     let mut offset = 0;
     loop {
         let left = file.size - offset;
         let slop = target.saturating_add(target / 100 * (SLOP_PERCENT - 100));
-        let length = if left <= slop { left } else { rule.align(offset + target) - offset };
+        let length =
+            if left <= slop { left } else { record_format.align(offset + target) - offset };
         // The record is longer than a split.
         let length = if length == 0 { left } else { length };
         let pieces = vec![piece(file, offset, length)];
@@ -329,9 +340,9 @@ mod tests {
             together in any::<bool>(),
             fixed in any::<bool>(),
         ) {
-            let rule = if fixed { RecordFormat::Fixed(100) } else { RecordFormat::Lines };
+            let record_format = if fixed { RecordFormat::Fixed(100) } else { RecordFormat::Lines };
             let mut covered: BTreeMap<u64, u64> = BTreeMap::new();
-            for split in splits(&files(&sizes), &SplitOptions { target, rule, together }) {
+            for split in splits(&files(&sizes), &SplitOptions { target, record_format, together }) {
                 prop_assert!(!split.pieces.is_empty());
                 prop_assert!(together || split.pieces.len() == 1);
                 prop_assert_eq!(split.bytes, split.pieces.iter().map(|piece| piece.length).sum::<u64>());
@@ -378,7 +389,8 @@ mod tests {
 
     #[test]
     fn small_files_combine_large_files_split() {
-        let options = SplitOptions { target: 32 << 20, rule: RecordFormat::Lines, together: true };
+        let options =
+            SplitOptions { target: 32 << 20, record_format: RecordFormat::Lines, together: true };
         let splits = splits(&files(&[10, 20, 99 << 20]), &options);
         let sizes: Vec<_> = splits.iter().map(|split| (split.pieces.len(), split.bytes)).collect();
         assert_eq!(sizes, [(1, 32 << 20), (1, 32 << 20), (1, 35 << 20), (2, 30)]);
@@ -386,10 +398,10 @@ mod tests {
 
     #[test]
     fn compressed_files_split_only_if_able() {
-        let count_splits = |path: &str, rule| {
+        let count_splits = |path: &str, record_format| {
             let mut files = files(&[99 << 20]);
             files[0].path = path.to_owned();
-            splits(&files, &SplitOptions { target: 33 << 20, rule, together: false }).len()
+            splits(&files, &SplitOptions { target: 33 << 20, record_format, together: false }).len()
         };
         assert_eq!(count_splits("/big.gz", RecordFormat::Lines), 1);
         assert_eq!(count_splits("/big.bz2", RecordFormat::Lines), 3);

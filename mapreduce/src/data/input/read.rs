@@ -39,13 +39,13 @@ pub(crate) enum ReadEvent {
 }
 
 /// Capacity of the queue of [`ReadEvent`] items.
-pub(crate) const QUEUE: usize = 8;
+pub(crate) const QUEUE_CAPACITY: usize = 8;
 
 /// Reads the input of one attempt.
 pub(crate) struct Reader {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
-    pub(crate) rule: RecordFormat,
+    pub(crate) record_format: RecordFormat,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) to: mpsc::Sender<Result<ReadEvent, Error>>,
     /// Bytes of the split read so far, for progress reports.
@@ -109,7 +109,7 @@ impl Reader {
     }
 
     fn chunks(&self, at: usize, piece: &Piece) -> impl Iterator<Item = Chunk> + use<> {
-        let begin = self.rule.read_start(piece.offset);
+        let begin = self.record_format.read_start(piece.offset);
         let end = piece.offset + piece.length;
         let count = (end - begin).div_ceil(READ_BYTES).max(1);
         (0..count).map(move |number| {
@@ -158,8 +158,8 @@ impl Reader {
 
     /// Reads past the end of a piece until its last record is complete.
     async fn read_tail(&self, piece: &Piece) -> Result<(), Stop> {
-        let mut tail = TailScanner::new(&self.rule);
-        if matches!(self.rule, RecordFormat::Fixed(_)) {
+        let mut tail = TailScanner::new(&self.record_format);
+        if matches!(self.record_format, RecordFormat::Fixed(_)) {
             return Ok(());
         }
         let mut offset = piece.offset + piece.length;
@@ -248,7 +248,7 @@ impl Reader {
                             return Ok(self.send(ReadEvent::Close).await?);
                         }
                         self.send(ReadEvent::End).await?;
-                        overrun = Some(TailScanner::new(&self.rule));
+                        overrun = Some(TailScanner::new(&self.record_format));
                     }
                     is_first = false;
                     let unpacked = self.world.blocking(move || block.unpack()).await;

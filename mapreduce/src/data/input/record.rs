@@ -69,7 +69,7 @@ pub(crate) struct ParsedRecord<'a> {
 /// Parses one piece of a file. The caller feeds bytes starting at [`RecordFormat::read_start`], and
 /// continues past the end of the piece until the parser is done.
 pub(crate) struct RecordParser {
-    rule: RecordFormat,
+    record_format: RecordFormat,
     finder: Option<Finder<'static>>,
     begin: u64,
     end: u64,
@@ -86,14 +86,14 @@ pub(crate) struct RecordParser {
 
 impl RecordParser {
     /// Creates a parser for the byte range `begin..end`. `end` may be [`u64::MAX`].
-    pub(crate) fn new(rule: &RecordFormat, begin: u64, end: u64) -> Self {
-        let finder = match rule {
+    pub(crate) fn new(record_format: &RecordFormat, begin: u64, end: u64) -> Self {
+        let finder = match record_format {
             RecordFormat::Delimited(delimiter) => Some(Finder::new(delimiter).into_owned()),
             _ => None,
         };
-        let position = rule.read_start(begin);
+        let position = record_format.read_start(begin);
         Self {
-            rule: rule.clone(),
+            record_format: record_format.clone(),
             finder,
             begin,
             end,
@@ -120,7 +120,7 @@ impl RecordParser {
         if self.done {
             return Ok(false);
         }
-        match self.rule {
+        match self.record_format {
             RecordFormat::Lines => self.lines(bytes, emit)?,
             RecordFormat::Delimited(_) => self.delimited(bytes, emit)?,
             RecordFormat::Fixed(length) => self.fixed(bytes, length as usize, emit)?,
@@ -137,7 +137,7 @@ impl RecordParser {
         if self.done {
             return Ok(());
         }
-        if let RecordFormat::Fixed(length) = self.rule
+        if let RecordFormat::Fixed(length) = self.record_format
             && !self.carry.is_empty()
         {
             return Err(Error::Spec(format!(
@@ -145,7 +145,8 @@ impl RecordParser {
                  {length} bytes"
             )));
         }
-        let begun = self.after_cr || !self.carry.is_empty() || self.rule == RecordFormat::Whole;
+        let begun =
+            self.after_cr || !self.carry.is_empty() || self.record_format == RecordFormat::Whole;
         if begun { self.complete(&[], self.position, emit) } else { Ok(()) }
     }
 
@@ -245,7 +246,7 @@ impl RecordParser {
             from = if end < from {
                 from
             } else {
-                self.piece(&carry[from..end], base, end + delimiter_len, emit)?
+                self.complete_delimited(&carry[from..end], base, end + delimiter_len, emit)?
             };
             search = from;
         }
@@ -257,7 +258,7 @@ impl RecordParser {
         Ok(())
     }
 
-    fn piece(
+    fn complete_delimited(
         &mut self,
         record: &[u8],
         base: u64,
@@ -300,19 +301,19 @@ impl RecordParser {
 
 /// Scans the bytes after the end of a split to detect when its last record is complete.
 pub(crate) struct TailScanner {
-    rule: RecordFormat,
+    record_format: RecordFormat,
     seen: Vec<u8>,
     after_cr: bool,
 }
 
 impl TailScanner {
-    pub(crate) fn new(rule: &RecordFormat) -> Self {
-        Self { rule: rule.clone(), seen: Vec::new(), after_cr: false }
+    pub(crate) fn new(record_format: &RecordFormat) -> Self {
+        Self { record_format: record_format.clone(), seen: Vec::new(), after_cr: false }
     }
 
     /// Scans the next bytes past the split. Returns true when no more bytes are needed.
     pub(crate) fn is_enough(&mut self, bytes: &[u8]) -> bool {
-        match &self.rule {
+        match &self.record_format {
             RecordFormat::Fixed(_) => true,
             RecordFormat::Whole => false,
             RecordFormat::Lines => {

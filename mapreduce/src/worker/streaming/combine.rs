@@ -32,8 +32,8 @@ impl ExternalCombiner for ProcessCombiner {
         if !source.advance()? {
             return Ok(());
         }
-        let (to_program, from_source) = mpsc::channel(process::QUEUE);
-        let (stdout_tx, mut stdout_rx) = mpsc::channel::<bytes::Bytes>(process::QUEUE);
+        let (to_program, from_source) = mpsc::channel(process::QUEUE_CAPACITY);
+        let (stdout_tx, mut stdout_rx) = mpsc::channel::<bytes::Bytes>(process::QUEUE_CAPACITY);
         let run = ProgramRun {
             world: &self.world,
             monitor: &self.monitor,

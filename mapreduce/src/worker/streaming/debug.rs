@@ -43,7 +43,7 @@ async fn run(
     words.extend(workdir.debug_files(&ctx.spec.properties).await?);
     // The script's standard input is empty.
     let (_, input) = mpsc::channel::<Result<Bytes, Error>>(1);
-    let (stdout_tx, mut stdout_rx) = mpsc::channel::<Bytes>(process::QUEUE);
+    let (stdout_tx, mut stdout_rx) = mpsc::channel::<Bytes>(process::QUEUE_CAPACITY);
     let run = ProgramRun {
         world: &ctx.world,
         monitor: &ctx.monitor,

@@ -61,11 +61,11 @@ pub(crate) async fn run(
         Some(sink) => MapSink::Part(Box::new(sink), OutputFormat::LINES),
         None => MapSink::Collect(Box::new(Collector::new(map::config(ctx), combiner))),
     };
-    let (to_program, from_split) = mpsc::channel(process::QUEUE);
-    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE);
+    let (to_program, from_split) = mpsc::channel(process::QUEUE_CAPACITY);
+    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE_CAPACITY);
     let feeding = feed(ctx, program, work, inbox, to_program);
     let mapper = (program, program.mapper.as_ref());
-    let running = pipe::through(ctx, mapper, (task, &workdir), from_split, stdout_tx);
+    let running = pipe::run_program(ctx, mapper, (task, &workdir), from_split, stdout_tx);
     let (format, separator) = (program.map_output.clone(), program.output.clone());
     let collecting = ctx.world.blocking(move || collect(out, stdout_rx, &format, &separator));
     let (records, ran, collected) = tokio::join!(feeding, running, collecting);

@@ -19,7 +19,7 @@ pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Pipes the lines in `from` through the program `words`. Without a program, forwards them
 /// unchanged.
-pub(crate) async fn through(
+pub(crate) async fn run_program(
     ctx: &TaskContext,
     (program, words): (&Streaming, Option<&CommandLine>),
     (task, workdir): (&Task, &WorkDir),

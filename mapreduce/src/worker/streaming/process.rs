@@ -17,7 +17,7 @@ use crate::{
 /// Size of one read from the program.
 const READ_BYTES: usize = 64 << 10;
 /// Capacity of the queues to and from a program, in chunks.
-pub(crate) const QUEUE: usize = 8;
+pub(crate) const QUEUE_CAPACITY: usize = 8;
 /// Maximum size of an attempt's standard error log.
 const MAX_LOG_BYTES: u64 = 1 << 20;
 

@@ -44,8 +44,8 @@ pub(crate) async fn run(
     sink: Sink,
 ) -> Result<Counters, Error> {
     let workdir = WorkDir::prepare(ctx, program, &task.label).await?;
-    let (to_program, from_merge) = mpsc::channel(process::QUEUE);
-    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE);
+    let (to_program, from_merge) = mpsc::channel(process::QUEUE_CAPACITY);
+    let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE_CAPACITY);
     let (separator, order) = (program.reduce_input.clone(), ctx.route().order);
     let monitor = ctx.monitor.clone();
     let feeding =
@@ -56,7 +56,8 @@ pub(crate) async fn run(
                 aggregate::run(ctx, program, skip, from_merge, stdout_tx).await
             }
             words => {
-                pipe::through(ctx, (program, words), (task, &workdir), from_merge, stdout_tx).await
+                pipe::run_program(ctx, (program, words), (task, &workdir), from_merge, stdout_tx)
+                    .await
             }
         }
     };

@@ -100,7 +100,8 @@ impl Parts {
         Ok(self)
     }
 
-    /// Starts the final merge, after first merging adjacent runs until at most [`MERGE_FACTOR`] remain.
+    /// Starts the final merge, after first merging adjacent runs until at most [`MERGE_FACTOR`]
+    /// remain.
     pub(crate) fn merge(mut self, config: &MergeConfig<'_>) -> Result<(Merge, Vec<Output>), Error> {
         self.segments.sort_by_key(|(map, _)| *map);
         let mut segments: Vec<_> = self.segments.into_iter().map(|(_, segment)| segment).collect();
@@ -176,7 +177,7 @@ impl FetchState<'_> {
             let before = self.latest.insert(map, source.clone());
             if before.is_none() {
                 // Fetching counts as one half of the progress, and reducing as the other.
-                self.ctx.monitor.all.fetch_add(source.size * 2, Ordering::Relaxed);
+                self.ctx.monitor.total.fetch_add(source.size * 2, Ordering::Relaxed);
             }
             // Fetch the new location at once, because the previous worker may never reply.
             if self.missing.remove(&map).is_some() || before.as_ref() != Some(&source) {
@@ -217,7 +218,10 @@ impl FetchState<'_> {
 }
 
 /// Fetches parts as their locations arrive, until the list of locations is complete.
-pub(crate) async fn all(ctx: &TaskContext, partition: u32) -> Result<Result<Parts, Lost>, Error> {
+pub(crate) async fn fetch_all(
+    ctx: &TaskContext,
+    partition: u32,
+) -> Result<Result<Parts, Lost>, Error> {
     let mut state = FetchState {
         ctx,
         latest: BTreeMap::new(),

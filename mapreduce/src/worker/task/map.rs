@@ -95,7 +95,7 @@ pub(crate) async fn native(
     let mapping = NativeMap {
         mapper: (job.mapper)(is_output),
         out: MapperOutput { out, counters: Counters::default(), monitor: ctx.monitor.clone() },
-        rule: ctx.spec.records.clone(),
+        record_format: ctx.spec.records.clone(),
         pieces: work.pieces.clone(),
         skip: work.skip.clone(),
         named_from: ctx.spec.named_from,
@@ -136,7 +136,7 @@ impl RawOutput for MapperOutput {
 struct NativeMap {
     mapper: Box<dyn RawMapper>,
     out: MapperOutput,
-    rule: RecordFormat,
+    record_format: RecordFormat,
     pieces: Vec<Piece>,
     skip: Vec<u64>,
     named_from: usize,
@@ -157,7 +157,7 @@ impl NativeMap {
             self.monitor.check()?;
             match feed? {
                 ReadEvent::Open(piece) => {
-                    open = Some((piece, parser(&self.rule, &self.pieces[piece])))
+                    open = Some((piece, parser(&self.record_format, &self.pieces[piece])))
                 }
                 ReadEvent::Bytes(parts) => {
                     if let Some((piece, parser)) = &mut open {
@@ -241,12 +241,12 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 
 /// Creates the record parser for a piece. The end of a compressed piece is only known when
 /// [`ReadEvent::End`] arrives.
-pub(crate) fn parser(rule: &RecordFormat, piece: &Piece) -> RecordParser {
+pub(crate) fn parser(record_format: &RecordFormat, piece: &Piece) -> RecordParser {
     match Compression::of(&piece.path) {
         Compression::No => {
-            RecordParser::new(rule, piece.offset, (piece.offset + piece.length).max(1))
+            RecordParser::new(record_format, piece.offset, (piece.offset + piece.length).max(1))
         }
         // Except at the start of the file, the first line belongs to the previous piece.
-        _ => RecordParser::new(rule, piece.offset.min(1), u64::MAX),
+        _ => RecordParser::new(record_format, piece.offset.min(1), u64::MAX),
     }
 }

@@ -30,7 +30,7 @@ impl Meter {
         runs: &[Segment],
         (bytes, passes): (u64, u64),
     ) -> Self {
-        monitor.all.store(bytes * (1 + passes), Ordering::Relaxed);
+        monitor.total.store(bytes * (1 + passes), Ordering::Relaxed);
         monitor.read.store(bytes, Ordering::Relaxed);
         let samples = runs.iter().step_by(runs.len() / SAMPLED_RUNS + 1).filter_map(first_block);
         let packed =
@@ -135,7 +135,7 @@ mod tests {
             let meter = Meter::new(&monitor, &runs, (fetched, 1));
             let mut merge = Merge::new(runs, &Order::Bytes, &meter).unwrap();
             let percent = || {
-                let (read, all) = (&monitor.read, &monitor.all);
+                let (read, all) = (&monitor.read, &monitor.total);
                 read.load(Ordering::Relaxed) * 100 / all.load(Ordering::Relaxed)
             };
             let mut seen = vec![percent()];

@@ -41,7 +41,7 @@ impl From<Error> for Failed {
 
 /// Fetches this reduce's partition from all maps.
 pub(crate) async fn fetch(ctx: &TaskContext, reduce: u32) -> Result<Parts, Failed> {
-    fetch::all(ctx, reduce).await?.map_err(Failed::Lost)
+    fetch::fetch_all(ctx, reduce).await?.map_err(Failed::Lost)
 }
 
 /// Runs the job's native reducer on a dedicated thread.

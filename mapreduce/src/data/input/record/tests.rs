@@ -9,12 +9,12 @@ use super::{RecordFormat, RecordParser, TailScanner};
 type Records = Vec<(u64, Vec<u8>)>;
 
 /// Reference parser for a whole file.
-fn reference_parse(file: &[u8], rule: &RecordFormat) -> Records {
+fn reference_parse(file: &[u8], record_format: &RecordFormat) -> Records {
     let mut records = Records::new();
     let mut start = 0;
     let mut at = 0;
     while at < file.len() {
-        let end = match rule {
+        let end = match record_format {
             RecordFormat::Lines if file[at..].starts_with(b"\r\n") => 2,
             RecordFormat::Lines if file[at] == b'\n' || file[at] == b'\r' => 1,
             RecordFormat::Delimited(mark) if file[at..].starts_with(mark) => mark.len(),
@@ -33,19 +33,24 @@ fn reference_parse(file: &[u8], rule: &RecordFormat) -> Records {
 }
 
 /// Parses a split as a map task does: to its end, then onwards until the last record is complete.
-fn split(file: &[u8], rule: &RecordFormat, (begin, end): (usize, usize), chunk: usize) -> Records {
+fn split(
+    file: &[u8],
+    record_format: &RecordFormat,
+    (begin, end): (usize, usize),
+    chunk: usize,
+) -> Records {
     let mut records = Records::new();
     let mut emit = |parsed: super::ParsedRecord<'_>| {
         records.push((parsed.offset, parsed.bytes.to_vec()));
         Ok(())
     };
-    let mut parser = RecordParser::new(rule, begin as u64, end as u64);
-    let from = rule.read_start(begin as u64) as usize;
+    let mut parser = RecordParser::new(record_format, begin as u64, end as u64);
+    let from = record_format.read_start(begin as u64) as usize;
     let mut more = true;
     for bytes in file[from..end].chunks(chunk) {
         more = parser.feed(bytes, &mut emit).unwrap();
     }
-    let mut tail = TailScanner::new(rule);
+    let mut tail = TailScanner::new(record_format);
     let mut enough = false;
     for bytes in file[end..].chunks(chunk) {
         if enough {
@@ -62,10 +67,12 @@ fn split(file: &[u8], rule: &RecordFormat, (begin, end): (usize, usize), chunk: 
     records
 }
 
-fn in_splits(file: &[u8], rule: &RecordFormat, size: usize, chunk: usize) -> Records {
+fn in_splits(file: &[u8], record_format: &RecordFormat, size: usize, chunk: usize) -> Records {
     let starts = (0..file.len()).step_by(size);
     starts
-        .flat_map(|begin| split(file, rule, (begin, (begin + size).min(file.len())), chunk))
+        .flat_map(|begin| {
+            split(file, record_format, (begin, (begin + size).min(file.len())), chunk)
+        })
         .collect()
 }
 
@@ -74,7 +81,7 @@ fn cases() -> u32 {
     std::env::var("PLUMERIA_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(4000)
 }
 
-fn rule() -> impl Strategy<Value = RecordFormat> {
+fn record_format() -> impl Strategy<Value = RecordFormat> {
     prop_oneof![
         3 => Just(RecordFormat::Lines),
         1 => Just(RecordFormat::Delimited(vec![0])),
@@ -88,12 +95,12 @@ proptest! {
 
     #[test]
     fn splits_yield_all_records_once(
-        rule in rule(),
+        record_format in record_format(),
         file in prop::collection::vec(prop::sample::select(b"ab\n\n\r\r\0x".to_vec()), 0..120),
         size in 1_usize..50,
         chunk in 1_usize..50,
     ) {
-        prop_assert_eq!(in_splits(&file, &rule, size, chunk), reference_parse(&file, &rule));
+        prop_assert_eq!(in_splits(&file, &record_format, size, chunk), reference_parse(&file, &record_format));
     }
 
     #[test]
@@ -112,11 +119,11 @@ proptest! {
         chunk in 1_usize..30,
     ) {
         let file = records.concat();
-        let rule = RecordFormat::Fixed(5);
-        let size = rule.align(size + 4) as usize;
+        let record_format = RecordFormat::Fixed(5);
+        let size = record_format.align(size + 4) as usize;
         let expected: Records =
             records.iter().enumerate().map(|(at, record)| (at as u64 * 5, record.to_vec())).collect();
-        prop_assert_eq!(in_splits(&file, &rule, size, chunk), expected);
+        prop_assert_eq!(in_splits(&file, &record_format, size, chunk), expected);
     }
 }
 
