@@ -5,7 +5,9 @@
 //! endless run --local --task-timeout 1s --skip 3 LINES OUT
 //! ```
 
-use plumeria_cli::mapreduce::{Each, Emitter, Error, Job, Mapper, Record, Text, TextLines};
+use plumeria_cli::mapreduce::{
+    Emitter, Error, IdentityReducer, Job, Mapper, Record, Text, TextLines,
+};
 
 #[derive(Clone)]
 struct Lines;
@@ -28,7 +30,7 @@ impl Mapper for Lines {
 }
 
 fn lines(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::of(Lines, Each::default()).into())
+    Ok(Job::builder(Lines, IdentityReducer::default()).into())
 }
 
 plumeria_cli::main! { "lines" => lines }

@@ -10,8 +10,8 @@
 use std::process::ExitCode;
 
 use plumeria_cli::{
-    Programs,
-    mapreduce::{Each, Emitter, Error, Fixed, Job, Mapper, Raw, Record},
+    JobRegistry,
+    mapreduce::{Emitter, Error, Fixed, IdentityReducer, Job, Mapper, Raw, Record},
 };
 
 /// Counts megabytes.
@@ -34,9 +34,9 @@ impl Mapper for Read {
 }
 
 fn read(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::of(Read, Each::default()).into())
+    Ok(Job::builder(Read, IdentityReducer::default()).into())
 }
 
 fn main() -> ExitCode {
-    plumeria_cli::main(Programs::shipped().with("read", read))
+    plumeria_cli::main(JobRegistry::builtin().with("read", read))
 }

@@ -8,7 +8,7 @@
 //! ```
 
 use plumeria_cli::mapreduce::{
-    Emitter, Error, Job, Mapper, Partitioner, Record, Text, TextLines, Total,
+    Emitter, Error, Job, Mapper, Partitioner, Record, SumReducer, Text, TextLines,
 };
 
 /// Site and hour.
@@ -55,7 +55,7 @@ impl Partitioner<SiteHour> for BySite {
 }
 
 fn visits(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::of(Visits, Total::default()).sum().partition(BySite).into())
+    Ok(Job::builder(Visits, SumReducer::default()).sum().partition(BySite).into())
 }
 
 plumeria_cli::main! { "visits" => visits }

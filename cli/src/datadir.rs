@@ -175,7 +175,7 @@ impl DataDir {
 impl Layout {
     fn new(world: &World, dev: &Dev) -> Outcome<Self> {
         let mut id = [0; 16];
-        world.dice.fill(&mut id);
+        world.rng().fill(&mut id);
         let layout = Self {
             format: FORMAT,
             cluster: u128::from_le_bytes(id),
@@ -192,8 +192,8 @@ impl Layout {
                 "--replicas must be 1, 2 or 3, because `dev` runs three block servers",
             ));
         }
-        if !(1..=lockservice::Shard::MOST).contains(&layout.lock_shards) {
-            let max = lockservice::Shard::MOST;
+        if !(1..=lockservice::Shard::MAX_COUNT).contains(&layout.lock_shards) {
+            let max = lockservice::Shard::MAX_COUNT;
             return Err(Failure::usage(format!("--lock-shards must be between 1 and {max}")));
         }
         if layout.lease < MIN_LEASE {

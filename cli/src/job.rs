@@ -14,7 +14,7 @@ use crate::{
     output::Output,
 };
 
-pub use mapreduce::Programs;
+pub use mapreduce::JobRegistry;
 
 /// Runs the MapReduce jobs that are compiled into this program.
 #[derive(Parser, Debug)]
@@ -56,7 +56,9 @@ struct Run {
 /// from its arguments.
 ///
 /// ```no_run
-/// use plumeria_cli::mapreduce::{Each, Emitter, Error, Job, Mapper, Record, Text, TextLines};
+/// use plumeria_cli::mapreduce::{
+///     Emitter, Error, IdentityReducer, Job, Mapper, Record, Text, TextLines,
+/// };
 ///
 /// /// The lines that begin with a word.
 /// #[derive(Clone)]
@@ -77,7 +79,7 @@ struct Run {
 /// }
 ///
 /// fn begins(arguments: &[String]) -> Result<Job, Error> {
-///     Ok(Job::of(Begins(arguments.concat()), Each::default()).into())
+///     Ok(Job::builder(Begins(arguments.concat()), IdentityReducer::default()).into())
 /// }
 ///
 /// plumeria_cli::main! { "begins" => begins }
@@ -86,7 +88,7 @@ struct Run {
 macro_rules! main {
     ($($name:literal => $make:expr),+ $(,)?) => {
         fn main() -> ::std::process::ExitCode {
-            let programs = $crate::Programs::default();
+            let programs = $crate::JobRegistry::default();
             $(let programs = programs.with($name, $make);)+
             $crate::main(programs)
         }
@@ -95,14 +97,14 @@ macro_rules! main {
 
 /// Parses the command line and runs one of `programs`. Called by [`main!`].
 #[must_use]
-pub fn main(programs: Programs) -> ExitCode {
+pub fn main(programs: JobRegistry) -> ExitCode {
     let arguments = Arguments::parse();
     let output = Output::new(arguments.global.json);
     let runtime = tokio::runtime::Builder::new_multi_thread();
     crate::finish(crate::start(runtime, || dispatch(arguments, programs, output)), output)
 }
 
-async fn dispatch(arguments: Arguments, programs: Programs, output: Output) -> Outcome {
+async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -> Outcome {
     let GlobalFlags { timeout, exposure, .. } = arguments.global;
     let world = World::real();
     match arguments.command {

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use fuse::watchdog::Pulse;
+use fuse::watchdog::HeartbeatSender;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
@@ -49,7 +49,7 @@ pub(crate) struct Started {
 pub(crate) fn start(
     arguments: &[OsString],
     log: &Path,
-    life: Lifetime,
+    lifetime: Lifetime,
     timeout: Duration,
 ) -> Outcome<Started> {
     let shown = log.display();
@@ -60,7 +60,7 @@ pub(crate) fn start(
         .or_fail(Kind::Failed, || format!("cannot open the log {shown}"))?;
     let mut command = own_command().or_fail(Kind::Failed, || "cannot find this program".into())?;
     command.args(arguments).env(REPORT_ENV, "1").stdout(Stdio::piped()).stderr(file);
-    match life {
+    match lifetime {
         // The child stays in this process group until it is ready. While an automount is pending,
         // autofs blocks access to the mount point from every group but the automounter's.
         Lifetime::Independent => command.stdin(Stdio::null()),
@@ -173,7 +173,7 @@ fn wait_until_ready(child: &mut Child, timeout: Duration) -> Outcome {
 
 /// A watchdog process. Dropping this kills the process.
 pub(crate) struct WatchdogProcess {
-    pub(crate) pulse: Pulse,
+    pub(crate) heartbeats: HeartbeatSender,
     child: Child,
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn watchdog(connection: u32) -> std::io::Result<WatchdogProcess> {
         .process_group(0)
         .spawn()?;
     let pipe = child.stdin.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
-    Ok(WatchdogProcess { pulse: Pulse::new(pipe.into())?, child })
+    Ok(WatchdogProcess { heartbeats: HeartbeatSender::new(pipe.into())?, child })
 }
 
 impl WatchdogProcess {

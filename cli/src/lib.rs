@@ -11,6 +11,7 @@
 
 mod args;
 mod command;
+mod compat;
 mod config;
 mod control;
 mod datadir;
@@ -41,7 +42,9 @@ use crate::{
     output::Output,
 };
 
-pub use job::{Programs, main};
+#[doc(hidden)]
+pub use compat::*;
+pub use job::{JobRegistry, main};
 pub use mapreduce;
 
 /// Runs the `plumeria` command with this process's arguments.
@@ -109,7 +112,7 @@ async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
         Command::Coordinator(role) => command::roles::coordinator(&world, &role, exposed).await,
         Command::Block(role) => command::roles::block(&world, &role, exposed).await,
         Command::Worker(role) => {
-            let programs = Programs::shipped();
+            let programs = JobRegistry::builtin();
             command::roles::worker(&world, &role, programs, (exposed, timeout)).await
         }
         Command::Mount(mount) => command::mount::run(&world, &mount, timeout, output).await,

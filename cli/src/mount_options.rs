@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mount::{ExtraOptions, Without};
+use mount::{ExtraOptions, Restriction};
 
 use crate::{
     failure::{Failure, Outcome},
@@ -19,7 +19,7 @@ pub(crate) struct MountOptions {
     /// Do not warn about a mount point that is not empty.
     pub(crate) nonempty: bool,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
-    without: Vec<Without>,
+    without: Vec<Restriction>,
     extra: ExtraOptions,
 }
 
@@ -71,9 +71,9 @@ impl MountOptions {
         match option {
             "ro" | "rw" => self.read_only = option == "ro",
             "sync" | "dirsync" | "async" => self.synchronous = option != "async",
-            "nosuid" | "suid" => self.deny(Without::Suid, option == "nosuid"),
-            "nodev" | "dev" => self.deny(Without::Devices, option == "nodev"),
-            "noexec" | "exec" => self.deny(Without::Programs, option == "noexec"),
+            "nosuid" | "suid" => self.deny(Restriction::Suid, option == "nosuid"),
+            "nodev" | "dev" => self.deny(Restriction::Devices, option == "nodev"),
+            "noexec" | "exec" => self.deny(Restriction::Programs, option == "noexec"),
             "noatime" | "atime" => self.extra.no_atime = option == "noatime",
             "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
@@ -82,10 +82,10 @@ impl MountOptions {
             "remount" => self.remount = true,
             "nonempty" => self.nonempty = true,
             "user" | "users" | "owner" | "group" => {
-                self.deny(Without::Suid, true);
-                self.deny(Without::Devices, true);
+                self.deny(Restriction::Suid, true);
+                self.deny(Restriction::Devices, true);
                 if option.starts_with("user") {
-                    self.deny(Without::Programs, true);
+                    self.deny(Restriction::Programs, true);
                 }
             }
             _ => return false,
@@ -93,7 +93,7 @@ impl MountOptions {
         true
     }
 
-    fn deny(&mut self, feature: Without, denied: bool) {
+    fn deny(&mut self, feature: Restriction, denied: bool) {
         self.without.retain(|other| *other != feature);
         if denied {
             self.without.push(feature);
@@ -116,7 +116,7 @@ fn has_no_effect(option: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{MountOptions, Without};
+    use super::{MountOptions, Restriction};
 
     fn read(text: &str) -> Option<MountOptions> {
         MountOptions::read(&text.split(',').map(str::to_owned).collect::<Vec<_>>(), false).ok()
@@ -127,7 +127,7 @@ mod tests {
         let strict = read("defaults,_netdev,nofail,x-systemd.automount,ro,sync,nosuid,nodev,suid");
         let strict = strict.unwrap();
         assert!(strict.read_only && strict.synchronous);
-        assert_eq!(strict.without, [Without::Devices]);
+        assert_eq!(strict.without, [Restriction::Devices]);
         assert_eq!(read("ro,sync,rw,async"), Some(MountOptions::default()));
         assert_eq!(read("quota"), None);
     }

@@ -6,7 +6,7 @@ use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
     map::MapClient,
-    message::Dial,
+    protocol::message::Dial,
 };
 use lockservice::{Clerk, Service, SessionId, clerk};
 use world::World;
@@ -51,9 +51,14 @@ impl Cluster {
     ) -> Result<Arc<Clerk>, Error> {
         let factory = Arc::clone(&self.renewal_locks);
         let renewal_locks = move |world: &World| factory(world);
-        Clerk::open_apart(world.clone(), Arc::clone(&self.locks), config, renewal_locks)
-            .await
-            .or_unreachable("cannot open a session with the lock service")
+        Clerk::open_with_renewal_service(
+            world.clone(),
+            Arc::clone(&self.locks),
+            config,
+            renewal_locks,
+        )
+        .await
+        .or_unreachable("cannot open a session with the lock service")
     }
 
     /// Opens the virtual disk. Writes carry the fence of `session`, and reads prefer replicas on

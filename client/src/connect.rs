@@ -82,7 +82,7 @@ impl Connector {
         // The file system requests an inode lock before every use, so idle ones can be released.
         let first = Name::new(LOCK_INODES, 0, 0);
         if let Some(inodes) = Span::new(first, Name::new(LOCK_INODES + 1, 0, 0)) {
-            clerk.give_back_after(IDLE_LOCK_TIMEOUT, inodes);
+            clerk.release_idle_locks(IDLE_LOCK_TIMEOUT, inodes);
         }
         let hook_task = self.hooks.connected(&clerk, &disk, &fs).await;
         Ok(Connection { fs, clerk, hook_task })
@@ -144,7 +144,7 @@ impl Connector {
             ..self.config.session.clone()
         };
         let clerk = self.open_session(config).await?;
-        clerk.attach(Arc::new(clerk::Nothing), None);
+        clerk.attach(Arc::new(clerk::NoopHolder), None);
         let lock = Span::one(Name::new(LOCK_VOLUME, 0, 0));
         let pin = clerk.acquire(lock, lock, Mode::Exclusive).await.or_failed(context)?;
         let disk = self.open_disk(&clerk, None).await?;
@@ -214,5 +214,5 @@ impl Connection {
 /// cycle between the clerk and its file system.
 fn abandon_session(clerk: &Clerk) {
     clerk.abandon();
-    clerk.attach(Arc::new(clerk::Nothing), None);
+    clerk.attach(Arc::new(clerk::NoopHolder), None);
 }

@@ -1,7 +1,7 @@
 //! The rule for pruning fences. It joins the lock service and the volume map, which do not depend
 //! on each other.
 
-use blockstore::link::Bygone;
+use blockstore::protocol::link::FenceWatermark;
 use lockservice::Table;
 
 /// The sessions that have ended permanently according to `table`, the home shard's lock table. The
@@ -9,7 +9,7 @@ use lockservice::Table;
 ///
 /// Session IDs are never reused, so an issued ID that the table no longer lists cannot return.
 #[must_use]
-pub fn fence_watermark(table: &Table) -> Bygone {
+pub fn fence_watermark(table: &Table) -> FenceWatermark {
     let (newest, listed) = table.known_sessions();
-    Bygone::but_known(newest.0, listed.map(|session| session.0))
+    FenceWatermark::up_to_except(newest.0, listed.map(|session| session.0))
 }

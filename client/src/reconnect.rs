@@ -37,7 +37,7 @@ pub trait Frontend: Send + Sync {
 /// In the last two cases every call fails until the user mounts again.
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
-    while frontend.fs().over().await {
+    while frontend.fs().wait_until_failed().await {
         let next = match connector.connect().await {
             Ok(next) => next,
             Err(error) => {

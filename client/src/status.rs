@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use blockstore::{identity::MapStatus, map::MapClient};
+use blockstore::{map::MapClient, protocol::identity::MapStatus};
 use world::{Time, World};
 
 use crate::error::{Context as _, Error};

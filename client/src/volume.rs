@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blockstore::{PAGE, VirtualDisk, map::MapClient};
 use fs::layout::{
-    geometry::{INODE, InodeNo, SUPERBLOCK},
+    geometry::{INODE_BYTES, InodeNo, SUPERBLOCK},
     inode::Inode,
 };
 use world::Time;
@@ -44,7 +44,7 @@ pub(crate) async fn check_formattable(
 /// Whether a mount has changed the root directory. An interrupted format leaves a root that was
 /// written under no lock grant.
 async fn has_used_root(disk: &Arc<dyn VirtualDisk>) -> Result<bool, Error> {
-    let block = disk.read(InodeNo::ROOT.address(), INODE).await;
+    let block = disk.read(InodeNo::ROOT.address(), INODE_BYTES).await;
     let block = block.or_failed("cannot read the root directory")?;
     Ok(Inode::decode(&block).map_or(true, |root| root.is_some_and(|root| root.version.grant != 0)))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockservice::{
     Mode, Span,
-    advisory::{ClaimRow, Stretch},
+    advisory::{AdvisoryLockRow, ByteRange},
     message::{LockRow, SessionRow, WaiterRow},
 };
 use serde_json::{Value, json};
@@ -137,15 +137,15 @@ fn waiter_cells(row: &WaiterRow) -> Vec<String> {
 }
 
 /// The system call that took an advisory lock. Version 4 mounts lock `WHOLE` for both.
-const fn call(range: Stretch) -> &'static str {
+const fn call(range: ByteRange) -> &'static str {
     match range {
-        Stretch::FLOCK => "flock",
-        Stretch::WHOLE => "unknown",
+        ByteRange::FLOCK => "flock",
+        ByteRange::WHOLE => "unknown",
         _ => "fcntl",
     }
 }
 
-fn advisory_cells(row: &ClaimRow) -> Vec<String> {
+fn advisory_cells(row: &AdvisoryLockRow) -> Vec<String> {
     let claim = &row.claim;
     vec![
         row.session.0.to_string(),
@@ -159,7 +159,7 @@ fn advisory_cells(row: &ClaimRow) -> Vec<String> {
     ]
 }
 
-fn advisory_json(row: &ClaimRow) -> Value {
+fn advisory_json(row: &AdvisoryLockRow) -> Value {
     let claim = &row.claim;
     json!({
         "session": row.session.0,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use replica::{Change, GroupId, Look, Order, Role as State};
+use replica::{AdminCommand, Change, GroupId, GroupReport, Role as State};
 use serde_json::{Value, json};
 use wire::{Identity, NodeId, Role};
 use world::{Address, Time, World};
@@ -32,7 +32,7 @@ pub(crate) async fn run(
         Raft::Status(group) => status(&Admin::new(world, group, deadline)?, group, output).await,
         Raft::Transfer(node) => {
             let admin = Admin::new(world, &node.group, deadline)?;
-            let request = |_: &Survey| Ok(Order::Transfer(NodeId(node.node)));
+            let request = |_: &Survey| Ok(AdminCommand::Transfer(NodeId(node.node)));
             admin.execute_all(node, "is the leader", request, output).await
         }
         Raft::Add(add) => {
@@ -46,13 +46,13 @@ pub(crate) async fn run(
                          configuration: pass --address"
                     ))
                 })?;
-                Ok(Order::Change(Change::Add { node: id, address: address.to_string() }))
+                Ok(AdminCommand::Change(Change::Add { node: id, address: address.to_string() }))
             };
             admin.execute_all(&add.node, "is a member", request, output).await
         }
         Raft::Remove(node) => {
             let admin = Admin::new(world, &node.group, deadline)?;
-            let request = |_: &Survey| Ok(Order::Change(Change::Remove(NodeId(node.node))));
+            let request = |_: &Survey| Ok(AdminCommand::Change(Change::Remove(NodeId(node.node))));
             admin.execute_all(node, "was removed", request, output).await
         }
     }
@@ -77,16 +77,16 @@ fn selected_groups(client: &Client, group: &RaftGroup) -> Outcome<Vec<(GroupId, 
 struct Survey {
     addresses: BTreeMap<NodeId, Address>,
     /// The status of each group on each coordinator that replied.
-    replies: BTreeMap<NodeId, Vec<Look>>,
+    replies: BTreeMap<NodeId, Vec<GroupReport>>,
 }
 
 impl Survey {
-    fn reply(&self, node: NodeId, group: GroupId) -> Option<&Look> {
+    fn reply(&self, node: NodeId, group: GroupId) -> Option<&GroupReport> {
         self.replies.get(&node)?.iter().find(|reply| reply.status.group == group)
     }
 
     /// The leader of `group` with the highest term.
-    fn leader(&self, group: GroupId) -> Option<&Look> {
+    fn leader(&self, group: GroupId) -> Option<&GroupReport> {
         let replies = self.replies.values().flatten();
         let leaders = replies.filter(|reply| {
             reply.status.group == group && matches!(reply.status.role, State::Leader { .. })
@@ -118,7 +118,7 @@ impl<'a> Admin<'a> {
             peers.map(|peer| (NodeId(peer.node), peer.address.clone())).collect();
         while let Some((node, address)) = pending.pop_first() {
             let until = self.deadline.min(self.world.clock.now() + STATUS_TIMEOUT);
-            let replies = replica::look(self.world, self.me, &address, until).await;
+            let replies = replica::fetch_status(self.world, self.me, &address, until).await;
             survey.addresses.insert(node, address);
             let replies = replies.unwrap_or_default();
             for (other, address) in replies.iter().flat_map(|reply| &reply.book) {
@@ -140,7 +140,7 @@ impl<'a> Admin<'a> {
         &self,
         node: &RaftNode,
         done: &str,
-        request: impl Fn(&Survey) -> Outcome<Order>,
+        request: impl Fn(&Survey) -> Outcome<AdminCommand>,
         output: Output,
     ) -> Outcome {
         let mut rows = Vec::new();
@@ -158,21 +158,29 @@ impl<'a> Admin<'a> {
         &self,
         group: GroupId,
         name: &str,
-        request: &impl Fn(&Survey) -> Outcome<Order>,
+        request: &impl Fn(&Survey) -> Outcome<AdminCommand>,
     ) -> Outcome {
         let mut last_error = None;
         while self.world.clock.now() < self.deadline {
             let survey = self.survey().await;
             let request = request(&survey)?;
             let leader = survey.leader(group).map(|reply| reply.status.me);
-            if let (Order::Transfer(to), Some(leader)) = (&request, leader)
+            if let (AdminCommand::Transfer(to), Some(leader)) = (&request, leader)
                 && *to == leader
             {
                 return Ok(());
             }
             if let Some(address) = leader.and_then(|leader| survey.addresses.get(&leader)) {
                 let message = (group, request);
-                match replica::order(self.world, self.me, address, message, self.deadline).await {
+                match replica::send_admin_command(
+                    self.world,
+                    self.me,
+                    address,
+                    message,
+                    self.deadline,
+                )
+                .await
+                {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(replica::Error::NotLeader { .. })) => {}
                     Ok(Err(error)) => {
@@ -214,7 +222,7 @@ async fn status(admin: &Admin<'_>, group: &RaftGroup, output: Output) -> Outcome
 
 /// The members of `group` according to its leader.
 fn members(survey: &Survey, group: GroupId) -> String {
-    let Some(Look { status, .. }) = survey.leader(group) else {
+    let Some(GroupReport { status, .. }) = survey.leader(group) else {
         return ": no leader".to_owned();
     };
     let list =
@@ -231,7 +239,7 @@ fn members(survey: &Survey, group: GroupId) -> String {
 
 /// The state of `node` in `group`. These values also appear in JSON output.
 fn state(survey: &Survey, node: NodeId, group: GroupId) -> &'static str {
-    let Some(Look { status, .. }) = survey.reply(node, group) else { return "down" };
+    let Some(GroupReport { status, .. }) = survey.reply(node, group) else { return "down" };
     match status.role {
         State::Stopped => "stopped",
         State::Leader { .. } => "leader",

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use lockservice::{
     Clerk, Error, Locks as _, Registry,
-    registry::{Happened, Make, Node, NodePath, Scope, Stat},
+    registry::{ChangeKind, CreateOptions, Node, NodePath, Scope, Stat},
 };
 use serde_json::{Value, json};
 use world::World;
@@ -31,7 +31,7 @@ pub(crate) async fn run(
         .until(world.clock.now() + timeout, open)
         .await
         .or_fail(Kind::Unreachable, || "the lock service is unreachable".into())??;
-    clerk.attach(Arc::new(lockservice::clerk::Nothing), None);
+    clerk.attach(Arc::new(lockservice::clerk::NoopHolder), None);
     let result = execute(world, &clerk.registry(), command, timeout, output).await;
     // If closing fails, the session expires with its lease.
     let _ = clerk.close().await;
@@ -77,8 +77,8 @@ async fn execute(
             if let Some(parent) = at.parent().filter(|_| *parents) {
                 registry.ensure(&parent).await.map_err(to_failure)?;
             }
-            let make = Make { ephemeral: false, sequential: *sequential };
-            let created = registry.create(&at, data.clone(), make).await.map_err(to_failure)?;
+            let options = CreateOptions { ephemeral: false, sequential: *sequential };
+            let created = registry.create(&at, data.clone(), options).await.map_err(to_failure)?;
             output.json(&json!({ "path": created.as_str() }));
             output.line(created.as_str());
             Ok(())
@@ -144,10 +144,10 @@ async fn watch(
     for _ in 0..count {
         let change = watch.next(world.clock.now() + timeout).await.map_err(to_failure)?;
         let happened = match change.happened {
-            Happened::Created => "created",
-            Happened::Set => "set",
-            Happened::Deleted => "deleted",
-            Happened::Resumed => "changes may have been missed: look again",
+            ChangeKind::Created => "created",
+            ChangeKind::Set => "set",
+            ChangeKind::Deleted => "deleted",
+            ChangeKind::Resumed => "changes may have been missed: look again",
         };
         output.json(&json!({
             "path": change.path.as_str(),

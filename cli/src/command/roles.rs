@@ -31,8 +31,9 @@ pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Ou
 pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome {
     let config: config::Block = config::read(&role.config)?;
     let remote = Remote::new(world, &config.client, wire::Role::Block, config.node)?;
-    let lines = blockstore::bulk::Lines::new(world, remote.me);
-    let server = BlockServer::start(world, &config, remote.link(world), &lines, exposed).await?;
+    let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
+    let server =
+        BlockServer::start(world, &config, remote.link(world), &block_pool, exposed).await?;
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
     tokio::select! {
@@ -46,7 +47,7 @@ pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome 
 pub(crate) async fn worker(
     world: &World,
     role: &Role,
-    programs: mapreduce::Programs,
+    programs: mapreduce::JobRegistry,
     (exposed, timeout): (bool, Duration),
 ) -> Outcome {
     let config: config::Worker = config::read(&role.config)?;

@@ -3,8 +3,8 @@
 use std::{path::Path, time::Duration};
 
 use blockstore::{
+    ids::ServerId,
     map::{Change, ServerState},
-    place::ServerId,
 };
 use world::World;
 

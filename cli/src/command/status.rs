@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blockstore::identity::{MapRefusal, MapStatus};
+use blockstore::protocol::identity::{MapRefusal, MapStatus};
 use world::World;
 
 use crate::{

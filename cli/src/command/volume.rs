@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use blockstore::map::{Change, Chart};
+use blockstore::map::{Change, MapView};
 use world::World;
 
 use super::server::{backlog_bytes, wait_for_backfill};
@@ -55,7 +55,7 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
 }
 
 /// The number of groups that are out of sync or have too few or too many replicas.
-fn count_incomplete(view: &Chart) -> u32 {
+fn count_incomplete(view: &MapView) -> u32 {
     let copies = usize::from(view.replication);
     let complete = view.chains.iter().filter(|chain| chain.equal && chain.members.len() == copies);
     view.bits.groups().saturating_sub(complete.count() as u32)

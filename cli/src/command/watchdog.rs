@@ -1,7 +1,7 @@
 //! `plumeria watchdog`: a mount's companion process, which aborts the kernel connection when the
 //! daemon stops sending heartbeats. Its standard error goes to the daemon's log.
 
-use fuse::watchdog::{Watched, watch};
+use fuse::watchdog::{WatchOutcome, watch};
 
 use crate::{
     args::Watchdog,
@@ -13,8 +13,8 @@ pub(crate) fn run(watchdog: &Watchdog) -> Outcome {
     match watch(std::io::stdin(), connection)
         .or_fail(Kind::Failed, || "cannot monitor the mount".into())?
     {
-        Watched::Ended => {}
-        Watched::Aborted => tracing::error!(
+        WatchOutcome::Ended => {}
+        WatchOutcome::Aborted => tracing::error!(
             connection,
             "the mount's daemon stopped sending heartbeats, so its kernel connection is \
              aborted; unmount and mount again"

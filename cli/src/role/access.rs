@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use blockstore::{
-    bulk::Lines,
-    link::MapLink,
-    map::{MapClient, MapService, MapWire},
+    map::{MapClient, MapService, RemoteMap},
+    protocol::bulk::ConnectionPool,
+    protocol::link::MapLink,
 };
 use fs::Fs;
 use lockservice::{Member, Registry, Service};
@@ -24,7 +24,7 @@ pub(crate) struct Access {
     pub(crate) services: client::Cluster,
     /// Connections to block servers. Servers in this process attach here and are called directly;
     /// others are reached at the addresses in the volume map.
-    pub(crate) lines: Lines,
+    pub(crate) block_pool: ConnectionPool,
     /// Connections to MapReduce workers, local or remote.
     pub(crate) peers: mapreduce::Peers,
     /// The cache configuration of this client's file systems.
@@ -48,7 +48,7 @@ pub(crate) struct Remote {
 impl Remote {
     /// The cluster that `client` describes, contacted as `role`. A `node` of 0 picks a random ID.
     pub(crate) fn new(world: &World, client: &Client, role: Role, node: u64) -> Outcome<Self> {
-        let node = NodeId(if node == 0 { world.dice.roll() >> 1 } else { node });
+        let node = NodeId(if node == 0 { world.rng().next_u64() >> 1 } else { node });
         Ok(Self { me: super::identity(client, node, role), client: client.clone() })
     }
 
@@ -60,7 +60,7 @@ impl Remote {
     pub(super) fn map(&self, world: &World) -> MapClient {
         let peer = |peer: &Peer| {
             let service: Arc<dyn MapService> =
-                Arc::new(MapWire::new(world, self.me, &peer.address));
+                Arc::new(RemoteMap::new(world, self.me, &peer.address));
             (peer.node, service)
         };
         MapClient::new(world, self.client.coordinators.iter().map(peer).collect())
@@ -79,12 +79,12 @@ impl Remote {
         let locks = lockservice::Router::new(world.clone(), members(world));
         let router = Arc::clone(&locks);
         let renewal_locks: client::LockServiceFactory =
-            Arc::new(move |world| router.apart(world.clone(), members(world)));
-        let lines = Lines::new(world, self.me);
-        let block_servers = Arc::new(lines.clone());
+            Arc::new(move |world| router.with_shared_leader(world.clone(), members(world)));
+        let block_pool = ConnectionPool::new(world, self.me);
+        let block_servers = Arc::new(block_pool.clone());
         Access {
             services: client::Cluster { locks, renewal_locks, map: self.map(world), block_servers },
-            lines,
+            block_pool,
             peers: mapreduce::Peers::new(world, Some(self.me)),
             cache: self.client.cache.clone(),
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use blockstore::map::{Change, Chart, MapError};
+use blockstore::map::{Change, MapError, MapView};
 use wire::Role;
 use world::World;
 
@@ -50,9 +50,13 @@ pub(crate) async fn servers(
 }
 
 /// Reads the clients' view of the volume map.
-pub(crate) async fn map_view(world: &World, client: &Client, timeout: Duration) -> Outcome<Chart> {
+pub(crate) async fn map_view(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<MapView> {
     let map = Remote::new(world, client, Role::Tool, 0)?.map(world);
-    let view = match map.chart(0, world.clock.now() + timeout).await {
+    let view = match map.view(0, world.clock.now() + timeout).await {
         Err(MapError::Refused(reason)) => return Err(Failure::new(Kind::Failed, reason)),
         view => view.or_fail(Kind::Unreachable, || UNREACHABLE.into())?,
     };
@@ -84,9 +88,10 @@ pub(crate) async fn coordinators(
     let per_node_timeout = timeout.min(Duration::from_secs(2));
     let mut rows = Vec::new();
     for peer in &client.coordinators {
-        let found = replica::look(world, me, &peer.address, world.clock.now() + per_node_timeout)
-            .await
-            .unwrap_or_default();
+        let found =
+            replica::fetch_status(world, me, &peer.address, world.clock.now() + per_node_timeout)
+                .await
+                .unwrap_or_default();
         for (group, name) in super::coordinator::groups(client.lock_shards) {
             rows.push(CoordinatorRow {
                 node: peer.node,

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{
-    bulk::{Answers, Lines},
     engine::{Engine, EngineConfig},
-    link::MapLink,
-    place::ServerId,
+    ids::ServerId,
+    protocol::bulk::{BulkService, ConnectionPool},
+    protocol::link::MapLink,
     server::{Server, ServerConfig},
     store::Store,
 };
@@ -25,18 +25,18 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct BlockServer {
     node: u64,
     server: Arc<Server>,
-    serving: wire::Serving,
+    serving: wire::ServerHandle,
     world: World,
 }
 
 impl BlockServer {
-    /// Starts the server. It reaches its peers through `lines`, and attaches itself there so that
-    /// other users of `lines` in this process call it directly.
+    /// Starts the server. It reaches its peers through `block_pool`, and attaches itself there so that
+    /// other users of `block_pool` in this process call it directly.
     pub(crate) async fn start(
         world: &World,
         config: &config::Block,
         link: Arc<dyn MapLink>,
-        lines: &Lines,
+        block_pool: &ConnectionPool,
         exposed: bool,
     ) -> Outcome<Self> {
         wire::check_exposure(&config.listen, exposed)
@@ -57,13 +57,17 @@ impl BlockServer {
         // Bind before registering, because the map advertises the bound address.
         let listener = wire::listen(world, &config.listen).await.or_fail(Kind::Failed, cannot)?;
         let settings = ServerConfig::new(id, listener.address());
-        let server = Server::start(world, settings, store, link, Arc::new(lines.clone()))
+        let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
             .await
             .or_fail(Kind::Failed, cannot)?;
-        lines.attach(id, server.clone());
+        block_pool.attach(id, server.clone());
         let me = super::identity(&config.client, NodeId(config.node), Role::Block);
-        let serving =
-            wire::bulk::serve(world, me, listener, Arc::new(Answers::new(world, server.clone())));
+        let serving = wire::bulk::serve(
+            world,
+            me,
+            listener,
+            Arc::new(BulkService::new(world, server.clone())),
+        );
         Ok(Self { node: config.node, server, serving, world: world.clone() })
     }
 

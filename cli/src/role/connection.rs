@@ -140,7 +140,7 @@ impl StatusPublisher {
     /// Periodically refreshes the stats that the clerk sends with its lease renewals.
     async fn report_stats(self, clerk: Arc<Clerk>, disk: Arc<dyn VirtualDisk>, fs: Arc<Fs>) {
         loop {
-            let (stats, traffic) = (fs.numbers(), disk.traffic());
+            let (stats, traffic) = (fs.stats(), disk.traffic());
             let requests = traffic.reads + traffic.writes + traffic.flushes + traffic.discards;
             let report = json!({
                 "mountpoint": self.identity.mountpoint,

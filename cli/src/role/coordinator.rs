@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
+    ids::{GroupBits, ServerId},
     map::{Map, MapConfig, MapRpc, MapServer, MapService},
-    place::{GroupBits, ServerId},
 };
 use futures_util::{
     FutureExt as _,
@@ -13,7 +13,7 @@ use futures_util::{
 };
 use lockservice::{Server, Service, Shard, Table, engine::Replicated};
 use replica::{GroupConfig, GroupId, Host, Mesh, Runtime, Transport};
-use wire::{Identity, NodeId, Role, Serving};
+use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{File, OpenMode, World};
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) struct Coordinator {
     /// The lock servers, indexed by shard.
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
-    serving: Serving,
+    serving: ServerHandle,
     _mesh: Arc<Mesh>,
     _lock: Arc<dyn File>,
 }
@@ -96,7 +96,7 @@ impl Coordinator {
         let mut lock_hosts = Vec::new();
         for shard in shards.clone() {
             let settings = group(group_of(shard));
-            let table = Table::of(shard);
+            let table = Table::for_shard(shard);
             let host = Host::open_on(world, &runtime, settings, table, transport.clone()).await;
             lock_hosts.push(host.or_fail(Kind::Failed, cannot)?);
         }
@@ -106,7 +106,7 @@ impl Coordinator {
         let locks = serve_locks(world, me, config, &lock_hosts);
         let map = MapServer::open(world, map_host.clone(), map_config(config));
         let home = lock_hosts[0].clone();
-        map.follow(MapServer::MANY_FENCES, move || {
+        map.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
             home.with(|table| client::fence_watermark(table))
         });
         let service: Arc<dyn Service> = locks[0].clone();
@@ -189,8 +189,8 @@ fn check_replicas(config: &config::Coordinator) -> Outcome {
 
 /// The lock shards, starting with the home shard.
 fn shards_of(client: &config::Client) -> Outcome<impl Iterator<Item = Shard> + Clone + use<>> {
-    if !(1..=Shard::MOST).contains(&client.lock_shards) {
-        let message = format!("lock_shards must be between 1 and {}", Shard::MOST);
+    if !(1..=Shard::MAX_COUNT).contains(&client.lock_shards) {
+        let message = format!("lock_shards must be between 1 and {}", Shard::MAX_COUNT);
         return Err(Failure::usage(message));
     }
     Ok((0..client.lock_shards).map(Shard))

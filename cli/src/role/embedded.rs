@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use blockstore::{bulk::Lines, link::MapLink, map::MapClient};
+use blockstore::{map::MapClient, protocol::bulk::ConnectionPool, protocol::link::MapLink};
 use wire::{NodeId, Role};
 use world::World;
 
@@ -39,18 +39,18 @@ impl Embedded {
             .map(|coordinator| (coordinator.node, coordinator.locks()))
             .collect();
         let locks = lockservice::Router::new(world.clone(), locks);
-        let lines = Lines::new(world, me);
+        let block_pool = ConnectionPool::new(world, me);
         let access = Access {
-            services: client::Cluster::new(locks, map.clone(), Arc::new(lines.clone())),
-            lines,
+            services: client::Cluster::new(locks, map.clone(), Arc::new(block_pool.clone())),
+            block_pool,
             peers: mapreduce::Peers::new(world, Some(me)),
             cache: config::Cache::default(),
         };
         let link: Arc<dyn MapLink> = Arc::new(map);
         let configs = dir.blocks();
-        let starts = configs
-            .iter()
-            .map(|config| BlockServer::start(world, config, link.clone(), &access.lines, false));
+        let starts = configs.iter().map(|config| {
+            BlockServer::start(world, config, link.clone(), &access.block_pool, false)
+        });
         let blocks = futures_util::future::try_join_all(starts).await;
         let blocks = match blocks {
             Ok(blocks) => blocks,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockservice::{
     Registry,
-    registry::{Answers, NodePath, Question, Revision, What, recipes::Members},
+    registry::{NodePath, Query, QueryKind, QueryResults, Revision, recipes::Members},
 };
 use serde_json::{Value, json};
 use wire::Role;
@@ -91,14 +91,15 @@ async fn read(
     for group in [MOUNTS, WORKERS] {
         let group = NodePath::new(group)?;
         let replies =
-            read_nodes(store, &[(group.clone(), What::Children)], &mut revision, deadline).await?;
+            read_nodes(store, &[(group.clone(), QueryKind::Children)], &mut revision, deadline)
+                .await?;
         for name in replies.results.into_iter().flatten().flat_map(|node| node.children) {
             paths.push(group.child(&name)?);
         }
     }
     let mut clients = Vec::new();
     for batch in paths.chunks(MAX_READ_BATCH) {
-        let data: Vec<_> = batch.iter().map(|path| (path.clone(), What::Data)).collect();
+        let data: Vec<_> = batch.iter().map(|path| (path.clone(), QueryKind::Data)).collect();
         let replies = read_nodes(store, &data, &mut revision, deadline).await?;
         for (path, node) in batch.iter().zip(replies.results) {
             // The client may have left since its parent node was listed.
@@ -112,17 +113,17 @@ async fn read(
 
 async fn read_nodes(
     store: &dyn lockservice::Service,
-    what: &[(NodePath, What)],
+    what: &[(NodePath, QueryKind)],
     revision: &mut Revision,
     deadline: Time,
-) -> Result<Answers, lockservice::Error> {
-    let question = |(path, what): &(NodePath, What)| Question {
+) -> Result<QueryResults, lockservice::Error> {
+    let to_query = |(path, what): &(NodePath, QueryKind)| Query {
         path: path.clone(),
         what: *what,
         version: None,
     };
-    let questions: Vec<Question> = what.iter().map(question).collect();
-    let replies = store.read(&questions, *revision, deadline).await?;
+    let queries: Vec<Query> = what.iter().map(to_query).collect();
+    let replies = store.read(&queries, *revision, deadline).await?;
     *revision = replies.revision;
     Ok(replies)
 }

@@ -58,7 +58,7 @@ impl Frontend for FuseFrontend {
     }
 
     async fn switch_to(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
-        self.mount.go_on(next).await
+        self.mount.replace_fs(next).await
     }
 
     fn replace_connection(&self, next: Connection) -> Option<Connection> {

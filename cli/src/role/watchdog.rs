@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fuse::watchdog::{Pulse, clock};
+use fuse::watchdog::{HeartbeatSender, clock};
 use lockservice::{Clerk, Locks as _};
 use world::{Task, World};
 
@@ -22,7 +22,7 @@ async fn supervise(world: World, clerk: Arc<Clerk>, connection: u32) {
                 return tracing::warn!(%error, "cannot start the watchdog; the mount runs without one");
             }
         };
-        send_heartbeats(&world, &clerk, &process.pulse).await;
+        send_heartbeats(&world, &clerk, &process.heartbeats).await;
         if !process.was_killed() {
             // The watchdog has logged why it exited, and a new one would exit for the same reason.
             return tracing::warn!(connection, "the watchdog exited; the mount runs without one");
@@ -32,8 +32,8 @@ async fn supervise(world: World, clerk: Arc<Clerk>, connection: u32) {
 }
 
 /// Sends heartbeats until the watchdog closes its pipe.
-async fn send_heartbeats(world: &World, clerk: &Clerk, pulse: &Pulse) {
-    while pulse.beat(heartbeat_deadline(world, clerk)).is_ok() {
+async fn send_heartbeats(world: &World, clerk: &Clerk, sender: &HeartbeatSender) {
+    while sender.send(heartbeat_deadline(world, clerk)).is_ok() {
         world.clock.sleep(clerk.lease() / 10).await;
     }
 }

@@ -6,9 +6,9 @@ use std::{sync::Arc, time::Duration};
 use client::Connection;
 use fs::Fs;
 use lockservice::Registry;
-use mapreduce::Programs;
+use mapreduce::JobRegistry;
 use serde_json::json;
-use wire::{NodeId, Role, Serving};
+use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
 
 use crate::{
@@ -24,7 +24,7 @@ const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 /// A running worker.
 pub(crate) struct Worker {
     world: World,
-    serving: Serving,
+    serving: ServerHandle,
     worker: Arc<mapreduce::Worker>,
     /// `None` if the worker shares the file system of this process's mount.
     connection: Option<Connection>,
@@ -37,7 +37,7 @@ impl Worker {
         world: &World,
         config: &config::Worker,
         access: &Access,
-        programs: Programs,
+        programs: JobRegistry,
         (exposed, timeout): (bool, Duration),
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
@@ -65,7 +65,7 @@ impl Worker {
         exposed: bool,
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
-        let settings = (Programs::shipped(), exposed);
+        let settings = (JobRegistry::builtin(), exposed);
         let (worker, serving) = serve(world, config, access, client, settings).await?;
         Ok(Self { world: world.clone(), serving, worker, connection: None, _lock: lock })
     }
@@ -74,7 +74,7 @@ impl Worker {
     /// only its running tasks.
     pub(crate) async fn failed(&self) -> Failure {
         match &self.connection {
-            Some(connection) => drop(connection.fs().over().await),
+            Some(connection) => drop(connection.fs().wait_until_failed().await),
             None => std::future::pending().await,
         }
         Failure::new(
@@ -85,7 +85,7 @@ impl Worker {
 
     /// Waits until hung user code holds so many threads that the process should be restarted.
     pub(crate) async fn too_many_hung_tasks(&self) -> Failure {
-        self.worker.clogged().await;
+        self.worker.wait_for_hung_threads().await;
         Failure::new(
             Kind::Failed,
             "too many job functions never return, and only exiting frees their memory: the \
@@ -109,8 +109,8 @@ async fn serve(
     config: &config::Worker,
     access: &Access,
     (fs, registry): (Arc<Fs>, &Registry),
-    (programs, exposed): (Programs, bool),
-) -> Outcome<(Arc<mapreduce::Worker>, Serving)> {
+    (programs, exposed): (JobRegistry, bool),
+) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle)> {
     let Some(listen) = config.client.workers.iter().find(|peer| peer.node == config.node) else {
         return Err(Failure::usage(format!(
             "worker {} is not listed in client.workers of its configuration",
@@ -146,7 +146,7 @@ async fn serve(
 /// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so
 /// nothing in the cache may be written back.
 async fn abort_after_crash(world: World, worker: Arc<mapreduce::Worker>) {
-    worker.damaged().await;
+    worker.wait_for_crash().await;
     worker.leave();
     tracing::error!(
         "user code crashed with a signal: the worker is aborting and must be restarted"

@@ -11,14 +11,14 @@ use std::{
 };
 
 use ::fs::layout::{
-    geometry::{INODE, InodeNo, SUPERBLOCK},
+    geometry::{INODE_BYTES, InodeNo, SUPERBLOCK},
     inode::Inode,
 };
 use blockstore::{
     Durability, Fence, VirtualDisk,
-    bulk::Lines,
     client::{Client, ClientConfig},
-    map::{MapClient, MapWire},
+    map::{MapClient, RemoteMap},
+    protocol::bulk::ConnectionPool,
 };
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{Address, World};
@@ -50,8 +50,9 @@ fn assert_fails(output: &Output, words: &[&str]) {
 fn stored(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let files = [dir.to_owned(), dir.join("extents")].map(|dir| fs::read_dir(dir).unwrap());
     let files = files.into_iter().flatten().map(|entry| entry.unwrap().path());
-    let sum =
-        |file: PathBuf| Some((file.clone(), blockstore::message::checksum(&fs::read(file).ok()?)));
+    let sum = |file: PathBuf| {
+        Some((file.clone(), blockstore::protocol::message::checksum(&fs::read(file).ok()?)))
+    };
     files.filter_map(sum).collect()
 }
 
@@ -190,13 +191,14 @@ fn format_without_superblock(roles: &Roles, grant: u64) {
         let world = World::real();
         let me = Identity::new(ClusterId(CLUSTER_ID), NodeId(99), Role::Tool);
         let address = Address::Unix(roles.cluster.path("coordinator.sock"));
-        let map = Arc::new(MapWire::new(&world, me, &address));
+        let map = Arc::new(RemoteMap::new(&world, me, &address));
         let map = MapClient::new(&world, vec![(COORDINATOR, map)]);
-        let (lines, config) = (Arc::new(Lines::new(&world, me)), ClientConfig::new(Fence(1 << 40)));
-        let disk: Arc<dyn VirtualDisk> = Client::open(&world, map, lines, config).await.unwrap();
+        let (pool, config) =
+            (Arc::new(ConnectionPool::new(&world, me)), ClientConfig::new(Fence(1 << 40)));
+        let disk: Arc<dyn VirtualDisk> = Client::open(&world, map, pool, config).await.unwrap();
         let owner = ::fs::mkfs::Root { uid: 0, gid: 0, mode: 0o755 };
         ::fs::mkfs::format(&world, &disk, owner).await.unwrap();
-        let block = disk.read(InodeNo::ROOT.address(), INODE).await.unwrap();
+        let block = disk.read(InodeNo::ROOT.address(), INODE_BYTES).await.unwrap();
         let mut root = Inode::decode(&block).unwrap().unwrap();
         root.version.grant = grant;
         for (at, bytes) in

@@ -1,6 +1,6 @@
 //! `plumeria mr ls`, `status`, `kill`, `logs` and `history`: query the workers about jobs.
 
-use mapreduce::{Known, Peers, Place};
+use mapreduce::{JobInfo, Peers, Place};
 use serde_json::json;
 use world::World;
 
@@ -27,7 +27,7 @@ impl Workers {
         Ok(Self { peers, addresses })
     }
 
-    async fn find(&self, name: &JobName) -> Outcome<Known> {
+    async fn find(&self, name: &JobName) -> Outcome<JobInfo> {
         mapreduce::find(&self.peers, &self.addresses, &name.job).await.map_err(failure)
     }
 }
@@ -69,7 +69,7 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
     let mut jobs = jobs.map_err(failure)?;
     // Newest first.
     jobs.sort_by_key(|job| job.age);
-    let row = |job: &Known| {
+    let row = |job: &JobInfo| {
         let progress = &job.view.progress;
         let mut row = vec![
             format!("{:016x}", job.id),
@@ -89,7 +89,7 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
     let mut header = vec!["job", "name", "phase", "maps", "reduces", "read", "time", "output"];
     header.extend(finished.then_some("failure reason"));
     output.table(&header, jobs.iter().map(row).collect());
-    let value = |job: &Known| {
+    let value = |job: &JobInfo| {
         json!({
             "job": format!("{:016x}", job.id),
             "over": job.over,
@@ -101,7 +101,7 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
     Ok(())
 }
 
-fn status(job: &Known, output: Output) {
+fn status(job: &JobInfo, output: Output) {
     let view = &job.view;
     let progress = &view.progress;
     output.heading(&format!("{:016x} {} ({})", job.id, view.name, phase(progress.phase)));
@@ -144,10 +144,10 @@ fn status(job: &Known, output: Output) {
         output.line(&format!("worker {}: {}", lost.worker, lost.reason()));
     }
     for worker in &view.aside {
-        output.line(&format!("worker {worker}: {}", mapreduce::SET_ASIDE));
+        output.line(&format!("worker {worker}: {}", mapreduce::EXCLUDED_WORKER_REASON));
     }
     for skip in &view.skips {
-        output.line(&format!("{} skipped {}: {}", skip.task, skip.what(), skip.reason));
+        output.line(&format!("{} skipped {}: {}", skip.task, skip.describe(), skip.reason));
     }
     for (group, name, value) in view.counters.iter() {
         output.line(&format!("  {group}: {name}={value}"));

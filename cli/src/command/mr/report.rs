@@ -95,7 +95,7 @@ pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: 
         path.display(),
     ));
     for skip in &summary.skips {
-        output.line(&format!("{} skipped {}: {}", skip.task, skip.what(), skip.reason));
+        output.line(&format!("{} skipped {}: {}", skip.task, skip.describe(), skip.reason));
     }
     let mut groups = Map::new();
     for (group, name, value) in counters.iter() {

@@ -9,7 +9,8 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
-    JobSpec, Page, Place, Program, Programs, Rule, Submission, Summary, Upload, User, Watch, Worker,
+    JobRegistry, JobSpec, Place, Program, Rule, StatusPage, Submission, Summary, Upload, User,
+    Watch, Worker,
 };
 use world::World;
 
@@ -55,7 +56,7 @@ pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Out
         Job::Sort { record_bytes: Some(bytes), .. } => Rule::Fixed(*bytes),
         _ => Rule::Lines,
     };
-    let programs = Programs::shipped();
+    let programs = JobRegistry::builtin();
     let native_job = NativeJob { name: name.to_owned(), arguments, programs, local_workers: None };
     run_native(world, native_job, (native, records), (timeout, output)).await
 }
@@ -64,7 +65,7 @@ pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Out
 pub(crate) struct NativeJob {
     pub(crate) name: String,
     pub(crate) arguments: Vec<String>,
-    pub(crate) programs: Programs,
+    pub(crate) programs: JobRegistry,
     /// The number of workers to start in this process; `None` uses the cluster's workers.
     pub(crate) local_workers: Option<u32>,
 }
@@ -76,9 +77,9 @@ pub(crate) async fn run_custom(
     native: &JobOptions,
     options: (Duration, Output),
 ) -> Outcome {
-    let job_result = native_job.programs.make(&native_job.name, &native_job.arguments);
+    let job_result = native_job.programs.build(&native_job.name, &native_job.arguments);
     let job = job_result.map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
-    let records = job.rule().unwrap_or(Rule::Lines);
+    let records = job.record_format().unwrap_or(Rule::Lines);
     run_native(world, native_job, (native, records), options).await
 }
 
@@ -160,7 +161,7 @@ pub(super) async fn submit(
         None => None,
         Some(port) => {
             let address = world::Address::Tcp((std::net::Ipv4Addr::LOCALHOST, port).into());
-            let page = Page::serve(world, &address, &watch).await;
+            let page = StatusPage::serve(world, &address, &watch).await;
             let page = page.or_fail(Kind::Failed, || "cannot serve the status page".into())?;
             output.line(&format!("status page: {}", page.url()));
             Some(page)
@@ -275,9 +276,10 @@ async fn on_cluster(
     let mut workers = Vec::new();
     if let Some(count) = local_workers {
         let programs = submission.programs.clone();
-        workers = mapreduce::crew(world, &job_cluster, (&scratch.0, count), programs)
-            .await
-            .or_fail(Kind::Failed, || "cannot start workers".into())?;
+        workers =
+            mapreduce::start_local_workers(world, &job_cluster, (&scratch.0, count), programs)
+                .await
+                .or_fail(Kind::Failed, || "cannot start workers".into())?;
         addresses = workers.iter().map(|worker| worker.place().clone()).collect();
     }
     let mut job =
@@ -286,7 +288,7 @@ async fn on_cluster(
         biased;
         // Do not close the file system: the crash may have corrupted its cache.
         () = any_crashed(&workers) => return Err(crash_failure(world, watch, job).await),
-        result = &mut job => mapreduce::end_of_crew(result, &workers, watch),
+        result = &mut job => mapreduce::check_local_workers(result, &workers, watch),
     };
     drop(workers);
     connection.close(world, timeout).await?;
@@ -295,7 +297,8 @@ async fn on_cluster(
 
 /// Waits until user code has crashed with a signal on one of this process's workers.
 async fn any_crashed(workers: &[Arc<Worker>]) {
-    let mut all: FuturesUnordered<_> = workers.iter().map(|worker| worker.damaged()).collect();
+    let mut all: FuturesUnordered<_> =
+        workers.iter().map(|worker| worker.wait_for_crash()).collect();
     if all.next().await.is_none() {
         std::future::pending::<()>().await;
     }
@@ -335,7 +338,8 @@ struct Scratch(PathBuf);
 
 impl Scratch {
     fn new(world: &World) -> Self {
-        let name = format!("plumeria-mr-{}-{:08x}", std::process::id(), world.dice.roll() as u32);
+        let name =
+            format!("plumeria-mr-{}-{:08x}", std::process::id(), world.rng().next_u64() as u32);
         Self(std::env::temp_dir().join(name))
     }
 }

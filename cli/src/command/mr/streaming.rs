@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use mapreduce::{Programs, Shipped, Submission, streaming_options, upload_path};
+use mapreduce::{JobRegistry, ShippedFile, Submission, streaming_options, upload_path};
 use world::World;
 
 use super::{
@@ -58,7 +58,7 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
             uploads.push(run::upload(&file.path, &file.name)?);
             upload_path(&paths.output, &file.name)
         };
-        shipped.push(Shipped { path, name: file.name.clone(), archive: file.archive });
+        shipped.push(ShippedFile { path, name: file.name.clone(), archive: file.archive });
     }
     let cluster = options.cluster.clone();
     let target = if options.local {
@@ -67,10 +67,10 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         Target::Cluster { cluster: cluster.map(Into::into).or(paths.source), local_workers: None }
     };
     let (verbose, page) = (options.verbose, options.page);
-    let mut spec = options.with(paths.inputs, paths.output, shipped);
+    let mut spec = options.into_spec(paths.inputs, paths.output, shipped);
     spec.mountpoint = paths.mountpoint;
     let name = spec.name.clone();
-    let submission = Submission { spec, uploads, programs: Programs::shipped() };
+    let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
     let monitoring = Monitoring { page, timeout, output };
     let summary = run::submit(world, target, submission, monitoring).await?;
     report::counters(&summary, output);
