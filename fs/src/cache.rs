@@ -2,4 +2,4 @@
 //! and its eviction are in `state::cache`.
 
 pub(crate) mod load;
-pub(crate) mod prefetch;
+mod prefetch;

@@ -3,6 +3,6 @@
 
 mod advisory;
 mod invalidate;
-pub(crate) mod open_files;
+mod open_files;
 mod reconnect;
-pub(crate) mod revoke;
+mod revoke;

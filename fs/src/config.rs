@@ -1,21 +1,23 @@
-//! What a mount can be told, and the numbers that it tells.
+//! The configuration and the statistics of a mount.
 
 use std::time::Duration;
 
-/// How a mount shall behave.
+/// The configuration of a mount.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The hard cap of the cache: file pages and metadata, clean and dirty.
+    /// The capacity of the cache: file pages and metadata, clean and dirty.
     pub cache_bytes: u64,
-    /// A change of metadata is in the log on the disk after this long.
+    /// The interval between journal commits, which bounds how long a metadata change stays
+    /// volatile.
     pub log_push_after: Duration,
-    /// Written data is on the disk after this long.
+    /// The age at which dirty file data is written back and committed metadata is checkpointed.
     pub data_push_after: Duration,
-    /// How long an operation waits for other mounts or the disk before it fails.
+    /// The operation timeout: how long a call waits for other mounts or the disk before it fails.
     pub patience: Duration,
-    /// At most this long may the kernel keep names and attributes without asking.
+    /// The longest time for which the kernel may cache names and attributes.
     pub keep_at_most: Duration,
-    /// How long a process that locks, changes and unlocks a file in a tight loop goes before others who wait for that lock.
+    /// How long a process that locks, changes and unlocks a file in a tight loop keeps the advisory
+    /// lock ahead of other waiters.
     pub lock_turn: Duration,
     /// Refuse every change.
     pub read_only: bool,
@@ -35,23 +37,23 @@ impl Default for Config {
     }
 }
 
-/// Numbers of a mount, for `plumeria status` and tests.
+/// The statistics of a mount, as shown by `plumeria status`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Stats {
-    /// Written bytes that are not on the disk yet.
+    /// Bytes of file data that await write-back.
     pub dirty_bytes: u64,
-    /// Changed metadata bytes that are not in place yet (most are in the log already).
+    /// Bytes of metadata that await a checkpoint. Most of them are already committed.
     pub dirty_metadata: u64,
     /// Bytes of the cache in use, dirty ones included.
     pub cached_bytes: u64,
-    /// Operations done.
+    /// Completed transactions.
     pub operations: u64,
-    /// Operations that had to wait for a lock or the disk.
+    /// Attempts that had to wait for a lock or the disk.
     pub waits: u64,
-    /// Pushes of the log.
+    /// Journal commits.
     pub pushes: u64,
     /// Revocations served.
     pub revocations: u64,
-    /// Messages on the lock plane, renewals not counted.
+    /// Messages exchanged with the lock service, excluding lease renewals.
     pub lock_messages: u64,
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with a file operation, and the errno of each. This is the one table.
+//! The errors of file operations, and the errno of each.
 
 /// An error of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -6,31 +6,32 @@ pub enum Error {
     /// No such name.
     #[error("no such file or directory")]
     NotFound,
-    /// The name is taken.
+    /// The name already exists.
     #[error("file exists")]
     Exists,
     /// A directory was needed.
     #[error("not a directory")]
     NotDirectory,
-    /// A directory cannot be used so.
+    /// The operation is not possible on a directory.
     #[error("is a directory")]
     IsDirectory,
     /// The directory has entries.
     #[error("directory not empty")]
     NotEmpty,
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     #[error("invalid argument")]
     Invalid,
     /// More than 255 bytes in a name, or 4095 in a symbolic link.
     #[error("file name too long")]
     NameTooLong,
-    /// Hard links of a directory, and the like.
+    /// The operation is not allowed, such as a hard link to a directory or a change to an immutable
+    /// file.
     #[error("operation not permitted")]
     NotPermitted,
-    /// No more links.
+    /// The link count is at its maximum.
     #[error("too many links")]
     TooManyLinks,
-    /// Larger than a file can be.
+    /// The file would exceed the maximum size.
     #[error("file too large")]
     TooLarge,
     /// No space on the block servers, or no free inode.
@@ -39,8 +40,8 @@ pub enum Error {
     /// The mount is read-only.
     #[error("the mount is read-only")]
     ReadOnly,
-    /// The inode is gone.
-    #[error("the file is gone")]
+    /// The inode was freed.
+    #[error("the file no longer exists")]
     Stale,
     /// No such extended attribute.
     #[error("no such attribute")]
@@ -48,25 +49,25 @@ pub enum Error {
     /// An extended attribute of more than 64 KiB.
     #[error("argument list too long")]
     TooBig,
-    /// No data, or no file, from that offset on.
-    #[error("no such place in the file")]
+    /// `SEEK_DATA` found no data, or the offset is past the end of the file.
+    #[error("no data at or after this offset")]
     NoSuchPlace,
-    /// Not possible on this file system.
+    /// The file system does not support the operation.
     #[error("not supported")]
     NotSupported,
-    /// Somebody did not answer before the deadline.
-    #[error("input/output error: {0} did not answer before the deadline")]
+    /// A timeout. The text names what the call was waiting for.
+    #[error("input/output error: timed out waiting for {0}")]
     Late(&'static str),
-    /// The session's lease is lost: everything fails until the file system is mounted again.
-    #[error("the lease is lost: unmount and mount again")]
+    /// The session's lease has expired. Every call fails until the file system is mounted again.
+    #[error("the lease has expired: unmount and mount again")]
     Expired,
     /// The file system was closed.
     #[error("the file system is closed")]
     Closed,
-    /// Bytes on the disk that make no sense.
+    /// A structure on the disk is corrupt.
     #[error("damaged: {0}; run fsck")]
     Damaged(String),
-    /// The volume has no file system, or one of another format.
+    /// The volume has no file system, or one that this program cannot use.
     #[error("{0}")]
     Format(String),
     /// The virtual disk failed.
@@ -84,12 +85,24 @@ impl From<crate::layout::Damaged> for Error {
 }
 
 impl Error {
-    /// Whether more space would help.
-    pub(crate) const fn lacks_space(&self) -> bool {
+    /// Whether a retry may succeed. A full disk counts, because files may be deleted.
+    pub(crate) const fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Disk(
+                blockstore::Error::Stalled { .. }
+                    | blockstore::Error::Unreachable
+                    | blockstore::Error::NoSpace
+            )
+        )
+    }
+
+    /// Whether the error is caused by a full disk.
+    pub(crate) const fn is_no_space(&self) -> bool {
         matches!(self, Self::NoSpace | Self::Disk(blockstore::Error::NoSpace))
     }
 
-    /// The number that the kernel understands.
+    /// The errno for the kernel.
     #[must_use]
     pub const fn errno(&self) -> i32 {
         match self {

@@ -90,7 +90,7 @@ impl Fs {
         }
     }
 
-    /// Enables `wanted` on the volume, for good. Operations do this themselves at the first use.
+    /// Enables `wanted` on the volume permanently. Operations do this themselves at the first use.
     /// Afterwards, programs that do not know the features refuse the volume.
     ///
     /// # Errors
@@ -100,23 +100,23 @@ impl Fs {
         if !Features::KNOWN.contains(wanted) {
             return Err(Error::Invalid);
         }
-        if self.log().is_none() {
+        if self.journal.get().is_none() {
             return Err(Error::ReadOnly);
         }
-        let fs = self.me.upgrade().ok_or(Error::Closed)?;
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
         let (sender, receiver) = oneshot::channel();
         // A task of its own: the locks must not be released while a superblock write is in flight,
         // even if the caller is interrupted.
         self.world.spawn("enable features", async move {
             let _ = sender.send(fs.enable_under_locks(wanted).await);
         });
-        let deadline = self.world.clock.now() + self.config.patience;
+        let deadline = self.new_deadline();
         let result = async { receiver.await.unwrap_or(Err(Error::Closed)) };
-        self.in_time(deadline, "the superblock update", result).await
+        self.with_deadline(deadline, "the superblock update", result).await
     }
 
     async fn enable_under_locks(&self, wanted: Features) -> Result<(), Error> {
-        let _serialized = self.enabling.lock().await;
+        let _guard = self.mutexes.superblock.lock().await;
         if self.features.lock().contains(wanted) {
             return Ok(());
         }
@@ -204,6 +204,6 @@ impl Fs {
         features: Features,
     ) -> Result<(), Error> {
         let sector = Bytes::copy_from_slice(&superblock::updated(page, format, features)?);
-        self.insist(|| self.disk.write(SUPERBLOCK, vec![sector.clone()], Durability::Now)).await
+        self.retry_io(|| self.disk.write(SUPERBLOCK, vec![sector.clone()], Durability::Now)).await
     }
 }

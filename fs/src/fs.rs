@@ -1,7 +1,8 @@
-//! The mount: what it is made of, how it starts and ends. The operations are in `op`.
+//! The [`Fs`] type and its life cycle: start, close and failure. The other modules add methods to
+//! it by role.
 
 use std::{
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -11,61 +12,52 @@ use parking_lot::{Mutex, RwLock};
 use world::World;
 
 use crate::{
-    background::{Cut, Signals},
     config::{Config, Stats},
     error::Error,
-    journal::Journal,
+    journal::{Journal, Trim},
     kernel::KernelCache,
     layout::{features::Features, geometry::log_lock},
     mkfs,
-    ops::statfs::Census,
-    remount::Switches,
     state::State,
+    sync::{Mutexes, Signals},
 };
 
-/// How long a mount that closes tries to give back the space that it was granted.
-const RETURN: Duration = Duration::from_secs(1);
+/// How long a closing mount tries to return its space grant.
+const RETURN_GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A mounted file system.
 ///
-/// How to start one: [`Fs::new`], then give it to the clerk as its [`lockservice::Holder`] (and a
-/// [`crate::Recovery`] as its recoverer), then [`Fs::start`].
+/// To start one, call [`Fs::new`], register the result with the clerk as its
+/// [`lockservice::Holder`] (and a [`crate::Recovery`] as its recoverer), then call [`Fs::start`].
+///
+/// Besides the errors that it lists, any operation can fail with [`Error::Late`],
+/// [`Error::Expired`], [`Error::Closed`], [`Error::Damaged`], or an error of the disk or the lock
+/// service. The documentation calls these the *general errors*.
 pub struct Fs {
     pub(crate) world: World,
     pub(crate) disk: Arc<dyn VirtualDisk>,
     pub(crate) locks: Arc<dyn Locks>,
     pub(crate) config: Config,
-    /// Never held across an await.
+    /// Never held across an await. [`crate::sync`] documents the lock order.
     pub(crate) state: Mutex<State>,
+    pub(crate) mutexes: Mutexes,
     pub(crate) signals: Arc<Signals>,
+    /// The kernel's caches, if the file system is mounted through the kernel.
     pub(crate) kernel: RwLock<Option<Arc<dyn KernelCache>>>,
-    /// Tasks of this mount keep it alive while they work, not while they wait.
-    pub(crate) me: Weak<Self>,
-    /// One segment of inodes is taken at a time. What is shared there is given up for it, and written back, for which
-    /// a segment of runs may be needed.
-    pub(crate) taking_inodes: tokio::sync::Mutex<()>,
-    /// One segment of runs is taken at a time.
-    pub(crate) taking_space: tokio::sync::Mutex<()>,
-    /// One asks for space at a time.
-    pub(crate) asking: tokio::sync::Mutex<()>,
-    /// Held by a push; and by who takes what was pushed, for a moment.
-    pub(crate) log_turn: tokio::sync::Mutex<()>,
-    /// Orphans are freed by one at a time.
-    pub(crate) reaping: tokio::sync::Mutex<()>,
-    /// One write-out of metadata at a time. Taken before `log_turn`.
-    pub(crate) home_turn: tokio::sync::Mutex<()>,
-    /// One counts inodes at a time.
-    pub(crate) census: tokio::sync::Mutex<Census>,
-    /// The features that the superblock had when it was last read. May be locked under `state`.
+    /// For spawning tasks. They keep the file system alive while they work, not while they idle.
+    pub(crate) weak_self: Weak<Self>,
+    /// The volume's features as of the last read of the superblock.
     pub(crate) features: Mutex<Features>,
-    /// Serializes this mount's superblock updates.
-    pub(crate) enabling: tokio::sync::Mutex<()>,
-    pub(crate) log: OnceLock<Arc<Journal>>,
-    pub(crate) switches: Switches,
+    /// Unset while the mount is read-only.
+    pub(crate) journal: OnceLock<Journal>,
+    /// Whether reads update access times.
+    pub(crate) updates_atime: AtomicBool,
+    /// Whether a mount that started read-only may claim a journal at its first change.
+    pub(crate) may_upgrade: AtomicBool,
 }
 
 impl Fs {
-    /// A file system that was not started yet; touches neither disk nor locks.
+    /// Creates a file system that is not started yet. Uses neither the disk nor the locks.
     #[must_use]
     pub fn new(
         world: World,
@@ -73,160 +65,147 @@ impl Fs {
         locks: Arc<dyn Locks>,
         config: Config,
     ) -> Arc<Self> {
-        Arc::new_cyclic(|me| Self {
+        Arc::new_cyclic(|weak_self| Self {
             world,
             disk,
             locks,
             config,
             state: Mutex::new(State::new()),
+            mutexes: Mutexes::default(),
             signals: Arc::default(),
             kernel: RwLock::new(None),
-            me: Weak::clone(me),
-            taking_inodes: tokio::sync::Mutex::default(),
-            taking_space: tokio::sync::Mutex::default(),
-            asking: tokio::sync::Mutex::default(),
-            log_turn: tokio::sync::Mutex::default(),
-            reaping: tokio::sync::Mutex::default(),
-            home_turn: tokio::sync::Mutex::default(),
-            census: tokio::sync::Mutex::default(),
+            weak_self: Weak::clone(weak_self),
             features: Mutex::default(),
-            enabling: tokio::sync::Mutex::default(),
-            log: OnceLock::new(),
-            switches: Switches::default(),
+            journal: OnceLock::new(),
+            updates_atime: AtomicBool::new(true),
+            may_upgrade: AtomicBool::new(false),
         })
     }
 
-    /// Reads the superblock, takes a log and starts the background work. The clerk must know this
-    /// holder by now.
+    /// Reads the superblock, claims a journal slot and starts the background tasks. The file system
+    /// must already be registered with the clerk.
     ///
     /// # Errors
-    /// If the volume has no file system of a known format or has unknown features, all logs are
-    /// taken, or disk or locks fail.
+    /// If the volume is unformatted or has an unknown format or feature, all journal slots are in
+    /// use, or the disk or the lock service fails.
     pub async fn start(self: &Arc<Self>) -> Result<(), Error> {
         let superblock = mkfs::superblock(&self.disk).await?;
         self.state.lock().hash_key = superblock.hash_key;
         if self.config.read_only {
             self.check_features(false).await?;
         } else {
-            let log = self.take_log(superblock.log_slots).await?;
-            // A second start would be a mistake of the caller; the first log stays.
-            let _ = self.log.set(Arc::new(log));
+            self.claim_journal(superblock.log_slots).await?;
         }
-        self.start_write_out();
+        self.start_background_tasks();
         Ok(())
     }
 
-    /// Checks that the features allow writing, and takes the first free log slot.
-    pub(crate) async fn take_log(&self, slots: u32) -> Result<Journal, Error> {
+    /// Checks that the features allow writing, and starts a journal in the first free slot.
+    pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
         self.check_features(true).await?;
         for slot in 0..slots {
             let span = Span::one(log_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
                 let disk = Arc::clone(&self.disk);
-                return Journal::start(disk, self.locks.session(), slot).await;
+                let journal = Journal::start(disk, self.locks.session(), slot).await?;
+                // If the caller starts the file system twice, the first journal stays in use.
+                let _ = self.journal.set(journal);
+                return Ok(());
             }
         }
-        Err(Error::Format(format!("all {slots} logs are in use: unmount somewhere else first")))
+        Err(Error::Format(format!(
+            "all {slots} journal slots are in use: unmount another client first"
+        )))
     }
 
-    pub(crate) fn log(&self) -> Option<Arc<Journal>> {
-        self.log.get().cloned()
-    }
-
-    /// Lets the file system tell the kernel what to forget. Without one nothing is told.
+    /// Sets the kernel caches to invalidate when a lock is revoked.
     pub fn attach_kernel(&self, kernel: Arc<dyn KernelCache>) {
         *self.kernel.write() = Some(kernel);
     }
 
-    /// Writes everything out, stops the background work and gives the locks up, the session
-    /// included. Operations called afterwards fail.
+    /// Flushes everything, stops the background tasks, and closes the session with all its locks.
+    /// Later operations fail.
     ///
     /// # Errors
     /// If something could not be written.
     pub async fn close(&self) -> Result<(), Error> {
         {
             let mut state = self.state.lock();
-            if let Some(error) = &state.dead {
-                let nothing_is_lost = *error == Error::Closed || state.spare;
-                return if nothing_is_lost { Ok(()) } else { Err(error.clone()) };
+            if let Err(error) = state.status.check() {
+                let nothing_is_lost = error == Error::Closed || state.status.can_reconnect();
+                return if nothing_is_lost { Ok(()) } else { Err(error) };
             }
-            // Handles that are still open here end with the mount.
-            let nameless = std::mem::take(&mut state.nameless);
-            state.opens.clear();
-            state.orphans.extend(nameless);
+            state.open_files.close_all();
+            state.reclaim.on_close_all();
         }
-        if let Err(error) = self.reap_once().await {
-            tracing::warn!(%error, "orphans are left to the next mount");
+        if let Err(error) = self.reclaim().await {
+            tracing::warn!(%error, "cannot free deleted files; the next mount will free them");
         }
         {
-            // What is being freed right now needs locks, and those that it lost it cannot have back
-            // once all of them are on their way out.
-            let _idle = self.reaping.lock().await;
-            self.state.lock().closing = true;
+            // A running reclaim may need to acquire locks, which fails once the mount is closing.
+            let _idle = self.mutexes.reclaim.lock().await;
+            self.state.lock().status.begin_close();
         }
-        let flushed = self.write_out_all().await;
-        if flushed.is_ok() && self.state.lock().granted {
-            // If nobody answers, the map takes it back from who does not ask again.
+        let flushed = self.flush_all().await;
+        if flushed.is_ok() && self.state.lock().credit.has_grant() {
+            // If this times out, the volume map expires the grant because it is not renewed.
             let returned = self.disk.reserve(SpaceAsk::default());
-            let _ = self.world.until(self.world.clock.now() + RETURN, returned).await;
+            let _ = self.world.until(self.world.clock.now() + RETURN_GRANT_TIMEOUT, returned).await;
         }
         let closed = self.locks.close().await;
-        self.state.lock().dead.get_or_insert(Error::Closed);
-        self.signals.settled.notify_waiters();
+        self.state.lock().status.finish_close();
+        self.signals.state_changed.notify_waiters();
         flushed?;
         Ok(closed?)
     }
 
-    async fn write_out_all(&self) -> Result<(), Error> {
+    async fn flush_all(&self) -> Result<(), Error> {
         self.sync().await?;
-        self.write_home(Cut::Now).await
+        self.checkpoint(Trim::Now).await
     }
 
-    /// From now on every call fails with `error`: what is cached is dropped, here and in the
-    /// kernel. Said once.
+    /// Makes every call fail with `error` from now on, and drops the caches of the mount and the
+    /// kernel. Only the first failure has an effect.
     pub(crate) fn fail(&self, error: Error) {
         {
             let mut state = self.state.lock();
-            if state.dead.is_some() {
+            if state.status.is_stopped() {
                 return;
             }
-            let lost = state.dirty_bytes + state.changed_bytes;
-            let told = error.to_string();
+            let lost_bytes = state.cache.dirty_bytes() + state.journal.uncommitted_bytes();
+            let reason = error.to_string();
             state.fail(error);
-            if state.spare {
+            if state.status.can_reconnect() {
                 tracing::warn!(
-                    error = told,
-                    "the file system fails until this mount has joined again"
+                    error = reason,
+                    "file system is unavailable until the mount reconnects"
                 );
             } else {
                 tracing::error!(
-                    error = told,
-                    lost_bytes = lost,
-                    "the file system fails from now on: unmount and mount again"
+                    error = reason,
+                    lost_bytes,
+                    "file system failed permanently: unmount and mount again"
                 );
             }
         }
-        self.signals.settled.notify_waiters();
+        self.signals.state_changed.notify_waiters();
         let kernel = self.kernel.read().clone();
         if let Some(kernel) = kernel {
-            self.world.spawn("drop the kernel's cache", async move { kernel.drop_all().await });
+            self.world.spawn("invalidate kernel cache", async move { kernel.drop_all().await });
         }
     }
 
-    /// Numbers for status and tests.
+    /// The mount's current statistics.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let state = self.state.lock();
         Stats {
-            dirty_bytes: state.dirty_bytes,
-            dirty_metadata: state.changed_bytes
-                + state.home.bytes()
-                + state.homing.bytes()
-                + state.inline.bytes(),
+            dirty_bytes: state.cache.dirty_bytes(),
+            dirty_metadata: state.journal.dirty_bytes(),
             cached_bytes: state.memory(),
             operations: state.counters.operations,
             waits: state.counters.waits,
-            pushes: state.counters.pushes,
+            pushes: state.counters.commits,
             revocations: state.counters.revocations,
             lock_messages: self.locks.messages(),
         }

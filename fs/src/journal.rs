@@ -1,8 +1,27 @@
-//! The journal of a mount.
+//! The write-ahead journal of a mount.
+//!
+//! [`Journal`] is the ring of records on the virtual disk. A *commit* makes all metadata changes
+//! durable as one record. A *checkpoint* later writes the changed blocks to their final addresses,
+//! and a *trim* drops the records that are no longer needed. When a mount dies, another one replays
+//! its journal with [`crate::Recovery`].
 
+mod checkpoint;
 mod commit;
 mod inline;
 pub(crate) mod recover;
 pub(crate) mod ring;
 
 pub use self::ring::{AppendError, Journal, Purpose, RING_BYTES};
+
+/// A checkpoint starts early when more than this many bytes of the journal are in use.
+pub(crate) const CHECKPOINT_THRESHOLD: u64 = RING_BYTES / 4;
+
+/// Whether a checkpoint also trims the journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Trim {
+    /// Always, because replaying the records could do harm or the journal needs the space.
+    Now,
+    /// Only if the journal is long enough to justify a write that other mounts would wait behind.
+    /// This suffices for a revocation, because replay ignores changes under a released grant.
+    IfWorthwhile,
+}

@@ -1,46 +1,33 @@
-//! What the kernel must forget when a lock goes. Who tells the kernel, and how, is not known here.
+//! The interface through which the file system invalidates the kernel's caches.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, ops::kind_of, types::Kind};
+use crate::layout::geometry::InodeNo;
 
-/// How long reads and writes may be held back while the kernel forgets. One that waits for much longer waits for a lock.
+/// The longest time for which reads and writes are paused during an invalidation. A request that
+/// waits much longer is waiting for a lock.
 pub const MAX_IO_PAUSE: Duration = Duration::from_millis(10);
 
-/// Says how long a file is at the moment, if that is known. It may be cut off while the kernel forgets.
+/// Returns the current size of a file, if it is known. The file may be truncated during an
+/// invalidation.
 pub type CurrentSize<'a> = &'a (dyn Fn() -> Option<u64> + Sync);
 
-/// The kernel's caches of one mount. Each call returns when the kernel has done it; none is made
-/// while a mutex of this room is held, and READs and WRITEs are still answered meanwhile, if late by [`MAX_IO_PAUSE`].
+/// The kernel's caches of one mount. Each method returns when the kernel has finished. The file
+/// system holds no mutex during a call and keeps serving reads and writes, delayed by at most
+/// [`MAX_IO_PAUSE`].
 #[async_trait]
 pub trait KernelCache: Send + Sync {
-    /// Forget the pages of `ino` (and, for a shared writable mapping, first write them back) and its
-    /// attributes. `size` is that of a file, if it is known: an answer to `getattr` may come too late to be
-    /// believed, and then the kernel must not go on with a size that is older than the lock.
+    /// Invalidates the pages and attributes of `ino`. Dirty pages of shared mappings are written
+    /// back first. The kernel must learn `size`, if it is known: a `getattr` reply may arrive too
+    /// late to be cached, and the kernel must not keep a size that is older than the lock.
     async fn drop_pages(&self, ino: InodeNo, size: CurrentSize<'_>);
 
-    /// Stop trusting the cached names in `directory`, present and absent. A call of `drop_pages`
-    /// for the directory follows, which drops its listing and attributes.
+    /// Invalidates the cached names in `directory`, present and absent. A call of `drop_pages` for
+    /// the directory follows, which drops its listing and attributes.
     async fn drop_names(&self, directory: InodeNo);
 
-    /// Forget everything of everything: names, attributes and pages. For many inodes at once, and
-    /// for a lost lease.
+    /// Invalidates the names, attributes and pages of all inodes, as after a lost lease.
     async fn drop_all(&self);
-}
-
-impl Fs {
-    /// What `name` in `directory` resolves to, for comparison with the kernel's cache. Unlike
-    /// [`Fs::lookup`], this locks only the directory and counts no kernel reference.
-    ///
-    /// # Errors
-    /// [`Error::NotDirectory`], [`Error::Stale`] and the general ones.
-    pub async fn resolve_name(
-        &self,
-        directory: InodeNo,
-        name: &[u8],
-    ) -> Result<Option<(InodeNo, Kind)>, Error> {
-        self.run(|tx| Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))).await
-    }
 }

@@ -1,7 +1,32 @@
-//! The `fs` room: a POSIX file system over two narrow traits, a virtual disk and a lock clerk.
+//! A POSIX file system over two traits: a virtual disk and a lock clerk.
 //!
-//! It knows inodes, directories, runs, a log per mount, and what must be written before a lock may
-//! go. It does not know sockets, FUSE, Raft, how locks are agreed on or where bytes are kept.
+//! The crate implements inodes, directories, extents, a journal for each mount, and the flushing
+//! that must precede the release of a lock. It knows nothing about sockets, FUSE, Raft or
+//! replication.
+//!
+//! # Structure
+//!
+//! `state` holds everything that a mount keeps in memory, and performs no I/O. The following
+//! modules add methods to [`Fs`] and to its transactions, by role:
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `ops` | The POSIX operations, each written as a transaction |
+//! | `txn` | Transactions, and the driver that fetches what they lack and retries them |
+//! | `cache` | Loading and prefetching from the disk |
+//! | `writeback` | Writing dirty file data to its extents |
+//! | [`journal`] | Commit, checkpoint and recovery |
+//! | `space` | Allocation, space grants and reclaim |
+//! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
+//! | `background` | The periodic tasks |
+//!
+//! # Terms for writing
+//!
+//! - *Write back*: make dirty file data durable in its extents.
+//! - *Commit*: make metadata changes durable in the journal.
+//! - *Checkpoint*: write committed blocks to their final addresses.
+//! - *Flush* a file or a span of locks: do all three, in this order. To flush *the disk* is to make
+//!   earlier writes durable.
 
 mod background;
 pub mod bug;
@@ -10,6 +35,7 @@ pub mod check;
 mod coherence;
 mod compat;
 mod config;
+mod disk;
 mod error;
 mod features;
 mod fs;
@@ -21,7 +47,9 @@ mod ops;
 pub mod path;
 mod remount;
 mod space;
+mod span;
 mod state;
+mod sync;
 mod txn;
 mod types;
 mod writeback;

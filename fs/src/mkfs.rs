@@ -1,7 +1,7 @@
-//! Formats a volume: a root directory, then the superblock that says so.
+//! Formats a volume: writes the root directory, then the superblock.
 //!
-//! A formatted volume is never formatted again. Whoever calls this makes sure that nobody else
-//! does so at the same time; who that is, is not known here.
+//! A formatted volume is never formatted again. The caller must ensure that no other client formats
+//! the volume concurrently.
 
 use std::sync::Arc;
 
@@ -21,38 +21,38 @@ use crate::{
     },
 };
 
-/// Whose the root directory is.
+/// The ownership and mode of the root directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Root {
-    /// Its owner.
+    /// The owner.
     pub uid: u32,
-    /// Its group.
+    /// The group.
     pub gid: u32,
-    /// Its permission bits.
+    /// The permission bits.
     pub mode: u32,
 }
 
-/// The superblock of the volume on `disk`.
+/// Reads the superblock of the volume on `disk`.
 ///
 /// # Errors
 /// If the volume is not formatted, or in a format that this program does not know.
 pub async fn superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Superblock, Error> {
-    find(disk).await?.ok_or_else(|| {
+    read_superblock(disk).await?.ok_or_else(|| {
         Error::Format("the volume has no file system yet: format it first".to_owned())
     })
 }
 
-/// Formats the volume on `disk`, unless it is: then it changes nothing. Returns the superblock and
-/// whether it is new.
+/// Formats the volume on `disk`, unless it is already formatted. Returns the superblock and whether
+/// it is new.
 ///
 /// # Errors
-/// If there is something else on the volume, or the disk fails.
+/// If the volume holds other data, or the disk fails.
 pub async fn format(
     world: &World,
     disk: &Arc<dyn VirtualDisk>,
     root: Root,
 ) -> Result<(Superblock, bool), Error> {
-    if let Some(superblock) = find(disk).await? {
+    if let Some(superblock) = read_superblock(disk).await? {
         return Ok((superblock, false));
     }
     let wall = world.clock.wall();
@@ -66,12 +66,13 @@ pub async fn format(
     inode.parent = InodeNo::ROOT;
     inode.generation = 1;
     (inode.atime, inode.mtime, inode.ctime, inode.btime) = (birth, birth, birth, birth);
-    put(disk, InodeNo::ROOT.address(), &inode.encode(), Durability::Later).await?;
+    write_block(disk, InodeNo::ROOT.address(), &inode.encode(), Durability::Later).await?;
 
-    let mut map = Bitmap::blank();
-    map.set_version(version);
-    map.put(InodeNo::ROOT.index(), true);
-    put(disk, InodeNo::ROOT.segment().inode_map(), map.bytes(), Durability::Later).await?;
+    let mut bitmap = Bitmap::blank();
+    bitmap.set_version(version);
+    bitmap.put(InodeNo::ROOT.index(), true);
+    write_block(disk, InodeNo::ROOT.segment().inode_map(), bitmap.bytes(), Durability::Later)
+        .await?;
     disk.flush().await?;
 
     let mut volume = [0; 16];
@@ -83,11 +84,11 @@ pub async fn format(
         hash_key: HashKey([world.dice.roll(), world.dice.roll()]),
         birth,
     };
-    put(disk, SUPERBLOCK, &superblock.encode(), Durability::Now).await?;
+    write_block(disk, SUPERBLOCK, &superblock.encode(), Durability::Now).await?;
     Ok((superblock, true))
 }
 
-async fn find(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superblock>, Error> {
+async fn read_superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superblock>, Error> {
     let found = Superblock::decode(&disk.read(SUPERBLOCK, PAGE).await?)?;
     match found {
         Some(superblock) if !superblock.is_known_format() => Err(Error::Format(format!(
@@ -98,12 +99,12 @@ async fn find(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superblock>, Error> 
     }
 }
 
-async fn put(
+async fn write_block(
     disk: &Arc<dyn VirtualDisk>,
     at: Offset,
     bytes: &[u8],
-    when: Durability,
+    durability: Durability,
 ) -> Result<(), Error> {
-    disk.write(at, vec![Bytes::copy_from_slice(bytes)], when).await?;
+    disk.write(at, vec![Bytes::copy_from_slice(bytes)], durability).await?;
     Ok(())
 }

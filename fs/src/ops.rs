@@ -1,6 +1,5 @@
-//! The file operations, in the words of POSIX. Each is atomic: other mounts see it whole or not
-//! at all. Each is written as an attempt that first looks and then changes (see `tx`), and knows
-//! nothing of waiting, of the log or of the disk.
+//! The POSIX operations. Each is a transaction (see `txn`) that first reads and then changes, so
+//! other mounts see it entirely or not at all. The driver does the waiting and the disk I/O.
 
 mod acl;
 mod attr;
@@ -14,7 +13,7 @@ mod lookup;
 mod readdir;
 mod remove;
 mod rename;
-pub(crate) mod statfs;
+mod statfs;
 mod sync;
 mod xattr;
 
@@ -28,11 +27,11 @@ use crate::{
         inode::{FileType, Inode, Stamp},
     },
     state::cache::allocation::BLOCKS_PER_PAGE,
-    txn::{After, Stop, Tx},
+    txn::{Effect, Stop, Tx},
     types::{Attributes, Entry, Kind},
 };
 
-/// Bits of a mode besides the type.
+/// The bits of a mode other than the file type.
 const PERMISSIONS: u32 = 0o7777;
 /// The setuid bit.
 const SETUID: u32 = 0o4000;
@@ -47,7 +46,7 @@ const fn stamp(wall: Wall) -> Stamp {
     Stamp { seconds: wall.seconds, nanos: wall.nanos }
 }
 
-/// A type of the layout in the words of the interface.
+/// Converts an on-disk file type to the public one.
 pub(crate) const fn kind_of(file_type: FileType) -> Kind {
     match file_type {
         FileType::Regular => Kind::File,
@@ -60,7 +59,7 @@ pub(crate) const fn kind_of(file_type: FileType) -> Kind {
     }
 }
 
-/// And the other way round.
+/// The inverse of [`kind_of`].
 const fn type_of(kind: Kind) -> FileType {
     match kind {
         Kind::File => FileType::Regular,
@@ -73,10 +72,11 @@ const fn type_of(kind: Kind) -> FileType {
     }
 }
 
-fn attributes(ino: InodeNo, inode: &Inode, memory: Option<(u64, u64)>) -> Attributes {
-    let directory = inode.file_type() == Some(FileType::Directory);
-    // What was written and is on no run yet counts as if it were.
-    let (size, unallocated) = memory.unwrap_or((inode.size, 0));
+/// `cached` is the size and the number of unallocated dirty pages of a cached regular file.
+fn attributes(ino: InodeNo, inode: &Inode, cached: Option<(u64, u64)>) -> Attributes {
+    let is_directory = inode.file_type() == Some(FileType::Directory);
+    // Dirty pages count as blocks even before they are allocated.
+    let (size, unallocated) = cached.unwrap_or((inode.size, 0));
     Attributes {
         ino,
         generation: u64::from(inode.generation),
@@ -85,8 +85,8 @@ fn attributes(ino: InodeNo, inode: &Inode, memory: Option<(u64, u64)>) -> Attrib
         uid: inode.uid,
         gid: inode.gid,
         nlink: inode.links,
-        // A directory's size is the number of its entries on the disk; people expect bytes.
-        size: if directory { 4096.max(size * 32) } else { size },
+        // On disk, a directory's size is its number of entries, but programs expect bytes.
+        size: if is_directory { 4096.max(size * 32) } else { size },
         blocks: inode.blocks.saturating_add(unallocated * BLOCKS_PER_PAGE),
         rdev: inode.device,
         atime: wall(inode.atime),
@@ -99,34 +99,35 @@ impl Tx<'_> {
     /// The attributes of `ino`, which must not be free.
     fn entry(&mut self, ino: InodeNo, valid_until: Time) -> Result<Entry, Stop> {
         self.live(ino)?;
-        let slot = self.state.inodes.get(&ino).filter(|slot| slot.has_data());
-        let size = slot.map(|slot| (slot.size, slot.data.unallocated()));
+        let cached = self.state.cache.inode(ino).filter(|cached| cached.is_regular());
+        let size = cached.map(|cached| (cached.size, cached.data.unallocated()));
         let inode = self.inode(ino)?;
         Ok(Entry { attributes: attributes(ino, inode, size), valid_until })
     }
 
-    /// `dir` got or lost a name: its times.
-    fn dir_changed(&mut self, dir: InodeNo) -> Result<(), Stop> {
+    /// Updates the times of `dir` after an entry was added or removed.
+    fn update_directory_times(&mut self, dir: InodeNo) -> Result<(), Stop> {
         let now = self.now();
         let inode = self.inode_mut(dir)?;
         (inode.mtime, inode.ctime) = (now, now);
         Ok(())
     }
 
-    /// Takes one link away from `ino`, all of them if it is a directory; the last takes the inode.
+    /// Removes one link of `ino`, or all links of a directory. Without links, the inode is freed or
+    /// becomes an orphan.
     fn drop_link(&mut self, ino: InodeNo) -> Result<(), Stop> {
         let now = self.now();
         let inode = self.inode_mut(ino)?;
         inode.ctime = now;
-        let directory = inode.file_type() == Some(FileType::Directory);
-        inode.links = if directory { 0 } else { inode.links.saturating_sub(1) };
+        let is_directory = inode.file_type() == Some(FileType::Directory);
+        inode.links = if is_directory { 0 } else { inode.links.saturating_sub(1) };
         if inode.links > 0 {
             return Ok(());
         }
-        let bare = inode.runs().next().is_none() && !inode.has_xattrs();
-        let writing = self.state.inodes.get(&ino).is_some_and(|slot| slot.writing);
-        let open = self.state.opens.contains_key(&ino);
-        if bare && !writing && !open && self.fs.is_sole(ino) {
+        let has_no_extents = inode.runs().next().is_none() && !inode.has_xattrs();
+        let is_busy = self.state.cache.is_busy(ino);
+        let is_open = self.state.open_files.is_open(ino);
+        if has_no_extents && !is_busy && !is_open && self.fs.is_sole_user(ino) {
             return self.free_inode(ino);
         }
         self.set_orphan(ino, true)
@@ -135,8 +136,8 @@ impl Tx<'_> {
     /// Adds `ino` to the orphan bitmap, or removes it from there.
     fn set_orphan(&mut self, ino: InodeNo, orphan: bool) -> Result<(), Stop> {
         let segment = ino.segment();
-        self.map_mut(segment.orphan_map(), segment.inode_map_lock())?.put(ino.index(), orphan);
-        self.after.push(if orphan { After::Nameless(ino) } else { After::Named(ino) });
+        self.bitmap_mut(segment.orphan_map(), segment.inode_map_lock())?.put(ino.index(), orphan);
+        self.effects.push(if orphan { Effect::Unlinked(ino) } else { Effect::Linked(ino) });
         Ok(())
     }
 
@@ -147,17 +148,17 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Frees an inode that has no runs any more.
+    /// Frees an inode that has no extents left.
     pub(crate) fn free_inode(&mut self, ino: InodeNo) -> Result<(), Stop> {
         let (segment, lock) = (ino.segment(), ino.segment().inode_map_lock());
         self.hold(ino.lock(), Mode::Exclusive)?;
-        self.map_mut(segment.inode_map(), lock)?.put(ino.index(), false);
-        if self.map(segment.orphan_map(), lock)?.get(ino.index()) {
-            self.map_mut(segment.orphan_map(), lock)?.put(ino.index(), false);
+        self.bitmap_mut(segment.inode_map(), lock)?.put(ino.index(), false);
+        if self.bitmap(segment.orphan_map(), lock)?.get(ino.index()) {
+            self.bitmap_mut(segment.orphan_map(), lock)?.put(ino.index(), false);
         }
         let inode = self.inode_mut(ino)?;
         *inode = Inode::freed(inode.version, inode.generation).into();
-        self.after.push(After::Freed(ino));
+        self.effects.push(Effect::Freed(ino));
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Paths for users of the library: what the kernel does for a mounted file system. Paths are
-//! absolute in the volume; symbolic links are not followed.
+//! Path-based helpers for library users, who have no kernel to resolve paths. Paths are absolute
+//! within the volume, and symbolic links are not followed.
 
 use bytes::Bytes;
 
@@ -10,15 +10,15 @@ use crate::{
     types::{Attributes, Caller, DirEntry, Entry, Kind, Lookup, Node, RenameMode},
 };
 
-/// Bytes of one write or read call.
-const PIECE: usize = 1 << 20;
+/// The most bytes in one read or write call.
+const MAX_IO_BYTES: usize = 1 << 20;
 
-/// The parts of `path` that are names.
-fn parts(path: &str) -> impl Iterator<Item = &str> {
-    path.split('/').filter(|part| !part.is_empty() && *part != ".")
+/// The components of `path`.
+fn components(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter(|component| !component.is_empty() && *component != ".")
 }
 
-/// The directory part and the last name of `path`.
+/// Splits `path` into its parent and its last component.
 fn split(path: &str) -> Result<(&str, &str), Error> {
     let path = path.trim_end_matches('/');
     let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -36,22 +36,22 @@ async fn child(fs: &Fs, parent: InodeNo, name: &str) -> Result<Option<Entry>, Er
     })
 }
 
-/// The attributes of what `path` leads to.
+/// The attributes of the inode at `path`.
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::NotDirectory`].
 pub async fn stat(fs: &Fs, path: &str) -> Result<Attributes, Error> {
     let mut entry = fs.getattr(InodeNo::ROOT).await?;
-    for part in parts(path) {
-        entry = child(fs, entry.attributes.ino, part).await?.ok_or(Error::NotFound)?;
+    for component in components(path) {
+        entry = child(fs, entry.attributes.ino, component).await?.ok_or(Error::NotFound)?;
     }
     Ok(entry.attributes)
 }
 
-/// Whether `path` leads anywhere.
+/// Whether `path` exists.
 ///
 /// # Errors
-/// Only the general ones.
+/// As [`stat`], except [`Error::NotFound`].
 pub async fn exists(fs: &Fs, path: &str) -> Result<bool, Error> {
     match stat(fs, path).await {
         Ok(_) => Ok(true),
@@ -60,7 +60,7 @@ pub async fn exists(fs: &Fs, path: &str) -> Result<bool, Error> {
     }
 }
 
-/// The inode that `path` leads to.
+/// The inode number of `path`.
 ///
 /// # Errors
 /// As [`stat`].
@@ -68,24 +68,24 @@ pub async fn resolve(fs: &Fs, path: &str) -> Result<InodeNo, Error> {
     Ok(stat(fs, path).await?.ino)
 }
 
-/// Makes the directory and those above it that are missing.
+/// Creates the directory `path` and its missing ancestors.
 ///
 /// # Errors
-/// [`Error::NotDirectory`] if something else is in the way.
+/// [`Error::NotDirectory`] if a component exists and is not a directory.
 pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<InodeNo, Error> {
     let mut at = InodeNo::ROOT;
-    for part in parts(path) {
-        let found = match child(fs, at, part).await? {
+    for component in components(path) {
+        let found = match child(fs, at, component).await? {
             Some(entry) => entry,
             None => {
                 let node = Node::directory(0o755);
-                match fs.make(at, part.as_bytes(), node, caller).await {
+                match fs.make(at, component.as_bytes(), node, caller).await {
                     Ok(entry) => {
                         fs.forget(entry.attributes.ino, 1);
                         entry
                     }
-                    // Another client was faster.
-                    Err(Error::Exists) => child(fs, at, part).await?.ok_or(Error::NotFound)?,
+                    // Another client created it first.
+                    Err(Error::Exists) => child(fs, at, component).await?.ok_or(Error::NotFound)?,
                     Err(error) => return Err(error),
                 }
             }
@@ -98,26 +98,26 @@ pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<Ino
     Ok(at)
 }
 
-/// `length` bytes from `offset` of a file; fewer at its end.
+/// Reads `length` bytes of a file from `offset`, or fewer at its end.
 ///
 /// # Errors
 /// As [`Fs::read`].
 pub async fn read_range(fs: &Fs, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
-    let mut all = Vec::new();
-    while (all.len() as u64) < length {
-        let want = (length - all.len() as u64).min(PIECE as u64);
-        let pieces = fs.read(ino, offset + all.len() as u64, want).await?;
+    let mut content = Vec::new();
+    while (content.len() as u64) < length {
+        let want = (length - content.len() as u64).min(MAX_IO_BYTES as u64);
+        let pieces = fs.read(ino, offset + content.len() as u64, want).await?;
         if pieces.iter().all(Bytes::is_empty) {
             break;
         }
         for piece in pieces {
-            all.extend_from_slice(&piece);
+            content.extend_from_slice(&piece);
         }
     }
-    Ok(all)
+    Ok(content)
 }
 
-/// A whole file.
+/// Reads a whole file.
 ///
 /// # Errors
 /// As [`stat`] and [`Fs::read`].
@@ -126,8 +126,7 @@ pub async fn read_file(fs: &Fs, path: &str) -> Result<Vec<u8>, Error> {
     read_range(fs, ino, 0, u64::MAX).await
 }
 
-/// Makes a file with this content, or gives an old one this content. Not durable until
-/// [`Fs::fsync`].
+/// Creates or replaces a file with `content`. The result is not durable until [`Fs::fsync`].
 ///
 /// # Errors
 /// As [`Fs::create`] and [`Fs::write`].
@@ -159,7 +158,7 @@ pub async fn write_file(
 async fn write_all(fs: &Fs, ino: InodeNo, mut content: Bytes) -> Result<(), Error> {
     let mut offset = 0;
     while !content.is_empty() {
-        let piece = content.split_to(content.len().min(PIECE));
+        let piece = content.split_to(content.len().min(MAX_IO_BYTES));
         let length = piece.len() as u64;
         fs.write(ino, offset, piece).await?;
         offset += length;
@@ -167,23 +166,23 @@ async fn write_all(fs: &Fs, ino: InodeNo, mut content: Bytes) -> Result<(), Erro
     Ok(())
 }
 
-/// The names in a directory, without `.` and `..`.
+/// The entries of a directory, without `.` and `..`.
 ///
 /// # Errors
 /// As [`stat`] and [`Fs::readdir`].
 pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
     let ino = resolve(fs, path).await?;
-    let mut all = Vec::new();
+    let mut entries = Vec::new();
     let mut cookie = 0;
     loop {
-        let some = fs.readdir(ino, cookie, 1024, false).await?;
-        let Some(last) = some.last() else { return Ok(all) };
+        let batch = fs.readdir(ino, cookie, 1024, false).await?;
+        let Some(last) = batch.last() else { return Ok(entries) };
         cookie = last.cookie;
-        all.extend(some.into_iter().filter(|entry| entry.name != "." && entry.name != ".."));
+        entries.extend(batch.into_iter().filter(|entry| entry.name != "." && entry.name != ".."));
     }
 }
 
-/// Moves `from` to `to`, replacing what is there.
+/// Renames `from` to `to`, replacing an existing entry.
 ///
 /// # Errors
 /// As [`Fs::rename`].
@@ -195,7 +194,7 @@ pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
     fs.rename(parent, name.as_bytes(), new_parent, new_name.as_bytes(), RenameMode::Replace).await
 }
 
-/// Removes `path` and, if it is a directory, all that is in it.
+/// Removes `path` recursively.
 ///
 /// # Errors
 /// As [`stat`], [`Fs::unlink`] and [`Fs::rmdir`].
@@ -207,9 +206,9 @@ pub async fn remove_all(fs: &Fs, path: &str) -> Result<(), Error> {
         return fs.unlink(parent, name.as_bytes()).await;
     }
     for entry in list(fs, path).await? {
-        let below =
+        let child_path =
             format!("{}/{}", path.trim_end_matches('/'), String::from_utf8_lossy(&entry.name));
-        Box::pin(remove_all(fs, &below)).await?;
+        Box::pin(remove_all(fs, &child_path)).await?;
     }
     fs.rmdir(parent, name.as_bytes()).await
 }

@@ -1,6 +1,8 @@
-//! Disk space: allocation of inodes and extents, space grants from the volume map, and reclaim.
+//! Disk space: allocation of inodes and extents (`alloc`), space grants from the volume map
+//! (`grant`), the holes of sparse files (`holes`), freeing (`reclaim`), and counting (`census`).
 
 mod alloc;
 pub(crate) mod census;
 mod grant;
-mod reap;
+mod holes;
+mod reclaim;

@@ -1,8 +1,12 @@
-//! One attempt at an operation: a view of the state that asks for locks before every use, says
-//! what is missing, and collects changes that are made all together or not at all.
+//! Transactions. A [`Tx`] is one attempt at an operation, and runs under the state mutex.
+//!
+//! The attempt checks the lock before each use of an object, and stages its changes on copies. It
+//! either succeeds and applies all changes together, or stops with a [`Need`]. The driver then
+//! provides what was missing and starts a new attempt.
 
 mod cancel;
 mod driver;
+pub(crate) mod wait;
 
 use blockstore::{Offset, PAGE, SECTOR};
 use lockservice::{Mode, Name};
@@ -15,52 +19,56 @@ use crate::{
         Damaged,
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::{InodeNo, LOCK_INODES, Run, Use},
+        geometry::{InodeNo, LOCK_INODES, Run},
         hash::NameHash,
         inode::{FileType, InodeBlock, Stamp},
         text::TextPage,
     },
-    state::{Content, Open, State},
+    state::{
+        State,
+        allocator::ExtentClass,
+        cache::entry::{CachedPage, Content},
+    },
 };
 
-/// What an attempt is missing. The driver provides it and tries again.
+/// What an attempt lacks. The driver provides it and retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
     /// A lock.
     Lock(Name, Mode),
     /// The lock of an inode that was found in a directory.
     Entry(Found, Mode),
-    /// That reads and writes under a lock are not held back at its gate.
-    Passage(Name),
-    /// An inode in memory.
+    /// The end of an I/O pause at the gate of this lock.
+    IoResumed(Name),
+    /// A cached inode.
     Inode(InodeNo),
-    /// A metadata page in memory: where, under which lock, of which kind.
+    /// A cached metadata page: its address, its lock and its kind.
     Page(Offset, Name, PageKind),
-    /// File pages in memory: the first, how many.
+    /// Cached file pages: the first page and the count.
     Data(InodeNo, u64, u64),
-    /// No write-back of this inode under way.
-    Quiet(InodeNo),
-    /// The data of this inode on the disk.
-    Clean(InodeNo),
-    /// Room in the cache for data.
-    Room,
-    /// Room in the cache for metadata: what was changed, in its place.
-    Placing,
-    /// So many bytes of space on the disk.
-    Space(u64),
-    /// The same for metadata, of which a full disk takes a little more.
-    Growth(u64),
+    /// That this inode is not busy.
+    Idle(InodeNo),
+    /// That this file's data is written back.
+    WrittenBack(InodeNo),
+    /// Admission by the write throttle.
+    Admission,
+    /// Less dirty metadata in memory.
+    MetadataMemory,
+    /// This many bytes of space credit for data.
+    DataCredit(u64),
+    /// This many bytes of space credit for metadata, which a full disk still allows for a while.
+    MetadataCredit(u64),
     /// A journal, for the first change after a read-only start.
     Journal,
-    /// Room for changes: push the log.
-    Push,
-    /// A segment to take inodes from.
+    /// A commit, which makes space in the next journal record.
+    Commit,
+    /// A segment with free inodes.
     InodeSegment,
-    /// A segment to take runs from.
+    /// A segment with free extents.
     SpaceSegment,
 }
 
-/// An inode, and where its name is.
+/// A directory entry: the directory, the hash of the name, and the inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Found {
     pub dir: InodeNo,
@@ -72,13 +80,13 @@ pub(crate) struct Found {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PageKind {
     Directory,
-    /// A directory that is gone through from page to page.
+    /// A directory page that is read as part of a listing, so the following pages are prefetched.
     Listing,
-    Map,
+    Bitmap,
     Text,
 }
 
-/// Why an attempt did not come to its end.
+/// Why an attempt did not complete.
 #[derive(Debug)]
 pub(crate) enum Stop {
     Need(Need),
@@ -103,67 +111,75 @@ impl From<Damaged> for Stop {
     }
 }
 
-/// What happens besides when the attempt succeeds.
+/// A change of the state that is applied only if the attempt succeeds.
 #[derive(Clone, Copy)]
-pub(crate) enum After {
+pub(crate) enum Effect {
     /// An inode lost its last name.
-    Nameless(InodeNo),
+    Unlinked(InodeNo),
     /// An unnamed file got its first name.
-    Named(InodeNo),
-    /// An inode was freed: nothing of it stays in memory but the inode itself.
+    Linked(InodeNo),
+    /// An inode was freed, so its cached data is dropped.
     Freed(InodeNo),
-    /// Runs past the end of this file can be given back.
-    Trim(InodeNo),
-    /// A file got a name before it was written back.
+    /// A file has extents past its end that can be freed.
+    Truncated(InodeNo),
+    /// A file got a new name while it was dirty.
     Renamed(InodeNo),
     /// The kernel got a reference.
     Referenced(InodeNo),
-    /// An open handle more.
+    /// A handle was opened.
     Opened(InodeNo),
-    /// The bit of a reserved run was set.
-    Unreserve(Offset, u32),
-    /// A run of metadata was freed: its pages are nobody's any more.
-    Unpaged(Run),
-    /// All that was to be written of this file goes into the next record.
+    /// The bit of a reserved extent was set.
+    Unreserve(Run),
+    /// A metadata extent was freed, so its cached pages are dropped.
+    DropPages(Run),
+    /// All dirty data of a file went into the next record.
     Inlined(InodeNo),
 }
 
-/// Changed bytes that wait for a push before operations must wait, too: a transaction must fit in
-/// one record of the log.
-pub(crate) const MAX_CHANGED: u64 = 3 << 20;
+/// Operations wait for a commit once the uncommitted changes exceed this size, because all of them
+/// must fit in one journal record.
+pub(crate) const MAX_UNCOMMITTED_BYTES: u64 = 3 << 20;
 
-/// Who attempts, and which gates he passes.
+/// The kind of a transaction, which determines the gates that it passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
-    /// An operation: none.
+    /// An ordinary operation. Passes no gate.
     Operation,
-    /// A read, write or truncation of a file: those that are still open.
+    /// A read, write or truncation of a file. Passes gates that are still open.
     Io,
-    /// The plan of a write-back, which a revocation may wait for: those of inodes.
+    /// The planning of a write-back. Passes the gates of inodes, because their revocation may be
+    /// waiting for it.
     Plan,
-    /// The end of a write-back: all, for the revocation waits for it.
+    /// The end of a write-back or reclaim. Passes all gates, because revocations wait for it.
     Finish,
 }
 
-/// An attempt.
+/// One attempt at an operation.
 pub(crate) struct Tx<'a> {
     pub fs: &'a Fs,
     pub state: &'a mut State,
-    pub used: Vec<(Name, Mode)>,
-    pub after: Vec<After>,
-    /// What a directory said last.
-    pub found: Option<Found>,
-    /// Down to which depth the pages of a directory were last seen to be split on the way to a hash. They stay so.
-    pub split: Option<(InodeNo, NameHash, u8)>,
+    /// The locks that the attempt has asked for.
+    used_locks: Vec<(Name, Mode)>,
+    pub effects: Vec<Effect>,
+    /// The result of the last directory lookup.
+    pub last_found: Option<Found>,
+    /// The depth of the leaf that the last search reached, by directory and hash. Pages never merge,
+    /// so the next search for that hash can start there.
+    pub last_leaf: Option<(InodeNo, NameHash, u8)>,
+    /// Staged inodes. The flag marks those that are new rather than changed.
     inodes: Vec<(InodeNo, InodeBlock, bool)>,
+    /// Staged metadata pages, with their locks and the same flag.
     pages: Vec<(Offset, Name, Content, bool)>,
-    /// How many of the fresh pages replace one that has space on the disk already.
+    /// How many of the new pages replace one that already has space on the disk.
     overwritten: u64,
     now: Option<Wall>,
     access: Access,
-    /// Runs reserved in this attempt, and where to look next.
-    pub reserving: Vec<(Offset, u32)>,
-    pub hints: Vec<((Use, u8), u32)>,
+    /// The throttle has admitted this write, so the write does not wait again.
+    pub admitted: bool,
+    /// Extents reserved in this attempt, by bitmap address and bit.
+    pub reservations: Vec<(Offset, u32)>,
+    /// Where the next search for a free extent of each class starts.
+    pub hints: Vec<(ExtentClass, u32)>,
 }
 
 impl<'a> Tx<'a> {
@@ -171,16 +187,17 @@ impl<'a> Tx<'a> {
         Self {
             fs,
             state,
-            used: Vec::new(),
-            after: Vec::new(),
-            found: None,
-            split: None,
+            used_locks: Vec::new(),
+            effects: Vec::new(),
+            last_found: None,
+            last_leaf: None,
             inodes: Vec::new(),
             pages: Vec::new(),
             overwritten: 0,
             now: None,
             access,
-            reserving: Vec::new(),
+            admitted: false,
+            reservations: Vec::new(),
             hints: Vec::new(),
         }
     }
@@ -194,46 +211,47 @@ impl<'a> Tx<'a> {
     /// Whether `name` may be used in `mode` right now.
     pub(crate) fn is_held(&self, name: Name, mode: Mode) -> bool {
         let gates = &self.state.gates;
-        let shut = match self.access {
-            Access::Operation => gates.shut(name, mode, false),
-            Access::Io => gates.shut(name, mode, true),
-            Access::Plan => name.kind() != LOCK_INODES && gates.shut(name, mode, false),
+        let is_blocked = match self.access {
+            Access::Operation => gates.blocks(name, mode),
+            Access::Io => gates.blocks_io(name, mode),
+            Access::Plan => name.kind() != LOCK_INODES && gates.blocks(name, mode),
             Access::Finish => false,
         };
-        !shut && self.fs.locks.held(name, mode).is_some()
+        !is_blocked && self.fs.locks.held(name, mode).is_some()
     }
 
-    /// What comes may give the kernel a page of `ino`: a revocation under way knows, or the attempt stops here.
-    pub(crate) fn pass(&mut self, ino: InodeNo) -> Result<(), Stop> {
-        if self.state.gates.pass(ino.lock()) {
+    /// Registers I/O that may give the kernel a page of `ino` with any revocation in progress.
+    /// Stops the attempt while that revocation has paused I/O.
+    pub(crate) fn register_io(&mut self, ino: InodeNo) -> Result<(), Stop> {
+        if self.state.gates.register_io(ino.lock()) {
             Ok(())
         } else {
-            Err(Need::Passage(ino.lock()).into())
+            Err(Need::IoResumed(ino.lock()).into())
         }
     }
 
-    /// `name` is held in `mode`, or the attempt stops here.
+    /// Stops the attempt unless `name` is held in `mode`.
     pub(crate) fn hold(&mut self, name: Name, mode: Mode) -> Result<(), Stop> {
-        if self.used.iter().any(|(used, how)| *used == name && *how >= mode) {
+        if self.used_locks.iter().any(|(used, held_mode)| *used == name && *held_mode >= mode) {
             return Ok(());
         }
-        self.used.push((name, mode));
+        self.used_locks.push((name, mode));
         if self.is_held(name, mode) {
             return Ok(());
         }
-        Err(match self.place_of(name) {
+        Err(match self.entry_of(name) {
             Some(found) => Need::Entry(found, mode).into(),
             None => Need::Lock(name, mode).into(),
         })
     }
 
-    /// The inode that `lock` is of, and where it has a name, if that is known.
-    fn place_of(&self, lock: Name) -> Option<Found> {
-        if let Some(found) = self.found.filter(|found| found.ino.lock() == lock) {
+    /// The directory entry of the inode that `lock` protects, if it is known.
+    fn entry_of(&self, lock: Name) -> Option<Found> {
+        if let Some(found) = self.last_found.filter(|found| found.ino.lock() == lock) {
             return Some(found);
         }
         let ino = InodeNo::of_lock(lock)?;
-        let inode = &self.state.inodes.get(&ino)?.inode;
+        let inode = &self.state.cache.inode(ino)?.inode;
         let is_directory = inode.file_type() == Some(FileType::Directory) && !inode.is_free();
         is_directory.then_some(Found { dir: inode.parent, hash: NameHash(0), ino })
     }
@@ -241,11 +259,11 @@ impl<'a> Tx<'a> {
     /// The inode, free or not.
     pub(crate) fn inode(&mut self, ino: InodeNo) -> Result<&InodeBlock, Stop> {
         self.hold(ino.lock(), Mode::Shared)?;
-        if let Some(i) = self.inodes.iter().position(|(no, ..)| *no == ino) {
+        if let Some(i) = self.inodes.iter().position(|(staged, ..)| *staged == ino) {
             return Ok(&self.inodes[i].1);
         }
         self.fetch_inode(ino)?;
-        Ok(&self.state.inodes[&ino].inode)
+        Ok(&self.state.cache[ino].inode)
     }
 
     /// The inode, which must not be free.
@@ -257,294 +275,245 @@ impl<'a> Tx<'a> {
         if inode.is_free() { Err(Error::Stale.into()) } else { Ok(inode) }
     }
 
-    /// The inode, to be changed.
+    /// A staged copy of the inode, for changing.
     pub(crate) fn inode_mut(&mut self, ino: InodeNo) -> Result<&mut InodeBlock, Stop> {
-        // What the next record has already takes no more room there.
-        if !self.state.inodes.get(&ino).is_some_and(|slot| slot.changed) {
-            self.changing()?;
+        // An inode that is already in the next record takes no more space there.
+        if !self.state.cache.inode(ino).is_some_and(|cached| cached.changed) {
+            self.prepare_change()?;
         }
         self.hold(ino.lock(), Mode::Exclusive)?;
-        if let Some(i) = self.inodes.iter().position(|(no, ..)| *no == ino) {
+        if let Some(i) = self.inodes.iter().position(|(staged, ..)| *staged == ino) {
             return Ok(&mut self.inodes[i].1);
         }
         self.fetch_inode(ino)?;
-        let inode = self.state.inodes[&ino].inode.clone();
+        let inode = self.state.cache[ino].inode.clone();
         self.inodes.push((ino, inode, false));
         Ok(&mut self.inodes.last_mut().expect("just pushed").1)
     }
 
-    /// Makes `inode` the new inode `ino`, unread.
-    pub(crate) fn fresh_inode(&mut self, ino: InodeNo, inode: InodeBlock) -> Result<(), Stop> {
-        self.changing()?;
+    /// Stages `inode` as the new inode `ino`, without reading the old one.
+    pub(crate) fn create_inode(&mut self, ino: InodeNo, inode: InodeBlock) -> Result<(), Stop> {
+        self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.inodes.push((ino, inode, true));
         Ok(())
     }
 
-    /// A page of a directory under `lock`.
+    /// The directory page at `at`, which `lock` protects.
     pub(crate) fn directory(&mut self, at: Offset, lock: Name) -> Result<&DirPage, Stop> {
         match self.page(at, lock, PageKind::Directory)? {
             Content::Directory(page) => Ok(page),
-            _ => Err(Error::Damaged("something else where a directory is".into()).into()),
+            _ => Err(Error::Damaged("expected a directory page".into()).into()),
         }
     }
 
-    /// A page of a directory under `lock`, to be changed.
+    /// A staged copy of the directory page at `at`.
     pub(crate) fn directory_mut(&mut self, at: Offset, lock: Name) -> Result<&mut DirPage, Stop> {
         match self.page_mut(at, lock, PageKind::Directory)? {
             Content::Directory(page) => Ok(page),
-            _ => Err(Error::Damaged("something else where a directory is".into()).into()),
+            _ => Err(Error::Damaged("expected a directory page".into()).into()),
         }
     }
 
-    /// A bitmap under `lock`.
-    pub(crate) fn map(&mut self, at: Offset, lock: Name) -> Result<&Bitmap, Stop> {
-        match self.page(at, lock, PageKind::Map)? {
-            Content::Map(map) => Ok(map),
-            _ => Err(Error::Damaged("no bitmap where one is".into()).into()),
+    /// The bitmap at `at`, which `lock` protects.
+    pub(crate) fn bitmap(&mut self, at: Offset, lock: Name) -> Result<&Bitmap, Stop> {
+        match self.page(at, lock, PageKind::Bitmap)? {
+            Content::Bitmap(map) => Ok(map),
+            _ => Err(Error::Damaged("expected a bitmap page".into()).into()),
         }
     }
 
-    /// A bitmap under `lock`, to be changed.
-    pub(crate) fn map_mut(&mut self, at: Offset, lock: Name) -> Result<&mut Bitmap, Stop> {
-        match self.page_mut(at, lock, PageKind::Map)? {
-            Content::Map(map) => Ok(map),
-            _ => Err(Error::Damaged("no bitmap where one is".into()).into()),
+    /// A staged copy of the bitmap at `at`.
+    pub(crate) fn bitmap_mut(&mut self, at: Offset, lock: Name) -> Result<&mut Bitmap, Stop> {
+        match self.page_mut(at, lock, PageKind::Bitmap)? {
+            Content::Bitmap(map) => Ok(map),
+            _ => Err(Error::Damaged("expected a bitmap page".into()).into()),
         }
     }
 
-    /// A page of text under `lock`.
+    /// The text page at `at`, which `lock` protects.
     pub(crate) fn text(&mut self, at: Offset, lock: Name) -> Result<&TextPage, Stop> {
         match self.page(at, lock, PageKind::Text)? {
             Content::Text(page) => Ok(page),
-            _ => Err(Error::Damaged("no text where one is".into()).into()),
+            _ => Err(Error::Damaged("expected a text page".into()).into()),
         }
     }
 
-    /// A page of text under `lock`, to be changed.
+    /// A staged copy of the text page at `at`.
     pub(crate) fn text_mut(&mut self, at: Offset, lock: Name) -> Result<&mut TextPage, Stop> {
         match self.page_mut(at, lock, PageKind::Text)? {
             Content::Text(page) => Ok(page),
-            _ => Err(Error::Damaged("no text where one is".into()).into()),
+            _ => Err(Error::Damaged("expected a text page".into()).into()),
         }
     }
 
-    /// Makes `content` the page at `at`, unread.
-    pub(crate) fn fresh(&mut self, at: Offset, lock: Name, content: Content) {
+    /// Stages `content` as the new page at `at`, without reading the old one.
+    pub(crate) fn create_page(&mut self, at: Offset, lock: Name, content: Content) {
         self.pages.push((at, lock, content, true));
     }
 
-    /// As [`Tx::fresh`], for a page that exists: the new content takes no further space.
+    /// As [`Tx::create_page`], for a page that exists: the new content takes no further space.
     pub(crate) fn overwrite(&mut self, at: Offset, lock: Name, content: Content) {
-        if let Some(page) = self.pages.iter_mut().find(|(no, .., fresh)| *no == at && *fresh) {
+        if let Some(page) =
+            self.pages.iter_mut().find(|(staged, .., is_new)| *staged == at && *is_new)
+        {
             page.2 = content;
         } else {
-            self.fresh(at, lock, content);
+            self.create_page(at, lock, content);
             self.overwritten += 1;
         }
     }
 
     fn page(&mut self, at: Offset, lock: Name, kind: PageKind) -> Result<&Content, Stop> {
         self.hold(lock, Mode::Shared)?;
-        if let Some(i) = self.pages.iter().position(|(no, ..)| *no == at) {
+        if let Some(i) = self.pages.iter().position(|(staged, ..)| *staged == at) {
             return Ok(&self.pages[i].2);
         }
         self.fetch_page(at, lock, kind)?;
-        Ok(&self.state.pages[&at].content)
+        Ok(&self.cached_page(at).content)
     }
 
     fn page_mut(&mut self, at: Offset, lock: Name, kind: PageKind) -> Result<&mut Content, Stop> {
-        // The log may wait for this write-back; and there are few bitmaps.
-        let is_awaited = matches!(self.access, Access::Plan | Access::Finish);
-        if !is_awaited || kind != PageKind::Map {
-            self.changing()?;
+        // The commit may be waiting for this write-back, so it must not wait for the commit.
+        // Bitmaps are few, so the record stays bounded.
+        let is_write_back = matches!(self.access, Access::Plan | Access::Finish);
+        if !is_write_back || kind != PageKind::Bitmap {
+            self.prepare_change()?;
         }
         self.hold(lock, Mode::Exclusive)?;
-        if let Some(i) = self.pages.iter().position(|(no, ..)| *no == at) {
+        if let Some(i) = self.pages.iter().position(|(staged, ..)| *staged == at) {
             return Ok(&mut self.pages[i].2);
         }
         self.fetch_page(at, lock, kind)?;
-        let content = self.state.pages[&at].content.clone();
+        let content = self.cached_page(at).content.clone();
         self.pages.push((at, lock, content, false));
         Ok(&mut self.pages.last_mut().expect("just pushed").2)
     }
 
-    /// Changes are possible at all and have room, or the attempt stops here.
-    pub(crate) fn changing(&self) -> Result<(), Stop> {
+    /// Stops the attempt unless the mount is writable and the next record and the cache have space
+    /// for a change.
+    pub(crate) fn prepare_change(&self) -> Result<(), Stop> {
         if self.fs.config.read_only {
             self.fs.check_upgraded()?;
         }
-        if self.state.changed_bytes > MAX_CHANGED {
-            return Err(Need::Push.into());
+        if self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES {
+            return Err(Need::Commit.into());
         }
         let can_wait = matches!(self.access, Access::Operation | Access::Io);
-        if can_wait && self.state.metadata_overflows(self.fs.config.cache_bytes) {
-            return Err(Need::Placing.into());
+        if can_wait && self.state.exceeds_metadata_limit(self.fs.config.cache_bytes) {
+            return Err(Need::MetadataMemory.into());
         }
         Ok(())
     }
 
+    /// The page at `at`, after [`Tx::fetch_page`] has succeeded.
+    fn cached_page(&self, at: Offset) -> &CachedPage {
+        self.state.cache.page(at).expect("the page was just fetched")
+    }
+
     fn fetch_inode(&mut self, ino: InodeNo) -> Result<(), Stop> {
-        if let Some(slot) = self.state.inodes.get_mut(&ino) {
-            slot.touched = true;
+        if let Some(cached) = self.state.cache.inode_mut(ino) {
+            cached.referenced = true;
             return Ok(());
         }
-        let Some(image) = self.state.in_log(ino.address()) else {
+        let Some(image) = self.state.journal.image(ino.address()) else {
             return Err(Need::Inode(ino).into());
         };
-        let inode = InodeBlock::decode(image)?.ok_or(Damaged("an inode in the log is blank"))?;
-        self.state.add_inode(ino, inode, false);
+        let inode = InodeBlock::decode(image)?.ok_or(Damaged("a journaled inode is blank"))?;
+        self.state.cache.insert_inode(ino, inode, false);
         Ok(())
     }
 
     fn fetch_page(&mut self, at: Offset, lock: Name, kind: PageKind) -> Result<(), Stop> {
-        if let Some(page) = self.state.pages.get_mut(&at) {
-            page.touched = true;
+        if let Some(page) = self.state.cache.page_mut(at) {
+            page.referenced = true;
             return Ok(());
         }
-        let Some(image) = self.state.in_log(at) else {
+        let Some(image) = self.state.journal.image(at) else {
             return Err(Need::Page(at, lock, kind).into());
         };
         let content = decode_page(image, kind)?;
         if let Some(ino) = InodeNo::of_lock(lock) {
             self.inode(ino)?;
         }
-        if self.state.add_page(at, content, lock) {
+        if self.state.cache.insert_page(at, content, lock) {
             Ok(())
         } else {
             Err(Need::Page(at, lock, kind).into())
         }
     }
 
-    /// What is made takes space on the disk as data does: it was granted, or the attempt stops here.
-    pub(crate) fn draw(&mut self) -> Result<(), Stop> {
-        let inodes = self.inodes.iter().filter(|(.., fresh)| *fresh).count() as u64;
-        let pages = self.pages.iter().filter(|(.., fresh)| *fresh).count() as u64;
-        let takes = inodes * SECTOR + (pages - self.overwritten) * PAGE;
-        if takes > self.state.credit {
-            return Err(Need::Growth(takes).into());
+    /// Charges the space of new inodes and pages to the credit, or stops the attempt.
+    fn charge_space(&mut self) -> Result<(), Stop> {
+        let inodes = self.inodes.iter().filter(|(.., is_new)| *is_new).count() as u64;
+        let pages = self.pages.iter().filter(|(.., is_new)| *is_new).count() as u64;
+        let bytes = inodes * SECTOR + (pages - self.overwritten) * PAGE;
+        if self.state.credit.try_charge(bytes) {
+            Ok(())
+        } else {
+            Err(Need::MetadataCredit(bytes).into())
         }
-        self.state.credit -= takes;
-        self.state.drawn |= takes > 0;
-        Ok(())
     }
 
-    /// Makes all changes.
-    pub(crate) fn commit(self) {
+    /// Applies all staged changes and effects to the state.
+    fn apply(self) {
         let state = self.state;
-        for (ino, inode, fresh) in self.inodes {
-            match state.inodes.get_mut(&ino) {
-                Some(slot) => {
-                    slot.inode = inode;
-                    if fresh {
-                        slot.ragged = false;
-                        slot.size = slot.inode.size;
-                    } else if !slot.has_data() {
-                        slot.size = slot.inode.size;
-                    }
-                    slot.touched = true;
-                }
-                None => {
-                    state.add_inode(ino, inode, fresh);
-                }
-            }
+        for (ino, inode, is_new) in self.inodes {
+            state.cache.store_inode(ino, inode, is_new);
             state.inode_changed(ino);
         }
-        for (at, lock, content, fresh) in self.pages {
-            let base = match state.pages.get_mut(&at) {
-                Some(page) => {
-                    let old = std::mem::replace(&mut page.content, content);
-                    if fresh {
-                        page.base = None;
-                    }
-                    (!fresh).then_some(old)
-                }
-                None => {
-                    state.add_page(at, content, lock);
-                    None
-                }
-            };
-            state.page_changed(at, base);
+        for (at, lock, content, is_new) in self.pages {
+            let base = state.cache.store_page(at, lock, content, is_new);
+            state.journal.page_changed(&mut state.cache, at, base);
         }
-        state.segments.reserved.extend(self.reserving);
-        state.segments.run_hints.extend(self.hints);
-        for after in self.after {
-            Self::finish(self.fs, state, after);
+        state.allocator.apply(self.reservations, self.hints);
+        for effect in self.effects {
+            effect.apply(self.fs, state);
         }
     }
+}
 
-    fn finish(fs: &Fs, state: &mut State, after: After) {
-        match after {
-            After::Nameless(ino) => {
-                if state.opens.contains_key(&ino) {
-                    state.nameless.insert(ino);
-                } else {
-                    state.orphans.insert(ino);
-                    if fs.is_sole(ino) {
-                        state.drop_data(ino);
-                    }
+impl Effect {
+    fn apply(self, fs: &Fs, state: &mut State) {
+        match self {
+            Self::Unlinked(ino) => {
+                let is_open = state.open_files.is_open(ino);
+                state.reclaim.add_unlinked(ino, is_open);
+                if !is_open && fs.is_sole_user(ino) {
+                    state.drop_data(ino);
                 }
             }
-            After::Named(ino) => {
-                state.nameless.remove(&ino);
-                state.orphans.remove(&ino);
-                state.elsewhere.remove(&ino);
-            }
-            After::Freed(ino) => {
-                state.orphans.remove(&ino);
-                state.trims.remove(&ino);
+            Self::Linked(ino) => state.reclaim.on_linked(ino),
+            Self::Freed(ino) => {
+                state.reclaim.dequeue(ino);
                 state.drop_data(ino);
             }
-            After::Trim(ino) => {
-                state.trims.insert(ino);
+            Self::Truncated(ino) => state.reclaim.add_truncated(ino),
+            Self::Renamed(ino) => state.journal.add_renamed(ino),
+            Self::Referenced(ino) => state.open_files.add_lookup(ino),
+            Self::Opened(ino) => {
+                let generation = state.cache.inode(ino).map_or(0, |cached| cached.inode.generation);
+                state.open_files.open(ino, generation);
             }
-            After::Renamed(ino) => {
-                state.renamed.insert(ino);
+            Self::DropPages(extent) => {
+                state
+                    .cache
+                    .remove_pages(extent.address()..Offset(extent.address().0 + extent.bytes()));
             }
-            After::Referenced(ino) => *state.lookups.entry(ino).or_default() += 1,
-            After::Opened(ino) => {
-                let generation = state.inodes.get(&ino).map_or(0, |slot| slot.inode.generation);
-                let open = state.opens.entry(ino).or_default();
-                *open = Open { handles: open.handles + 1, generation };
+            Self::Inlined(ino) => {
+                state.cache.advance_disk_epoch(ino);
+                state.update_writeback_queue(ino, fs.world.clock.now());
             }
-            After::Unpaged(run) => {
-                state.drop_pages(run.address(), Offset(run.address().0 + run.bytes()));
-            }
-            After::Inlined(ino) => {
-                let stamp = state.number();
-                if let Some(slot) = state.inodes.get_mut(&ino) {
-                    slot.stamp = stamp;
-                }
-                state.note_dirty(ino, fs.world.clock.now());
-            }
-            After::Unreserve(at, bit) => {
-                state.segments.reserved.remove(&(at, bit));
-            }
+            Self::Unreserve(extent) => state.allocator.unreserve(extent),
         }
     }
 }
 
-impl State {
-    /// Forgets the data of a file that nobody will read again, written back or not.
-    pub(crate) fn drop_data(&mut self, ino: InodeNo) {
-        // An unnamed file may have been linked since this mount listed it as an orphan.
-        let slot = self.inodes.get_mut(&ino).filter(|slot| slot.inode.links == 0);
-        let Some(slot) = slot else { return };
-        let delta = slot.data.clear();
-        slot.size = slot.inode.size;
-        slot.failed = None;
-        if let Some(number) = slot.dirty.take() {
-            self.dirty.remove(&number);
-        }
-        self.account(delta);
-    }
-}
-
-/// The content of a page that the disk or the log gave.
+/// Decodes a page that was read from the disk or the journal.
 pub(crate) fn decode_page(bytes: &[u8], kind: PageKind) -> Result<Content, Damaged> {
     Ok(match kind {
         PageKind::Directory | PageKind::Listing => Content::Directory(DirPage::decode(bytes)?),
-        PageKind::Map => Content::Map(Bitmap::decode(bytes)?),
+        PageKind::Bitmap => Content::Bitmap(Bitmap::decode(bytes)?),
         PageKind::Text => Content::Text(TextPage::decode(bytes)?),
     })
 }

@@ -1,12 +1,12 @@
-//! The words of the public interface: inode numbers, kinds, attributes, directory entries. How they
-//! are laid out on the disk is not known here.
+//! The types of the public interface: inode kinds, attributes, directory entries and the arguments
+//! of operations.
 
 use bytes::Bytes;
 use world::{Time, Wall};
 
 pub use crate::layout::{geometry::InodeNo, inode::InodeFlags};
 
-/// What an inode is.
+/// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
     /// A regular file.
@@ -25,14 +25,14 @@ pub enum Kind {
     BlockDevice,
 }
 
-/// What `stat` tells.
+/// The attributes that `stat` reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Attributes {
     /// The inode.
     pub ino: InodeNo,
-    /// Tells two lives of one inode number apart.
+    /// Distinguishes files that reuse an inode number.
     pub generation: u64,
-    /// What it is.
+    /// The type.
     pub kind: Kind,
     /// Permission bits with setuid, setgid and sticky (07777).
     pub mode: u32,
@@ -40,15 +40,15 @@ pub struct Attributes {
     pub uid: u32,
     /// The group.
     pub gid: u32,
-    /// Hard links; for a directory 2 and one for each subdirectory.
+    /// The link count. A directory has 2, plus one for each subdirectory.
     pub nlink: u32,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
     /// 512-byte blocks in use.
     pub blocks: u64,
-    /// The device that a device inode stands for.
+    /// The device number of a device inode.
     pub rdev: u32,
-    /// Last access (relatime is not kept: only what was set).
+    /// The last access, as far as it was recorded: at most with `relatime` precision.
     pub atime: Wall,
     /// Last change of the content.
     pub mtime: Wall,
@@ -56,12 +56,12 @@ pub struct Attributes {
     pub ctime: Wall,
 }
 
-/// An inode that a name leads to, and until when that may be believed without asking again.
+/// The attributes of an inode, and how long they may be cached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its attributes.
+    /// The attributes.
     pub attributes: Attributes,
-    /// By the local clock: the end of the lease under which it was read, less the margin.
+    /// The end of the lease under which they were read, less the safety margin, by the local clock.
     pub valid_until: Time,
 }
 
@@ -77,28 +77,28 @@ pub struct Statx {
     pub flags: InodeFlags,
 }
 
-/// The answer to a look-up; both are answers that may be kept until `valid_until`.
+/// The result of a lookup. Both outcomes may be cached until their `valid_until`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// The name is there.
+    /// The name exists.
     Found(Entry),
-    /// It is not.
+    /// The name does not exist.
     Absent {
-        /// Until when that may be believed.
+        /// The time until which this result may be cached.
         valid_until: Time,
     },
 }
 
-/// A time to be set.
+/// A new value for a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetTime {
-    /// The present.
+    /// The current time.
     Now,
-    /// This one.
+    /// The given time.
     At(Wall),
 }
 
-/// What `setattr` shall change; `None` stays as it is.
+/// The changes for [`crate::Fs::setattr`]. `None` leaves an attribute as it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SetAttributes {
     /// Permission bits (07777).
@@ -107,38 +107,38 @@ pub struct SetAttributes {
     pub uid: Option<u32>,
     /// The group.
     pub gid: Option<u32>,
-    /// The size: cut off, or grown with zeros.
+    /// The size. The file is truncated, or extended with zeros.
     pub size: Option<u64>,
     /// Last access.
     pub atime: Option<SetTime>,
     /// Last change of the content.
     pub mtime: Option<SetTime>,
-    /// The set-user-id bit goes, and set-group-id of a program: who changes it may not keep them.
-    /// A change of the owner implies it.
+    /// Clears the setuid bit, the setgid bit of a group-executable file, and file capabilities. A
+    /// change of the owner or group implies this.
     pub strip: bool,
 }
 
-/// For whom something is made. (Permissions are checked by the kernel.)
+/// The identity of a process that creates an inode. The kernel checks permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Caller {
-    /// The owner of what is made.
+    /// The owner of the new inode.
     pub uid: u32,
     /// Its group, unless the directory's setgid bit says otherwise.
     pub gid: u32,
-    /// Permission bits that it does not get, unless the directory has a default access list.
+    /// Permission bits to clear, unless the directory has a default ACL.
     pub umask: u32,
 }
 
-/// What [`crate::Fs::make`] shall make.
+/// The inode that [`crate::Fs::make`] creates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// What it is.
+    /// The type.
     pub kind: Kind,
     /// Permission bits (07777), before the caller's umask.
     pub mode: u32,
-    /// For a device: which.
+    /// The device number, for a device.
     pub rdev: u32,
-    /// For a symbolic link: where it points to.
+    /// The target, for a symbolic link.
     pub target: Bytes,
 }
 
@@ -162,29 +162,29 @@ impl Node {
     }
 }
 
-/// Whether an extended attribute may be there when it is set.
+/// Whether an extended attribute may already exist when it is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum XattrMode {
-    /// It may.
+    /// Creates or replaces the attribute.
     #[default]
     Set,
-    /// `EEXIST` if it is.
+    /// Fails with `EEXIST` if the attribute exists.
     Create,
-    /// `ENODATA` if it is not.
+    /// Fails with `ENODATA` if the attribute does not exist.
     Replace,
 }
 
 /// What [`crate::Fs::allocate`] does to a range of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Allocate {
-    /// Looks whether there is space for it.
+    /// Checks that there is space for the range.
     Reserve {
         /// The file does not grow to the end of the range.
         keep_size: bool,
     },
-    /// Makes it a hole; the size stays.
+    /// Makes the range a hole, without changing the size.
     Punch,
-    /// Makes it read as zeros.
+    /// Makes the range read as zeros.
     Zero {
         /// The file does not grow to the end of the range.
         keep_size: bool,
@@ -194,42 +194,43 @@ pub enum Allocate {
 /// What `rename` does when the new name exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenameMode {
-    /// It is replaced, as POSIX says.
+    /// The existing entry is replaced, as POSIX specifies.
     Replace,
     /// `EEXIST` (RENAME_NOREPLACE).
     NoReplace,
-    /// The two change places (RENAME_EXCHANGE).
+    /// The two entries are swapped (RENAME_EXCHANGE).
     Exchange,
 }
 
-/// One name of a directory.
+/// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
     /// The inode.
     pub ino: InodeNo,
-    /// What it is.
+    /// The type.
     pub kind: Kind,
     /// The name.
     pub name: Bytes,
-    /// Where to go on after this entry. Stays right while others change the directory.
+    /// The position from which to continue after this entry. It stays valid while the directory
+    /// changes.
     pub cookie: u64,
-    /// Its attributes, if they were asked for and could be had without waiting for other mounts.
+    /// The attributes, if they were requested and were available without waiting for other mounts.
     pub entry: Option<Entry>,
 }
 
-/// What `statfs` tells.
+/// What `statfs` reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Statfs {
-    /// Bytes of a block in the numbers below.
+    /// The block size in bytes, which is the unit of `blocks` and `free`.
     pub block_size: u32,
-    /// Blocks.
+    /// Total blocks.
     pub blocks: u64,
     /// Free blocks.
     pub free: u64,
-    /// Inodes.
+    /// Total inodes.
     pub inodes: u64,
     /// Free inodes.
     pub free_inodes: u64,
-    /// Longest name.
+    /// The maximum length of a name.
     pub name_max: u32,
 }

@@ -1,10 +1,11 @@
-//! Advisory locks (flock, fcntl) between the processes of all mounts. The lock service has them; but while nobody else
-//! can have a file open, its locks are kept here and cost no message.
+//! Advisory locks (flock, fcntl) across mounts. The lock service normally holds them. While no
+//! other mount can have a file open, its locks are held locally and cost no message.
 //!
-//! Nobody else can while this mount holds the inode's lock exclusively, and its open name (see `opens`) as well: whoever
-//! had the file open would have said so before the inode's lock came here. What is kept is told to the service before
-//! that lock goes; and when a process must wait, since who waits for whom is known only there. Locks that
-//! several mounts take in tight loops go round in `turns`.
+//! That is the case while this mount holds both the inode's lock and its open lock (see
+//! `open_files`) exclusively: a mount with the file open would have taken the open lock before it
+//! gave up the inode. Local locks are *published* to the service before the inode's lock is
+//! released, and before a process waits, because only the service can detect deadlocks. Locks that
+//! several mounts take in tight loops rotate in turns; see `state::advisory::turns`.
 
 use std::{
     future::{Future, pending},
@@ -17,153 +18,166 @@ use lockservice::{
 };
 
 use crate::{
-    background::REST,
-    coherence::revoke::inodes,
+    disk::RETRY_INTERVAL,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
+    span::inodes_in,
     state::{
         State,
-        advisory::{Hold, Step},
+        advisory::{Control, Step},
     },
 };
 
-/// How often the service is told of a lock that somebody else still has there, who closes the file just now.
-const TRIES: u32 = 25;
-/// Who locks a file again within this part of a turn is in a tight loop.
-const TIGHT: u32 = 16;
-/// How long another mount is waited for to learn who has a file open, or whether it is still locked.
-const SHORT: Duration = Duration::from_millis(100);
+/// Retries for publishing a lock that conflicts at the service with an owner that is just closing
+/// the file.
+const MAX_PUBLISH_RETRIES: u32 = 25;
+/// Locking a file again within `lock_turn` divided by this number counts as a tight loop.
+const TIGHT_LOOP_DIVISOR: u32 = 16;
+/// How long to wait for another mount when probing whether it has a file open or still holds a
+/// lock.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A claim on its way to the service; whatever becomes of who waits for it, it is counted off.
-struct Sent<'a> {
+/// A request in flight to the service. Dropping it ends the request, even if the caller was
+/// cancelled.
+struct InFlight<'a> {
     fs: &'a Fs,
     claim: Claim,
     number: u64,
-    done: bool,
+    granted: bool,
 }
 
-impl Drop for Sent<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.fs.state.lock().claims.answered(&self.claim, self.number, self.done);
+        self.fs.state.lock().advisory.on_reply(&self.claim, self.number, self.granted);
     }
 }
 
 impl Fs {
-    /// Claims a lock on a file that is open here, or gives one up; see [`lockservice::Locks::claim`]. Whoever must wait
-    /// does so until `back` is ready.
+    /// Locks, unlocks or tests a range of a file that is open on this mount; see
+    /// [`lockservice::Locks::claim`]. A request that must wait is withdrawn when `cancel`
+    /// completes.
     ///
     /// # Errors
-    /// If the session is over, or the lock service cannot be reached.
+    /// If the session has ended, or the lock service cannot be reached.
     pub async fn advisory_lock(
         &self,
         claim: Claim,
         patience: Patience,
-        back: impl Future<Output = ()> + Send,
+        cancel: impl Future<Output = ()> + Send,
     ) -> Result<Claimed, Error> {
         let ino = InodeNo(claim.file);
         let is_shared = self.locks.held(ino.lock(), Mode::Shared).is_some();
-        let mut claimed = self.claim_once(claim, patience, back).await?;
+        let mut outcome = self.try_advisory_lock(claim, patience, cancel).await?;
         if !is_shared
             && patience != Patience::Wait
-            && let Claimed::Busy(held) = claimed
+            && let Claimed::Busy(held) = outcome
             && held.stretch.is_whole_file()
             && held.mode == Mode::Exclusive
         {
-            // It may be unlocked within a turn, which its mount tells before it shares the inode.
-            let _ = self.world.until(self.world.clock.now() + SHORT, self.share(ino)).await;
-            claimed = self.claim_once(claim, patience, pending()).await?;
+            // The holder may have unlocked within its turn. Its mount publishes that before it
+            // shares the inode.
+            let _ = self
+                .world
+                .until(self.world.clock.now() + PROBE_TIMEOUT, self.acquire_shared(ino))
+                .await;
+            outcome = self.try_advisory_lock(claim, patience, pending()).await?;
         }
-        if claimed == Claimed::Done {
-            let until = self.world.clock.now() + self.config.lock_turn / TIGHT;
-            self.state.lock().claims.turns.granted(&claim, until);
+        if outcome == Claimed::Done {
+            let until = self.world.clock.now() + self.config.lock_turn / TIGHT_LOOP_DIVISOR;
+            self.state.lock().advisory.on_granted(&claim, until);
         }
-        Ok(claimed)
+        Ok(outcome)
     }
 
-    async fn claim_once(
+    async fn try_advisory_lock(
         &self,
         claim: Claim,
         patience: Patience,
-        back: impl Future<Output = ()> + Send,
+        cancel: impl Future<Output = ()> + Send,
     ) -> Result<Claimed, Error> {
         let ino = InodeNo(claim.file);
         let is_due =
-            self.state.lock().claims.turns.is_due(&claim, patience, self.world.clock.now());
+            self.state.lock().advisory.is_turn_due(&claim, patience, self.world.clock.now());
         let number = loop {
             let step = {
                 let mut state = self.state.lock();
-                let hold = self.hold_of(&state, ino);
-                state.claims.claim(&claim, patience, hold)
+                let control = self.control_of(&state, ino);
+                state.advisory.request(&claim, patience, control)
             };
             match step {
-                Step::Answer(claimed) => return Ok(claimed),
-                Step::Ask(number) => {
+                Step::Reply(outcome) => return Ok(outcome),
+                Step::Send(number) => {
                     if claim.mode.is_some() {
-                        self.want_alone(ino);
+                        self.start_open_lock_probe(ino);
                     }
                     break number;
                 }
-                Step::Tell(file) => self.tell_claims(file).await?,
-                Step::Wait(file) => self.settled(|state| !state.claims.is_being_told(file)).await?,
+                Step::Publish(file) => self.publish_advisory_locks(file).await?,
+                Step::Wait(file) => {
+                    self.wait_until(|state| !state.advisory.is_publishing(file)).await?
+                }
             }
         };
-        let mut sent = Sent { fs: self, claim, number, done: false };
-        let claimed = self.locks.claim(claim, patience, Box::pin(back)).await?;
-        sent.done = claimed == Claimed::Done;
-        if sent.done && is_due {
+        let mut in_flight = InFlight { fs: self, claim, number, granted: false };
+        let outcome = self.locks.claim(claim, patience, Box::pin(cancel)).await?;
+        in_flight.granted = outcome == Claimed::Done;
+        if in_flight.granted && is_due {
             self.begin_turn(&claim, number);
         }
-        Ok(claimed)
+        Ok(outcome)
     }
 
-    fn hold_of(&self, state: &State, ino: InodeNo) -> Hold {
-        let is_exclusive = !state.gates.shut(ino.lock(), Mode::Exclusive, false)
+    fn control_of(&self, state: &State, ino: InodeNo) -> Control {
+        let is_exclusive = !state.gates.blocks(ino.lock(), Mode::Exclusive)
             && self.locks.held(ino.lock(), Mode::Exclusive).is_some();
         match is_exclusive {
-            false => Hold::Nothing,
-            true if self.is_sole(ino) => Hold::Sole,
-            true => Hold::Exclusive,
+            false => Control::Shared,
+            true if self.is_sole_user(ino) => Control::Sole,
+            true => Control::Exclusive,
         }
     }
 
-    /// Lets a turn begin, and sees to its end.
+    /// Begins a turn, and spawns the task that ends it.
     fn begin_turn(&self, claim: &Claim, number: u64) {
-        self.state.lock().claims.begin_turn(claim, number);
-        let (me, ino) = (self.me.clone(), InodeNo(claim.file));
-        let over = self.world.clock.sleep(self.config.lock_turn);
-        self.world.spawn("turn at a lock", async move {
-            over.await;
-            let Some(fs) = me.upgrade() else { return };
-            if fs.state.lock().claims.turns.end(ino).is_some() {
-                fs.tell_claims_in(Span::one(ino.lock())).await;
+        self.state.lock().advisory.begin_turn(claim, number);
+        let (weak, ino) = (self.weak_self.clone(), InodeNo(claim.file));
+        let expiry = self.world.clock.sleep(self.config.lock_turn);
+        self.world.spawn("advisory lock turn", async move {
+            expiry.await;
+            let Some(fs) = weak.upgrade() else { return };
+            if fs.state.lock().advisory.end_turn(ino) {
+                fs.publish_advisory_locks_in(Span::one(ino.lock())).await;
             }
         });
     }
 
-    /// If this mount may change a file that it did not make, it asks whether nobody else has it open: the next claims may
-    /// then cost nothing.
-    fn want_alone(&self, ino: InodeNo) {
-        let ours = self.locks.held(ino.lock(), Mode::Exclusive).is_some() && !self.is_sole(ino);
-        let Some(fs) = self.me.upgrade().filter(|_| ours) else { return };
-        if self.state.lock().claims.wants_alone(ino, self.world.clock.now()) {
-            self.world.spawn("who has it open", async move {
-                // If it fails the service goes on being asked.
-                let _ = fs.ask_alone(ino).await;
+    /// If this mount holds the inode's lock but not its open lock exclusively, tries in the
+    /// background to get that too. Later requests can then be decided locally.
+    fn start_open_lock_probe(&self, ino: InodeNo) {
+        let is_worthwhile =
+            self.locks.held(ino.lock(), Mode::Exclusive).is_some() && !self.is_sole_user(ino);
+        let Some(fs) = self.weak_self.upgrade().filter(|_| is_worthwhile) else { return };
+        if self.state.lock().advisory.is_probe_due(ino, self.world.clock.now()) {
+            self.world.spawn("open lock probe", async move {
+                // After a failure, requests keep going to the service.
+                let _ = fs.probe_open_lock(ino).await;
             });
         }
     }
 
-    /// Asks for the open name of a file that is open here. Whoever has it gives it up for that, this mount too, and as
-    /// long as nobody says that the file is open, its lock must stay here: else another mount could free it.
-    async fn ask_alone(&self, ino: InodeNo) -> Result<(), Error> {
+    /// Requests the exclusive open lock of a file that is open here. That makes every holder,
+    /// including this mount, release it for a moment. The inode's lock is pinned meanwhile, or
+    /// another mount could free the file.
+    async fn probe_open_lock(&self, ino: InodeNo) -> Result<(), Error> {
         let Some(_pin) = self.try_acquire(Span::one(ino.lock())).await? else { return Ok(()) };
-        // Whoever has the name may be frozen, and others wait for the lock meanwhile: another time, then.
-        let asked = self.ask_open_names(vec![ino.open_lock()]);
-        self.world.until(self.world.clock.now() + SHORT, asked).await.unwrap_or(Ok(()))
+        // The open lock's holder may be frozen, and other mounts may be waiting for the pinned
+        // lock.
+        let request = self.request_open_locks(vec![ino.open_lock()]);
+        self.world.until(self.world.clock.now() + PROBE_TIMEOUT, request).await.unwrap_or(Ok(()))
     }
 
-    /// Gives up all that `by` has of a file.
+    /// Releases all advisory locks that `by` holds on a file.
     ///
     /// # Errors
     /// As [`Fs::advisory_lock`].
@@ -172,54 +186,58 @@ impl Fs {
         self.advisory_lock(claim, Patience::Try, pending()).await.map(|_| ())
     }
 
-    /// The inodes' locks under `span` are about to go: what is kept here of advisory locks is told to the service.
-    pub(crate) async fn tell_claims_in(&self, span: Span) {
-        let Some((from, to)) = inodes(span) else { return };
+    /// Publishes the local advisory locks of the inodes under `span`. Retries until that succeeds
+    /// or the mount stops.
+    pub(crate) async fn publish_advisory_locks_in(&self, span: Span) {
+        let Some(range) = inodes_in(span) else { return };
         loop {
-            let next = self.state.lock().claims.next_to_tell(from, to);
-            let told = match next {
+            let next = self.state.lock().advisory.next_to_publish(range.clone());
+            let result = match next {
                 None => return,
-                Some((ino, true)) => self.tell_claims(ino).await,
-                Some((ino, false)) => self.settled(|s| !s.claims.is_being_told(ino)).await,
+                Some((ino, true)) => self.publish_advisory_locks(ino).await,
+                Some((ino, false)) => self.wait_until(|s| !s.advisory.is_publishing(ino)).await,
             };
-            if let Err(error) = told {
-                if self.state.lock().dead.is_some() {
+            if let Err(error) = result {
+                if self.state.lock().status.is_stopped() {
                     return;
                 }
-                tracing::warn!(%error, "the lock service is not told of advisory locks; trying again");
-                self.world.clock.sleep(REST).await;
+                tracing::warn!(%error, "cannot publish advisory locks to the lock service; retrying");
+                self.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Tells the service what is kept here of a file, which is marked as being told. By a task: who waits for it may go.
-    async fn tell_claims(&self, ino: InodeNo) -> Result<(), Error> {
-        let fs = self.me.upgrade().ok_or(Error::Closed)?;
-        let (done, wait) = tokio::sync::oneshot::channel();
-        self.world.spawn("advisory locks", async move {
-            let told = fs.tell_service(ino).await;
-            fs.state.lock().claims.told(ino);
-            fs.signals.settled.notify_waiters();
-            // Nobody may be waiting any more.
-            let _ = done.send(told);
+    /// Publishes the local locks of a file that is marked as being published. Runs in a task,
+    /// because the caller may be cancelled.
+    async fn publish_advisory_locks(&self, ino: InodeNo) -> Result<(), Error> {
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.world.spawn("publish advisory locks", async move {
+            let result = fs.send_local_locks(ino).await;
+            fs.state.lock().advisory.finish_publishing(ino);
+            fs.signals.state_changed.notify_waiters();
+            // The caller may have stopped waiting.
+            let _ = sender.send(result);
         });
-        wait.await.unwrap_or(Err(Error::Closed))
+        receiver.await.unwrap_or(Err(Error::Closed))
     }
 
-    async fn tell_service(&self, ino: InodeNo) -> Result<(), Error> {
-        let mut tries = 0;
+    async fn send_local_locks(&self, ino: InodeNo) -> Result<(), Error> {
+        let mut retries = 0;
         loop {
-            let Some(claim) = self.state.lock().claims.kept(ino) else { return Ok(()) };
-            let claimed = self.locks.claim(claim, Patience::Try, Box::pin(pending())).await?;
-            if claimed != Claimed::Done {
-                tries += 1;
-                if tries <= TRIES {
-                    self.world.clock.sleep(REST).await;
+            let Some(claim) = self.state.lock().advisory.next_unpublished(ino) else {
+                return Ok(());
+            };
+            let outcome = self.locks.claim(claim, Patience::Try, Box::pin(pending())).await?;
+            if outcome != Claimed::Done {
+                retries += 1;
+                if retries <= MAX_PUBLISH_RETRIES {
+                    self.world.clock.sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                tracing::error!(%ino, ?claim, ?claimed, "an advisory lock is lost");
+                tracing::error!(%ino, ?claim, ?outcome, "cannot publish an advisory lock; the lock is lost");
             }
-            self.state.lock().claims.moved(&claim);
+            self.state.lock().advisory.on_published(&claim);
         }
     }
 }

@@ -1,43 +1,44 @@
-//! Open files when their locks move. A file without a name lives while anybody has it open, on any
-//! mount. While a mount holds an inode's lock its opens are nobody else's business; before it gives
-//! the lock up it takes a second one, shared, on the inode's *open name*, and keeps it until its
-//! last close. Whoever frees an inode must hold that name exclusively, and the owner of an inode
-//! segment does, for all of it, from when it took the segment: so nothing is asked for a file that
-//! only its maker ever saw. The exclusive name is asked for only by requests that do not wait, so
-//! nobody is ever made to give up a shared one; whoever holds one exclusively that another asks for
-//! shares it, and then gives it up unless it has the inode open itself. A mount that dies loses
-//! these locks with all others.
+//! Keeps files alive that are open on one mount and unlinked on another.
 //!
-//! The same is kept here of files that may be mapped for writing, of which the kernel says nothing.
+//! Each inode has a second lock, its *open lock*:
+//!
+//! - A mount that has the file open takes the open lock shared before it gives up the inode's lock,
+//!   and keeps it until the last close.
+//! - Freeing an inode needs its open lock exclusively. The owner of an inode segment takes all the
+//!   segment's open locks at the start, so a file that no other mount has seen costs no message.
+//! - The exclusive open lock is requested only without waiting, so a shared holder is never
+//!   revoked.
+//! - An exclusive holder that is revoked downgrades, and then releases the open locks of the files
+//!   that it does not have open.
+//! - A mount that dies loses its open locks with all others.
+//!
+//! This module also counts the opens that allow writable mappings, because the kernel does not
+//! report mappings.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{TryStreamExt, stream};
 use lockservice::{Mode, Name, Span};
-use world::Time;
 
 use crate::{
-    cache::prefetch::stretches,
-    coherence::revoke::{inodes, inodes_by},
     error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, LOCK_OPENS},
-    txn::After,
+    span::{covering_spans, inodes_by_lock_kind, inodes_in},
+    txn::Effect,
 };
 
-/// How long an inode that is open elsewhere rests before it is looked at again.
-const AGAIN: Duration = Duration::from_secs(3);
-/// How long the owner of a segment gets to give up the names of what it has not open.
-const SETTLE: Duration = Duration::from_millis(20);
-/// Lock requests in flight for open names. The clerk sends them in batches.
+/// The time for a segment's owner to release the open locks that it does not need.
+const RELEASE_DELAY: Duration = Duration::from_millis(20);
+/// The most requests for open locks in flight. The clerk sends them in batches.
 const MAX_CONCURRENT_REQUESTS: usize = 128;
-/// Orphans of one batch whose inode locks are still to be acquired.
+/// The most orphans in one batch whose inode locks are still missing.
 const MAX_MISSING_LOCKS: usize = 8;
 
 impl Fs {
-    /// Counts an open of `ino` that may be mapped for writing; see [`Fs::unmap`]. While there is
-    /// one, what the kernel reads is read under the exclusive lock: it may be written to without a
-    /// word.
+    /// Opens `ino` in a way that allows a writable mapping; see [`Fs::unmap`]. While such an open
+    /// exists, reads take the exclusive lock, because the kernel may modify the pages without
+    /// notice.
     ///
     /// # Errors
     /// [`Error::Stale`].
@@ -45,10 +46,10 @@ impl Fs {
         self.map(ino);
         let opened = self
             .run(|tx| {
-                // What the kernel read under a shared lock is forgotten with that.
+                // Pages that the kernel read under a shared lock are invalidated with that lock.
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.live(ino)?;
-                tx.after.push(After::Opened(ino));
+                tx.effects.push(Effect::Opened(ino));
                 Ok(())
             })
             .await;
@@ -58,102 +59,93 @@ impl Fs {
         opened
     }
 
-    /// Counts a possible mapping of an inode of which the kernel has no page.
+    /// Counts a possible writable mapping of an inode of which the kernel has no pages.
     pub fn map(&self, ino: InodeNo) {
-        *self.state.lock().mapped.entry(ino).or_default() += 1;
+        self.state.lock().open_files.add_mapping(ino);
     }
 
-    /// Whether the kernel may have pages of `ino` that were changed through a mapping.
+    /// Whether the kernel may have pages of `ino` that were modified through a mapping.
     #[must_use]
     pub fn may_have_dirty_mappings(&self, ino: InodeNo) -> bool {
         let state = self.state.lock();
-        state.mapped.contains_key(&ino)
-            && !state.gates.shut(ino.lock(), Mode::Exclusive, true)
+        state.open_files.is_mapped(ino)
+            && !state.gates.blocks_io(ino.lock(), Mode::Exclusive)
             && self.locks.held(ino.lock(), Mode::Exclusive).is_some()
     }
 
-    /// A possible mapping of `ino` ended.
+    /// Ends a possible mapping that [`Fs::map`] or [`Fs::open_mapped`] counted.
     pub fn unmap(&self, ino: InodeNo) {
-        let mut state = self.state.lock();
-        if let Some(left) = state.mapped.get_mut(&ino) {
-            *left -= 1;
-            if *left == 0 {
-                state.mapped.remove(&ino);
-            }
-        }
+        self.state.lock().open_files.remove_mapping(ino);
     }
 
-    /// One open of `ino` ended.
+    /// Closes one handle of `ino`.
     pub fn release(&self, ino: InodeNo) {
-        let asked = {
+        let has_probed = {
             let mut state = self.state.lock();
-            let Some(open) = state.opens.get_mut(&ino) else { return };
-            open.handles -= 1;
-            if open.handles > 0 {
+            if !state.open_files.close(ino) {
                 return;
             }
-            state.opens.remove(&ino);
-            state.untold.remove(&ino);
-            if state.nameless.remove(&ino) {
-                state.orphans.insert(ino);
-                if self.is_sole(ino) {
+            if state.reclaim.on_last_close(ino) {
+                if self.is_sole_user(ino) {
                     state.drop_data(ino);
                     self.admit_writers(&mut state);
                 }
-                self.signals.reap.notify_one();
+                self.signals.reclaim.notify_one();
             }
-            state.claims.closed(ino) && !state.orphans.contains(&ino)
+            state.advisory.on_last_close(ino) && !state.reclaim.is_orphan(ino)
         };
-        let declared = self.locks.held(ino.open_lock(), Mode::Shared);
-        if declared.is_some_and(|held| held.mode == Mode::Shared || asked)
-            && let Some(fs) = self.me.upgrade()
+        let open_lock = self.locks.held(ino.open_lock(), Mode::Shared);
+        if open_lock.is_some_and(|held| held.mode == Mode::Shared || has_probed)
+            && let Some(fs) = self.weak_self.upgrade()
         {
             self.world.spawn("last close", async move {
-                // It may be open again by now. A session that ends gives it up, too.
-                if !fs.state.lock().opens.contains_key(&ino) {
+                // The file may be open again by now. After an error, the lock ends with the
+                // session.
+                if !fs.state.lock().open_files.is_open(ino) {
                     let _ = fs.locks.give_up(Span::one(ino.open_lock())).await;
                 }
             });
         }
     }
 
-    /// Whether no other mount has `ino` open, or can have.
-    pub(crate) fn is_sole(&self, ino: InodeNo) -> bool {
+    /// Whether it is certain that no other mount has `ino` open.
+    pub(crate) fn is_sole_user(&self, ino: InodeNo) -> bool {
         self.locks.held(ino.open_lock(), Mode::Exclusive).is_some()
     }
 
-    /// Tells all mounts which of the inodes under `span`, whose locks are going, are open here.
-    pub(crate) async fn declare_opens(&self, span: Span) {
-        let Some((from, to)) = inodes(span) else { return };
+    /// Takes the open locks of the files under `span` that are open here, before their inode locks
+    /// are released.
+    pub(crate) async fn acquire_open_locks(&self, span: Span) {
+        let Some(range) = inodes_in(span) else { return };
         let open: Vec<Name> =
-            self.state.lock().opens.range(from..to).map(|(ino, _)| ino.open_lock()).collect();
-        let unsaid = |names: &[Name]| -> Vec<Name> {
-            let held = |name: &&Name| self.locks.held(**name, Mode::Shared).is_none();
-            names.iter().filter(held).copied().collect()
+            self.state.lock().open_files.open_in(range).map(InodeNo::open_lock).collect();
+        let not_held = |names: &[Name]| -> Vec<Name> {
+            let is_missing = |name: &&Name| self.locks.held(**name, Mode::Shared).is_none();
+            names.iter().filter(is_missing).copied().collect()
         };
-        let mut missing = unsaid(&open);
+        let mut missing = not_held(&open);
         if missing.is_empty() {
             return;
         }
         let _ = self.locks.hint(&missing, Mode::Shared).await;
-        missing = unsaid(&missing);
+        missing = not_held(&missing);
         for name in missing {
             let one = Span::one(name);
             if let Err(error) = self.locks.acquire(one, one, Mode::Shared).await {
-                tracing::error!(?name, %error, "an open file may be freed under its readers");
+                tracing::error!(?name, %error, "cannot take an open lock; another mount may free the open file");
             }
         }
     }
 
-    /// Asks, in one message, for the right to free those of `inos` that others may have open.
-    pub(crate) async fn ask_sole(&self, inos: &[InodeNo]) -> Result<(), Error> {
-        let asked: Vec<Name> = {
+    /// Requests the exclusive open locks of the closed orphans among `inos`.
+    pub(crate) async fn request_orphan_open_locks(&self, inos: &[InodeNo]) -> Result<(), Error> {
+        let names: Vec<Name> = {
             let state = self.state.lock();
-            let nameless =
-                |ino: &&InodeNo| state.orphans.contains(ino) && !state.opens.contains_key(ino);
-            inos.iter().filter(nameless).map(|ino| ino.open_lock()).collect()
+            let is_closed_orphan =
+                |ino: &&InodeNo| state.reclaim.is_orphan(**ino) && !state.open_files.is_open(**ino);
+            inos.iter().filter(is_closed_orphan).map(|ino| ino.open_lock()).collect()
         };
-        self.ask_open_names(asked).await
+        self.request_open_locks(names).await
     }
 
     /// Takes the inode locks of the orphans in `batch` together, so that another mount that wrote
@@ -163,7 +155,7 @@ impl Fs {
         &self,
         mut batch: Vec<InodeNo>,
     ) -> Result<Vec<InodeNo>, Error> {
-        self.bring(&self.unlocked_orphans(&batch), Mode::Exclusive).await?;
+        self.fetch_inodes(&self.unlocked_orphans(&batch), Mode::Exclusive).await?;
         let deferred: BTreeSet<InodeNo> =
             self.unlocked_orphans(&batch).into_iter().skip(MAX_MISSING_LOCKS).collect();
         batch.retain(|ino| !deferred.contains(ino));
@@ -175,52 +167,53 @@ impl Fs {
         let state = self.state.lock();
         let is_unlocked = |ino: &InodeNo| {
             self.locks.held(ino.lock(), Mode::Exclusive).is_none()
-                || state.gates.shut(ino.lock(), Mode::Exclusive, false)
+                || state.gates.blocks(ino.lock(), Mode::Exclusive)
         };
-        let is_unused = |ino: &InodeNo| state.orphans.contains(ino) && self.is_sole(*ino);
+        let is_unused = |ino: &InodeNo| state.reclaim.is_orphan(*ino) && self.is_sole_user(*ino);
         inos.iter().copied().filter(is_unlocked).filter(is_unused).collect()
     }
 
-    /// Asks for those of these names that nobody needs.
-    pub(crate) async fn ask_open_names(&self, mut asked: Vec<Name>) -> Result<(), Error> {
-        asked.retain(|name| self.locks.held(*name, Mode::Exclusive).is_none());
-        if asked.is_empty() {
+    /// Takes exclusively those of the open locks `names` that no other mount needs.
+    pub(crate) async fn request_open_locks(&self, mut names: Vec<Name>) -> Result<(), Error> {
+        names.retain(|name| self.locks.held(*name, Mode::Exclusive).is_none());
+        if names.is_empty() {
             return Ok(());
         }
-        self.locks.hint(&asked, Mode::Exclusive).await?;
-        asked.retain(|name| self.locks.held(*name, Mode::Exclusive).is_none());
-        asked.sort_unstable();
-        // The owner of the segment has the names of all its inodes; who only has one open is not
-        // in the way of this, and keeps it.
-        stream::iter(stretches(&asked, 1).into_iter().map(Ok))
+        self.locks.hint(&names, Mode::Exclusive).await?;
+        names.retain(|name| self.locks.held(*name, Mode::Exclusive).is_none());
+        names.sort_unstable();
+        // The segment's owner holds the open locks of all its inodes. A shared request makes it
+        // release the unused ones, and does not disturb mounts that have a file open.
+        stream::iter(covering_spans(&names, 1).into_iter().map(Ok))
             .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, |span| async move {
                 drop(self.locks.acquire(span, span, Mode::Shared).await?);
                 self.locks.give_up(span).await
             })
             .await?;
-        if !asked.is_empty() {
-            self.world.clock.sleep(SETTLE).await;
-            self.locks.hint(&asked, Mode::Exclusive).await?;
+        if !names.is_empty() {
+            self.world.clock.sleep(RELEASE_DELAY).await;
+            self.locks.hint(&names, Mode::Exclusive).await?;
         }
         Ok(())
     }
 
-    /// Gives up the names under `span` of inodes that nobody here has open: somebody else asked.
-    pub(crate) fn leave_closed(&self, span: Span) {
-        let Some(fs) = self.me.upgrade() else { return };
-        self.world.spawn("open names", async move {
-            for part in fs.closed_in(span) {
-                // A session that ends gives it up, too.
+    /// Releases the open locks under `span` whose files are not open here, because another mount
+    /// has asked for them.
+    pub(crate) fn release_unused_open_locks(&self, span: Span) {
+        let Some(fs) = self.weak_self.upgrade() else { return };
+        self.world.spawn("release open locks", async move {
+            for part in fs.unused_parts(span) {
+                // After an error, the locks end with the session.
                 let _ = fs.locks.give_up(part).await;
             }
         });
     }
 
-    /// The parts of `span` whose inodes nobody here has open.
-    fn closed_in(&self, span: Span) -> Vec<Span> {
-        let Some((from, to)) = inodes_by(span, LOCK_OPENS) else { return Vec::new() };
+    /// The parts of `span` whose files are not open here.
+    fn unused_parts(&self, span: Span) -> Vec<Span> {
+        let Some(range) = inodes_by_lock_kind(span, LOCK_OPENS) else { return Vec::new() };
         let state = self.state.lock();
-        let open = state.opens.range(from..to).map(|(ino, _)| ino.open_lock());
+        let open = state.open_files.open_in(range).map(InodeNo::open_lock);
         let mut parts = Vec::new();
         let mut at = span.start();
         for name in open {
@@ -230,14 +223,4 @@ impl Fs {
         parts.extend(Span::new(at, span.end()));
         parts
     }
-
-    /// When an inode that is open elsewhere is looked at again.
-    pub(crate) fn look_again(&self) -> Time {
-        self.world.clock.now() + AGAIN
-    }
-}
-
-/// Whether `span` is one of open names only: nothing is kept under these.
-pub(crate) fn is_of_opens(span: Span) -> bool {
-    span.start().kind() == LOCK_OPENS && Name(span.end().0 - 1).kind() == LOCK_OPENS
 }

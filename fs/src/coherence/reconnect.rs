@@ -1,8 +1,8 @@
-//! What a mount that lost its lease leaves to the next session of the same mount.
+//! Hands a mount over to a new session after its lease was lost.
 //!
-//! The file system that failed still knows what the kernel has of it: references and open files. If nothing else was lost with
-//! the lease, another file system over the same volume takes that over, and the kernel asks that one from then on. When and
-//! by whom it is made, and how the kernel comes to ask it, is not known here.
+//! A failed file system still knows the kernel's references and open files. If nothing but the
+//! lease was lost, a new [`Fs`] on the same volume takes them over and serves the kernel from then
+//! on. The caller creates the new file system and redirects the kernel's requests.
 
 use lockservice::Mode;
 
@@ -10,82 +10,52 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    state::{Open, State},
-    txn::{After, Stop},
+    txn::{Effect, Stop},
 };
 
-impl State {
-    /// Whether only the lease is lost when everything in memory is: no change that nobody else has, no advisory lock that
-    /// somebody relies on, no failure that a process has still to be told.
-    pub(crate) fn is_spare(&self) -> bool {
-        let failed = self.inodes.values().any(|slot| slot.failed.is_some());
-        // What is on its way to the log is not there.
-        let is_logged = self.changed_bytes == 0 && self.pushed >= self.serial;
-        is_logged
-            && self.dirty.is_empty()
-            && self.dirty_bytes == 0
-            && self.claims.is_empty()
-            && self.untold.is_empty()
-            && !failed
-    }
-
-    /// What is left when it all goes: what the kernel has of it.
-    pub(crate) fn fail(&mut self, error: Error) {
-        let spare = error == Error::Expired && self.is_spare();
-        let last = std::mem::replace(self, Self::new());
-        self.dead = Some(error);
-        self.spare = spare;
-        self.lookups = last.lookups;
-        self.opens = last.opens;
-        self.mapped = last.mapped;
-    }
-}
-
 impl Fs {
-    /// Waits until this file system has failed, or was closed. Whether another one can go on in its place: only its lease was
-    /// lost.
+    /// Waits until this file system has failed or is closed. Returns whether only its lease was
+    /// lost, so that another one can take over.
     pub async fn wait_until_failed(&self) -> bool {
         loop {
-            let settled = self.signals.settled.notified();
+            let state_changed = self.signals.state_changed.notified();
             {
                 let state = self.state.lock();
-                if state.dead.is_some() {
-                    return state.spare;
+                if state.status.is_stopped() {
+                    return state.status.can_reconnect();
                 }
             }
-            settled.await;
+            state_changed.await;
         }
     }
 
-    /// A write that nobody waits for, since it comes from a mapping, has failed: if this file system is over, more than its lease
-    /// was lost.
+    /// Records that a write from a shared mapping failed. No process receives that error, so a
+    /// failed file system has now lost data and must not be taken over.
     pub fn note_lost_mmap_write(&self) {
-        let mut state = self.state.lock();
-        if state.dead.is_some() && std::mem::take(&mut state.spare) {
-            tracing::error!("what was written to a mapping is lost: unmount and mount again");
+        if self.state.lock().status.forbid_reconnect() {
+            tracing::error!("data written through a mapping was lost: unmount and mount again");
         }
     }
 
-    /// Opens the files that are open on `last`, which is over.
+    /// Opens the files that are open on `previous`, which has failed.
     ///
     /// # Errors
-    /// [`Error::Stale`] if one of them is gone; its number may be another file's by now.
-    pub async fn reopen(&self, last: &Self) -> Result<(), Error> {
-        let opens: Vec<(InodeNo, Open, bool)> = {
-            let state = last.state.lock();
-            let open =
-                |(ino, open): (&InodeNo, &Open)| (*ino, *open, state.mapped.contains_key(ino));
-            state.opens.iter().map(open).collect()
+    /// [`Error::Stale`] if one of them was deleted. Its inode number may have been reused.
+    pub async fn reopen(&self, previous: &Self) -> Result<(), Error> {
+        let files: Vec<(InodeNo, u32, bool)> = {
+            let open_files = &previous.state.lock().open_files;
+            let describe = |(ino, generation)| (ino, generation, open_files.is_mapped(ino));
+            open_files.generations().map(describe).collect()
         };
-        for (ino, open, mapped) in opens {
+        for (ino, generation, is_mapped) in files {
             self.run(|tx| {
-                if mapped {
+                if is_mapped {
                     tx.hold(ino.lock(), Mode::Exclusive)?;
                 }
-                if tx.live(ino)?.generation != open.generation {
+                if tx.live(ino)?.generation != generation {
                     return Err(Stop::Fail(Error::Stale));
                 }
-                tx.after.push(After::Opened(ino));
+                tx.effects.push(Effect::Opened(ino));
                 Ok(())
             })
             .await?;
@@ -93,23 +63,10 @@ impl Fs {
         Ok(())
     }
 
-    /// Takes over what the kernel has of `last`, whose files were [reopened](Fs::reopen), as it is now. The kernel may ask
-    /// neither of the two meanwhile.
-    pub fn inherit(&self, last: &Self) {
-        let closed: Vec<InodeNo> = {
-            let (mut mine, theirs) = (self.state.lock(), last.state.lock());
-            mine.lookups = theirs.lookups.clone();
-            let mapped = theirs.mapped.iter().filter(|(ino, _)| theirs.opens.contains_key(ino));
-            mine.mapped = mapped.map(|(ino, times)| (*ino, *times)).collect();
-            let mut closed = Vec::new();
-            for (ino, open) in &mut mine.opens {
-                match theirs.opens.get(ino) {
-                    Some(still) => open.handles = still.handles,
-                    None => closed.push(*ino),
-                }
-            }
-            closed
-        };
+    /// Takes over the kernel's current references from `previous`, after [`Fs::reopen`]. The kernel
+    /// must not call either file system meanwhile.
+    pub fn inherit(&self, previous: &Self) {
+        let closed = self.state.lock().open_files.inherit(&previous.state.lock().open_files);
         closed.into_iter().for_each(|ino| self.release(ino));
     }
 }

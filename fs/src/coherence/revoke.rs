@@ -1,88 +1,78 @@
-//! Giving locks up: flush, tell the kernel, close the gate, flush what came in, forget.
+//! Lock revocation: flushes what a span of locks protects, and drops it from all caches.
 //!
-//! The order avoids the known deadlocks with the kernel: while it forgets, reads and writes are
-//! still answered under the lock; nothing else is, and nobody holds the mutex meanwhile.
-
-use std::pin::pin;
+//! The order of the steps avoids deadlocks with the kernel. To drop a page, the kernel waits for
+//! the request that holds it, so reads and writes are still served during the invalidation. All
+//! other operations wait at the gate, and the state mutex is not held.
 
 use async_trait::async_trait;
+use std::pin::pin;
+
 use futures_util::future::select;
-use lockservice::{Holder, Mode, Name, Span};
+use lockservice::{Holder, Mode, Span};
 
 use crate::{
-    background::{Cut, REST},
     bug::{self, Bug},
-    coherence::open_files::is_of_opens,
+    disk::RETRY_INTERVAL,
     error::Error,
     fs::Fs,
-    layout::geometry::{Block, InodeNo, LOCK_INODES, LOCK_SPACE, SegmentNo, log_lock},
-    state::{Slot, State, gates::Stage},
+    journal::Trim,
+    layout::geometry::{InodeNo, log_lock},
+    span::has_only_open_locks,
+    state::{State, cache::entry::CachedInode, gates::Stage},
 };
 
-/// So many files with something to write back are few.
-const FEW: usize = 4;
-/// So many bytes of a file that nobody has asked for yet are written along.
-const SMALL: u64 = 64 << 10;
-/// Who has wanted so many inodes in a beat, of each of which something had to be written first, will want more.
-const GOES_ON: usize = 16;
-/// So many files are then written ahead together, but none with more than so many bytes: the others would wait for it.
-const TOGETHER: usize = 1024;
-const LARGE: u64 = 1 << 20;
+/// Up to this many dirty files are written inline, or together with a revoked file.
+const FEW_FILES: usize = 4;
+/// The most dirty bytes of a file that is written back only because another file is revoked.
+const MAX_COMPANION_BYTES: u64 = 64 << 10;
+/// The most dirty bytes of a file that is written back before its gate closes. Other files would
+/// have to wait for a larger one.
+const MAX_EARLY_BYTES: u64 = 1 << 20;
+/// The most files in one write-back job for a scan.
+const MAX_SCAN_BATCH_FILES: usize = 1024;
 
 #[async_trait]
 impl Holder for Fs {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
-        if is_of_opens(span) {
+        if has_only_open_locks(span) {
             if keep.is_some() {
-                self.leave_closed(span);
+                self.release_unused_open_locks(span);
             }
             return;
         }
-        let began = self.world.clock.now();
-        let (gate, closing, mapped, goes_on) = {
-            let mut state = self.state.lock();
-            if state.dead.is_some() {
-                return;
-            }
-            state.counters.revocations += 1;
-            state.ahead.disturbed();
-            if inodes(span).is_some_and(|(from, to)| state.opens.range(from..to).next().is_some()) {
-                state.relocking.disturbed();
-            }
-            let goes_on = state.goes_on(span);
-            (state.gates.open(span, keep), state.closing, state.mapped_in(span), goes_on)
-        };
-        if goes_on && !closing {
-            self.write_ahead();
+        let started = self.world.clock.now();
+        let Some(revocation) = self.state.lock().begin_revocation(span, keep) else { return };
+        let is_downgrade = keep.is_some();
+        if revocation.scan_detected && !revocation.is_closing {
+            self.start_flush_for_scan();
         }
         self.flush_early(span).await;
-        if keep.is_none() {
-            self.declare_opens(span).await;
+        if !is_downgrade {
+            self.acquire_open_locks(span).await;
         }
-        if !closing {
-            self.tell_claims_in(span).await;
+        if !revocation.is_closing {
+            self.publish_advisory_locks_in(span).await;
+            // After a downgrade the kernel may keep its pages, except those in writable mappings.
+            if !is_downgrade || revocation.has_mappings {
+                self.invalidate_and_close_gate(span, revocation.gate, is_downgrade).await;
+            }
         }
-        // A mount that closes has no kernel any more. What may be mapped for writing does not stay in
-        // it under a shared lock.
-        if !closing && (keep.is_none() || mapped) {
-            self.close_behind_kernel(span, gate, keep.is_some()).await;
-        }
-        self.state.lock().gates.advance(gate, Stage::Closed);
+        self.state.lock().gates.advance(revocation.gate, Stage::Closed);
         if let Err(error) = self.flush_span(span).await {
-            // Nothing can be given back that is not flushed; whoever is next must replay the log.
+            // Unflushed changes cannot be handed over. Recovery must replay the journal instead.
             self.fail(error);
         }
         {
             let mut state = self.state.lock();
-            if keep.is_none() {
-                state.forget(span);
+            if is_downgrade {
+                self.drop_unwritable_data(&mut state, span);
             } else {
-                self.give_up_unwritten(&mut state, span);
+                state.drop_span(span);
             }
-            state.gates.advance(gate, Stage::Returned);
+            state.gates.advance(revocation.gate, Stage::Finished);
         }
-        tracing::debug!(?span, ?keep, took = ?self.world.clock.now().since(began), "given up");
-        self.signals.settled.notify_waiters();
+        tracing::debug!(?span, ?keep, took = ?self.world.clock.now().since(started), "revocation finished");
+        self.signals.state_changed.notify_waiters();
     }
 
     fn expired(&self) {
@@ -91,118 +81,108 @@ impl Holder for Fs {
 }
 
 impl Fs {
-    /// Another mount goes through a tree that was made here: what waits is written in large batches, since an inode at
-    /// a time costs several writes each.
-    fn write_ahead(&self) {
-        let Some(fs) = self.me.upgrade() else { return };
-        self.world.spawn("write ahead", async move {
-            // What fails will fail again when its lock goes.
-            let _ = fs.place_small_files().await;
+    /// Flushes all small files in the background, because another mount is scanning them. Flushing
+    /// one file per revocation would cost several writes each.
+    fn start_flush_for_scan(&self) {
+        let Some(fs) = self.weak_self.upgrade() else { return };
+        self.world.spawn("flush for a scan", async move {
+            // An error recurs when the file's lock is revoked.
+            let _ = fs.flush_small_files().await;
         });
     }
 
-    /// Oldest first, and not all at once: the other mount goes on with the first while the next are written.
-    async fn place_small_files(&self) -> Result<(), Error> {
+    /// Works in batches, oldest first, so that the other mount can use the first files while the
+    /// next ones are written.
+    async fn flush_small_files(&self) -> Result<(), Error> {
         let files: Vec<InodeNo> = {
             let state = self.state.lock();
-            let is_small = |ino: &InodeNo| {
-                state.inodes.get(ino).is_some_and(|slot| slot.data.dirty() <= LARGE)
-            };
-            state.dirty.values().map(|(ino, _)| *ino).filter(is_small).collect()
+            state.writeback.files().filter(|ino| is_small(&state, *ino)).collect()
         };
-        for some in files.chunks(TOGETHER) {
-            self.write_back(some.to_vec()).await?;
+        for batch in files.chunks(MAX_SCAN_BATCH_FILES) {
+            self.write_back(batch.to_vec()).await?;
         }
-        self.push().await?;
-        self.write_home(Cut::Now).await
+        self.commit_journal().await?;
+        self.checkpoint(Trim::Now).await
     }
 
-    /// Writes most of what is dirty, so that little is left when the gate is closed. An error will
-    /// come again then. Large files are left out: their writers would refill them meanwhile, and
-    /// the other mount would wait for the disk twice.
+    /// Writes most of what is dirty, so that little remains once the gate is closed. An error recurs
+    /// then. Large files are left out: their writers would refill them meanwhile, and the other
+    /// mount would wait for the disk twice.
     async fn flush_early(&self, span: Span) {
-        let dirty = {
-            let state = self.state.lock();
-            let mut dirty = state.dirty_around(span);
-            dirty
-                .retain(|ino| state.inodes.get(ino).is_some_and(|slot| slot.data.dirty() <= LARGE));
-            dirty
-        };
-        if !dirty.is_empty() && !bug::is_enabled(Bug::ReleaseUnwritten) {
-            let _ = self.write_out(dirty).await;
+        let files = early_files(&self.state.lock(), span);
+        if !files.is_empty() && !bug::is_enabled(Bug::ReleaseUnwritten) {
+            let _ = self.inline_or_write_back(files).await;
         }
-        // The log is on its way while the kernel forgets.
-        if self.state.lock().changed_in(span) {
-            self.signals.push.notify_one();
+        // The commit runs while the kernel invalidates its caches.
+        if self.state.lock().journal.needs_commit(span) {
+            self.signals.commit.notify_one();
         }
     }
 
-    /// Writes files back; a few small ones by the log, from which they come into their places with their inodes.
-    async fn write_out(&self, mut files: Vec<InodeNo>) -> Result<(), Error> {
-        if files.len() <= FEW {
-            files = self.inline_all(files).await?;
+    /// Writes `files` back. If there are few, the small ones go into the next record instead.
+    async fn inline_or_write_back(&self, mut files: Vec<InodeNo>) -> Result<(), Error> {
+        if files.len() <= FEW_FILES {
+            files = self.try_inline_all(files).await?;
         }
         self.write_back(files).await
     }
 
-    /// Writes back the data under `span`. Whoever wants the lock waits for space with us, for half of the time that
-    /// it has: what finds none until then is lost.
-    async fn flush_data(&self, span: Span) -> Result<(), Error> {
-        let until = self.world.clock.now() + self.config.patience / 2;
+    /// Writes back the data under `span`. On a full disk this retries for half of the operation
+    /// timeout, while the other mount waits. Data that has found no space by then is lost.
+    async fn write_back_span(&self, span: Span) -> Result<(), Error> {
+        let deadline = self.world.clock.now() + self.config.patience / 2;
         loop {
             let dirty = self.state.lock().dirty_in(span);
             if dirty.is_empty() || bug::is_enabled(Bug::ReleaseUnwritten) {
                 return Ok(());
             }
-            self.write_out(dirty).await?;
-            self.settled(|state| state.is_quiet(span)).await?;
-            if !self.state.lock().lacks_space(span) || self.world.clock.now() >= until {
+            self.inline_or_write_back(dirty).await?;
+            self.wait_until(|state| state.is_idle(span)).await?;
+            if !self.state.lock().hit_enospc_in(span) || self.world.clock.now() >= deadline {
                 return Ok(());
             }
-            self.world.clock.sleep(REST).await;
+            self.world.clock.sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Writes out everything under `span`: data, log, metadata in place.
+    /// Writes back, commits and checkpoints everything under `span`.
     async fn flush_span(&self, span: Span) -> Result<(), Error> {
-        self.settled(|state| state.is_quiet(span)).await?;
-        self.flush_data(span).await?;
-        while self.state.lock().changed_in(span) {
-            match self.push().await {
-                // The next owner has to wait for space with us.
-                Err(Error::NoSpace) => self.world.clock.sleep(REST).await,
-                pushed => {
-                    pushed?;
-                    break;
-                }
+        self.wait_until(|state| state.is_idle(span)).await?;
+        self.write_back_span(span).await?;
+        while self.state.lock().journal.needs_commit(span) {
+            match self.commit_journal().await {
+                Ok(()) => break,
+                // The next holder has to wait until there is space.
+                Err(Error::NoSpace) => self.world.clock.sleep(RETRY_INTERVAL).await,
+                Err(error) => return Err(error),
             }
         }
         self.world.pass("revocation: written back").await;
-        // What another write-out has under way counts as not in place.
-        while self.state.lock().away_from_home(span) && !bug::is_enabled(Bug::ReleaseUnflushed) {
-            let written = pin!(self.write_home(Cut::Later));
-            // What follows, cutting the log, is nothing that the lock has to wait for.
-            let in_place = pin!(self.settled(|state| !state.away_from_home(span)));
-            select(written, in_place).await.factor_first().0?;
+        // This also waits for blocks that another checkpoint is writing.
+        while self.state.lock().needs_checkpoint(span) && !bug::is_enabled(Bug::ReleaseUnflushed) {
+            let checkpoint = pin!(self.checkpoint(Trim::IfWorthwhile));
+            // The revocation need not wait for the trim that follows the writes.
+            let written = pin!(self.wait_until(|state| !state.needs_checkpoint(span)));
+            select(checkpoint, written).await.factor_first().0?;
         }
-        if self.log().is_some_and(|log| span.contains(log_lock(log.slot()))) {
-            // From now on the header of the log is another's to write.
-            drop(self.home_turn.lock().await);
+        if self.journal.get().is_some_and(|journal| span.contains(log_lock(journal.slot()))) {
+            // Wait for a trim in flight: the journal header will belong to the slot's next holder.
+            drop(self.mutexes.checkpoint.lock().await);
         }
         Ok(())
     }
 
-    /// What still could not be written, for good, must not stay beside a lock that is only shared: it
-    /// is lost, its owner is told, and everybody sees what the disk has.
-    fn give_up_unwritten(&self, state: &mut State, span: Span) {
+    /// Drops data that could not be written back, because dirty data must not stay under a shared
+    /// lock. A process that has the file open gets the error, and all mounts see the disk's data.
+    fn drop_unwritable_data(&self, state: &mut State, span: Span) {
         let lost = state.dirty_in(span);
         for ino in &lost {
-            tracing::error!(%ino, "what was written last cannot be written back and is lost");
+            tracing::error!(%ino, "cannot write back a revoked file; its latest writes are lost");
             state.drop_inode(*ino);
         }
         let kernel = self.kernel.read().clone();
         if let Some(kernel) = kernel.filter(|_| !lost.is_empty()) {
-            self.world.spawn("forget what is lost", async move {
+            self.world.spawn("invalidate lost data", async move {
                 for ino in lost {
                     kernel.drop_pages(ino, &|| None).await;
                 }
@@ -210,179 +190,34 @@ impl Fs {
         }
     }
 
-    /// Whether nothing under `span` waits to be written, as it must be when the locks have been given up. Of a mount that
-    /// lost its lease nothing is written any more.
+    /// Whether nothing under `span` awaits write-back or a checkpoint, as is required once its locks
+    /// are released. Always `true` for a mount that has stopped, since that writes nothing more.
     #[must_use]
     pub fn is_clean(&self, span: Span) -> bool {
         let state = self.state.lock();
-        state.dead.is_some() || (state.dirty_in(span).is_empty() && !state.away_from_home(span))
+        state.status.is_stopped()
+            || (state.dirty_in(span).is_empty() && !state.needs_checkpoint(span))
     }
 }
 
-/// The numbers of the inodes whose locks are in `span`.
-pub(crate) fn inodes(span: Span) -> Option<(InodeNo, InodeNo)> {
-    inodes_by(span, LOCK_INODES)
+fn is_small(state: &State, ino: InodeNo) -> bool {
+    state.cache.inode(ino).is_some_and(|cached| cached.data.dirty_bytes() <= MAX_EARLY_BYTES)
 }
 
-/// The numbers of the inodes whose names of `kind` are in `span`.
-pub(crate) fn inodes_by(span: Span, kind: u8) -> Option<(InodeNo, InodeNo)> {
-    let low = u64::from(kind) << 56;
-    let from = span.start().0.max(low);
-    let to = span.end().0.min(low + (1 << 56));
-    (from < to).then(|| (InodeNo(from - low), InodeNo(to - low)))
-}
-
-/// The segments of `kind` whose bitmaps' lock is in `span`, of those that `used` has.
-fn segment_in(span: Span, kind: u8, segment: SegmentNo) -> bool {
-    span.contains(Name::new(kind, segment.get(), 0))
-}
-
-impl State {
-    /// Files under `span` with something to write back.
-    fn dirty_in(&self, span: Span) -> Vec<InodeNo> {
-        let Some((from, to)) = inodes(span) else { return Vec::new() };
-        // Mostly one inode is wanted, and there may be a hundred thousand that are dirty.
-        if to.0 - from.0 < self.dirty.len() as u64 {
-            let slots = self.inodes.range(from..to);
-            return slots.filter_map(|(ino, slot)| slot.dirty.and(Some(*ino))).collect();
-        }
-        self.dirty.values().map(|(ino, _)| *ino).filter(|ino| span.contains(ino.lock())).collect()
-    }
-
-    /// The same, and if only a few files are dirty at all, the small ones of them: who looks at a directory looks at what is new in it
-    /// next.
-    fn dirty_around(&self, span: Span) -> Vec<InodeNo> {
-        if self.dirty.len() > FEW {
-            return self.dirty_in(span);
-        }
-        let is_quick =
-            |slot: &Slot| slot.failed.is_none() && !slot.writing && slot.data.dirty() <= SMALL;
-        let well = |ino: &InodeNo| self.inodes.get(ino).is_some_and(is_quick);
-        let all = self.dirty.values().map(|(ino, _)| *ino);
-        all.filter(|ino| span.contains(ino.lock()) || well(ino)).collect()
-    }
-
-    /// Notes that another mount wants `span`. Whether it is seen by this to go through many inodes.
-    fn goes_on(&mut self, span: Span) -> bool {
-        let Some((from, to)) = inodes(span).filter(|_| self.wanted.len() < GOES_ON) else {
-            return false;
-        };
-        for ino in (from.0..to.0).take(GOES_ON).map(InodeNo).filter(|ino| ino.is_valid()) {
-            let unwritten = |slot: &Slot| slot.changed || slot.needs_write_back();
-            if self.inodes.get(&ino).is_some_and(unwritten) || self.in_log(ino.address()).is_some()
-            {
-                self.wanted.insert(ino);
-            }
-        }
-        self.wanted.len() >= GOES_ON
-    }
-
-    /// Data under `span` could not be written back because the disk is full.
-    fn lacks_space(&self, span: Span) -> bool {
-        let starved = |ino| self.inodes.get(ino).is_some_and(|slot| slot.starved);
-        self.dirty_in(span).iter().any(starved)
-    }
-
-    /// Something under `span` may be mapped for writing.
-    fn mapped_in(&self, span: Span) -> bool {
-        inodes(span).is_some_and(|(from, to)| self.mapped.range(from..to).next().is_some())
-    }
-
-    /// No write-back is under way under `span`, no run of it is spoken for, and nothing of it is being freed.
-    fn is_quiet(&self, span: Span) -> bool {
-        if self.freeing.range(span.start()..span.end()).next().is_some() {
-            return false;
-        }
-        if self.jobs == 0 && self.segments.reserved.is_empty() {
-            return true;
-        }
-        let quiet = inodes(span)
-            .is_none_or(|(from, to)| !self.inodes.range(from..to).any(|(_, slot)| slot.writing));
-        // They need not lie in the segment that is in use now.
-        let is_spoken_for = |(map, _): &(blockstore::Offset, u32)| {
-            Block::at(*map).and_then(Block::lock).is_some_and(|lock| span.contains(lock))
-        };
-        quiet && !self.segments.reserved.iter().any(is_spoken_for)
-    }
-
-    /// Something under `span` was changed and is not in the log.
-    fn changed_in(&self, span: Span) -> bool {
-        if self.pushed >= self.serial {
-            return false;
-        }
-        // Changes that are being pushed right now are not marked any more, so: anything at all.
-        self.changed_bytes > 0 || self.home.any_in(span) || self.homing.any_in(span)
-    }
-
-    /// Something under `span` is in the log and not in place.
-    fn away_from_home(&self, span: Span) -> bool {
-        self.dead.is_none()
-            && (self.home.any_in(span) || self.homing.any_in(span) || self.inline.is_away(span))
-    }
-
-    /// Forgets everything that is cached under `span`.
-    fn forget(&mut self, span: Span) {
-        if let Some((from, to)) = inodes(span) {
-            let gone: Vec<InodeNo> = self.inodes.range(from..to).map(|(ino, _)| *ino).collect();
-            for ino in gone {
-                self.drop_inode(ino);
-            }
-        }
-        // The lock of a segment's bitmaps is the first of its names.
-        let last = Name(span.end().0 - 1);
-        if span.contains(Name::new(last.kind(), last.segment(), 0)) {
-            self.forget_segments(span);
-        }
-    }
-
-    fn forget_segments(&mut self, span: Span) {
-        let maps: Vec<blockstore::Offset> = self
-            .pages
-            .iter()
-            .filter(|(_, page)| page.lock.index() == 0 && span.contains(page.lock))
-            .map(|(at, _)| *at)
-            .collect();
-        for at in maps {
-            self.remove_page(at);
-        }
-        if let Some(segment) = self.segments.space
-            && segment_in(span, LOCK_SPACE, segment)
-        {
-            self.segments.space = None;
-            self.segments.run_hints.clear();
-        }
-        if let Some(segment) = self.segments.inodes
-            && span.covers(segment.inode_locks())
-        {
-            self.segments.inodes = None;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::layout::geometry::Use;
-
-    /// Found by a simulated cluster: the bitmap was flushed and forgotten, then the inode was freed, and its bits stayed.
-    #[test]
-    fn a_bitmap_is_not_given_up_while_what_it_covers_is_being_freed() {
-        let map = SegmentNo::new(3).unwrap().inode_map_lock();
-        let mut state = State::new();
-        assert!(state.is_quiet(Span::one(map)));
-        state.freeing.insert(map);
-        assert!(!state.is_quiet(Span::one(map)));
-        assert!(state.is_quiet(Span::one(Name(map.0 + 1))));
-    }
-
-    /// Found on reading: the space went to another mount, which gave a run away that was just being written to.
-    #[test]
-    fn a_segment_in_which_runs_are_spoken_for_stays_though_another_one_is_in_use() {
-        let [old, new] = [3, 4].map(|number| SegmentNo::new(number).unwrap());
-        let mut state = State::new();
-        state.segments.reserved.insert((old.run_map(Use::Data, 0), 7));
-        state.segments.space = Some(new);
-        assert!(!state.is_quiet(Span::one(old.space_lock())));
-        assert!(state.is_quiet(Span::one(new.space_lock())));
-    }
+/// The small dirty files under `span`. If only a few files are dirty at all, this adds the very
+/// small ones elsewhere: a mount that lists a directory usually reads its new files next.
+fn early_files(state: &State, span: Span) -> Vec<InodeNo> {
+    let is_companion = |cached: &CachedInode| {
+        cached.error.is_none() && !cached.busy && cached.data.dirty_bytes() <= MAX_COMPANION_BYTES
+    };
+    let is_wanted = |ino: &InodeNo| {
+        span.contains(ino.lock()) || state.cache.inode(*ino).is_some_and(is_companion)
+    };
+    let mut files = if state.writeback.len() > FEW_FILES {
+        state.dirty_in(span)
+    } else {
+        state.writeback.files().filter(is_wanted).collect()
+    };
+    files.retain(|ino| is_small(state, *ino));
+    files
 }

@@ -1,120 +1,81 @@
-//! Small writes that are synced go into the log with the record that tells of them, and into their places later with
-//! the metadata: a sync is then one write to one chain.
+//! Inline data: a small synced write travels in the journal record that describes it, and reaches
+//! its extent with the next checkpoint. Such an fsync costs one write to one chain.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering},
-};
-
-use blockstore::{Durability, Offset};
-use bytes::Bytes;
-use futures_util::{TryStreamExt, stream};
+use blockstore::{Offset, PAGE};
 
 use crate::{
-    background::{PARALLEL, REST},
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    txn::{Access, After, MAX_CHANGED, Stop, Tx},
-    writeback::job::pieces,
+    txn::{Access, Effect, MAX_UNCOMMITTED_BYTES, Stop, Tx},
+    writeback::reserve::ExtentPool,
 };
 
-/// The most that a file may have to be written for the log to take it: 16 KiB, and what its pages cost besides.
-const MOST: u64 = 17 << 10;
+/// The most dirty bytes of a file that a record carries: 16 KiB plus the overhead of the pages.
+const MAX_INLINE_BYTES: u64 = 17 << 10;
 
 impl Fs {
-    /// Lets what is to be written of `ino` go into the next record, if it is little. Whether nothing is left to be
-    /// written back.
-    pub(crate) async fn inline(&self, ino: InodeNo) -> Result<bool, Error> {
-        self.run_inner(Access::Plan, |tx| tx.inline(ino)).await
+    /// Moves the dirty data of `ino` into the next record, if it is small. Returns whether the file
+    /// needs no write-back now.
+    pub(crate) async fn try_inline(&self, ino: InodeNo) -> Result<bool, Error> {
+        self.run_as(Access::Plan, |tx| tx.try_inline(ino)).await
     }
 
-    /// The same for several; returns those of which something is left.
-    pub(crate) async fn inline_all(&self, inos: Vec<InodeNo>) -> Result<Vec<InodeNo>, Error> {
-        let mut left = Vec::new();
+    /// As [`Fs::try_inline`], for several files. Returns those that still need write-back.
+    pub(crate) async fn try_inline_all(&self, inos: Vec<InodeNo>) -> Result<Vec<InodeNo>, Error> {
+        let mut remaining = Vec::new();
         for ino in inos {
-            if !self.inline(ino).await? {
-                left.push(ino);
+            if !self.try_inline(ino).await? {
+                remaining.push(ino);
             }
         }
-        Ok(left)
+        Ok(remaining)
     }
 
-    /// Does `work`, which writes to these stretches of files, or discards them, and flushes that. What the log has for
-    /// them is not written there meanwhile, and does not count afterwards.
-    pub(crate) async fn overtaking<T>(
+    /// Runs `work`, which writes or discards `ranges` and flushes the disk. Meanwhile no checkpoint
+    /// writes inline pages to those ranges, and afterwards the next record cancels those pages.
+    pub(crate) async fn superseding_inline<T>(
         &self,
-        stretches: &[(Offset, u64)],
+        ranges: &[(Offset, u64)],
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
-        self.settled(|state| state.inline.hold_back(stretches)).await?;
-        let done = work.await;
-        let mut state = self.state.lock();
-        for (at, length) in stretches {
-            let end = Offset(at.0 + length);
-            if done.is_ok() {
-                let takes = state.inline.supersede(*at, end);
-                state.changed_bytes += takes;
-                state.serial += u64::from(takes > 0);
-            } else {
-                state.inline.let_go(*at, end);
-            }
-        }
-        drop(state);
-        self.signals.settled.notify_waiters();
-        done
-    }
-
-    /// Writes pages from the log in place. Those for which the disk has no room stay in the log.
-    pub(crate) async fn land(
-        &self,
-        pages: Vec<(Offset, Bytes)>,
-        when: Durability,
-    ) -> Result<(), Error> {
-        let full = AtomicBool::new(false);
-        let none = &full;
-        stream::iter(pieces(&pages, &BTreeMap::new()).into_iter().map(Ok::<_, Error>))
-            .try_for_each_concurrent(PARALLEL, |(at, data)| async move {
-                let length: usize = data.iter().map(Bytes::len).sum();
-                let written = self.insist(|| self.place(at, &data, when)).await;
-                let refused = written.as_ref().is_err_and(Error::lacks_space);
-                self.state.lock().inline.answered(at, Offset(at.0 + length as u64), !refused);
-                self.signals.settled.notify_waiters();
-                none.fetch_or(refused, Ordering::Relaxed);
-                if refused { Ok(()) } else { written }
-            })
-            .await?;
-        if full.into_inner() {
-            self.note_full();
-            self.world.clock.sleep(REST).await;
-        }
-        Ok(())
+        self.wait_until(|state| state.journal.begin_overwrite(ranges)).await?;
+        let result = work.await;
+        self.state.lock().journal.end_overwrite(ranges, result.is_ok());
+        self.signals.state_changed.notify_waiters();
+        result
     }
 }
 
 impl Tx<'_> {
-    fn inline(&mut self, ino: InodeNo) -> Result<bool, Stop> {
-        let Some(slot) = self.state.inodes.get(&ino) else { return Ok(true) };
-        if !slot.needs_write_back() {
-            return Ok(!slot.writing);
+    fn try_inline(&mut self, ino: InodeNo) -> Result<bool, Stop> {
+        let Some(cached) = self.state.cache.inode(ino) else { return Ok(true) };
+        if !cached.needs_write_back() {
+            return Ok(!cached.busy);
         }
-        let large = slot.data.dirty() > MOST || self.state.changed_bytes > MAX_CHANGED;
-        // A space segment has only two runs of 1 TiB, and one attempt cannot use several segments.
-        let large = large || slot.data.next_dirty((1 << 40) / blockstore::PAGE).is_some();
-        if large || slot.writing || slot.failed.is_some() || !slot.stale_behind().is_empty() {
+        let is_too_large = cached.data.dirty_bytes() > MAX_INLINE_BYTES
+            || self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES
+            // A space segment has only two extents of 1 TiB, and one attempt uses one segment.
+            || cached.data.next_dirty((1 << 40) / PAGE).is_some();
+        if is_too_large
+            || cached.busy
+            || cached.error.is_some()
+            || !cached.stale_ranges().is_empty()
+        {
             return Ok(false);
         }
-        let Some(plan) = self.plan(ino)? else { return Ok(true) };
-        self.accomplish(&plan)?;
+        let Some(plan) = self.plan(ino, &mut ExtentPool::default())? else { return Ok(true) };
+        self.assign_extents(&plan)?;
+        self.record_pages(&plan)?;
 
-        // Nothing can be missing from here on.
-        for (_, at, bytes, _) in &plan.pages {
-            self.state.changed_bytes += self.state.inline.put(*at, ino.lock(), bytes.clone());
+        // The attempt must not stop after this point.
+        for page in &plan.pages {
+            self.state.journal.put_inline(page.at, ino.lock(), page.bytes.clone());
         }
-        self.state.accomplished(&plan);
-        // The next record has all of it.
-        self.state.renamed.remove(&ino);
-        self.after.push(After::Inlined(ino));
+        self.mark_clean(&plan);
+        // The record now carries the data, so it need not wait for a write-back.
+        self.state.journal.remove_renamed(ino);
+        self.effects.push(Effect::Inlined(ino));
         Ok(true)
     }
 }

@@ -1,11 +1,15 @@
-//! Recovery: ends another session's business and replays its log.
+//! Recovers a dead session by replaying its journal.
 //!
-//! The order is: fence the dead session at the block servers; find its log by the log locks that
-//! it held; judge each change by its own lock, grant and version; write the blocks in place, with what
-//! is newer; mark its space segments, whose free runs may hold bytes now; flush; and only then say in the
-//! log's header that nothing is left. So it can be cut off anywhere and done again. Orphans stay
-//! on the orphan bitmaps, for the next owner of the inode segment. Who may recover whom, and when
-//! the locks pass on, is the lock service's business.
+//! 1. Fence the session at the block servers.
+//! 2. Find its journal through the slot locks that it held.
+//! 3. Apply each change that was made under a grant that the session still held, and that is newer
+//!    than the block on the disk.
+//! 4. Mark its space segments, whose free extents may now hold data.
+//! 5. Flush the disk, and only then clear the journal's header.
+//!
+//! Recovery can therefore be interrupted at any point and repeated. Orphans stay in the orphan
+//! bitmaps for the next owner of the inode segment. The lock service decides which mount recovers a
+//! session, and when its locks pass on.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,29 +36,30 @@ use crate::{
     state::cache::file_pages::ZEROS,
 };
 
-/// Blocks closer than this are read together.
-const NEAR: u64 = 32 << 10;
+/// Blocks at most this far apart are read together.
+const MAX_READ_GAP: u64 = 32 << 10;
 /// The largest read or write.
-const PIECE: u64 = 1 << 20;
-/// Requests under way at one time.
-const PARALLEL: usize = 16;
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
+/// The most requests in flight.
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-/// Recovers dead sessions on one disk. Several recoveries can run at one time.
+/// Recovers dead sessions on one disk. Several recoveries can run concurrently.
 pub struct Recovery {
     world: World,
     disk: Arc<dyn VirtualDisk>,
 }
 
 impl Recovery {
-    /// Recovers on `disk`, which is open for the recovering session.
+    /// Creates a recoverer for `disk`, which must be opened with the recovering session's fence.
     #[must_use]
     pub fn new(world: World, disk: Arc<dyn VirtualDisk>) -> Arc<Self> {
         Arc::new(Self { world, disk })
     }
 
     async fn run(&self, dead: SessionId, held: &[Held]) -> Result<(), Error> {
-        let began = self.world.clock.now();
-        // Without a line "recovered" after it, this recovery was cut off, and somebody else does it.
+        let started = self.world.clock.now();
+        // If no "recovered" line follows, this recovery was interrupted and another mount repeats
+        // it.
         tracing::info!(session = dead.0, "recovering a dead session");
         // An incompatible feature may change the journal's format.
         features::check_supported(features::read(&self.disk).await?, false)?;
@@ -64,15 +69,15 @@ impl Recovery {
         self.world.pass("recovery: fenced").await;
         let (mut records, mut blocks) = (0, 0);
         let mut slots = Vec::new();
-        for slot in log_slots(held) {
-            // None: the session died before its log began, and left an older, finished one.
+        for slot in journal_slots(held) {
+            // `None` means that the session died before it started a journal in the slot.
             let Some(found) = scan(&self.disk, dead, slot).await? else { continue };
             records += found.len();
             blocks += replay(&self.disk, found, held).await?;
             slots.push(slot);
         }
         for segment in space_segments(held).filter(|_| !bug::is_enabled(Bug::SkipMark)) {
-            mark(&self.disk, segment).await?;
+            mark_dirty(&self.disk, segment).await?;
         }
         self.world.pass("recovery: replayed").await;
         if !bug::is_enabled(Bug::LogBlankedEarly) {
@@ -84,7 +89,7 @@ impl Recovery {
             let sector = Bytes::copy_from_slice(&header.encode());
             self.disk.write(log_start(slot), vec![sector], Durability::Now).await?;
         }
-        let took = self.world.clock.now().since(began);
+        let took = self.world.clock.now().since(started);
         tracing::info!(session = dead.0, records, blocks, ?took, "recovered a dead session");
         Ok(())
     }
@@ -94,13 +99,13 @@ impl Recovery {
 impl Recoverer for Recovery {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
         self.run(dead, &held).await.map_err(|error| {
-            tracing::warn!(session = dead.0, %error, "recovery failed; the lock service tries again");
+            tracing::warn!(session = dead.0, %error, "recovery failed; the lock service will retry");
             RecoverError(Arc::new(error))
         })
     }
 }
 
-fn log_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
+fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
     exclusive(held).flat_map(|held| {
         (0..LOG_SLOTS).filter(move |slot| held.span.contains(Name::new(LOCK_LOGS, 0, *slot)))
     })
@@ -119,11 +124,11 @@ fn exclusive(held: &[Held]) -> impl Iterator<Item = &Held> {
     held.iter().filter(|held| held.mode == Mode::Exclusive)
 }
 
-/// The records of the log of `session` in `slot`, oldest first; `None` if the slot holds no log of
-/// that session (any more).
+/// Reads the records of the journal of `session` in `slot`, oldest first. Returns `None` if the
+/// slot has no journal of that session.
 ///
 /// # Errors
-/// If the disk fails, or a record with a right checksum makes no sense.
+/// If the disk fails, or a record with a valid checksum is malformed.
 pub(crate) async fn scan(
     disk: &Arc<dyn VirtualDisk>,
     session: SessionId,
@@ -141,7 +146,7 @@ pub(crate) async fn scan(
         let boundary = Lsn(at.0.next_multiple_of(SECTOR));
         let mut found = window.record(session, at).await?;
         if found.is_none() && boundary != at {
-            // The last record of a push; the next push began on a new sector.
+            // The previous record ended a commit, and the next commit starts at a sector boundary.
             at = boundary;
             found = window.record(session, at).await?;
         }
@@ -151,12 +156,12 @@ pub(crate) async fn scan(
     }
 }
 
-/// A part of the stream that was read, moving forward.
+/// A sliding buffer over the journal's stream.
 struct Window<'a> {
     disk: &'a Arc<dyn VirtualDisk>,
     start: Offset,
     header: LogHeader,
-    /// Where `bytes` begin in the stream: whole sectors.
+    /// The position of `bytes` in the stream. Always a sector boundary.
     at: u64,
     bytes: Vec<u8>,
 }
@@ -173,73 +178,79 @@ impl<'a> Window<'a> {
         session: SessionId,
         at: Lsn,
     ) -> Result<Option<(Record, u64)>, Error> {
-        self.reach(at.0, SECTOR).await?;
-        let Some(length) = Record::length_at(self.from(at), session, at) else { return Ok(None) };
+        self.fill(at.0, SECTOR).await?;
+        let Some(length) = Record::length_at(self.bytes_from(at), session, at) else {
+            return Ok(None);
+        };
         if length as u64 > self.header.ring {
             return Ok(None);
         }
-        self.reach(at.0, length as u64).await?;
-        let record = Record::decode(self.from(at), session, at)?;
+        self.fill(at.0, length as u64).await?;
+        let record = Record::decode(self.bytes_from(at), session, at)?;
         Ok(record.map(|record| (record, length as u64)))
     }
 
-    fn from(&self, at: Lsn) -> &[u8] {
+    fn bytes_from(&self, at: Lsn) -> &[u8] {
         self.bytes.get((at.0 - self.at) as usize..).unwrap_or_default()
     }
 
-    /// Makes sure that `length` bytes from `at` were read, as far as the ring goes.
-    async fn reach(&mut self, at: u64, length: u64) -> Result<(), Error> {
+    /// Drops the bytes before `at`, and reads until the buffer has `length` bytes from there or
+    /// reaches the end of the ring.
+    async fn fill(&mut self, at: u64, length: u64) -> Result<(), Error> {
         let ring = self.header.ring;
-        // Once around the ring is the end of any log.
+        // A journal is at most one ring long.
         let limit = self.header.tail.0 / SECTOR * SECTOR + ring;
         let to = (at + length).next_multiple_of(SECTOR).min(limit);
-        let behind = (at / SECTOR * SECTOR).saturating_sub(self.at);
-        self.bytes.drain(..(behind as usize).min(self.bytes.len()));
-        self.at += behind;
+        let consumed = (at / SECTOR * SECTOR).saturating_sub(self.at);
+        self.bytes.drain(..(consumed as usize).min(self.bytes.len()));
+        self.at += consumed;
         while self.at + (self.bytes.len() as u64) < to {
             let next = self.at + self.bytes.len() as u64;
             let in_ring = next % ring;
-            let piece = PIECE.min(limit - next).min(ring - in_ring);
-            let read = self.disk.read(Offset(self.start.0 + in_ring), piece).await?;
+            let read_length = MAX_REQUEST_BYTES.min(limit - next).min(ring - in_ring);
+            let read = self.disk.read(Offset(self.start.0 + in_ring), read_length).await?;
             self.bytes.extend_from_slice(&read);
         }
         Ok(())
     }
 }
 
-/// Replays `records`; says how many blocks it changed.
+/// Replays `records`. Returns the number of blocks and pages changed.
 async fn replay(
     disk: &Arc<dyn VirtualDisk>,
     records: Vec<Record>,
     held: &[Held],
 ) -> Result<usize, Error> {
     let inline = replay_inline(disk, &records, held).await?;
-    let mut wanted: BTreeMap<Offset, Vec<Change>> = BTreeMap::new();
+    let mut changes_by_block: BTreeMap<Offset, Vec<Change>> = BTreeMap::new();
     for change in records.into_iter().flat_map(|record| record.changes) {
-        let block = Block::at(change.address).ok_or(Damaged("log record: no metadata block"))?;
+        let block = Block::at(change.address)
+            .ok_or(Damaged("journal record: address is not a metadata block"))?;
         if block.lock().is_some_and(|lock| lock != change.lock) {
-            return Err(Damaged("log record: a change under the lock of another block").into());
+            return Err(Damaged("journal record: change made under the wrong lock").into());
         }
         if is_held(held, change.lock, change.grant) {
-            wanted.entry(change.address).or_default().push(change);
+            changes_by_block.entry(change.address).or_default().push(change);
         }
     }
-    let groups = near(wanted);
+    let groups = group_nearby(changes_by_block);
     let written: Vec<usize> = stream::iter(groups)
         .map(|group| replay_group(disk, group))
-        .buffer_unordered(PARALLEL)
+        .buffer_unordered(MAX_CONCURRENT_REQUESTS)
         .try_collect()
         .await?;
     Ok(written.iter().sum::<usize>() + inline)
 }
 
-/// Whether the session died with this very grant: under one that ended before, everything was flushed in place.
+/// Whether the session held this grant when it died. Everything under an earlier grant was
+/// checkpointed before its release.
 fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
-    let ours = |held: &Held| held.grant == grant && held.span.contains(lock);
-    exclusive(held).any(ours) || bug::is_enabled(Bug::ReplayAnyGrant)
+    let is_same_grant = |held: &Held| held.grant == grant && held.span.contains(lock);
+    exclusive(held).any(is_same_grant) || bug::is_enabled(Bug::ReplayAnyGrant)
 }
 
-/// Writes the bytes of files that travelled in the log in place; of each page the last word counts. Says how many pages.
+/// Writes the inline file pages of `records`. The last entry for each page decides. Returns the
+/// number of pages written.
 async fn replay_inline(
     disk: &Arc<dyn VirtualDisk>,
     records: &[Record],
@@ -258,7 +269,7 @@ async fn replay_inline(
     }
     let count = pages.len();
     stream::iter(pages.into_iter().map(Ok))
-        .try_for_each_concurrent(PARALLEL, |(at, bytes)| async move {
+        .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, |(at, bytes)| async move {
             let rest = Bytes::from_static(&ZEROS).slice(bytes.len()..);
             disk.write(at, vec![bytes, rest], Durability::Later).await
         })
@@ -268,13 +279,13 @@ async fn replay_inline(
 
 type Group = Vec<(Offset, Vec<Change>)>;
 
-/// Cuts blocks into groups that are read together.
-fn near(wanted: BTreeMap<Offset, Vec<Change>>) -> Vec<Group> {
+/// Divides the changed blocks into groups that are read together.
+fn group_nearby(changes_by_block: BTreeMap<Offset, Vec<Change>>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
-    for (at, changes) in wanted {
+    for (at, changes) in changes_by_block {
         let fits = |group: &&mut Group| {
             let (first, last) = (group[0].0.0, group[group.len() - 1].0.0);
-            at.0 - last <= NEAR && at.0 - first < PIECE - PAGE
+            at.0 - last <= MAX_READ_GAP && at.0 - first < MAX_REQUEST_BYTES - PAGE
         };
         match groups.last_mut().filter(fits) {
             Some(group) => group.push((at, changes)),
@@ -290,32 +301,33 @@ async fn replay_group(disk: &Arc<dyn VirtualDisk>, group: Group) -> Result<usize
     let last = group[group.len() - 1].0;
     let length = last.0 - start.0 + bytes_at(last) as u64;
     let mut image = disk.read(start, length).await?.to_vec();
-    let mut stretches: Vec<(usize, usize)> = Vec::new();
+    let mut ranges: Vec<(usize, usize)> = Vec::new();
     let mut changed = 0;
     for (at, changes) in &group {
         let from = (at.0 - start.0) as usize;
         let to = from + bytes_at(*at);
-        // Also what is there already is written, by us: the dead session, or a recoverer that died, may have sent it and
-        // not lived to flush it, and our flush is only of what we wrote. (With no log left, nobody could do it again.)
+        // Blocks that are already up to date are written too. The dead session, or an earlier
+        // recoverer, may have written them without flushing, and a flush covers only this session's
+        // writes. Once the journal is cleared, nothing could restore them.
         let newer = apply_newer(&mut image[from..to], changes)?;
         if !newer && bug::is_enabled(Bug::OnlyNewsWritten) {
             continue;
         }
         changed += usize::from(newer);
-        match stretches.last_mut() {
-            Some(stretch) if stretch.1 == from => stretch.1 = to,
-            _ => stretches.push((from, to)),
+        match ranges.last_mut() {
+            Some(range) if range.1 == from => range.1 = to,
+            _ => ranges.push((from, to)),
         }
     }
     let image = Bytes::from(image);
-    for (from, to) in stretches {
+    for (from, to) in ranges {
         let at = Offset(start.0 + from as u64);
         disk.write(at, vec![image.slice(from..to)], Durability::Later).await?;
     }
     Ok(changed)
 }
 
-/// Applies the changes that are newer than the block; says whether there were any.
+/// Applies the changes that are newer than the block. Returns whether there were any.
 fn apply_newer(block: &mut [u8], changes: &[Change]) -> Result<bool, Damaged> {
     let mut version = version_of(block)?;
     let before = version;
@@ -328,9 +340,9 @@ fn apply_newer(block: &mut [u8], changes: &[Change]) -> Result<bool, Damaged> {
     Ok(version != before)
 }
 
-/// Notes that free runs of `segment` may hold bytes: the dead session may have written data to runs
-/// that no record gave to a file.
-async fn mark(disk: &Arc<dyn VirtualDisk>, segment: SegmentNo) -> Result<(), Error> {
+/// Records that free extents of `segment` may hold data, because the dead session may have written
+/// to extents that no record assigned to a file.
+async fn mark_dirty(disk: &Arc<dyn VirtualDisk>, segment: SegmentNo) -> Result<(), Error> {
     let at = segment.space_head();
     let mut map = Bitmap::decode(&disk.read(at, PAGE).await?)?;
     map.set_dirty(true);

@@ -1,11 +1,11 @@
-//! The log of one mount: records are appended in memory and pushed to the mount's slot on the
-//! virtual disk, many at a time.
+//! The ring of records in one journal slot. Records are appended in memory and committed to the
+//! virtual disk in groups.
 //!
-//! The slot is a ring behind a header page. Places in it are counted as a stream that grows for
-//! ever ([`Lsn`]); where a byte of the stream lies follows by arithmetic. A push writes everything
-//! that is pending with one flagged write, padded to whole sectors; callers that wait share it. A
-//! slot is one chunk of the disk, so a flagged write covers all that was written to it before.
-//! What records mean, and when metadata they describe may be written, is not known here.
+//! A slot is a header page followed by the ring. Positions ([`Lsn`]) count bytes in a stream that
+//! never wraps; the offset in the ring is the position modulo the ring size. A commit writes
+//! everything that is pending with one durable write, padded to whole sectors, and concurrent
+//! callers share it. A slot is one chunk of the disk, so a durable write also covers all earlier
+//! writes to the slot.
 
 use std::sync::Arc;
 
@@ -23,65 +23,72 @@ use crate::{
     },
 };
 
-/// Bytes of the ring of a slot.
+/// The size of the ring in a journal slot.
 pub const RING_BYTES: u64 = LOG_SLOT - PAGE;
-/// What ordinary records leave free for those of write-out, which make the log shorter.
-const RESERVE: u64 = 8 << 20;
+/// The space that ordinary records leave free, for records that a flush needs in order to make
+/// progress.
+const RESERVED_BYTES: u64 = 8 << 20;
 
-/// Who appends.
+/// Why a record is appended, which determines how much of the ring it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// An operation; can wait until metadata was written out.
+    /// For an operation, which can wait for a checkpoint.
     Operation,
-    /// Write-out itself; may use the last of the log.
+    /// For a flush, which may use the reserve at the end of the ring.
     WriteOut,
 }
 
 /// Why a record was not appended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AppendError {
-    /// The log is full: write metadata out, then [`Journal::trim`].
+    /// The journal is full: checkpoint, then call [`Journal::trim`].
     Full,
-    /// The log failed before; the error stays.
+    /// The journal has failed permanently with this error.
     Failed(Error),
 }
 
-/// The log of a session in one slot. Whoever holds it holds the slot's lock.
+/// The journal of one session. Its owner must hold the lock of the slot.
 pub struct Journal {
     disk: Arc<dyn VirtualDisk>,
     session: SessionId,
     slot: u32,
+    /// The size of the ring.
     ring: u64,
-    state: Mutex<State>,
-    /// One push at a time.
-    pushing: tokio::sync::Mutex<()>,
-    /// One header at a time.
-    trimming: tokio::sync::Mutex<()>,
+    state: Mutex<RingState>,
+    /// Allows one commit at a time.
+    commit_mutex: tokio::sync::Mutex<()>,
+    /// Allows one header write at a time.
+    trim_mutex: tokio::sync::Mutex<()>,
 }
 
+/// Positions in the stream, with `tail <= committed <= pending_at`.
 #[derive(Default)]
-struct State {
-    /// What recovery would start at, as the header on the disk says.
+struct RingState {
+    /// Where recovery starts, according to the header on the disk.
     tail: u64,
-    /// Everything before is on stable storage.
-    pushed: u64,
-    /// Where `pending` begins: whole sectors.
+    /// Everything before this position is durable.
+    committed: u64,
+    /// Where `pending` starts. Always a sector boundary.
     pending_at: u64,
+    /// Records that no commit has taken yet.
     pending: Vec<u8>,
-    /// What a push has taken and not yet seen on stable storage.
-    flight: Option<Flight>,
+    /// The records that a commit has taken and that are not known to be durable.
+    in_flight: Option<Batch>,
+    /// A permanent error.
     failed: Option<Error>,
 }
 
+/// The records of one commit, padded to whole sectors.
 #[derive(Clone)]
-struct Flight {
+struct Batch {
     at: u64,
     bytes: Bytes,
-    /// A write of it has no known outcome: written again and flushed before anything follows.
-    unknown: bool,
+    /// An earlier write of the batch has an unknown outcome, so the disk must be flushed after the
+    /// retry and before any later batch.
+    is_retry: bool,
 }
 
-impl State {
+impl RingState {
     fn end(&self) -> u64 {
         self.pending_at + self.pending.len() as u64
     }
@@ -92,10 +99,7 @@ impl State {
 }
 
 impl Journal {
-    /// Begins an empty log for `session` in `slot`, whose lock the session holds.
-    ///
-    /// # Errors
-    /// If the disk fails.
+    /// Starts an empty journal for `session` in `slot`, whose lock the session holds.
     pub async fn start(
         disk: Arc<dyn VirtualDisk>,
         session: SessionId,
@@ -110,29 +114,29 @@ impl Journal {
         slot: u32,
         ring: u64,
     ) -> Result<Self, Error> {
-        let log = Self {
+        let journal = Self {
             disk,
             session,
             slot,
             ring,
             state: Mutex::default(),
-            pushing: tokio::sync::Mutex::default(),
-            trimming: tokio::sync::Mutex::default(),
+            commit_mutex: tokio::sync::Mutex::default(),
+            trim_mutex: tokio::sync::Mutex::default(),
         };
-        log.write_header(0).await?;
-        Ok(log)
+        journal.write_header(0).await?;
+        Ok(journal)
     }
 
-    /// The slot.
+    /// The number of the journal's slot.
     #[must_use]
     pub const fn slot(&self) -> u32 {
         self.slot
     }
 
-    /// Appends `record`, in memory. The place after it is what to push.
+    /// Appends `record` in memory. Returns the position after it, for [`Journal::commit`].
     ///
     /// # Errors
-    /// If the log is full, or failed before.
+    /// If the journal is full or has failed.
     pub fn append(&self, record: &Record, purpose: Purpose) -> Result<Lsn, AppendError> {
         let mut state = self.state.lock();
         state.check().map_err(AppendError::Failed)?;
@@ -144,16 +148,17 @@ impl Journal {
         Ok(Lsn(state.end()))
     }
 
-    /// Bytes of records for which there is room now.
+    /// The bytes of records that can be appended now.
     #[must_use]
     pub fn available(&self, purpose: Purpose) -> u64 {
         self.free(&self.state.lock(), purpose)
     }
 
-    fn free(&self, state: &State, purpose: Purpose) -> u64 {
-        let kept = if purpose == Purpose::Operation { RESERVE.min(self.ring / 4) } else { 0 };
-        // The last sector of a push is padded.
-        self.ring.saturating_sub(state.end() - state.tail + kept + SECTOR)
+    fn free(&self, state: &RingState, purpose: Purpose) -> u64 {
+        let reserved =
+            if purpose == Purpose::Operation { RESERVED_BYTES.min(self.ring / 4) } else { 0 };
+        // The last sector of a commit is padded.
+        self.ring.saturating_sub(state.end() - state.tail + reserved + SECTOR)
     }
 
     /// Bytes between the oldest record that is still needed and the newest.
@@ -163,85 +168,85 @@ impl Journal {
         state.end() - state.tail
     }
 
-    /// The place after the newest record.
+    /// The position after the newest record.
     #[must_use]
     pub fn end(&self) -> Lsn {
         Lsn(self.state.lock().end())
     }
 
-    /// The place up to which everything is on stable storage.
+    /// The position up to which the journal is durable.
     #[must_use]
     pub fn committed(&self) -> Lsn {
-        Lsn(self.state.lock().pushed)
+        Lsn(self.state.lock().committed)
     }
 
-    /// Waits until every record before `lsn` is on stable storage.
+    /// Waits until every record before `lsn` is durable.
     ///
     /// # Errors
-    /// If the disk fails. [`blockstore::Error::Stalled`] and `Unreachable` may go away: the next
-    /// push writes the same again. Every other error stays.
+    /// If the disk fails. [`blockstore::Error::Stalled`], `Unreachable` and `NoSpace` are
+    /// transient: the next commit writes the same records again. Every other error is permanent.
     pub async fn commit(&self, lsn: Lsn) -> Result<(), Error> {
-        if self.is_pushed(lsn)? {
+        if self.is_committed(lsn)? {
             return Ok(());
         }
-        let _one = self.pushing.lock().await;
-        while !self.is_pushed(lsn)? {
-            let Some(flight) = self.take_off() else { return Ok(()) };
-            let result = self.write_out(&flight).await;
-            self.land(&flight, result)?;
+        let _guard = self.commit_mutex.lock().await;
+        while !self.is_committed(lsn)? {
+            let Some(batch) = self.next_batch() else { return Ok(()) };
+            let result = self.write_batch(&batch).await;
+            self.finish_batch(&batch, result)?;
         }
         Ok(())
     }
 
-    fn is_pushed(&self, lsn: Lsn) -> Result<bool, Error> {
+    fn is_committed(&self, lsn: Lsn) -> Result<bool, Error> {
         let state = self.state.lock();
         state.check()?;
-        Ok(state.pushed >= lsn.0)
+        Ok(state.committed >= lsn.0)
     }
 
-    /// What is to be written next: what was under way and is not known to have arrived (its push
-    /// failed or was dropped), else all that is pending.
-    fn take_off(&self) -> Option<Flight> {
+    /// The batch to write next: the one whose commit failed or was cancelled, or else all pending
+    /// records.
+    fn next_batch(&self) -> Option<Batch> {
         let mut state = self.state.lock();
-        if state.flight.is_none() && !state.pending.is_empty() {
+        if state.in_flight.is_none() && !state.pending.is_empty() {
             let mut bytes = std::mem::take(&mut state.pending);
             bytes.resize(bytes.len().next_multiple_of(SECTOR as usize), 0);
-            let flight = Flight { at: state.pending_at, bytes: bytes.into(), unknown: false };
-            state.pending_at += flight.bytes.len() as u64;
-            state.flight = Some(flight);
-        } else if let Some(flight) = &mut state.flight {
-            flight.unknown = true;
+            let batch = Batch { at: state.pending_at, bytes: bytes.into(), is_retry: false };
+            state.pending_at += batch.bytes.len() as u64;
+            state.in_flight = Some(batch);
+        } else if let Some(batch) = &mut state.in_flight {
+            batch.is_retry = true;
         }
-        state.flight.clone()
+        state.in_flight.clone()
     }
 
-    async fn write_out(&self, flight: &Flight) -> Result<(), Error> {
-        let in_ring = flight.at % self.ring;
-        let first = (self.ring - in_ring).min(flight.bytes.len() as u64) as usize;
-        let rest = flight.bytes.slice(first..);
+    async fn write_batch(&self, batch: &Batch) -> Result<(), Error> {
+        let in_ring = batch.at % self.ring;
+        let first = (self.ring - in_ring).min(batch.bytes.len() as u64) as usize;
+        let rest = batch.bytes.slice(first..);
         let at = Offset(log_start(self.slot).0 + PAGE + in_ring);
-        let when = if rest.is_empty() { Durability::Now } else { Durability::Later };
-        self.disk.write(at, vec![flight.bytes.slice(..first)], when).await?;
+        let durability = if rest.is_empty() { Durability::Now } else { Durability::Later };
+        self.disk.write(at, vec![batch.bytes.slice(..first)], durability).await?;
         if !rest.is_empty() {
             let at = Offset(log_start(self.slot).0 + PAGE);
             self.disk.write(at, vec![rest], Durability::Now).await?;
         }
-        if flight.unknown {
+        if batch.is_retry {
             self.disk.flush().await?;
         }
         Ok(())
     }
 
-    fn land(&self, flight: &Flight, result: Result<(), Error>) -> Result<(), Error> {
+    fn finish_batch(&self, batch: &Batch, result: Result<(), Error>) -> Result<(), Error> {
         let mut state = self.state.lock();
         match result {
             Ok(()) => {
-                state.flight = None;
-                state.pushed = flight.at + flight.bytes.len() as u64;
+                state.in_flight = None;
+                state.committed = batch.at + batch.bytes.len() as u64;
                 Ok(())
             }
             Err(error) => {
-                if !passes(&error) {
+                if !error.is_transient() {
                     state.failed = Some(error.clone());
                 }
                 Err(error)
@@ -249,17 +254,17 @@ impl Journal {
         }
     }
 
-    /// Forgets the records before `lsn`: all that they describe is in place and flushed. Places
-    /// that were not pushed are never forgotten.
+    /// Drops the records before `lsn`, whose changes must be checkpointed. Records that are not
+    /// committed are never dropped.
     ///
     /// # Errors
-    /// If the disk fails; then nothing was forgotten.
+    /// If the disk fails, in which case nothing is dropped.
     pub async fn trim(&self, lsn: Lsn) -> Result<(), Error> {
-        let _one = self.trimming.lock().await;
+        let _guard = self.trim_mutex.lock().await;
         let tail = {
             let state = self.state.lock();
             state.check()?;
-            lsn.0.min(state.pushed)
+            lsn.0.min(state.committed)
         };
         if tail <= self.state.lock().tail {
             return Ok(());
@@ -275,18 +280,6 @@ impl Journal {
         self.disk.write(log_start(self.slot), vec![sector], Durability::Now).await?;
         Ok(())
     }
-}
-
-/// Whether trying again later may help. A full disk is full until somebody deletes something.
-pub(crate) const fn passes(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Disk(
-            blockstore::Error::Stalled { .. }
-                | blockstore::Error::Unreachable
-                | blockstore::Error::NoSpace
-        )
-    )
 }
 
 #[cfg(test)]
@@ -321,7 +314,7 @@ mod tests {
 
     const HEAD: usize = crate::layout::version::HEAD;
 
-    async fn found(disk: &MemoryDisk) -> Vec<u64> {
+    async fn recovered(disk: &MemoryDisk) -> Vec<u64> {
         let disk: Arc<dyn VirtualDisk> = disk.open(Fence(99));
         let records = scan(&disk, SESSION, 3).await.unwrap().unwrap_or_default();
         records.iter().map(|r| r.changes[0].version.counter).collect()
@@ -332,102 +325,102 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_pushed_survives_power_loss_and_the_rest_does_not() {
+    async fn only_commits_survive_power_loss() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING_BYTES).await;
-        let first = log.append(&record(1, 9), Purpose::Operation).unwrap();
-        let second = log.append(&record(2, 9), Purpose::Operation).unwrap();
-        log.commit(first).await.unwrap();
-        assert!(log.committed() >= second, "one push covers all that was pending");
-        log.append(&record(3, 9), Purpose::Operation).unwrap();
+        let journal = start(&disk, RING_BYTES).await;
+        let first = journal.append(&record(1, 9), Purpose::Operation).unwrap();
+        let second = journal.append(&record(2, 9), Purpose::Operation).unwrap();
+        journal.commit(first).await.unwrap();
+        assert!(journal.committed() >= second, "one commit covers all pending records");
+        journal.append(&record(3, 9), Purpose::Operation).unwrap();
         disk.crash_to_flushed();
-        assert_eq!(found(&disk).await, [1, 2]);
+        assert_eq!(recovered(&disk).await, [1, 2]);
     }
 
     #[tokio::test]
-    async fn a_full_log_refuses_until_it_is_trimmed_and_wraps_around() {
+    async fn full_journal_wraps_after_trim() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, 16 << 10).await;
-        let (mut number, mut places) = (0, Vec::new());
+        let journal = start(&disk, 16 << 10).await;
+        let (mut number, mut positions) = (0, Vec::new());
         for _ in 0..20 {
             loop {
-                match log.append(&record(number, 400), Purpose::Operation) {
-                    Ok(lsn) => places.push((number, lsn)),
-                    Err(refused) => break assert_eq!(refused, AppendError::Full),
+                match journal.append(&record(number, 400), Purpose::Operation) {
+                    Ok(lsn) => positions.push((number, lsn)),
+                    Err(error) => break assert_eq!(error, AppendError::Full),
                 }
-                log.commit(log.end()).await.unwrap();
+                journal.commit(journal.end()).await.unwrap();
                 number += 1;
             }
-            assert!(log.append(&record(number, 400), Purpose::WriteOut).is_ok());
+            assert!(journal.append(&record(number, 400), Purpose::WriteOut).is_ok());
             number += 1;
-            log.commit(log.end()).await.unwrap();
-            let cut = places.len() / 2;
-            log.trim(places[cut].1).await.unwrap();
-            places.drain(..=cut);
-            let kept: Vec<u64> = (places[0].0..number).collect();
-            assert_eq!(found(&disk).await, kept);
-            places.clear();
-            log.trim(log.end()).await.unwrap();
-            assert_eq!(found(&disk).await, [0_u64; 0]);
+            journal.commit(journal.end()).await.unwrap();
+            let middle = positions.len() / 2;
+            journal.trim(positions[middle].1).await.unwrap();
+            positions.drain(..=middle);
+            let kept: Vec<u64> = (positions[0].0..number).collect();
+            assert_eq!(recovered(&disk).await, kept);
+            positions.clear();
+            journal.trim(journal.end()).await.unwrap();
+            assert_eq!(recovered(&disk).await, [0_u64; 0]);
         }
-        assert!(log.end().0 > 10 * (16 << 10));
+        assert!(journal.end().0 > 10 * (16 << 10));
     }
 
     #[tokio::test]
-    async fn a_push_that_stalled_is_written_again_by_the_next() {
+    async fn stalled_commit_is_retried() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING_BYTES).await;
-        let first = log.append(&record(1, 9), Purpose::Operation).unwrap();
+        let journal = start(&disk, RING_BYTES).await;
+        let first = journal.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.break_after(0);
-        assert!(log.commit(first).await.is_err());
+        assert!(journal.commit(first).await.is_err());
         disk.mend();
-        let second = log.append(&record(2, 9), Purpose::Operation).unwrap();
-        log.commit(second).await.unwrap();
+        let second = journal.append(&record(2, 9), Purpose::Operation).unwrap();
+        journal.commit(second).await.unwrap();
         disk.crash_to_flushed();
-        assert_eq!(found(&disk).await, [1, 2]);
+        assert_eq!(recovered(&disk).await, [1, 2]);
     }
 
     #[tokio::test]
-    async fn the_error_of_a_fenced_log_stays() {
+    async fn fencing_error_is_permanent() {
         let disk = MemoryDisk::new();
-        let log = start(&disk, RING_BYTES).await;
-        let lsn = log.append(&record(1, 9), Purpose::Operation).unwrap();
+        let journal = start(&disk, RING_BYTES).await;
+        let lsn = journal.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.fence(Fence(SESSION.0));
-        let error = log.commit(lsn).await.unwrap_err();
-        let refused = log.append(&record(2, 9), Purpose::Operation);
-        assert_eq!(refused, Err(AppendError::Failed(error)));
-        assert!(log.trim(lsn).await.is_err());
+        let error = journal.commit(lsn).await.unwrap_err();
+        let error = journal.append(&record(2, 9), Purpose::Operation);
+        assert_eq!(error, Err(AppendError::Failed(error)));
+        assert!(journal.trim(lsn).await.is_err());
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn a_crash_leaves_a_prefix_that_has_all_that_was_pushed(
+        fn crash_keeps_all_committed_records(
             sizes in prop::collection::vec((0..480_usize, any::<bool>(), any::<bool>()), 1..60), seed: u64,
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async {
                 let disk = MemoryDisk::new();
-                let log = start(&disk, 8 << 10).await;
-                let (mut next, mut pushed, mut trimmed) = (0, 0, 0);
-                for (size, push, trim) in sizes {
-                    if log.append(&record(next, size), Purpose::WriteOut).is_ok() {
+                let journal = start(&disk, 8 << 10).await;
+                let (mut next, mut committed, mut trimmed) = (0, 0, 0);
+                for (size, commit, trim) in sizes {
+                    if journal.append(&record(next, size), Purpose::WriteOut).is_ok() {
                         next += 1;
                     }
-                    if push {
-                        log.commit(log.end()).await.unwrap();
-                        pushed = next;
+                    if commit {
+                        journal.commit(journal.end()).await.unwrap();
+                        committed = next;
                     }
-                    if push && trim {
-                        log.trim(log.end()).await.unwrap();
+                    if commit && trim {
+                        journal.trim(journal.end()).await.unwrap();
                         trimmed = next;
                     }
                 }
                 disk.crash(seed);
-                let found = found(&disk).await;
-                let expected: Vec<u64> = (trimmed..trimmed + found.len() as u64).collect();
-                assert_eq!(found, expected);
-                assert!(trimmed + expected.len() as u64 >= pushed);
+                let recovered = recovered(&disk).await;
+                let expected: Vec<u64> = (trimmed..trimmed + recovered.len() as u64).collect();
+                assert_eq!(recovered, expected);
+                assert!(trimmed + expected.len() as u64 >= committed);
                 assert!(trimmed + expected.len() as u64 <= next);
             });
         }

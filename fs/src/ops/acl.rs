@@ -1,13 +1,15 @@
-//! POSIX access control lists, in the form in which Linux passes them as the extended attributes
-//! `system.posix_acl_access` and `system.posix_acl_default` (version 2). The kernel checks
-//! permissions against them; kept here is what goes with the mode: a list that says no more than
-//! the mode is none, `chmod` changes the list, and a new inode inherits its directory's default.
+//! POSIX access control lists (ACLs), in the format of the Linux extended attributes
+//! `system.posix_acl_access` and `system.posix_acl_default` (version 2).
+//!
+//! The kernel checks permissions. This module keeps ACLs and modes consistent: an ACL that is
+//! equivalent to the mode is not stored, `chmod` updates the ACL, and a new inode inherits its
+//! directory's default ACL.
 
 use crate::error::Error;
 
-/// The attribute with the list that is checked.
+/// The attribute that holds the access ACL.
 pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
-/// The attribute of a directory with the list that what is made in it begins with.
+/// The attribute that holds a directory's default ACL.
 pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
 
 const VERSION: u32 = 2;
@@ -25,15 +27,13 @@ struct Entry {
     id: u32,
 }
 
-/// An access control list that is whole: an owner, a group, others, and a mask if it names anybody.
+/// A valid ACL: it has entries for the owner, the group and others, and a mask if it names users or
+/// groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Acl(Vec<Entry>);
 
 impl Acl {
-    /// The list in `value`.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] if it is none.
+    /// Decodes an attribute value, or fails with [`Error::Invalid`].
     pub(crate) fn decode(value: &[u8]) -> Result<Self, Error> {
         let (version, rest) = value.split_first_chunk::<4>().ok_or(Error::Invalid)?;
         if u32::from_le_bytes(*version) != VERSION || !rest.len().is_multiple_of(8) {
@@ -50,14 +50,14 @@ impl Acl {
         let count = |tag| entries.iter().filter(|entry| entry.tag == tag).count();
         let named = count(USER) + count(GROUP);
         let known = [USER_OBJ, USER, GROUP_OBJ, GROUP, MASK, OTHER];
-        let whole = [USER_OBJ, GROUP_OBJ, OTHER].into_iter().all(|tag| count(tag) == 1)
+        let is_valid = [USER_OBJ, GROUP_OBJ, OTHER].into_iter().all(|tag| count(tag) == 1)
             && count(MASK) <= 1
             && (named == 0 || count(MASK) == 1)
             && entries.iter().all(|entry| known.contains(&entry.tag));
-        if whole { Ok(Self(entries)) } else { Err(Error::Invalid) }
+        if is_valid { Ok(Self(entries)) } else { Err(Error::Invalid) }
     }
 
-    /// The list as the value of an attribute.
+    /// Encodes the ACL as an attribute value.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut value = VERSION.to_le_bytes().to_vec();
         for entry in &self.0 {
@@ -68,7 +68,7 @@ impl Acl {
         value
     }
 
-    fn of(&self, tag: u16) -> Option<u32> {
+    fn permissions_of(&self, tag: u16) -> Option<u32> {
         self.0.iter().find(|entry| entry.tag == tag).map(|entry| u32::from(entry.permissions))
     }
 
@@ -76,23 +76,25 @@ impl Acl {
         self.0.iter_mut().find(|entry| entry.tag == tag)
     }
 
-    /// The class that the group bits of the mode stand for: the mask, if there is one.
+    /// The entry that the mode's group bits stand for: the mask, if there is one.
     fn group_class(&self) -> u16 {
-        if self.of(MASK).is_some() { MASK } else { GROUP_OBJ }
+        if self.permissions_of(MASK).is_some() { MASK } else { GROUP_OBJ }
     }
 
-    /// The nine permission bits that show what the list allows.
+    /// The nine permission bits that correspond to the ACL.
     pub(crate) fn mode(&self) -> u32 {
-        let of = |tag| self.of(tag).unwrap_or(0);
-        of(USER_OBJ) << 6 | of(self.group_class()) << 3 | of(OTHER)
+        let permissions_of = |tag| self.permissions_of(tag).unwrap_or(0);
+        permissions_of(USER_OBJ) << 6
+            | permissions_of(self.group_class()) << 3
+            | permissions_of(OTHER)
     }
 
-    /// Whether the mode says all that the list says.
+    /// Whether the ACL is equivalent to its mode.
     pub(crate) fn is_mode(&self) -> bool {
         self.0.len() == 3
     }
 
-    /// Takes over the permission bits of `mode`, as `chmod` does.
+    /// Applies the permission bits of `mode`, as `chmod` does.
     pub(crate) fn set_mode(&mut self, mode: u32) {
         let group = self.group_class();
         for (tag, bits) in [(USER_OBJ, mode >> 6), (group, mode >> 3), (OTHER, mode)] {
@@ -102,8 +104,8 @@ impl Acl {
         }
     }
 
-    /// Makes a default list the access list of a new inode that was asked for with `mode`: neither
-    /// gives more than the other. Returns the new permission bits.
+    /// Turns a default ACL into the access ACL of an inode that is created with `mode`, by
+    /// intersecting the two. Returns the new mode.
     pub(crate) fn inherit(&mut self, mode: u32) -> u32 {
         let allowed = self.mode() & mode;
         self.set_mode(allowed);
@@ -115,45 +117,48 @@ impl Acl {
 mod tests {
     use super::*;
 
-    fn list(entries: &[(u16, u16, u32)]) -> Vec<u8> {
+    fn encoded(entries: &[(u16, u16, u32)]) -> Vec<u8> {
         let entries = entries.iter().map(|&(tag, permissions, id)| Entry { tag, permissions, id });
         Acl(entries.collect()).encode()
     }
 
-    const NOBODY: u32 = u32::MAX;
+    const NO_ID: u32 = u32::MAX;
 
     #[test]
-    fn a_list_that_is_not_whole_is_refused() {
-        let three = [(USER_OBJ, 6, NOBODY), (GROUP_OBJ, 4, NOBODY), (OTHER, 0, NOBODY)];
-        let plain = Acl::decode(&list(&three)).unwrap();
+    fn invalid_acl_is_rejected() {
+        let three = [(USER_OBJ, 6, NO_ID), (GROUP_OBJ, 4, NO_ID), (OTHER, 0, NO_ID)];
+        let plain = Acl::decode(&encoded(&three)).unwrap();
         assert!(plain.is_mode());
         assert_eq!(plain.mode(), 0o640);
-        assert_eq!(plain.encode(), list(&three));
-        assert!(Acl::decode(&list(&three[..2])).is_err());
+        assert_eq!(plain.encode(), encoded(&three));
+        assert!(Acl::decode(&encoded(&three[..2])).is_err());
         let unmasked = [three[0], (USER, 7, 1000), three[1], three[2]];
-        assert!(Acl::decode(&list(&unmasked)).is_err());
+        assert!(Acl::decode(&encoded(&unmasked)).is_err());
         assert!(Acl::decode(b"").is_err() && Acl::decode(&[2, 0, 0, 0, 1]).is_err());
     }
 
     #[test]
-    fn the_group_bits_of_the_mode_are_the_mask() {
+    fn group_bits_are_the_mask() {
         let masked = [
-            (USER_OBJ, 7, NOBODY),
+            (USER_OBJ, 7, NO_ID),
             (USER, 6, 1000),
-            (GROUP_OBJ, 5, NOBODY),
-            (MASK, 6, NOBODY),
-            (OTHER, 1, NOBODY),
+            (GROUP_OBJ, 5, NO_ID),
+            (MASK, 6, NO_ID),
+            (OTHER, 1, NO_ID),
         ];
-        let mut acl = Acl::decode(&list(&masked)).unwrap();
+        let mut acl = Acl::decode(&encoded(&masked)).unwrap();
         assert!(!acl.is_mode());
         assert_eq!(acl.mode(), 0o761);
         acl.set_mode(0o640);
-        assert_eq!((acl.mode(), acl.of(GROUP_OBJ), acl.of(USER)), (0o640, Some(5), Some(6)));
+        assert_eq!(
+            (acl.mode(), acl.permissions_of(GROUP_OBJ), acl.permissions_of(USER)),
+            (0o640, Some(5), Some(6))
+        );
     }
 
     #[test]
-    fn what_is_made_gets_no_more_than_it_asked_for_and_no_more_than_the_default() {
-        let default = list(&[(USER_OBJ, 7, NOBODY), (GROUP_OBJ, 5, NOBODY), (OTHER, 0, NOBODY)]);
+    fn inherit_intersects_mode_and_default() {
+        let default = encoded(&[(USER_OBJ, 7, NO_ID), (GROUP_OBJ, 5, NO_ID), (OTHER, 0, NO_ID)]);
         let mut acl = Acl::decode(&default).unwrap();
         assert_eq!(acl.inherit(0o4666), 0o4640);
         assert_eq!(acl.mode(), 0o640);

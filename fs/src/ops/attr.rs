@@ -1,7 +1,6 @@
-//! Changing attributes, the size among them.
+//! `setattr`, truncation, and the removal of privileges.
 
 use blockstore::PAGE;
-use bytes::Bytes;
 use lockservice::Mode;
 
 use super::{PERMISSIONS, SETGID, SETUID, stamp};
@@ -12,20 +11,17 @@ use crate::{
         geometry::{InodeNo, MAX_SIZE, run_start},
         inode::FileType,
     },
-    state::{
-        State,
-        cache::{allocation::Edit, evict::Key},
-    },
-    txn::{Access, After, Need, Stop, Tx},
+    state::cache::allocation::Edit,
+    txn::{Access, Effect, Need, Stop, Tx},
     types::{Entry, SetAttributes, SetTime},
 };
 
 impl Fs {
-    /// Changes attributes, the size among them.
+    /// Changes the attributes of `ino`, including its size.
     ///
     /// # Errors
     /// [`Error::TooLarge`], [`Error::IsDirectory`]; [`Error::Invalid`] for a time with a billion
-    /// nanoseconds or more; [`Error::NotPermitted`] as the inode's flags say.
+    /// nanoseconds or more; [`Error::NotPermitted`] if the inode's flags forbid the change.
     pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, Error> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
             return Err(Error::TooLarge);
@@ -34,14 +30,15 @@ impl Fs {
         if is_invalid(set.atime) || is_invalid(set.mtime) {
             return Err(Error::Invalid);
         }
-        // While it waits for a change of size the kernel gives no mapped page back, and a revocation may wait for one.
+        // A size change must pass open gates: the kernel writes back no mapped page while it waits
+        // for one, and a revocation may be waiting for such a page.
         let access = if set.size.is_some() { Access::Io } else { Access::Operation };
-        self.run_inner(access, |tx| {
-            tx.changing()?;
+        self.run_as(access, |tx| {
+            tx.prepare_change()?;
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.check_setattr(ino, &set)?;
             if let Some(size) = set.size {
-                tx.can_resize(ino, size)?;
+                tx.prepare_resize(ino, size)?;
             }
             let now = tx.now();
             tx.set_mode(ino, &set)?;
@@ -59,14 +56,17 @@ impl Fs {
             if let Some(size) = set.size {
                 tx.resize(ino, size)?;
             }
-            let is_going = tx.state.gates.shut(ino.lock(), Mode::Shared, false);
-            tx.entry(ino, if is_going { self.world.clock.now() } else { self.valid_until() })
+            let is_being_revoked = tx.state.gates.blocks(ino.lock(), Mode::Shared);
+            tx.entry(
+                ino,
+                if is_being_revoked { self.world.clock.now() } else { self.valid_until() },
+            )
         })
         .await
     }
 
-    /// Takes its capabilities away from a file that somebody writes to, and with `bits` also the set-user-id and set-group-id
-    /// bits. Says whether it lost any of these bits.
+    /// Removes the file capabilities of a file that is being written, and with `bits` also the
+    /// setuid and setgid bits. Returns whether the mode changed.
     ///
     /// # Errors
     /// [`Error::Stale`].
@@ -99,9 +99,9 @@ impl Fs {
     }
 }
 
-/// `mode` without what lets a program run as somebody else.
-const fn stripped(mode: u32) -> u32 {
-    // Without the right to execute, set-group-id means mandatory locks and stays.
+/// `mode` without the bits that let a program run as another user or group.
+const fn without_privileges(mode: u32) -> u32 {
+    // Without group execute permission, setgid means mandatory locking and is kept.
     mode & !(SETUID | if mode & 0o010 != 0 { SETGID } else { 0 })
 }
 
@@ -122,114 +122,85 @@ impl Tx<'_> {
         }
         self.check_mutable(ino)?;
         self.drop_capabilities(ino)?;
-        let kept = if bits { stripped(mode) } else { mode };
+        let kept = if bits { without_privileges(mode) } else { mode };
         if kept != mode {
             self.inode_mut(ino)?.mode = kept;
         }
         Ok((kept != mode, (kept & SETGID != 0).then_some(gid)))
     }
 
-    /// The mode as `set` has it, and what follows from it.
+    /// Applies the mode in `set`, or else removes privileges if `set` requires that.
     fn set_mode(&mut self, ino: InodeNo, set: &SetAttributes) -> Result<(), Stop> {
         if let Some(mode) = set.mode {
-            self.relist(ino, mode)?;
+            self.update_acl_mode(ino, mode)?;
             let inode = self.inode_mut(ino)?;
             inode.mode = inode.mode & !PERMISSIONS | mode & PERMISSIONS;
             return Ok(());
         }
-        let strips = set.strip || set.uid.is_some() || set.gid.is_some();
-        if strips && self.live(ino)?.file_type() != Some(FileType::Directory) {
+        let kills_privileges = set.strip || set.uid.is_some() || set.gid.is_some();
+        if kills_privileges && self.live(ino)?.file_type() != Some(FileType::Directory) {
             self.drop_capabilities(ino)?;
             let inode = self.inode_mut(ino)?;
-            inode.mode = stripped(inode.mode);
+            inode.mode = without_privileges(inode.mode);
         }
         Ok(())
     }
 
-    /// Nothing is missing for [`Tx::resize`].
-    pub(super) fn can_resize(&mut self, ino: InodeNo, size: u64) -> Result<(), Stop> {
+    /// Stops the attempt unless [`Tx::resize`] has everything that it needs.
+    pub(super) fn prepare_resize(&mut self, ino: InodeNo, size: u64) -> Result<(), Stop> {
         match self.live(ino)?.file_type() {
             Some(FileType::Regular) => {}
             Some(FileType::Directory) => return Err(Error::IsDirectory.into()),
             _ => return Err(Error::Invalid.into()),
         }
-        let slot = &self.state.inodes[&ino];
-        if slot.writing && size < slot.size {
-            return Err(Need::Quiet(ino).into());
+        let cached = &self.state.cache[ino];
+        if cached.busy && size < cached.size {
+            return Err(Need::Idle(ino).into());
         }
-        if size > slot.size {
-            self.state.edge(ino)?;
+        if size > cached.size {
+            self.need_last_page(ino)?;
         }
-        if 0 < size && size < slot.inode.size {
+        if 0 < size && size < cached.inode.size {
             self.need_allocation_map(ino)?;
-            self.need_journal_room(ino, &truncation(size))?;
+            self.need_journal_space(ino, &truncation(size))?;
         }
         Ok(())
     }
 
-    /// Cuts a file off, or grows it with zeros; cannot fail after [`Tx::can_resize`].
+    /// Truncates a file or extends it with zeros. Cannot stop after [`Tx::prepare_resize`].
     pub(super) fn resize(&mut self, ino: InodeNo, size: u64) -> Result<(), Stop> {
-        let cut = size < self.inode(ino)?.size;
-        if cut {
+        let shrinks = size < self.inode(ino)?.size;
+        if shrinks {
             self.edit_allocation(ino, &truncation(size), size)?;
         }
         let inode = self.inode_mut(ino)?;
         inode.size = inode.size.min(size);
         let first = inode.first_class;
-        let spare = inode.runs().any(|(index, _)| run_start(first, index) >= size);
-        if cut && spare {
-            self.after.push(After::Trim(ino));
+        let has_extents_past_eof = inode.runs().any(|(index, _)| run_start(first, index) >= size);
+        if shrinks && has_extents_past_eof {
+            self.effects.push(Effect::Truncated(ino));
         }
         let now = self.fs.world.clock.now();
         let state = &mut *self.state;
-        if state.inodes.get(&ino).is_some_and(|slot| size > slot.size) {
-            state.square_edge(ino);
+        if state.cache.inode(ino).is_some_and(|cached| size > cached.size) {
+            state.cache.dirty_last_page(ino);
         }
-        let Some(slot) = state.inodes.get_mut(&ino) else { return Ok(()) };
-        let delta = slot.data.cut(size);
-        slot.ragged |= cut && slot.inode.runs().next().is_some();
-        slot.size = size;
-        if cut {
-            slot.inode.size = size;
+        state.cache.update_pages(ino, |pages| pages.truncate(size));
+        let Some(cached) = state.cache.inode_mut(ino) else { return Ok(()) };
+        cached.stale_past_eof |= shrinks && cached.inode.runs().next().is_some();
+        cached.size = size;
+        if shrinks {
+            cached.inode.size = size;
         }
-        state.account(delta);
-        state.note_dirty(ino, now);
-        Ok(())
-    }
-}
-
-impl State {
-    /// Before a file grows: if the disk may have bytes behind its end in the page that its end is
-    /// in, that page must be in memory, to be written again with zeros there.
-    pub(crate) fn edge(&self, ino: InodeNo) -> Result<(), Stop> {
-        let Some(slot) = self.inodes.get(&ino) else { return Ok(()) };
-        let page = slot.size / PAGE;
-        let inside = slot.size % PAGE > 0;
-        if inside && slot.ragged && slot.data.get(page).is_none() && slot.on_disk(page) {
-            return Err(Need::Data(ino, page, 1).into());
-        }
+        state.update_writeback_queue(ino, now);
         Ok(())
     }
 
-    /// A file grows: the page that its end was in is written again; see [`State::edge`].
-    pub(crate) fn square_edge(&mut self, ino: InodeNo) {
-        let number = self.number();
-        let Some(slot) = self.inodes.get_mut(&ino) else { return };
-        let page = slot.size / PAGE;
-        if slot.size % PAGE == 0 || !slot.ragged {
-            return;
+    /// Stops the attempt until the file's last page is cached, if extending the file must rewrite it.
+    pub(super) fn need_last_page(&self, ino: InodeNo) -> Result<(), Stop> {
+        match self.state.cache.missing_last_page(ino) {
+            Some(page) => Err(Need::Data(ino, page, 1).into()),
+            None => Ok(()),
         }
-        let Some(bytes) = slot.data.get(page).map(|page| page.bytes.clone()) else { return };
-        self.put_dirty(ino, page, bytes, number);
-    }
-
-    /// Puts a file page in place that the disk does not have.
-    pub(crate) fn put_dirty(&mut self, ino: InodeNo, page: u64, bytes: Bytes, number: u64) {
-        let Some(slot) = self.inodes.get_mut(&ino) else { return };
-        if slot.data.get(page).is_none() {
-            self.clock.push_back(Key::Data(ino, page, number));
-        }
-        let delta = slot.data.put(page, bytes, Some(number), number);
-        self.account(delta);
     }
 }

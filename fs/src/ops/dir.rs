@@ -1,5 +1,5 @@
-//! Directories over an attempt: look-up, insertion, removal, listing. The pages form a binary tree
-//! in sparse space, see `layout::dirpage`. Times and link counts are the operations' business.
+//! Directory entries: lookup, insertion, removal and listing within a transaction. The pages form a
+//! binary tree in sparse space; see `layout::dirpage`. The callers update times and link counts.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -13,14 +13,14 @@ use crate::{
         inode::{Body, FileType},
         version::Version,
     },
-    state::Content,
+    state::cache::entry::Content,
     txn::{Found, Need, PageKind, Stop, Tx},
 };
 
-/// The deepest page.
-const LAST_DEPTH: u8 = 28;
+/// The maximum depth of a directory's tree.
+const MAX_DEPTH: u8 = 28;
 
-/// A name as a directory has it.
+/// An entry as stored in a directory.
 pub(crate) struct Listed {
     pub hash: NameHash,
     pub ino: InodeNo,
@@ -28,7 +28,7 @@ pub(crate) struct Listed {
     pub name: Bytes,
 }
 
-/// Whether `name` can be a name.
+/// Checks that `name` is valid for a directory entry.
 pub(crate) fn check_name(name: &[u8]) -> Result<(), Error> {
     if name.len() > MAX_NAME {
         return Err(Error::NameTooLong);
@@ -45,26 +45,26 @@ impl Tx<'_> {
         NameHash::of(name, self.state.hash_key)
     }
 
-    /// The leaf that has, or would have, names with `hash`; `None` in a directory without pages.
+    /// The depth and address of the leaf page for `hash`. `None` in a directory without pages.
     fn leaf(&mut self, dir: InodeNo, hash: NameHash) -> Result<Option<(u8, Offset)>, Stop> {
-        let known = self.split.filter(|(of, to, _)| (*of, *to) == (dir, hash));
-        for depth in known.map_or(0, |(.., depth)| depth)..=LAST_DEPTH {
-            let Some(run) = self.inode(dir)?.run(depth as usize) else {
+        let last_leaf = self.last_leaf.filter(|(of, to, _)| (*of, *to) == (dir, hash));
+        for depth in last_leaf.map_or(0, |(.., depth)| depth)..=MAX_DEPTH {
+            let Some(extent) = self.inode(dir)?.run(depth as usize) else {
                 if depth == 0 {
                     return Ok(None);
                 }
                 break;
             };
-            let at = page_at(run, hash.prefix(depth));
+            let at = page_at(extent, hash.prefix(depth));
             if !self.directory(at, dir.lock())?.is_split() {
-                self.split = Some((dir, hash, depth));
+                self.last_leaf = Some((dir, hash, depth));
                 return Ok(Some((depth, at)));
             }
         }
-        Err(Error::Damaged(format!("directory {dir}: split without a page below")).into())
+        Err(Error::Damaged(format!("directory {dir}: split page has no child")).into())
     }
 
-    /// The entry `name` of `dir`.
+    /// Looks up `name` in `dir`.
     pub(crate) fn find(
         &mut self,
         dir: InodeNo,
@@ -77,11 +77,11 @@ impl Tx<'_> {
         let Some((_, at)) = self.leaf(dir, hash)? else { return Ok(None) };
         let found = self.directory(at, dir.lock())?.find(hash, name);
         let found = found.map(|entry| (entry.inode, entry.kind));
-        self.found = found.map(|(ino, _)| Found { dir, hash, ino });
+        self.last_found = found.map(|(ino, _)| Found { dir, hash, ino });
         Ok(found)
     }
 
-    /// Adds `name`, which is not there, to `dir`.
+    /// Adds `name`, which must not exist, to `dir`.
     pub(crate) fn insert(
         &mut self,
         dir: InodeNo,
@@ -93,9 +93,9 @@ impl Tx<'_> {
         let (mut depth, mut at) = match self.leaf(dir, hash)? {
             Some(leaf) => leaf,
             None => {
-                let run = self.level(dir, 0)?;
-                self.fresh_dir(run.address(), dir, DirPage::blank());
-                (0, run.address())
+                let extent = self.level_extent(dir, 0)?;
+                self.create_directory_page(extent.address(), dir, DirPage::blank());
+                (0, extent.address())
             }
         };
         loop {
@@ -103,41 +103,41 @@ impl Tx<'_> {
             match page.insert(hash, name, ino, kind) {
                 Ok(_) => break,
                 Err(Full::Ties) => return Err(Error::NoSpace.into()),
-                Err(Full::Page) if depth == LAST_DEPTH => return Err(Error::NoSpace.into()),
+                Err(Full::Page) if depth == MAX_DEPTH => return Err(Error::NoSpace.into()),
                 Err(Full::Page) => {}
             }
             let (low, high) = page.split(depth);
             *page = DirPage::split_mark(Version::ZERO);
             depth += 1;
-            let run = self.level(dir, depth)?;
+            let extent = self.level_extent(dir, depth)?;
             let prefix = hash.prefix(depth);
-            self.fresh_dir(page_at(run, prefix & !1), dir, low);
-            self.fresh_dir(page_at(run, prefix | 1), dir, high);
-            at = page_at(run, prefix);
+            self.create_directory_page(page_at(extent, prefix & !1), dir, low);
+            self.create_directory_page(page_at(extent, prefix | 1), dir, high);
+            at = page_at(extent, prefix);
         }
         self.inode_mut(dir)?.size += 1;
         Ok(())
     }
 
-    fn fresh_dir(&mut self, at: Offset, dir: InodeNo, page: DirPage) {
-        self.fresh(at, dir.lock(), Content::Directory(page));
+    fn create_directory_page(&mut self, at: Offset, dir: InodeNo, page: DirPage) {
+        self.create_page(at, dir.lock(), Content::Directory(page));
     }
 
-    /// The run of the pages of `depth`, taken if there is none.
-    fn level(&mut self, dir: InodeNo, depth: u8) -> Result<Run, Stop> {
-        if let Some(run) = self.inode(dir)?.run(depth as usize) {
-            return Ok(run);
+    /// The extent for the pages at `depth`. Allocates it if necessary.
+    fn level_extent(&mut self, dir: InodeNo, depth: u8) -> Result<Run, Stop> {
+        if let Some(extent) = self.inode(dir)?.run(depth as usize) {
+            return Ok(extent);
         }
-        let run = self.take_run(depth)?;
+        let extent = self.allocate_extent(depth)?;
         let inode = self.inode_mut(dir)?;
-        if let Body::Runs(runs) = &mut inode.body {
-            runs[depth as usize] = Some(run);
+        if let Body::Runs(extents) = &mut inode.body {
+            extents[depth as usize] = Some(extent);
         }
         inode.blocks += PAGE / 512;
-        Ok(run)
+        Ok(extent)
     }
 
-    /// Removes `name`, which is there, from `dir`.
+    /// Removes `name` from `dir`.
     pub(crate) fn remove(&mut self, dir: InodeNo, name: &[u8]) -> Result<(), Stop> {
         let hash = self.hash(name);
         let (_, at) = self.leaf(dir, hash)?.ok_or(Error::NotFound)?;
@@ -149,8 +149,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Lets `name`, which is there, lead to another inode.
-    pub(crate) fn point(
+    /// Makes the existing entry `name` refer to another inode.
+    pub(crate) fn replace_entry(
         &mut self,
         dir: InodeNo,
         name: &[u8],
@@ -166,20 +166,20 @@ impl Tx<'_> {
         }
     }
 
-    /// Up to `max` names of `dir` whose stored hash is `first` or larger. That moves past pages in which there are none, so
-    /// that an attempt which begins anew does not look there again: of a directory that was large there may be many.
+    /// Up to `max` entries of `dir` whose hash is at least `first`. Advances `first` past empty
+    /// pages, so that the next attempt skips them. A directory that was once large may have many.
     pub(crate) fn list(
         &mut self,
         dir: InodeNo,
         first: &mut NameHash,
         max: usize,
     ) -> Result<Vec<Listed>, Stop> {
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         let mut from = *first;
-        while all.len() < max {
-            let Some((depth, at)) = self.leaf(dir, from).map_err(listing)? else { break };
+        while entries.len() < max {
+            let Some((depth, at)) = self.leaf(dir, from).map_err(as_listing)? else { break };
             let page = self.directory(at, dir.lock())?;
-            all.extend(page.entries_from(from).take(max - all.len()).map(|entry| Listed {
+            entries.extend(page.entries_from(from).take(max - entries.len()).map(|entry| Listed {
                 hash: entry.hash,
                 ino: entry.inode,
                 kind: entry.kind,
@@ -190,22 +190,22 @@ impl Tx<'_> {
                 break;
             }
             from = NameHash(last.0 + 1);
-            if all.is_empty() {
+            if entries.is_empty() {
                 *first = from;
             }
         }
-        Ok(all)
+        Ok(entries)
     }
 }
 
-/// Says of a page that is missing that those behind it will be, too.
-fn listing(stop: Stop) -> Stop {
+/// Marks a missing page as part of a listing, so that the following pages are loaded with it.
+fn as_listing(stop: Stop) -> Stop {
     match stop {
         Stop::Need(Need::Page(at, lock, _)) => Need::Page(at, lock, PageKind::Listing).into(),
         other => other,
     }
 }
 
-fn page_at(run: Run, page: u64) -> Offset {
-    Offset(run.address().0 + page * PAGE)
+fn page_at(extent: Run, page: u64) -> Offset {
+    Offset(extent.address().0 + page * PAGE)
 }

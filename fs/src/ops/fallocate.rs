@@ -1,12 +1,11 @@
-//! Space of files: reserving, punching and zeroing ranges, and finding data and holes.
+//! `fallocate`, `SEEK_DATA` and `SEEK_HOLE`, and the location of file data.
 //!
-//! A punched range leaves the file's allocation map, and is discarded on the disk before the call
-//! returns. The runs stay, because they are addressed by arithmetic.
+//! A punched range is removed from the file's allocation map, and is discarded on the disk before
+//! the call returns. The extents stay allocated, because offsets map to them by arithmetic.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
-use blockstore::{CHUNK, Offset, PAGE, SpaceAsk};
-use bytes::Bytes;
+use blockstore::{CHUNK, Offset, PAGE};
 use lockservice::Mode;
 
 use super::{SETGID, SETUID};
@@ -14,27 +13,17 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, MAX_SIZE},
-    state::{
-        LAST_MADE, Slot, State,
-        cache::{
-            allocation::Edit,
-            file_pages::{ZEROS, patch, runs_within},
-        },
-    },
+    state::cache::{allocation::Edit, entry::CachedInode, file_pages::disk_ranges},
     txn::{Need, Stop, Tx},
     types::Allocate,
 };
 
-/// What a mount would like to have for what it will write.
-const CREDIT: u64 = 256 << 20;
-/// After so many beats of the background work it looks whether it still needs that.
-const GRANT_BEATS: u32 = 5;
 /// The group's execute permission in a mode.
 const GROUP_EXECUTE: u32 = 0o010;
 
 impl Fs {
-    /// Reserves, punches or zeroes `length` bytes from `offset`. (Reserving only looks whether
-    /// there is space now: none is set aside.) The setuid and setgid bits stay.
+    /// Reserves, punches or zeroes `length` bytes from `offset`. Reserving only checks that there
+    /// is space now, and sets none aside. The setuid and setgid bits are kept.
     ///
     /// # Errors
     /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::IsDirectory`].
@@ -72,16 +61,17 @@ impl Fs {
             self.run_io(|tx| tx.begin_allocate(ino, what, has_fsetid, groups)).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
-                let deadline = self.world.clock.now() + self.config.patience;
-                self.in_time(deadline, "the virtual disk", self.ask_space(length)).await?;
+                let deadline = self.new_deadline();
+                self.with_deadline(deadline, "the virtual disk", self.obtain_data_credit(length))
+                    .await?;
                 keep_size
             }
             Allocate::Punch => {
-                self.clear(ino, offset, end).await?;
+                self.zero_range(ino, offset, end).await?;
                 true
             }
             Allocate::Zero { keep_size } => {
-                self.clear(ino, offset, end).await?;
+                self.zero_range(ino, offset, end).await?;
                 keep_size
             }
         };
@@ -91,43 +81,45 @@ impl Fs {
         Ok(mode_changed)
     }
 
-    /// The first offset from `offset` on that was written to, or that was not (`hole`; the end of
-    /// the file is a hole). Exact to the page, except in a sparse file that a version 4 mount
-    /// changed: there a hole within a run counts as data.
+    /// The first offset at or after `offset` that is data, or with `hole` a hole. The end of the
+    /// file counts as a hole. The result is exact to the page, except in a sparse file that a
+    /// version 4 mount changed: there a hole within an extent counts as data.
     ///
     /// # Errors
-    /// [`Error::NoSuchPlace`] behind the last data, or the end.
+    /// [`Error::NoSuchPlace`] if there is no more data, or `offset` is not before the end.
     pub async fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<u64, Error> {
         self.run_io(|tx| {
             tx.regular(ino)?;
-            let slot = &tx.state.inodes[&ino];
-            if offset >= slot.size {
+            let cached = &tx.state.cache[ino];
+            if offset >= cached.size {
                 return Err(Error::NoSuchPlace.into());
             }
             tx.need_allocation_map(ino)?;
-            let found = if hole { Some(hole_from(slot, offset)) } else { data_from(slot, offset) };
+            let found =
+                if hole { Some(next_hole(cached, offset)) } else { next_data(cached, offset) };
             Ok(found.ok_or(Error::NoSuchPlace)?)
         })
         .await
     }
 
-    /// The hosts that keep bytes `from` to `to` of a file, each with how many of them: a hint.
+    /// The hosts that store the bytes `from..to` of a file, each with its number of bytes. This is
+    /// a hint for scheduling.
     ///
     /// # Errors
-    /// [`Error::IsDirectory`], or what kept its inode from being read.
+    /// [`Error::IsDirectory`] and the general errors.
     pub async fn hosts(
         &self,
         ino: InodeNo,
         from: u64,
         to: u64,
     ) -> Result<BTreeMap<String, u64>, Error> {
-        let runs = self.run_io(|tx| {
+        let ranges = self.run_io(|tx| {
             tx.regular(ino)?;
-            let slot = &tx.state.inodes[&ino];
-            Ok(runs_within(&slot.inode, from, to.min(slot.size)))
+            let cached = &tx.state.cache[ino];
+            Ok(disk_ranges(&cached.inode, from, to.min(cached.size)))
         });
         let mut hosts = BTreeMap::new();
-        for (Offset(start), length) in runs.await? {
+        for (Offset(start), length) in ranges.await? {
             let mut at = start;
             while at < start + length {
                 let end = (at / CHUNK + 1).saturating_mul(CHUNK).min(start + length);
@@ -140,137 +132,56 @@ impl Fs {
         Ok(hosts)
     }
 
-    /// As [`Fs::ask_space`], without waiting for write-back or freeing.
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`].
-    pub(crate) async fn request_space(&self, bytes: u64) -> Result<(), Error> {
-        let _one = self.asking.lock().await;
-        if bytes <= self.state.lock().credit {
-            // Another asked meanwhile.
-            return Ok(());
-        }
-        let granted = self.be_granted(bytes, bytes.max(CREDIT)).await?;
-        if granted { Ok(()) } else { Err(Error::NoSpace) }
-    }
-
-    /// As [`Fs::ask_space`], for what is made: names and directories are needed to tidy up a full disk. More than
-    /// [`LAST_MADE`] of them could take the space that deleting them takes.
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`].
-    pub(crate) async fn ask_growth(&self, bytes: u64) -> Result<(), Error> {
-        let asked = self.request_space(bytes).await;
-        let mut state = self.state.lock();
-        if asked.as_ref().is_err_and(Error::lacks_space) && state.last_made > 0 {
-            state.last_made -= 1;
-            state.credit = state.credit.max(bytes);
-            return Ok(());
-        }
-        asked
-    }
-
-    /// A beat has passed. Now and then gives back what was granted and is not used: all of it if none was used since
-    /// the last time, else what has become too much because there is less for everybody.
-    pub(crate) fn settle_space(self: &Arc<Self>) {
-        let keep = {
-            let mut state = self.state.lock();
-            state.grant_beats += 1;
-            if !state.granted || state.grant_beats < GRANT_BEATS {
-                return;
-            }
-            state.grant_beats = 0;
-            if std::mem::take(&mut state.drawn) { state.credit.min(CREDIT) } else { 0 }
-        };
-        let fs = Arc::clone(self);
-        self.world.spawn("space grant", async move {
-            let _one = fs.asking.lock().await;
-            if let Err(error) = fs.be_granted(0, keep).await {
-                tracing::debug!(%error, "space that is not needed is not given back yet");
-            }
-        });
-    }
-
-    /// Asks for `least` bytes besides what is dirty, better `most`; whether they were granted. Asked by one at a time.
-    async fn be_granted(&self, least: u64, most: u64) -> Result<bool, Error> {
-        let ask = {
-            let mut state = self.state.lock();
-            let (dirty, spent) = (state.dirty_bytes, std::mem::take(&mut state.spent));
-            let [holds, least, most] =
-                [state.credit, least, most].map(|more| dirty.saturating_add(more));
-            SpaceAsk { spent, holds, least, most }
-        };
-        let answer = self.disk.reserve(ask).await;
-        let mut state = self.state.lock();
-        let granted = match answer {
-            Ok(granted) => granted,
-            Err(error) => {
-                state.spent += ask.spent;
-                return Err(error.into());
-            }
-        };
-        if granted < ask.least {
-            return Ok(false);
-        }
-        // What was dirtied meanwhile is of the credit of before; what was written meanwhile is not told yet.
-        state.credit = granted.saturating_sub(state.dirty_bytes + state.spent);
-        state.granted = granted > 0;
-        if least > 0 {
-            state.last_made = LAST_MADE;
-        }
-        Ok(true)
-    }
-
-    /// Makes bytes from `from` to `to` of a file read as zeros.
-    async fn clear(&self, ino: InodeNo, from: u64, to: u64) -> Result<(), Error> {
-        let discards = self.run_io(|tx| tx.clear(ino, from, to)).await?;
+    /// Makes the bytes `from..to` of a file read as zeros.
+    async fn zero_range(&self, ino: InodeNo, from: u64, to: u64) -> Result<(), Error> {
+        let discards = self.run_io(|tx| tx.zero_range(ino, from, to)).await?;
         if discards.is_empty() {
             return Ok(());
         }
-        let fs = self.me.upgrade().ok_or(Error::Closed)?;
-        let (done, wait) = tokio::sync::oneshot::channel();
-        // A task, because the inode is claimed: who gives up waiting must not leave it so.
-        self.world.spawn("punch", async move {
-            let result = fs.overtaking(&discards, fs.discard_all(&discards)).await;
-            if let Some(slot) = fs.state.lock().inodes.get_mut(&ino) {
-                slot.clearing = 0..0;
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        // A task, so that the inode is released even if the caller stops waiting.
+        self.world.spawn("punch hole", async move {
+            let result = fs.superseding_inline(&discards, fs.discard_all(&discards)).await;
+            if let Some(cached) = fs.state.lock().cache.inode_mut(ino) {
+                cached.discarding = 0..0;
             }
-            fs.release_claims(&[ino], None);
-            let _ = done.send(result);
+            fs.release_inodes(&[ino], None);
+            let _ = sender.send(result);
         });
-        let deadline = self.world.clock.now() + self.config.patience;
-        let done = async { wait.await.unwrap_or(Err(Error::Closed)) };
-        self.in_time(deadline, "the virtual disk", done).await?;
-        // If the log has bytes of these pages, it must say that they do not count, or a replay would bring them back.
-        self.in_time(deadline, "the log", self.push()).await
+        let deadline = self.new_deadline();
+        let discarded = async { receiver.await.unwrap_or(Err(Error::Closed)) };
+        self.with_deadline(deadline, "the virtual disk", discarded).await?;
+        // Inline versions of these pages must be cancelled durably, or a replay would restore them.
+        self.with_deadline(deadline, "the journal", self.commit_journal()).await
     }
 }
 
-fn data_from(slot: &Slot, offset: u64) -> Option<u64> {
+fn next_data(cached: &CachedInode, offset: u64) -> Option<u64> {
     let page = offset / PAGE;
-    let on_disk = slot.next_allocated(page).map(|range| range.start);
-    let first = on_disk.into_iter().chain(slot.data.next_dirty(page)).min()?;
-    Some(offset.max(first * PAGE)).filter(|at| *at < slot.size)
+    let on_disk = cached.next_allocated(page).map(|range| range.start);
+    let first = on_disk.into_iter().chain(cached.data.next_dirty(page)).min()?;
+    Some(offset.max(first * PAGE)).filter(|at| *at < cached.size)
 }
 
-fn hole_from(slot: &Slot, offset: u64) -> u64 {
+fn next_hole(cached: &CachedInode, offset: u64) -> u64 {
     let mut at = offset;
-    while at < slot.size {
+    while at < cached.size {
         let page = at / PAGE;
-        at = match slot.next_allocated(page).filter(|range| range.contains(&page)) {
+        at = match cached.next_allocated(page).filter(|range| range.contains(&page)) {
             Some(range) => range.end * PAGE,
-            None if slot.data.next_dirty(page) == Some(page) => (page + 1) * PAGE,
+            None if cached.data.next_dirty(page) == Some(page) => (page + 1) * PAGE,
             None => return at,
         };
     }
-    slot.size
+    cached.size
 }
 
-/// The parts of pages at the two ends of a range that does not cover them: page, first byte, the
-/// one behind the last; and the whole pages between them.
-fn edges(from: u64, to: u64, size: u64) -> (Vec<(u64, usize, usize)>, std::ops::Range<u64>) {
+/// Splits a range into the partial pages at its ends, each as the page number and a range of bytes,
+/// and the whole pages in between.
+fn split_range(from: u64, to: u64, size: u64) -> (Vec<(u64, usize, usize)>, std::ops::Range<u64>) {
     let first = from.div_ceil(PAGE);
-    // What lies behind the end of the file in its last page does not count.
+    // A range that reaches the end of the file covers its last page entirely.
     let last = if to >= size { size.div_ceil(PAGE) } else { to / PAGE };
     if first > last {
         let start = last * PAGE;
@@ -296,7 +207,7 @@ impl Tx<'_> {
         has_fsetid: bool,
         groups: &[u32],
     ) -> Result<bool, Stop> {
-        self.changing()?;
+        self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
         self.check_allocate(ino, what)?;
@@ -312,41 +223,41 @@ impl Tx<'_> {
         Ok(inode.mode != before)
     }
 
-    /// A file grows to `end`, if it is shorter.
+    /// Extends the file to `end` if it is shorter.
     fn grow(&mut self, ino: InodeNo, end: u64) -> Result<(), Stop> {
-        self.changing()?;
+        self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
-        if self.state.inodes[&ino].size >= end {
+        if self.state.cache[ino].size >= end {
             return Ok(());
         }
-        self.can_resize(ino, end)?;
+        self.prepare_resize(ino, end)?;
         let now = self.now();
         let inode = self.inode_mut(ino)?;
         (inode.mtime, inode.ctime) = (now, now);
         self.resize(ino, end)
     }
 
-    /// Makes a range read as zeros in memory, and claims the inode if something of it is on the
-    /// disk: what is to be discarded there.
-    fn clear(&mut self, ino: InodeNo, from: u64, to: u64) -> Result<Vec<(Offset, u64)>, Stop> {
-        self.changing()?;
+    /// Makes a range read as zeros in the cache. Returns the disk ranges to discard, and claims the
+    /// inode if there are any.
+    fn zero_range(&mut self, ino: InodeNo, from: u64, to: u64) -> Result<Vec<(Offset, u64)>, Stop> {
+        self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
-        let slot = &self.state.inodes[&ino];
-        if slot.writing {
-            return Err(Need::Quiet(ino).into());
+        let cached = &self.state.cache[ino];
+        if cached.busy {
+            return Err(Need::Idle(ino).into());
         }
-        let to = to.min(slot.size);
+        let to = to.min(cached.size);
         if from >= to {
             return Ok(Vec::new());
         }
-        let (parts, whole) = edges(from, to, slot.size);
-        let (punch, size_on_disk) = (Edit::Remove(whole.clone()), slot.inode.size);
+        let (parts, whole) = split_range(from, to, cached.size);
+        let (punch, size_on_disk) = (Edit::Remove(whole.clone()), cached.inode.size);
         self.need_allocation_map(ino)?;
-        self.need_journal_room(ino, &punch)?;
+        self.need_journal_space(ino, &punch)?;
         for (page, ..) in &parts {
-            if slot.data.get(*page).is_none() && slot.on_disk(*page) {
+            if cached.data.get(*page).is_none() && cached.on_disk(*page) {
                 return Err(Need::Data(ino, *page, 1).into());
             }
         }
@@ -355,55 +266,40 @@ impl Tx<'_> {
         let inode = self.inode_mut(ino)?;
         (inode.mtime, inode.ctime) = (now, now);
 
-        // Nothing can be missing from here on.
+        // The attempt must not stop after this point.
         self.edit_allocation(ino, &punch, size_on_disk)?;
         let state = &mut *self.state;
-        let number = state.number();
+        let sequence = state.cache.next_sequence();
         for (page, from, to) in parts {
-            state.zero_part(ino, page, from, to, number);
+            state.cache.zero_part(ino, page, from, to, sequence);
         }
-        let Some(slot) = state.inodes.get_mut(&ino) else { return Ok(Vec::new()) };
-        let delta = slot.data.remove(whole.clone());
-        let end = whole.end.min(slot.inode.size.div_ceil(PAGE));
-        let discards = runs_within(&slot.inode, whole.start * PAGE, end * PAGE);
+        state.cache.update_pages(ino, |pages| pages.remove(whole.clone()));
+        let Some(cached) = state.cache.inode_mut(ino) else { return Ok(Vec::new()) };
+        let end = whole.end.min(cached.inode.size.div_ceil(PAGE));
+        let discards = disk_ranges(&cached.inode, whole.start * PAGE, end * PAGE);
         if !discards.is_empty() {
-            slot.writing = true;
-            // What the disk has until then does not count any more, nor what is on its way from there.
-            slot.clearing = whole.start..end;
-            slot.stamp = number;
-            state.jobs += 1;
+            state.writeback.claim(cached);
+            // Until the discard completes, the disk's data is invalid, and so are loads in flight.
+            cached.discarding = whole.start..end;
+            cached.disk_epoch = sequence;
         }
-        state.account(delta);
-        state.note_dirty(ino, time);
+        state.update_writeback_queue(ino, time);
         Ok(discards)
-    }
-}
-
-impl State {
-    /// Zeroes a part of a page that is in memory, if it is.
-    fn zero_part(&mut self, ino: InodeNo, page: u64, from: usize, to: usize, number: u64) {
-        let found = self.inodes.get(&ino).and_then(|slot| slot.data.get(page));
-        let Some(bytes) = found.map(|page| page.bytes.clone()) else { return };
-        let to = to.min(bytes.len());
-        if from < to {
-            let zeros: &Bytes = &Bytes::from_static(&ZEROS);
-            self.put_dirty(ino, page, patch(&bytes, from, &zeros[..to - from]), number);
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::edges;
+    use super::split_range;
 
     #[test]
-    fn a_range_is_whole_pages_and_the_parts_at_its_ends() {
-        assert_eq!(edges(0, 4096, 9000), (vec![], 0..1));
-        assert_eq!(edges(100, 200, 9000), (vec![(0, 100, 200)], 1..1));
-        assert_eq!(edges(100, 4096, 9000), (vec![(0, 100, 4096)], 1..1));
-        assert_eq!(edges(100, 5000, 9000), (vec![(0, 100, 4096), (1, 0, 904)], 1..1));
-        // To the end of the file: its last page goes whole.
-        assert_eq!(edges(4096, 9000, 9000), (vec![], 1..3));
-        assert_eq!(edges(8200, 9000, 9000), (vec![(2, 8, 4096)], 3..3));
+    fn range_splits_into_partial_and_whole() {
+        assert_eq!(split_range(0, 4096, 9000), (vec![], 0..1));
+        assert_eq!(split_range(100, 200, 9000), (vec![(0, 100, 200)], 1..1));
+        assert_eq!(split_range(100, 4096, 9000), (vec![(0, 100, 4096)], 1..1));
+        assert_eq!(split_range(100, 5000, 9000), (vec![(0, 100, 4096), (1, 0, 904)], 1..1));
+        // The range reaches the end of the file, so the last page counts as whole.
+        assert_eq!(split_range(4096, 9000, 9000), (vec![], 1..3));
+        assert_eq!(split_range(8200, 9000, 9000), (vec![(2, 8, 4096)], 3..3));
     }
 }

@@ -1,5 +1,5 @@
-//! Reading and writing files. What is in memory is served from there; a page that is overwritten
-//! whole, or lies where the disk has nothing, is never read.
+//! Reads and writes of regular files. A write never loads a page that it overwrites entirely or
+//! that is a hole.
 
 use std::ops::Range;
 
@@ -8,89 +8,88 @@ use bytes::Bytes;
 use lockservice::Mode;
 
 use crate::{
-    cache::load::Form,
+    cache::load::CacheAs,
     error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
         inode::{FileType, InodeFlags},
     },
-    state::{
-        Slot,
-        cache::{
-            file_pages::{ZEROS, patch, slice},
-            stream::LEAST_AHEAD,
-        },
+    state::cache::{
+        entry::CachedInode,
+        file_pages::{ZEROS, patch, slice},
+        stream::MIN_READ_AHEAD,
     },
     txn::{Need, Stop, Tx},
 };
 
-/// Seconds.
-const DAY: i64 = 24 * 3600;
-/// The most pieces for which a read allocates room in advance: its length comes from the caller.
+/// A day in seconds.
+const SECONDS_PER_DAY: i64 = 24 * 3600;
+/// The most pieces for which a read allocates memory in advance. The length comes from the caller.
 const MAX_PRESIZED: u64 = 1024;
 
 impl Fs {
-    /// Up to `length` bytes from `offset`, in pieces; fewer only at the end of the file.
+    /// Reads `length` bytes from `offset`, in pieces. Returns fewer only at the end of the file.
     ///
     /// # Errors
     /// [`Error::IsDirectory`].
     pub async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
-        let mut ahead = None;
+        let mut prefetch = None;
         let pieces = self
             .run_io(|tx| {
-                tx.pass(ino)?;
-                if tx.state.mapped.contains_key(&ino) {
-                    // What the kernel reads now it may let a mapping write to, without a word.
+                tx.register_io(ino)?;
+                if tx.state.open_files.is_mapped(ino) {
+                    // The kernel may later modify these pages through a mapping, without notice.
                     tx.hold(ino.lock(), Mode::Exclusive)?;
                 }
                 tx.regular(ino)?;
-                tx.touch(ino);
-                let slot = tx.state.inodes.get_mut(&ino).ok_or(Need::Inode(ino))?;
-                let end = offset.saturating_add(length).min(slot.size);
+                tx.update_atime(ino);
+                let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
+                let end = offset.saturating_add(length).min(cached.size);
                 if offset >= end {
                     return Ok(Vec::new());
                 }
-                let pieces = gather(slot, ino, offset, end)?;
-                ahead = read_ahead(slot, offset..end, self.config.cache_bytes);
+                let pieces = gather(cached, ino, offset, end)?;
+                prefetch = read_ahead(cached, offset..end, self.config.cache_bytes);
                 Ok(pieces)
             })
             .await?;
-        if let Some((pages, form)) = ahead
-            && let Some(fs) = self.me.upgrade()
+        if let Some((pages, cache_as)) = prefetch
+            && let Some(fs) = self.weak_self.upgrade()
         {
-            // Failing to load ahead is no failure: the read that needs it will say so.
-            self.world.spawn("read ahead", async move {
-                let _ = fs.load_data(ino, pages, form).await;
+            // An error recurs for the read that needs the data.
+            self.world.spawn("read-ahead", async move {
+                let _ = fs.load_data(ino, pages, cache_as).await;
             });
         }
         Ok(pieces)
     }
 
-    /// The caller keeps what it has just read. If that is part of a stream it leaves the cache, from which it would push what is
-    /// used again, and its memory serves for what comes next.
+    /// Reports that the caller caches the range that it has just read. If the range is part of a
+    /// stream, it is dropped from this cache, where it would displace data that is used again.
     pub fn drop_behind(&self, ino: InodeNo, offset: u64, length: u64) {
         let mut state = self.state.lock();
-        if let Some(slot) = state.inodes.get_mut(&ino)
-            && slot.data.cursor.streams(offset, self.config.cache_bytes)
-        {
-            let delta = slot.data.drop_read(offset..offset.saturating_add(length));
-            state.account(delta);
+        let is_streaming =
+            |cached: &CachedInode| cached.data.cursor.is_streaming(offset, self.config.cache_bytes);
+        if state.cache.inode(ino).is_some_and(is_streaming) {
+            let bytes = offset..offset.saturating_add(length);
+            state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes));
         }
     }
 
     /// Writes all of `data` at `offset`.
     ///
     /// # Errors
-    /// [`Error::TooLarge`], [`Error::NoSpace`]; what went wrong with an earlier write-back of this
-    /// file and was told to nobody yet.
+    /// [`Error::TooLarge`], [`Error::NoSpace`], or an unreported error of an earlier write-back of
+    /// this file.
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         self.run_io(|tx| tx.write_through_gates(ino, Some(offset), &data)).await.map(drop)
     }
 
-    /// As [`Fs::write`], for what a mapping has made of a page. The kernel may be giving it back in order to forget it, so this
-    /// is never held back. What lies behind the end of the file is left out, whatever end the kernel believes in.
+    /// As [`Fs::write`], for a page that was modified through a mapping. The kernel may be writing
+    /// it back for an invalidation, so this write is never paused. Bytes past the end of the file
+    /// are ignored, whatever size the kernel has cached.
     ///
     /// # Errors
     /// As [`Fs::write`].
@@ -99,14 +98,14 @@ impl Fs {
         self.run_io(|tx| {
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.regular(ino)?;
-            let within = tx.state.inodes[&ino].size.saturating_sub(offset).min(data.len() as u64);
+            let within = tx.state.cache[ino].size.saturating_sub(offset).min(data.len() as u64);
             tx.write(ino, Some(offset), &data.slice(..within as usize)).map(drop)
         })
         .await
     }
 
-    /// Writes all of `data` at the end of the file, wherever that is by then on any mount; returns
-    /// the offset.
+    /// Writes all of `data` at the current end of the file, atomically across mounts. Returns the
+    /// offset.
     ///
     /// # Errors
     /// As [`Fs::write`].
@@ -116,12 +115,17 @@ impl Fs {
     }
 }
 
-/// The bytes of a file from `offset` to `end`.
-fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<Bytes>, Stop> {
+/// Collects the bytes `offset..end` of a file from the cache.
+fn gather(
+    cached: &mut CachedInode,
+    ino: InodeNo,
+    offset: u64,
+    end: u64,
+) -> Result<Vec<Bytes>, Stop> {
     let mut pieces = Vec::with_capacity(((end - offset) / PAGE + 2).min(MAX_PRESIZED) as usize);
     let mut at = offset;
     while at < end {
-        if let Some(piece) = slot.data.extents().get(at..end) {
+        if let Some(piece) = cached.data.buffers().get(at..end) {
             at += piece.len() as u64;
             pieces.push(piece);
             continue;
@@ -129,13 +133,13 @@ fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<By
         let page = at / PAGE;
         let from = (at % PAGE) as usize;
         let want = (PAGE - at % PAGE).min(end - at) as usize;
-        if let Some(found) = slot.data.get_mut(page) {
-            found.touched = true;
+        if let Some(found) = cached.data.get_mut(page) {
+            found.referenced = true;
             slice(&found.bytes, from, want, &mut pieces);
-        } else if slot.on_disk(page) {
+        } else if cached.on_disk(page) {
             let last = (end - 1) / PAGE;
-            let sequential = slot.data.cursor.is_at(offset) || offset == 0;
-            let window = if sequential { LEAST_AHEAD } else { 0 };
+            let sequential = cached.data.cursor.is_at(offset) || offset == 0;
+            let window = if sequential { MIN_READ_AHEAD } else { 0 };
             return Err(Need::Data(ino, page, last - page + 1 + window).into());
         } else {
             pieces.push(Bytes::from_static(&ZEROS).slice(..want));
@@ -145,18 +149,22 @@ fn gather(slot: &mut Slot, ino: InodeNo, offset: u64, end: u64) -> Result<Vec<By
     Ok(pieces)
 }
 
-/// What to load ahead after a read of these `bytes`, if the reader is sequential.
-fn read_ahead(slot: &mut Slot, bytes: Range<u64>, cap: u64) -> Option<(Range<u64>, Form)> {
-    let pages = slot.data.cursor.advance(bytes, cap)?;
-    let pages = pages.start..pages.end.min(slot.size.div_ceil(PAGE));
-    let streams = slot.data.cursor.streams(pages.start * PAGE, cap);
+/// The pages to read ahead after a read of `bytes`, if the reader is sequential.
+fn read_ahead(
+    cached: &mut CachedInode,
+    bytes: Range<u64>,
+    capacity: u64,
+) -> Option<(Range<u64>, CacheAs)> {
+    let pages = cached.data.cursor.advance(bytes, capacity)?;
+    let pages = pages.start..pages.end.min(cached.size.div_ceil(PAGE));
+    let is_streaming = cached.data.cursor.is_streaming(pages.start * PAGE, capacity);
     let is_missing =
-        !pages.is_empty() && (slot.is_missing(pages.start) || slot.is_missing(pages.end - 1));
-    is_missing.then_some((pages, if streams { Form::Extents } else { Form::Pages }))
+        !pages.is_empty() && (cached.is_missing(pages.start) || cached.is_missing(pages.end - 1));
+    is_missing.then_some((pages, if is_streaming { CacheAs::Buffers } else { CacheAs::Pages }))
 }
 
 impl Tx<'_> {
-    /// `ino` is a regular file that is not free.
+    /// Fails unless `ino` is a live regular file.
     pub(super) fn regular(&mut self, ino: InodeNo) -> Result<(), Stop> {
         match self.live(ino)?.file_type() {
             Some(FileType::Regular) => Ok(()),
@@ -165,8 +173,9 @@ impl Tx<'_> {
         }
     }
 
-    /// The write of a program. One that is shorter than a page gives the kernel no new page, and the one that it has may have
-    /// been changed through a mapping: so it is not held back, and a revocation needs to know only if it keeps the kernel waiting.
+    /// A write by a program. A write shorter than a page adds no page to the kernel's cache, and
+    /// the page that it changes may also be dirty through a mapping. It is therefore never paused,
+    /// and a revocation needs to know of it only if it makes the kernel wait.
     fn write_through_gates(
         &mut self,
         ino: InodeNo,
@@ -174,22 +183,22 @@ impl Tx<'_> {
         data: &Bytes,
     ) -> Result<u64, Stop> {
         if data.len() as u64 >= PAGE {
-            self.pass(ino)?;
+            self.register_io(ino)?;
         }
         let written = self.write(ino, offset, data);
         if matches!(written, Err(Stop::Need(_))) {
-            self.state.gates.force(ino.lock());
+            self.state.gates.register_unpausable_io(ino.lock());
         }
         written
     }
 
-    /// Writes at `offset`, or at the end; returns where.
+    /// Writes at `offset`, or with `None` at the end of the file. Returns the offset.
     fn write(&mut self, ino: InodeNo, offset: Option<u64>, data: &Bytes) -> Result<u64, Stop> {
-        self.changing()?;
+        self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
         self.check_write(ino, offset)?;
-        let size = self.state.inodes[&ino].size;
+        let size = self.state.cache[ino].size;
         let offset = offset.unwrap_or(size);
         let length = data.len() as u64;
         let end =
@@ -197,99 +206,100 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        if self.state.data_overflows(length, self.fs.config.cache_bytes) {
-            return Err(Need::Room.into());
+        if !self.admitted && self.state.exceeds_dirty_limit(length, self.fs.config.cache_bytes) {
+            return Err(Need::Admission.into());
         }
         self.need_allocation_map(ino)?;
         if end > size {
-            self.state.edge(ino)?;
+            self.need_last_page(ino)?;
         }
-        self.edges_loaded(ino, offset, end)?;
-        let takes = self.new_space(ino, offset, end);
-        if takes > self.state.credit {
-            return Err(Need::Space(takes).into());
+        self.need_partial_pages(ino, offset, end)?;
+        let space = self.new_space(ino, offset, end);
+        if !self.state.credit.try_charge(space) {
+            return Err(Need::DataCredit(space).into());
         }
 
-        // Nothing can be missing from here on.
+        // The attempt must not stop after this point.
         let (now, time) = (self.now(), self.fs.world.clock.now());
         let state = &mut *self.state;
-        state.credit -= takes;
-        state.drawn |= takes > 0;
         if end > size {
-            state.square_edge(ino);
+            state.cache.dirty_last_page(ino);
         }
-        let number = state.number();
+        let sequence = state.cache.next_sequence();
         let mut at = offset;
         while at < end {
             let (page, from) = (at / PAGE, (at % PAGE) as usize);
             let take = (PAGE - at % PAGE).min(end - at);
             let piece = &data[(at - offset) as usize..(at - offset + take) as usize];
-            let old = state.inodes[&ino].data.get(page).map(|page| page.bytes.clone());
+            let old = state.cache[ino].data.get(page).map(|page| page.bytes.clone());
             let bytes = match old {
                 Some(old) if from > 0 || piece.len() < old.len() => patch(&old, from, piece),
                 None if from > 0 => patch(&[], from, piece),
                 _ if take == length => data.clone(),
-                // A page that shared the memory of a long write would keep all of it, and be counted as one page.
+                // A slice of a long write would keep its whole buffer alive, but be accounted as
+                // one page.
                 _ => Bytes::copy_from_slice(piece),
             };
-            state.put_dirty(ino, page, bytes, number);
+            state.cache.put_dirty(ino, page, bytes, sequence);
             at += take;
         }
-        if let Some(slot) = state.inodes.get_mut(&ino) {
-            slot.count_unallocated(offset / PAGE..end.div_ceil(PAGE));
-            slot.size = slot.size.max(end);
-            (slot.inode.mtime, slot.inode.ctime) = (now, now);
+        if let Some(cached) = state.cache.inode_mut(ino) {
+            cached.count_unallocated(offset / PAGE..end.div_ceil(PAGE));
+            cached.size = cached.size.max(end);
+            (cached.inode.mtime, cached.inode.ctime) = (now, now);
         }
         state.inode_changed(ino);
-        state.note_dirty(ino, time);
+        state.update_writeback_queue(ino, time);
         Ok(offset)
     }
 
-    /// Space on the disk that a write may take: of pages that it has not, and that do not wait to be
-    /// written already. In a file with holes any page may be one.
+    /// The disk space that a write may need: for pages that are neither allocated nor already
+    /// dirty. In a sparse file, any page may be a hole.
     fn new_space(&self, ino: InodeNo, offset: u64, end: u64) -> u64 {
-        let slot = &self.state.inodes[&ino];
-        let dirty = |page| slot.data.get(page).is_some_and(|page| page.dirty.is_some());
-        let holes = slot.inode.blocks < slot.inode.size.div_ceil(PAGE) * (PAGE / 512);
-        let has = |page| !holes && slot.on_disk(page);
+        let cached = &self.state.cache[ino];
+        let is_dirty = |page| cached.data.get(page).is_some_and(|page| page.dirty.is_some());
+        let is_sparse = cached.inode.blocks < cached.inode.size.div_ceil(PAGE) * (PAGE / 512);
+        let is_allocated = |page| !is_sparse && cached.on_disk(page);
         let pages = offset / PAGE..end.div_ceil(PAGE);
-        pages.filter(|page| !dirty(*page) && !has(*page)).count() as u64 * PAGE
+        pages.filter(|page| !is_dirty(*page) && !is_allocated(*page)).count() as u64 * PAGE
     }
 
-    /// Notes that a file was read, if the last time that this was noted is older than its last
-    /// change or a day (relatime), and only where that needs no lock.
-    fn touch(&mut self, ino: InodeNo) {
-        let Some(slot) = self.state.inodes.get(&ino) else { return };
-        let inode = &slot.inode;
+    /// Updates the access time if it is older than the last change or than a day (`relatime`), and
+    /// only if the exclusive lock is already held.
+    fn update_atime(&mut self, ino: InodeNo) {
+        let Some(cached) = self.state.cache.inode(ino) else { return };
+        let inode = &cached.inode;
         if inode.flags().contains(InodeFlags::NOATIME) {
             return;
         }
-        let (seen, changed) = (inode.atime, inode.mtime.max(inode.ctime));
+        let (accessed, changed) = (inode.atime, inode.mtime.max(inode.ctime));
         let now = self.now();
-        let recent = seen > changed && now.seconds.saturating_sub(seen.seconds) < DAY;
-        // A record has a bound, and a read does not wait for the log.
-        let has_room = self.changing().is_ok();
+        let recent =
+            accessed > changed && now.seconds.saturating_sub(accessed.seconds) < SECONDS_PER_DAY;
+        // The next record has a size limit, and a read must not wait for a commit.
+        let has_space = self.prepare_change().is_ok();
         if recent
-            || !has_room
+            || !has_space
             || !self.fs.updates_atime()
             || !self.is_held(ino.lock(), Mode::Exclusive)
         {
             return;
         }
-        if let Some(slot) = self.state.inodes.get_mut(&ino) {
-            slot.inode.atime = now;
+        if let Some(cached) = self.state.cache.inode_mut(ino) {
+            cached.inode.atime = now;
         }
         self.state.inode_changed(ino);
     }
 
-    /// The first and the last page of a write are in memory, or their old bytes do not matter.
-    fn edges_loaded(&self, ino: InodeNo, offset: u64, end: u64) -> Result<(), Stop> {
-        let slot = &self.state.inodes[&ino];
+    /// Stops the attempt until the first and last page of a write are cached, unless their old
+    /// content is irrelevant.
+    fn need_partial_pages(&self, ino: InodeNo, offset: u64, end: u64) -> Result<(), Stop> {
+        let cached = &self.state.cache[ino];
         for page in [offset / PAGE, (end - 1) / PAGE] {
             let start = page * PAGE;
-            let stop = (start + PAGE).min(slot.size);
+            let stop = (start + PAGE).min(cached.size);
             let covered = offset <= start && end >= stop;
-            if !covered && slot.data.get(page).is_none() && slot.on_disk(page) {
+            if !covered && cached.data.get(page).is_none() && cached.on_disk(page) {
                 return Err(Need::Data(ino, page, 1).into());
             }
         }

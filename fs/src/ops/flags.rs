@@ -38,11 +38,11 @@ impl Fs {
         if let Some(kernel) =
             kernel.filter(|_| protects(flags) && self.may_have_dirty_mappings(ino))
         {
-            // Write back what was stored through mappings while that is still allowed.
+            // Write back the pages that were modified through mappings while that is still allowed.
             kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
         }
         self.run_with_feature(Features::INODE_FLAGS, |tx| {
-            tx.changing()?;
+            tx.prepare_change()?;
             tx.hold(ino.lock(), Mode::Exclusive)?;
             let old = tx.live(ino)?.flags();
             if flags != old {
@@ -106,7 +106,7 @@ impl Tx<'_> {
         if !protects(self.live(ino)?.flags()) {
             return Ok(());
         }
-        let size = self.state.inodes.get(&ino).map(|slot| slot.size);
+        let size = self.state.cache.inode(ino).map(|cached| cached.size);
         self.check_change(ino, offset.is_none() || offset == size)
     }
 

@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, inode::FileType, version::Version},
-    txn::{After, Stop, Tx},
+    txn::{Effect, Stop, Tx},
     types::Entry,
 };
 
@@ -31,7 +31,7 @@ impl Fs {
                 let inode = tx.live(ino)?;
                 let reused = generation.is_some_and(|wanted| wanted != u64::from(inode.generation));
                 let deleted = inode.links == 0;
-                if reused || (deleted && !tx.state.opens.contains_key(&ino)) {
+                if reused || (deleted && !tx.state.open_files.is_open(ino)) {
                     return Err(Error::Stale.into());
                 }
                 tx.reference(ino)
@@ -67,8 +67,9 @@ impl Fs {
 }
 
 impl Tx<'_> {
-    fn reference(&mut self, ino: InodeNo) -> Result<Entry, Stop> {
-        self.after.push(After::Referenced(ino));
+    /// The attributes of `ino`, counted as a kernel reference.
+    pub(super) fn reference(&mut self, ino: InodeNo) -> Result<Entry, Stop> {
+        self.effects.push(Effect::Referenced(ino));
         self.entry(ino, self.fs.valid_until())
     }
 }

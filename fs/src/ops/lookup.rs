@@ -1,4 +1,4 @@
-//! Looking: names, attributes, targets of symbolic links, opens.
+//! Lookups, attributes, symlink targets and opens.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -13,33 +13,38 @@ use crate::{
         inode::{Body, FileType},
         text::ROOM,
     },
-    ops::{create::MAX_TARGET, dir::check_name},
-    txn::After,
-    types::{Entry, Lookup, SetAttributes},
+    ops::{create::MAX_TARGET, dir::check_name, kind_of},
+    txn::Effect,
+    types::{Entry, Kind, Lookup, SetAttributes},
 };
 
 impl Fs {
-    /// What `name` in directory `parent` leads to. Counts as a reference of the kernel, see
-    /// [`Fs::forget`], if it is found.
+    /// Looks up `name` in directory `parent`. A hit counts as a kernel reference; see
+    /// [`Fs::forget`].
     ///
     /// # Errors
-    /// [`Error::NotDirectory`] and the general ones; an absent name is no error.
+    /// [`Error::NotDirectory`] and the general errors. An absent name is not an error.
     pub async fn lookup(&self, parent: InodeNo, name: &[u8]) -> Result<Lookup, Error> {
-        self.find(parent, name, false).await
+        self.lookup_entry(parent, name, false).await
     }
 
-    /// As [`Fs::lookup`], and opens what is found in the same operation: no other mount can free it in between. See
-    /// [`Fs::release`].
+    /// As [`Fs::lookup`], and opens the result atomically, so that no other mount can free it in
+    /// between. See [`Fs::release`].
     ///
     /// # Errors
     /// As [`Fs::lookup`].
     pub async fn lookup_open(&self, parent: InodeNo, name: &[u8]) -> Result<Lookup, Error> {
-        self.find(parent, name, true).await
+        self.lookup_entry(parent, name, true).await
     }
 
-    async fn find(&self, parent: InodeNo, name: &[u8], open: bool) -> Result<Lookup, Error> {
-        let dots = name == b"." || name == b"..";
-        if !dots {
+    async fn lookup_entry(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        open: bool,
+    ) -> Result<Lookup, Error> {
+        let is_dot = name == b"." || name == b"..";
+        if !is_dot {
             check_name(name)?;
         }
         self.run(|tx| {
@@ -51,40 +56,48 @@ impl Fs {
             };
             let Some(ino) = found else { return Ok(Lookup::Absent { valid_until }) };
             let entry = tx.entry(ino, valid_until)?;
-            tx.after.push(After::Referenced(ino));
-            tx.after.extend(open.then_some(After::Opened(ino)));
+            tx.effects.push(Effect::Referenced(ino));
+            tx.effects.extend(open.then_some(Effect::Opened(ino)));
             Ok(Lookup::Found(entry))
         })
         .await
     }
 
-    /// The kernel gives back `count` references that it got by lookup, make, create, link or
-    /// readdir with attributes.
-    pub fn forget(&self, ino: InodeNo, count: u64) {
-        let mut state = self.state.lock();
-        if let Some(left) = state.lookups.get_mut(&ino) {
-            *left = left.saturating_sub(count);
-            if *left == 0 {
-                state.lookups.remove(&ino);
-            }
-        }
-    }
-
-    /// The attributes.
+    /// What `name` in `directory` resolves to, for comparison with the kernel's cache. Unlike
+    /// [`Fs::lookup`], this locks only the directory and counts no kernel reference.
     ///
     /// # Errors
-    /// [`Error::Stale`] if the inode is gone.
+    /// [`Error::NotDirectory`], [`Error::Stale`] and the general errors.
+    pub async fn resolve_name(
+        &self,
+        directory: InodeNo,
+        name: &[u8],
+    ) -> Result<Option<(InodeNo, Kind)>, Error> {
+        self.run(|tx| Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))).await
+    }
+
+    /// Drops `count` kernel references (`FUSE_FORGET`). The kernel gets references from lookup, make,
+    /// create, link, and readdir with attributes.
+    pub fn forget(&self, ino: InodeNo, count: u64) {
+        self.state.lock().open_files.forget(ino, count);
+    }
+
+    /// The attributes of `ino`.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] if the inode was freed.
     pub async fn getattr(&self, ino: InodeNo) -> Result<Entry, Error> {
         self.run(|tx| tx.entry(ino, self.valid_until())).await
     }
 
-    /// The attributes, for who will read the file next: a lock that must be asked for is the one that reading takes.
+    /// As [`Fs::getattr`], for a caller that reads the file next. A missing lock is requested in
+    /// the mode that the read needs.
     ///
     /// # Errors
     /// As [`Fs::getattr`].
     pub async fn getattr_for_read(&self, ino: InodeNo) -> Result<Entry, Error> {
         self.run(|tx| {
-            if tx.state.mapped.contains_key(&ino) && !tx.is_held(ino.lock(), Mode::Shared) {
+            if tx.state.open_files.is_mapped(ino) && !tx.is_held(ino.lock(), Mode::Shared) {
                 tx.hold(ino.lock(), Mode::Exclusive)?;
             }
             tx.entry(ino, self.valid_until())
@@ -92,10 +105,10 @@ impl Fs {
         .await
     }
 
-    /// Where a symbolic link points to.
+    /// The target of a symbolic link.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is none.
+    /// [`Error::Invalid`] if `ino` is not a symbolic link.
     pub async fn readlink(&self, ino: InodeNo) -> Result<Bytes, Error> {
         self.run(|tx| {
             let inode = tx.live(ino)?;
@@ -105,14 +118,14 @@ impl Fs {
             if let Body::Target(target) = &inode.body {
                 return Ok(Bytes::copy_from_slice(target));
             }
-            let (run, size) = (inode.run(0), inode.size as usize);
-            let Some(run) = run else { return Ok(Bytes::new()) };
+            let (extent, size) = (inode.run(0), inode.size as usize);
+            let Some(extent) = extent else { return Ok(Bytes::new()) };
             if size > MAX_TARGET {
                 return Err(Damaged("inode: symlink target too long").into());
             }
             let mut target = Vec::with_capacity(size);
             for page in 0..size.div_ceil(ROOM) as u64 {
-                let at = Offset(run.address().0 + page * PAGE);
+                let at = Offset(extent.address().0 + page * PAGE);
                 target.extend_from_slice(tx.text(at, ino.lock())?.text());
             }
             Ok(target.into())
@@ -120,8 +133,8 @@ impl Fs {
         .await
     }
 
-    /// Counts an open of `ino` (file or directory): it stays readable until as many releases, even
-    /// when its last name goes. `truncate` cuts it to nothing.
+    /// Opens a file or directory. It stays readable until the matching [`Fs::release`], even after
+    /// its last name is removed. `truncate` sets its size to zero.
     ///
     /// # Errors
     /// [`Error::Stale`].
@@ -132,7 +145,7 @@ impl Fs {
         self.run(|tx| {
             tx.hold(ino.lock(), Mode::Shared)?;
             tx.live(ino)?;
-            tx.after.push(After::Opened(ino));
+            tx.effects.push(Effect::Opened(ino));
             Ok(())
         })
         .await

@@ -1,4 +1,4 @@
-//! Listing directories, with attributes where they can be had cheaply.
+//! Directory listings, with the attributes that are cheap to get.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,21 @@ use crate::{
     types::{DirEntry, Entry, Kind},
 };
 
-/// Attributes of so many names are brought together: whoever lists some will list the next ones, too.
-const AHEAD: usize = 2048;
+/// The number of entries whose attributes are fetched together. A caller that lists some entries
+/// will list the next ones too.
+const PREFETCH_ENTRIES: usize = 2048;
 
-/// Cookies of `.` and `..`; hashes are larger.
+/// The cookies of `.` and `..`. The cookie of any other entry is its hash, which is larger.
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
 impl Fs {
-    /// Up to `max` entries after `cookie` (0: from the start, `.` and `..` first), in a stable
-    /// order; with `plus` also the attributes that can be had without waiting for other mounts
-    /// (each of which counts as a reference, see [`Fs::forget`]; `.` and `..` never have them).
-    /// Nothing means the end.
+    /// Up to `max` entries after `cookie`, in a stable order. Cookie 0 starts with `.` and `..`,
+    /// and an empty result marks the end.
+    ///
+    /// With `plus`, entries other than `.` and `..` include their attributes if those are available
+    /// without waiting for other mounts. Each such entry counts as a kernel reference; see
+    /// [`Fs::forget`].
     ///
     /// # Errors
     /// [`Error::NotDirectory`].
@@ -36,14 +39,19 @@ impl Fs {
         max: usize,
         plus: bool,
     ) -> Result<Vec<DirEntry>, Error> {
-        let mut entries = self.names(ino, cookie, max).await?;
+        let mut entries = self.list_entries(ino, cookie, max).await?;
         if plus {
             self.add_attributes(ino, &mut entries).await?;
         }
         Ok(entries)
     }
 
-    async fn names(&self, ino: InodeNo, cookie: u64, max: usize) -> Result<Vec<DirEntry>, Error> {
+    async fn list_entries(
+        &self,
+        ino: InodeNo,
+        cookie: u64,
+        max: usize,
+    ) -> Result<Vec<DirEntry>, Error> {
         let mut from = NameHash(cookie.max(DOT_DOT).saturating_add(1));
         self.run(|tx| {
             let inode = tx.live(ino)?;
@@ -51,17 +59,17 @@ impl Fs {
                 return Err(Error::NotDirectory.into());
             }
             let parent = inode.parent;
-            let mut all = Vec::new();
+            let mut entries = Vec::new();
             for (at, ino, name) in [(DOT, ino, "."), (DOT_DOT, parent, "..")] {
-                if cookie < at && all.len() < max {
+                if cookie < at && entries.len() < max {
                     let name = Bytes::from_static(name.as_bytes());
                     let kind = Kind::Directory;
-                    all.push(DirEntry { ino, kind, name, cookie: at, entry: None });
+                    entries.push(DirEntry { ino, kind, name, cookie: at, entry: None });
                 }
             }
-            if all.len() < max && cookie < NameHash::LAST.0 {
-                let listed = tx.list(ino, &mut from, max - all.len())?;
-                all.extend(listed.into_iter().map(|entry| DirEntry {
+            if entries.len() < max && cookie < NameHash::LAST.0 {
+                let listed = tx.list(ino, &mut from, max - entries.len())?;
+                entries.extend(listed.into_iter().map(|entry| DirEntry {
                     ino: entry.ino,
                     kind: kind_of(entry.kind),
                     name: entry.name,
@@ -69,23 +77,24 @@ impl Fs {
                     entry: None,
                 }));
             }
-            Ok(all)
+            Ok(entries)
         })
         .await
     }
 
     async fn add_attributes(&self, dir: InodeNo, entries: &mut [DirEntry]) -> Result<(), Error> {
-        let named = |entries: &[DirEntry]| -> Vec<InodeNo> {
+        let inodes_of = |entries: &[DirEntry]| -> Vec<InodeNo> {
             entries.iter().filter(|e| e.cookie > DOT_DOT).map(|e| e.ino).collect()
         };
-        let inos = named(entries);
-        let mut found = self.present(&inos).await?;
+        let inos = inodes_of(entries);
+        let mut found = self.cached_attributes(&inos).await?;
         if found.len() < inos.len() {
             let last = entries.last().map_or(0, |entry| entry.cookie);
-            let next = self.names(dir, last, AHEAD.saturating_sub(inos.len())).await?;
-            self.bring(&[&inos[..], &named(&next)].concat(), Mode::Shared).await?;
-            self.walk_around(dir).await;
-            found = self.present(&inos).await?;
+            let next =
+                self.list_entries(dir, last, PREFETCH_ENTRIES.saturating_sub(inos.len())).await?;
+            self.fetch_inodes(&[&inos[..], &inodes_of(&next)].concat(), Mode::Shared).await?;
+            self.prefetch_after_listing(dir).await;
+            found = self.cached_attributes(&inos).await?;
         }
         for entry in entries.iter_mut().filter(|entry| entry.cookie > DOT_DOT) {
             entry.entry = found.get(&entry.ino).copied();
@@ -94,21 +103,21 @@ impl Fs {
             entries.iter().filter(|e| e.entry.is_some()).map(|e| e.ino).collect();
         let mut state = self.state.lock();
         for ino in listed {
-            *state.lookups.entry(ino).or_default() += 1;
+            state.open_files.add_lookup(ino);
         }
         Ok(())
     }
 
-    /// The attributes of those of `inos` that are in memory and locked.
-    async fn present(&self, inos: &[InodeNo]) -> Result<BTreeMap<InodeNo, Entry>, Error> {
+    /// The attributes of those of `inos` that are cached and locked.
+    async fn cached_attributes(&self, inos: &[InodeNo]) -> Result<BTreeMap<InodeNo, Entry>, Error> {
         let mut found = BTreeMap::new();
-        // Some at a time: the mutex is held for one batch only.
-        for some in inos.chunks(128) {
+        // Batches limit how long the mutex is held.
+        for group in inos.chunks(128) {
             let batch = self
                 .run(|tx| {
                     let valid_until = self.valid_until();
                     let mut batch = Vec::new();
-                    for ino in some {
+                    for ino in group {
                         match tx.entry(*ino, valid_until) {
                             Ok(entry) => batch.push(entry),
                             Err(Stop::Need(_) | Stop::Fail(Error::Stale)) => {}

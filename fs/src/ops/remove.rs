@@ -1,4 +1,4 @@
-//! Removing names.
+//! `unlink` and `rmdir`.
 
 use lockservice::Mode;
 
@@ -10,14 +10,15 @@ use crate::{
 };
 
 impl Fs {
-    /// Removes a name that is no directory; the file goes with its last name and last open.
+    /// Removes a name that is not a directory. The file is freed once it has no name and is not
+    /// open.
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::IsDirectory`].
     pub async fn unlink(&self, parent: InodeNo, name: &[u8]) -> Result<(), Error> {
         check_name(name)?;
         self.run(|tx| {
-            tx.changing()?;
+            tx.prepare_change()?;
             tx.hold(parent.lock(), Mode::Exclusive)?;
             let (ino, kind) = tx.find(parent, name)?.ok_or(Error::NotFound)?;
             if kind == FileType::Directory {
@@ -25,7 +26,7 @@ impl Fs {
             }
             tx.check_unlink(parent, ino)?;
             tx.remove(parent, name)?;
-            tx.dir_changed(parent)?;
+            tx.update_directory_times(parent)?;
             tx.drop_link(ino)
         })
         .await
@@ -41,7 +42,7 @@ impl Fs {
         }
         check_name(name)?;
         self.run(|tx| {
-            tx.changing()?;
+            tx.prepare_change()?;
             tx.hold(parent.lock(), Mode::Exclusive)?;
             let (ino, kind) = tx.find(parent, name)?.ok_or(Error::NotFound)?;
             if kind != FileType::Directory {
@@ -52,9 +53,9 @@ impl Fs {
                 return Err(Error::NotEmpty.into());
             }
             tx.remove(parent, name)?;
-            tx.dir_changed(parent)?;
-            let above = tx.inode_mut(parent)?;
-            above.links = above.links.saturating_sub(1);
+            tx.update_directory_times(parent)?;
+            let parent_inode = tx.inode_mut(parent)?;
+            parent_inode.links = parent_inode.links.saturating_sub(1);
             tx.drop_link(ino)
         })
         .await

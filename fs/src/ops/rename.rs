@@ -1,4 +1,4 @@
-//! Moving names.
+//! `rename` and its variants.
 
 use lockservice::Mode;
 
@@ -7,24 +7,25 @@ use crate::{
     fs::Fs,
     layout::{features::Features, geometry::InodeNo, inode::FileType},
     ops::dir::check_name,
-    txn::{After, Need, Stop, Tx},
+    txn::{Effect, Need, Stop, Tx},
     types::{Caller, Kind, Node, RenameMode},
 };
 
-type Found = (InodeNo, FileType);
+/// The inode and the type of a directory entry.
+type Child = (InodeNo, FileType);
 
 /// A name in a directory.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct EntryName<'a> {
     dir: InodeNo,
     name: &'a [u8],
 }
 
 impl Fs {
-    /// Moves a name.
+    /// Renames an entry atomically.
     ///
     /// # Errors
-    /// As POSIX says; [`Error::Invalid`] if a directory would go into itself.
+    /// As POSIX specifies; [`Error::Invalid`] if a directory would be moved into itself.
     pub async fn rename(
         &self,
         parent: InodeNo,
@@ -35,10 +36,10 @@ impl Fs {
     ) -> Result<(), Error> {
         check_name(name)?;
         check_name(new_name)?;
-        let from = Place { dir: parent, name };
-        let to = Place { dir: new_parent, name: new_name };
-        let mut cleaned = Vec::new();
-        self.run(|tx| tx.rename(from, to, mode, &mut cleaned).map(drop)).await
+        let from = EntryName { dir: parent, name };
+        let to = EntryName { dir: new_parent, name: new_name };
+        let mut written_back = Vec::new();
+        self.run(|tx| tx.rename(from, to, mode, &mut written_back).map(drop)).await
     }
 
     /// As [`Fs::rename`], and in the same atomic step leaves a whiteout under the old name: a
@@ -60,12 +61,12 @@ impl Fs {
         if mode == RenameMode::Exchange {
             return Err(Error::Invalid);
         }
-        let from = Place { dir: parent, name };
-        let to = Place { dir: new_parent, name: new_name };
+        let from = EntryName { dir: parent, name };
+        let to = EntryName { dir: new_parent, name: new_name };
         let whiteout = Node { kind: Kind::CharDevice, ..Node::file(0) };
-        let mut cleaned = Vec::new();
+        let mut written_back = Vec::new();
         self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            if tx.rename(from, to, mode, &mut cleaned)? {
+            if tx.rename(from, to, mode, &mut written_back)? {
                 tx.make(parent, name, &whiteout, caller)?;
             }
             Ok(())
@@ -75,15 +76,15 @@ impl Fs {
 }
 
 impl Tx<'_> {
-    /// Returns `false`, and changes nothing, if both names lead to the same inode.
+    /// Returns `false`, and changes nothing, if both names refer to the same inode.
     fn rename(
         &mut self,
-        from: Place<'_>,
-        to: Place<'_>,
+        from: EntryName<'_>,
+        to: EntryName<'_>,
         mode: RenameMode,
-        cleaned: &mut Vec<InodeNo>,
+        written_back: &mut Vec<InodeNo>,
     ) -> Result<bool, Stop> {
-        self.changing()?;
+        self.prepare_change()?;
         self.hold(from.dir.min(to.dir).lock(), Mode::Exclusive)?;
         self.hold(from.dir.max(to.dir).lock(), Mode::Exclusive)?;
         let source = self.find(from.dir, from.name)?.ok_or(Error::NotFound)?;
@@ -98,20 +99,20 @@ impl Tx<'_> {
             _ => {}
         }
         if source.1 == FileType::Directory {
-            self.not_within(source.0, to.dir)?;
+            self.check_not_within(source.0, to.dir)?;
         }
         self.check_unlink(from.dir, source.0)?;
         match target {
             Some(target) => self.check_unlink(to.dir, target.0)?,
             None => self.check_mutable(to.dir)?,
         }
-        self.written_first(source.0, cleaned)?;
+        self.order_data_before_name(source.0, written_back)?;
         match (mode, target) {
             (RenameMode::Exchange, Some(target)) => {
                 if target.1 == FileType::Directory {
-                    self.not_within(target.0, from.dir)?;
+                    self.check_not_within(target.0, from.dir)?;
                 }
-                self.written_first(target.0, cleaned)?;
+                self.order_data_before_name(target.0, written_back)?;
                 self.exchange(from, source, to, target)?;
             }
             (_, target) => self.replace(from, source, to, target)?,
@@ -119,28 +120,29 @@ impl Tx<'_> {
         Ok(true)
     }
 
-    /// A crash must never show `moved` empty under its new name, so its data goes to the disk before the
-    /// record that names it. The log sees to that, and the caller need not wait, unless the log waits already.
-    pub(super) fn written_first(
+    /// Ensures that the data of `update_moved` is durable before the record with its new name, so that no
+    /// crash exposes an empty file under that name. Normally the commit waits for the data. The
+    /// caller waits only if the file is busy or the commit is already overdue.
+    pub(super) fn order_data_before_name(
         &mut self,
         moved: InodeNo,
-        cleaned: &mut Vec<InodeNo>,
+        written_back: &mut Vec<InodeNo>,
     ) -> Result<(), Stop> {
-        let Some(slot) = self.state.inodes.get(&moved) else { return Ok(()) };
-        // Once is enough: what was in the file at the call is on the disk then.
-        if !slot.needs_write_back() || cleaned.contains(&moved) {
+        let Some(cached) = self.state.cache.inode(moved) else { return Ok(()) };
+        // One write-back suffices: it covers everything that was written before the call.
+        if !cached.needs_write_back() || written_back.contains(&moved) {
             return Ok(());
         }
-        if slot.writing || self.state.catching_up {
-            cleaned.push(moved);
-            return Err(Need::Clean(moved).into());
+        if cached.busy || self.state.journal.renames_must_wait() {
+            written_back.push(moved);
+            return Err(Need::WrittenBack(moved).into());
         }
-        self.after.push(After::Renamed(moved));
+        self.effects.push(Effect::Renamed(moved));
         Ok(())
     }
 
-    /// `dir` is not `moved` and not below it.
-    fn not_within(&mut self, moved: InodeNo, dir: InodeNo) -> Result<(), Stop> {
+    /// Fails if `dir` is `update_moved` or one of its descendants.
+    fn check_not_within(&mut self, moved: InodeNo, dir: InodeNo) -> Result<(), Stop> {
         let mut at = dir;
         while at != InodeNo::ROOT {
             if at == moved {
@@ -153,59 +155,59 @@ impl Tx<'_> {
 
     fn replace(
         &mut self,
-        from: Place<'_>,
-        source: Found,
-        to: Place<'_>,
-        target: Option<Found>,
+        from: EntryName<'_>,
+        source: Child,
+        to: EntryName<'_>,
+        target: Option<Child>,
     ) -> Result<(), Stop> {
-        let directory = source.1 == FileType::Directory;
+        let is_directory = source.1 == FileType::Directory;
         if let Some((old, kind)) = target {
-            match (directory, kind == FileType::Directory) {
+            match (is_directory, kind == FileType::Directory) {
                 (true, false) => return Err(Error::NotDirectory.into()),
                 (false, true) => return Err(Error::IsDirectory.into()),
                 (true, true) if self.live(old)?.size > 0 => return Err(Error::NotEmpty.into()),
                 _ => {}
             }
             self.live(old)?;
-            self.point(to.dir, to.name, source.0, source.1)?;
+            self.replace_entry(to.dir, to.name, source.0, source.1)?;
             if kind == FileType::Directory {
-                let above = self.inode_mut(to.dir)?;
-                above.links = above.links.saturating_sub(1);
+                let parent_inode = self.inode_mut(to.dir)?;
+                parent_inode.links = parent_inode.links.saturating_sub(1);
             }
             self.drop_link(old)?;
         } else {
             self.insert(to.dir, to.name, source.0, source.1)?;
         }
         self.remove(from.dir, from.name)?;
-        self.moved(source, from.dir, to.dir)?;
-        self.dir_changed(from.dir)?;
-        self.dir_changed(to.dir)
+        self.update_moved(source, from.dir, to.dir)?;
+        self.update_directory_times(from.dir)?;
+        self.update_directory_times(to.dir)
     }
 
     fn exchange(
         &mut self,
-        from: Place<'_>,
-        source: Found,
-        to: Place<'_>,
-        target: Found,
+        from: EntryName<'_>,
+        source: Child,
+        to: EntryName<'_>,
+        target: Child,
     ) -> Result<(), Stop> {
-        self.point(to.dir, to.name, source.0, source.1)?;
-        self.point(from.dir, from.name, target.0, target.1)?;
-        self.moved(source, from.dir, to.dir)?;
-        self.moved(target, to.dir, from.dir)?;
-        self.dir_changed(from.dir)?;
-        self.dir_changed(to.dir)
+        self.replace_entry(to.dir, to.name, source.0, source.1)?;
+        self.replace_entry(from.dir, from.name, target.0, target.1)?;
+        self.update_moved(source, from.dir, to.dir)?;
+        self.update_moved(target, to.dir, from.dir)?;
+        self.update_directory_times(from.dir)?;
+        self.update_directory_times(to.dir)
     }
 
-    /// `what` went from one directory to another: its change time, and a directory's parent.
-    fn moved(&mut self, what: Found, from: InodeNo, to: InodeNo) -> Result<(), Stop> {
+    /// Updates the change time of a renamed inode, and the parent of a directory.
+    fn update_moved(&mut self, child: Child, from: InodeNo, to: InodeNo) -> Result<(), Stop> {
         let now = self.now();
-        let inode = self.inode_mut(what.0)?;
+        let inode = self.inode_mut(child.0)?;
         inode.ctime = now;
-        if what.1 == FileType::Directory && from != to {
+        if child.1 == FileType::Directory && from != to {
             inode.parent = to;
-            let above = self.inode_mut(from)?;
-            above.links = above.links.saturating_sub(1);
+            let parent_inode = self.inode_mut(from)?;
+            parent_inode.links = parent_inode.links.saturating_sub(1);
             self.add_link(to)?;
         }
         Ok(())

@@ -1,12 +1,12 @@
-//! How much space there is, and how many inodes are in use.
+//! `statfs`: the free space, and the number of inodes in use.
 //!
-//! Inodes are counted in their bitmaps as the disk has them, without locks: `df` shall not make every mount write back. So
-//! what other mounts did counts once it is in place, what this one did at once. Who owns which segment is not known here.
+//! Inodes are counted in the bitmaps on the disk without locks, so that `df` does not make every
+//! mount flush. Changes of other mounts therefore count once they are checkpointed, and changes of
+//! this mount at once.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use blockstore::{Offset, PAGE};
-use world::Time;
 
 use crate::{
     error::Error,
@@ -16,28 +16,21 @@ use crate::{
         geometry::{BITS, SEGMENTS, SegmentNo},
     },
     space::census::{Maps, Walk},
-    state::{Content, State},
+    state::cache::{Cache, entry::Content},
     types::Statfs,
 };
 
-/// How long bitmaps are waited for, and how long a count is good.
-const MOMENT: Duration = Duration::from_secs(1);
-
-/// Inodes in use, by where their bitmap lies.
-type Counts = BTreeMap<Offset, u32>;
-
-/// What the disk said last.
-#[derive(Default)]
-pub(crate) struct Census {
-    good_until: Time,
-    counts: Counts,
-}
+/// How long to wait for the bitmaps.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a count is reused.
+const COUNT_LIFETIME: Duration = Duration::from_secs(1);
 
 impl Fs {
-    /// Space, inodes and limits. While bitmaps cannot be read, inodes are as they were counted last.
+    /// The volume's space, inodes and limits. If the bitmaps cannot be read, the last inode count
+    /// is used.
     ///
     /// # Errors
-    /// If the volume map does not answer.
+    /// If the volume map does not respond.
     pub async fn statfs(&self) -> Result<Statfs, Error> {
         let space = self.disk.space().await?;
         let inodes = u64::from(BITS - 1) * u64::from(SEGMENTS);
@@ -52,23 +45,26 @@ impl Fs {
     }
 
     async fn inodes_in_use(&self) -> u64 {
-        let mut census = self.census.lock().await;
+        let mut counts = self.mutexes.inode_counts.lock().await;
         let now = self.world.clock.now();
-        if now >= census.good_until {
-            match self.in_time(now + MOMENT, "the virtual disk", self.count_inodes()).await {
-                Ok(counts) => census.counts = counts,
-                Err(error) => tracing::debug!(%error, "inodes cannot be counted"),
+        if now >= counts.valid_until {
+            match self
+                .with_deadline(now + COUNT_TIMEOUT, "the virtual disk", self.count_inodes())
+                .await
+            {
+                Ok(by_bitmap) => counts.by_bitmap = by_bitmap,
+                Err(error) => tracing::debug!(%error, "cannot count inodes"),
             }
-            census.good_until = self.world.clock.now() + MOMENT;
+            counts.valid_until = self.world.clock.now() + COUNT_LIFETIME;
         }
-        census.counts.extend(self.state.lock().inode_counts());
-        census.counts.values().copied().map(u64::from).sum()
+        counts.by_bitmap.extend(cached_inode_counts(&self.state.lock().cache));
+        counts.by_bitmap.values().copied().map(u64::from).sum()
     }
 
-    async fn count_inodes(&self) -> Result<Counts, Error> {
-        let (mut walk, mut counts) = (Walk::default(), Counts::new());
+    async fn count_inodes(&self) -> Result<BTreeMap<Offset, u32>, Error> {
+        let (mut walk, mut counts) = (Walk::default(), BTreeMap::new());
         while walk.ahead().is_some() {
-            // Damage is for fsck to tell.
+            // Damaged bitmaps are skipped here and reported by fsck.
             let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));
             counts.extend(walk.read(&*self.disk).await?.into_iter().filter_map(count));
         }
@@ -76,16 +72,15 @@ impl Fs {
     }
 }
 
-impl State {
-    /// What the bitmaps of inodes say that are in memory.
-    fn inode_counts(&self) -> impl Iterator<Item = (Offset, u32)> {
-        let [first, last] = [0, SEGMENTS - 1]
-            .map(|number| SegmentNo::new(number).expect("there is such a segment").inode_map());
-        self.pages.range(first..=last).filter_map(move |(at, page)| match &page.content {
-            Content::Map(map) if (at.0 - first.0).is_multiple_of(2 * PAGE) => {
-                Some((*at, map.count()))
-            }
-            _ => None,
-        })
-    }
+/// The number of inodes in use according to each cached inode bitmap.
+fn cached_inode_counts(cache: &Cache) -> impl Iterator<Item = (Offset, u32)> {
+    let [first, last] = [0, SEGMENTS - 1]
+        .map(|number| SegmentNo::new(number).expect("the number is below SEGMENTS").inode_map());
+    cache.pages_in(first..=last).filter_map(move |(at, page)| match &page.content {
+        // Inode bitmaps alternate with orphan bitmaps.
+        Content::Bitmap(bitmap) if (at.0 - first.0).is_multiple_of(2 * PAGE) => {
+            Some((at, bitmap.count()))
+        }
+        _ => None,
+    })
 }

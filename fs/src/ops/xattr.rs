@@ -1,5 +1,5 @@
-//! Extended attributes, and what access control lists add to them. `store` decides where each
-//! attribute is stored.
+//! Extended attributes, including the special handling of ACLs and file capabilities. `store`
+//! decides where each attribute is stored.
 
 mod store;
 
@@ -23,7 +23,7 @@ use crate::{
 
 /// The longest name that Linux passes.
 const MAX_NAME: usize = 255;
-/// What a program may do besides; it goes with the set-user-id bit.
+/// The attribute that holds file capabilities. It is removed whenever the setuid bit would be.
 const CAPABILITY: &[u8] = b"security.capability";
 
 impl Fs {
@@ -46,9 +46,9 @@ impl Fs {
                 Err(missing) => missing.into_iter().map(|at| (at, ino.lock())).collect(),
             };
             // One read for the whole value; the driver would fetch one page per attempt.
-            let deadline = self.world.clock.now() + self.config.patience;
+            let deadline = self.new_deadline();
             let load = self.load_pages(&pages, PageKind::Text, Access::Operation);
-            Box::pin(self.in_time(deadline, "the virtual disk", load)).await?;
+            Box::pin(self.with_deadline(deadline, "the virtual disk", load)).await?;
             prefetched = true;
         }
     }
@@ -56,13 +56,13 @@ impl Fs {
     /// The names of the extended attributes.
     ///
     /// # Errors
-    /// Only the general ones.
+    /// Only the general errors.
     pub async fn listxattr(&self, ino: InodeNo) -> Result<Vec<Vec<u8>>, Error> {
         self.run(|tx| tx.xattr_names(ino)).await
     }
 
-    /// As [`Fs::setxattr_as`], for a caller without supplementary groups: an access list clears
-    /// the set-group-id bit unless `caller` is root or has the inode's group.
+    /// As [`Fs::setxattr_as`], for a caller without supplementary groups: an access ACL clears the
+    /// setgid bit unless `caller` is root or has the inode's group.
     ///
     /// # Errors
     /// As [`Fs::setxattr_as`].
@@ -77,14 +77,14 @@ impl Fs {
         self.set_xattr(ino, name, value, mode, |gid| caller.uid != 0 && caller.gid != gid).await
     }
 
-    /// Sets extended attribute `name`. An access control list also sets the permission bits, and
-    /// with `clear_setgid` clears the set-group-id bit; a list that says no more than the
-    /// permission bits is not kept.
+    /// Sets extended attribute `name`. An access ACL also sets the permission bits, and with
+    /// `clear_setgid` clears the setgid bit. An ACL that is equivalent to the permission bits is
+    /// not stored.
     ///
     /// # Errors
-    /// [`Error::Exists`] and [`Error::NoAttribute`] as `mode` says; [`Error::TooBig`];
+    /// [`Error::Exists`] and [`Error::NoAttribute`] according to `mode`; [`Error::TooBig`];
     /// [`Error::NoSpace`] if the disk or the inode's space for attributes is full;
-    /// [`Error::Invalid`] for a list that is none; [`Error::NotSupported`] if
+    /// [`Error::Invalid`] for a malformed ACL; [`Error::NotSupported`] if
     /// [`Features::LARGE_XATTRS`] is needed and cannot be enabled.
     pub async fn setxattr_as(
         &self,
@@ -112,9 +112,9 @@ impl Fs {
         if value.len() > MAX_VALUE {
             return Err(Error::TooBig);
         }
-        let list = (name == ACCESS || name == DEFAULT).then(|| Acl::decode(value)).transpose()?;
+        let acl = (name == ACCESS || name == DEFAULT).then(|| Acl::decode(value)).transpose()?;
         self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            tx.changing()?;
+            tx.prepare_change()?;
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.check_unprotected(ino)?;
             match mode {
@@ -124,12 +124,12 @@ impl Fs {
                 }
                 _ => {}
             }
-            let mut keeps = true;
-            match &list {
-                Some(list) if name == ACCESS => {
-                    keeps = !list.is_mode();
+            let mut is_stored = true;
+            match &acl {
+                Some(acl) if name == ACCESS => {
+                    is_stored = !acl.is_mode();
                     let inode = tx.inode_mut(ino)?;
-                    inode.mode = inode.mode & !0o777 | list.mode();
+                    inode.mode = inode.mode & !0o777 | acl.mode();
                     if clears_setgid(inode.gid) {
                         inode.mode &= !SETGID;
                     }
@@ -139,18 +139,18 @@ impl Fs {
                 }
                 _ => {}
             }
-            tx.put_xattr(ino, name, keeps.then_some(value))
+            tx.put_xattr(ino, name, is_stored.then_some(value))
         })
         .await
     }
 
-    /// Takes extended attribute `name` away.
+    /// Removes extended attribute `name`.
     ///
     /// # Errors
     /// [`Error::NoAttribute`].
     pub async fn removexattr(&self, ino: InodeNo, name: &[u8]) -> Result<(), Error> {
         self.run(|tx| {
-            tx.changing()?;
+            tx.prepare_change()?;
             tx.hold(ino.lock(), Mode::Exclusive)?;
             tx.check_unprotected(ino)?;
             if !tx.has_xattr(ino, name)? {
@@ -162,14 +162,14 @@ impl Fs {
     }
 }
 
-/// What a new inode begins with, as its directory's default list says.
+/// The mode and the ACLs that a new inode gets from its directory's default ACL.
 pub(super) struct Inherited {
     pub mode: u32,
     pub xattrs: Xattrs,
 }
 
 impl Tx<'_> {
-    /// The permission bits and the lists of something that is made in `parent` with `mode`.
+    /// The permission bits and ACLs of an inode that is created in `parent` with `mode`.
     pub(super) fn inherit(
         &mut self,
         parent: InodeNo,
@@ -185,10 +185,10 @@ impl Tx<'_> {
             new.mode &= !umask;
             return Ok(new);
         };
-        let mut list = Acl::decode(&default)?;
-        new.mode = list.inherit(mode);
-        if !list.is_mode() {
-            new.xattrs.insert(ACCESS.to_vec(), list.encode());
+        let mut acl = Acl::decode(&default)?;
+        new.mode = acl.inherit(mode);
+        if !acl.is_mode() {
+            new.xattrs.insert(ACCESS.to_vec(), acl.encode());
         }
         if kind == FileType::Directory {
             new.xattrs.insert(DEFAULT.to_vec(), default);
@@ -196,15 +196,15 @@ impl Tx<'_> {
         Ok(new)
     }
 
-    /// The permission bits of `ino` change to `mode`: so does its access list.
-    pub(super) fn relist(&mut self, ino: InodeNo, mode: u32) -> Result<(), Stop> {
+    /// Updates the access ACL of `ino`, if it has one, for a change of its mode to `mode`.
+    pub(super) fn update_acl_mode(&mut self, ino: InodeNo, mode: u32) -> Result<(), Stop> {
         let Some(value) = self.xattr(ino, ACCESS)? else { return Ok(()) };
-        let mut list = Acl::decode(&value)?;
-        list.set_mode(mode);
-        self.put_xattr(ino, ACCESS, Some(&list.encode()))
+        let mut acl = Acl::decode(&value)?;
+        acl.set_mode(mode);
+        self.put_xattr(ino, ACCESS, Some(&acl.encode()))
     }
 
-    /// Who may not keep them takes the capabilities of a program away with its set-user-id bit.
+    /// Removes the file capabilities of `ino`, if it has any.
     pub(super) fn drop_capabilities(&mut self, ino: InodeNo) -> Result<(), Stop> {
         if self.has_xattr(ino, CAPABILITY)? {
             self.put_xattr(ino, CAPABILITY, None)

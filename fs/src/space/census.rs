@@ -1,9 +1,10 @@
-//! A walk over the inode bitmaps of a volume as the disk has them, up to where none can be in use. What is done with them, and
-//! under which locks, is not known here.
+//! Scans the inode bitmaps on the disk, up to the point beyond which no segment can be in use. The
+//! scan takes no locks.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
-use blockstore::{PAGE, VirtualDisk};
+use blockstore::{Offset, PAGE, VirtualDisk};
+use world::Time;
 
 use crate::{
     error::Error,
@@ -14,8 +15,8 @@ use crate::{
     },
 };
 
-/// Segments whose bitmaps are read at a time.
-const BATCH: u32 = 128;
+/// The segments whose bitmaps are read with one request.
+const SEGMENTS_PER_READ: u32 = 128;
 
 /// The bitmaps of an inode segment.
 pub(crate) struct Maps {
@@ -24,25 +25,36 @@ pub(crate) struct Maps {
     pub orphans: Result<Bitmap, Damaged>,
 }
 
-/// How far a walk has come.
+/// The result of the last scan for `statfs`.
+#[derive(Default)]
+pub(crate) struct InodeCounts {
+    pub valid_until: Time,
+    /// Inodes in use, by bitmap address.
+    pub by_bitmap: BTreeMap<Offset, u32>,
+}
+
+/// The position of a scan.
 #[derive(Default)]
 pub(crate) struct Walk {
+    /// The next segment to read.
     at: u32,
-    /// Segments in a row that were never used. One that was emptied says nothing of those behind it.
+    /// The number of consecutive segments that were never used. An emptied segment does not count,
+    /// because it says nothing about later ones.
     blank: u32,
 }
 
 impl Walk {
-    /// The segments that are read next. Mounts take the lowest that is free: none is in use behind more blank ones than there can be
-    /// mounts.
+    /// The segments that are read next, or `None` at the end. Mounts take the lowest free segment,
+    /// so a gap of blank segments is no longer than the number of mounts.
     pub(crate) fn ahead(&self) -> Option<Range<u32>> {
-        (self.at < SEGMENTS && self.blank <= LOG_SLOTS).then(|| self.at..self.at + BATCH)
+        (self.at < SEGMENTS && self.blank <= LOG_SLOTS)
+            .then(|| self.at..self.at + SEGMENTS_PER_READ)
     }
 
-    /// Reads them; those that were never used are left out.
+    /// Reads the next segments, and returns those that were ever used.
     pub(crate) async fn read(&mut self, disk: &dyn VirtualDisk) -> Result<Vec<Maps>, Error> {
         let Some(first) = SegmentNo::new(self.at) else { return Ok(Vec::new()) };
-        let pages = disk.read(first.inode_map(), u64::from(BATCH) * 2 * PAGE).await?;
+        let pages = disk.read(first.inode_map(), u64::from(SEGMENTS_PER_READ) * 2 * PAGE).await?;
         let segments = (self.at..).map_while(SegmentNo::new);
         let mut used = Vec::new();
         for (segment, pages) in segments.zip(pages.chunks_exact(2 * PAGE as usize)) {
@@ -57,7 +69,7 @@ impl Walk {
                 used.push(Maps { segment, inodes, orphans });
             }
         }
-        self.at += BATCH;
+        self.at += SEGMENTS_PER_READ;
         Ok(used)
     }
 }

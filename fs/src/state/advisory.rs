@@ -1,10 +1,11 @@
-//! Which advisory locks of which files are kept here, and who may have some at the service: a pure account, that says of
-//! each claim who is to answer it. Whether somebody else can have a file open it is told.
+//! Tracks which advisory locks are held locally and which owners may hold locks at the lock
+//! service, and decides who answers each request.
 
-mod turns;
+pub(crate) mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -14,208 +15,243 @@ use world::Time;
 use self::turns::Turns;
 use crate::layout::geometry::InodeNo;
 
-/// The most parts of a file that are kept here: the service has a bound for all.
-const MOST: usize = 4096;
-/// How long a file is left alone that somebody else has open: twice as long each time.
-const AGAIN: Duration = Duration::from_secs(3);
-const LONGEST: Duration = Duration::from_secs(100);
+/// The most ranges of one file that are held locally. The service has a limit of its own for all
+/// files.
+const MAX_LOCAL_RANGES: usize = 4096;
+/// The first and the longest delay between two checks whether another mount has a file open. The
+/// delay doubles each time.
+const MIN_PROBE_DELAY: Duration = Duration::from_secs(3);
+const MAX_PROBE_DELAY: Duration = Duration::from_secs(100);
 
-/// What is to be done with a claim.
+/// How to proceed with a request.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// This is the answer.
-    Answer(Claimed),
-    /// The service answers; then comes [`Claims::answered`] with this number.
-    Ask(u64),
-    /// The service must first be told what is kept here of a file, which is marked for it.
-    Tell(InodeNo),
-    /// That is under way.
+    /// The request was decided locally.
+    Reply(Claimed),
+    /// Send the request to the service, then call [`AdvisoryLocks::on_reply`] with this number.
+    Send(u64),
+    /// Publish this file's local locks, then try again. The file is now marked as being published.
+    Publish(InodeNo),
+    /// Wait until another task has published this file's locks, then try again.
     Wait(InodeNo),
 }
 
-/// What this mount has of a file.
+/// How exclusively this mount controls a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Hold {
-    /// Others may look at it without this mount's knowing.
-    Nothing,
-    /// They cannot.
+pub(crate) enum Control {
+    /// Other mounts can access the file without a revocation here.
+    Shared,
+    /// This mount holds the inode's lock exclusively.
     Exclusive,
-    /// Nor can they have it open.
+    /// In addition, no other mount can have the file open.
     Sole,
 }
 
-/// A claimant that may have locks at the service.
+/// An owner that may hold locks at the service.
 #[derive(Default)]
-struct Known {
-    /// Its last claim there.
+struct RemoteOwner {
+    /// The number of its last request to the service.
     last: u64,
-    /// Its claims there that were not answered yet.
-    open: BTreeSet<u64>,
+    /// Its requests that await a reply.
+    in_flight: BTreeSet<u64>,
 }
 
+/// The advisory locks of one file.
 #[derive(Default)]
 struct File {
-    kept: Holdings<Claimant>,
-    known: BTreeMap<Claimant, Known>,
-    /// The service is being told what is kept.
-    telling: bool,
+    /// The locks that the service does not know about.
+    local: Holdings<Claimant>,
+    remote: BTreeMap<Claimant, RemoteOwner>,
+    /// A task is sending `local` to the service.
+    publishing: bool,
 }
 
 impl File {
     fn is_idle(&self) -> bool {
-        !self.telling && self.kept.is_empty() && self.known.is_empty()
+        !self.publishing && self.local.is_empty() && self.remote.is_empty()
     }
 }
 
 /// The advisory locks of a mount.
+///
+/// Invariant: a request is decided locally only while no owner on this mount may hold a lock on the
+/// file at the service, or within the owner's turn.
 #[derive(Default)]
-pub(crate) struct Claims {
+pub(crate) struct AdvisoryLocks {
     files: BTreeMap<InodeNo, File>,
-    pub(crate) turns: Turns,
-    /// Claims that the service was asked.
-    asked: u64,
-    /// Open files of which this mount wanted to know that nobody else has them open; when it may ask again, and how long
-    /// it rests then.
-    wanted: BTreeMap<InodeNo, (Time, Duration)>,
+    turns: Turns,
+    /// The number of the last request to the service.
+    last_request: u64,
+    /// Open files for which this mount has tried to become the sole user, each with the time of the
+    /// next try and the delay after that.
+    probes: BTreeMap<InodeNo, (Time, Duration)>,
 }
 
-impl Claims {
-    /// Somebody claims something of a file.
-    pub(crate) fn claim(&mut self, claim: &Claim, patience: Patience, hold: Hold) -> Step {
-        let ino = InodeNo(claim.file);
-        if self.is_being_told(ino) {
+impl AdvisoryLocks {
+    /// Decides a request locally, or says what the caller must do first.
+    pub(crate) fn request(
+        &mut self,
+        request: &Claim,
+        patience: Patience,
+        control: Control,
+    ) -> Step {
+        let ino = InodeNo(request.file);
+        if self.is_publishing(ino) {
             return Step::Wait(ino);
         }
-        if self.turns.grant(claim, patience, hold >= Hold::Exclusive) {
-            return Step::Answer(Claimed::Done);
+        if self.turns.grant(request, patience, control >= Control::Exclusive) {
+            return Step::Reply(Claimed::Done);
         }
-        // A lock that seems to be held would be in the way here, and elsewhere could close a circle of waiters.
-        let untold = self.turns.untold().find(|(file, by)| *file == ino || *by == claim.by);
-        if let Some((file, _)) = untold {
-            let is_told = std::mem::replace(&mut self.files.entry(file).or_default().telling, true);
-            return if is_told { Step::Wait(file) } else { Step::Tell(file) };
+        // An unlock that the service has not seen would cause a false conflict here, or a false
+        // deadlock elsewhere.
+        let unpublished =
+            self.turns.unpublished().find(|(file, by)| *file == ino || *by == request.by);
+        if let Some((file, _)) = unpublished {
+            let was_publishing =
+                std::mem::replace(&mut self.files.entry(file).or_default().publishing, true);
+            return if was_publishing { Step::Wait(file) } else { Step::Publish(file) };
         }
         let file = self.files.entry(ino).or_default();
-        let here = hold == Hold::Sole && file.known.is_empty() && file.kept.len() < MOST;
-        let in_the_way = file.kept.in_the_way(claim.by, claim).next();
-        let step = match in_the_way {
-            None if here => {
+        let is_local = control == Control::Sole
+            && file.remote.is_empty()
+            && file.local.len() < MAX_LOCAL_RANGES;
+        let conflict = file.local.in_the_way(request.by, request).next();
+        let step = match conflict {
+            None if is_local => {
                 if patience != Patience::Test {
-                    file.kept.set(claim.by, claim);
+                    file.local.set(request.by, request);
                 }
-                Step::Answer(Claimed::Done)
+                Step::Reply(Claimed::Done)
             }
-            Some((_, held)) if here && patience != Patience::Wait => {
-                Step::Answer(Claimed::Busy(held))
+            Some((_, held)) if is_local && patience != Patience::Wait => {
+                Step::Reply(Claimed::Busy(held))
             }
-            _ if !file.kept.is_empty() => {
-                file.telling = true;
-                Step::Tell(ino)
+            _ if !file.local.is_empty() => {
+                file.publishing = true;
+                Step::Publish(ino)
             }
             _ => {
-                self.asked += 1;
-                // Who has nothing there and gives something up has nothing afterwards.
-                let takes = claim.mode.is_some() || file.known.contains_key(&claim.by);
-                if takes && patience != Patience::Test {
-                    let known = file.known.entry(claim.by).or_default();
-                    known.last = self.asked;
-                    known.open.insert(self.asked);
+                self.last_request += 1;
+                // An unlock by an owner without locks at the service leaves it without any.
+                let may_hold = request.mode.is_some() || file.remote.contains_key(&request.by);
+                if may_hold && patience != Patience::Test {
+                    let remote = file.remote.entry(request.by).or_default();
+                    remote.last = self.last_request;
+                    remote.in_flight.insert(self.last_request);
                 }
-                Step::Ask(self.asked)
+                Step::Send(self.last_request)
             }
         };
-        self.tidy(ino);
+        self.remove_if_idle(ino);
         step
     }
 
-    /// The claim that the service was asked as this number was answered, with yes if it was `done`, or nobody waits for
-    /// the answer. Who gave up everything, and claimed nothing meanwhile, has nothing there any more.
-    pub(crate) fn answered(&mut self, claim: &Claim, number: u64, done: bool) {
-        let ino = InodeNo(claim.file);
+    /// Records that the service has replied to request `number`, or that the caller has stopped
+    /// waiting. An owner is forgotten once its last request has unlocked the whole file.
+    pub(crate) fn on_reply(&mut self, request: &Claim, number: u64, granted: bool) {
+        let ino = InodeNo(request.file);
         let Some(file) = self.files.get_mut(&ino) else { return };
-        let Some(known) = file.known.get_mut(&claim.by) else { return };
-        let counts = known.open.remove(&number) && known.open.is_empty() && known.last == number;
-        let nothing = done && claim.mode.is_none() && claim.stretch == Stretch::WHOLE;
-        if nothing && counts {
-            file.known.remove(&claim.by);
-            self.tidy(ino);
+        let Some(remote) = file.remote.get_mut(&request.by) else { return };
+        let is_latest = remote.in_flight.remove(&number)
+            && remote.in_flight.is_empty()
+            && remote.last == number;
+        let is_unlocked = granted && request.mode.is_none() && request.stretch == Stretch::WHOLE;
+        if is_unlocked && is_latest {
+            file.remote.remove(&request.by);
+            self.remove_if_idle(ino);
         }
     }
 
-    /// The claim of this number was granted, and begins a turn, unless its claimant has claimed something else meanwhile.
-    pub(crate) fn begin_turn(&mut self, claim: &Claim, number: u64) {
-        let ino = InodeNo(claim.file);
-        let known = self.files.get(&ino).and_then(|file| file.known.get(&claim.by));
-        if known.is_some_and(|known| known.last == number && known.open.len() == 1) {
-            self.turns.begin(claim);
+    /// See [`Turns::on_granted`].
+    pub(crate) fn on_granted(&mut self, request: &Claim, until: Time) {
+        self.turns.on_granted(request, until);
+    }
+
+    /// See [`Turns::is_due`].
+    pub(crate) fn is_turn_due(&self, request: &Claim, patience: Patience, now: Time) -> bool {
+        self.turns.is_due(request, patience, now)
+    }
+
+    /// Ends the turn on `ino`. Returns whether that leaves an unlock to publish.
+    pub(crate) fn end_turn(&mut self, ino: InodeNo) -> bool {
+        self.turns.end(ino).is_some()
+    }
+
+    /// Begins a turn for the granted request `number`, unless its owner has made another since.
+    pub(crate) fn begin_turn(&mut self, request: &Claim, number: u64) {
+        let ino = InodeNo(request.file);
+        let remote = self.files.get(&ino).and_then(|file| file.remote.get(&request.by));
+        if remote.is_some_and(|remote| remote.last == number && remote.in_flight.len() == 1) {
+            self.turns.begin(request);
         }
     }
 
-    /// A file from `from` to `to` of which something is kept, and whether the caller is to tell the service; else that is
-    /// under way.
-    pub(crate) fn next_to_tell(&mut self, from: InodeNo, to: InodeNo) -> Option<(InodeNo, bool)> {
-        let mut files = self.files.range_mut(from..to);
-        let is_untold = |ino| self.turns.untold().any(|(file, _)| file == ino);
-        let (ino, file) =
-            files.find(|(ino, file)| file.telling || !file.kept.is_empty() || is_untold(**ino))?;
-        Some((*ino, !std::mem::replace(&mut file.telling, true)))
+    /// A file in `range` with unpublished state, and whether the caller must publish it. If not,
+    /// another task is doing so.
+    pub(crate) fn next_to_publish(&mut self, range: Range<InodeNo>) -> Option<(InodeNo, bool)> {
+        let mut files = self.files.range_mut(range);
+        let has_unpublished_unlock = |ino| self.turns.unpublished().any(|(file, _)| file == ino);
+        let (ino, file) = files.find(|(ino, file)| {
+            file.publishing || !file.local.is_empty() || has_unpublished_unlock(**ino)
+        })?;
+        Some((*ino, !std::mem::replace(&mut file.publishing, true)))
     }
 
-    /// Whether the service is being told of a file.
-    pub(crate) fn is_being_told(&self, ino: InodeNo) -> bool {
-        self.files.get(&ino).is_some_and(|file| file.telling)
+    pub(crate) fn is_publishing(&self, ino: InodeNo) -> bool {
+        self.files.get(&ino).is_some_and(|file| file.publishing)
     }
 
-    /// A claim on a file that the service is to be told of.
-    pub(crate) fn kept(&mut self, ino: InodeNo) -> Option<Claim> {
-        if let Some(unlocking) = self.turns.end(ino) {
-            return Some(unlocking);
+    /// The next request that must be sent to publish the state of `ino`.
+    pub(crate) fn next_unpublished(&mut self, ino: InodeNo) -> Option<Claim> {
+        if let Some(unlock) = self.turns.end(ino) {
+            return Some(unlock);
         }
-        let (by, InTheWay { stretch, mode, process }) = self.files.get(&ino)?.kept.iter().next()?;
+        let (by, InTheWay { stretch, mode, process }) =
+            self.files.get(&ino)?.local.iter().next()?;
         Some(Claim { file: ino.0, by, process, stretch, mode: Some(mode) })
     }
 
-    /// The service has it now.
-    pub(crate) fn moved(&mut self, claim: &Claim) {
-        let Some(file) = self.files.get_mut(&InodeNo(claim.file)) else { return };
-        if claim.mode.is_none() {
-            self.turns.told(InodeNo(claim.file), claim.by);
-            file.known.remove(&claim.by);
+    /// Records that the service has accepted a request from [`Self::next_unpublished`].
+    pub(crate) fn on_published(&mut self, request: &Claim) {
+        let Some(file) = self.files.get_mut(&InodeNo(request.file)) else { return };
+        if request.mode.is_none() {
+            self.turns.on_unlock_published(InodeNo(request.file), request.by);
+            file.remote.remove(&request.by);
             return;
         }
-        file.kept.set(claim.by, &Claim { mode: None, ..*claim });
-        file.known.entry(claim.by).or_default();
+        file.local.set(request.by, &Claim { mode: None, ..*request });
+        file.remote.entry(request.by).or_default();
     }
 
-    /// The service was told, or did not answer.
-    pub(crate) fn told(&mut self, ino: InodeNo) {
+    /// Records that publishing has ended, successfully or not.
+    pub(crate) fn finish_publishing(&mut self, ino: InodeNo) {
         if let Some(file) = self.files.get_mut(&ino) {
-            file.telling = false;
+            file.publishing = false;
         }
-        self.tidy(ino);
+        self.remove_if_idle(ino);
     }
 
-    /// Whether it is time to ask if nobody else has a file open.
-    pub(crate) fn wants_alone(&mut self, ino: InodeNo, now: Time) -> bool {
-        let (again, rest) = *self.wanted.entry(ino).or_insert((now, AGAIN));
-        let due = again <= now;
+    /// Whether it is time to try again to become the sole user of `ino`.
+    pub(crate) fn is_probe_due(&mut self, ino: InodeNo, now: Time) -> bool {
+        let (next_try, delay) = *self.probes.entry(ino).or_insert((now, MIN_PROBE_DELAY));
+        let due = next_try <= now;
         if due {
-            self.wanted.insert(ino, (now + rest, (rest * 2).min(LONGEST)));
+            self.probes.insert(ino, (now + delay, (delay * 2).min(MAX_PROBE_DELAY)));
         }
         due
     }
 
-    /// Nobody here has the file open any more. Whether that was asked.
-    pub(crate) fn closed(&mut self, ino: InodeNo) -> bool {
-        self.wanted.remove(&ino).is_some()
+    /// Records the last close of `ino`. Returns whether this mount tried to become its sole user.
+    pub(crate) fn on_last_close(&mut self, ino: InodeNo) -> bool {
+        self.probes.remove(&ino).is_some()
     }
 
-    /// Nobody here has any, or has claimed one.
+    /// Whether no lock is held or requested.
     pub(crate) fn is_empty(&self) -> bool {
         self.files.values().all(File::is_idle)
     }
 
-    fn tidy(&mut self, ino: InodeNo) {
+    fn remove_if_idle(&mut self, ino: InodeNo) {
         if self.files.get(&ino).is_some_and(File::is_idle) {
             self.files.remove(&ino);
         }
@@ -230,49 +266,52 @@ mod tests {
 
     const INO: InodeNo = InodeNo(7);
 
-    fn claim(by: u64, mode: Option<Mode>) -> Claim {
+    fn request(by: u64, mode: Option<Mode>) -> Claim {
         Claim { file: INO.0, by: Claimant(by), process: 1, stretch: Stretch::WHOLE, mode }
     }
 
-    fn ask(claims: &mut Claims, claim: &Claim) -> u64 {
-        match claims.claim(claim, Patience::Try, Hold::Nothing) {
-            Step::Ask(number) => number,
+    fn send(locks: &mut AdvisoryLocks, request: &Claim) -> u64 {
+        match locks.request(request, Patience::Try, Control::Shared) {
+            Step::Send(number) => number,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn what_nobody_else_can_claim_is_answered_here_and_told_before_anybody_waits() {
-        let mut claims = Claims::default();
-        let (one, two) = (claim(1, Some(Mode::Exclusive)), claim(2, Some(Mode::Shared)));
-        assert_eq!(claims.claim(&one, Patience::Try, Hold::Sole), Step::Answer(Claimed::Done));
-        let busy = claims.claim(&two, Patience::Try, Hold::Sole);
-        assert!(matches!(busy, Step::Answer(Claimed::Busy(_))), "{busy:?}");
-        assert_eq!(claims.claim(&two, Patience::Wait, Hold::Sole), Step::Tell(INO));
-        assert_eq!(claims.claim(&two, Patience::Try, Hold::Sole), Step::Wait(INO));
-        assert_eq!(claims.kept(INO), Some(one));
-        claims.moved(&one);
-        claims.told(INO);
-        assert!(matches!(claims.claim(&two, Patience::Wait, Hold::Sole), Step::Ask(_)));
+    fn local_locks_are_published_before_a_wait() {
+        let mut locks = AdvisoryLocks::default();
+        let (one, two) = (request(1, Some(Mode::Exclusive)), request(2, Some(Mode::Shared)));
+        assert_eq!(locks.request(&one, Patience::Try, Control::Sole), Step::Reply(Claimed::Done));
+        let busy = locks.request(&two, Patience::Try, Control::Sole);
+        assert!(matches!(busy, Step::Reply(Claimed::Busy(_))), "{busy:?}");
+        assert_eq!(locks.request(&two, Patience::Wait, Control::Sole), Step::Publish(INO));
+        assert_eq!(locks.request(&two, Patience::Try, Control::Sole), Step::Wait(INO));
+        assert_eq!(locks.next_unpublished(INO), Some(one));
+        locks.on_published(&one);
+        locks.finish_publishing(INO);
+        assert!(matches!(locks.request(&two, Patience::Wait, Control::Sole), Step::Send(_)));
     }
 
     #[test]
-    fn they_are_kept_here_again_when_nobody_can_have_one_at_the_service() {
-        let mut claims = Claims::default();
-        let (take, leave) = (claim(1, Some(Mode::Shared)), claim(1, None));
-        let taken = ask(&mut claims, &take);
-        // While it is not answered another thread of the process gives up: the order is the service's.
-        let left = ask(&mut claims, &leave);
-        claims.answered(&leave, left, true);
-        claims.answered(&take, taken, true);
-        let left = ask(&mut claims, &leave);
-        assert!(matches!(claims.claim(&claim(2, None), Patience::Try, Hold::Sole), Step::Ask(_)));
-        claims.answered(&leave, left, true);
-        assert!(claims.files.is_empty());
-        assert_eq!(claims.claim(&take, Patience::Try, Hold::Sole), Step::Answer(Claimed::Done));
-        // An inode whose lock goes is told of once.
-        assert_eq!(claims.next_to_tell(INO, InodeNo(8)), Some((INO, true)));
-        assert_eq!(claims.next_to_tell(INO, InodeNo(8)), Some((INO, false)));
-        assert_eq!(claims.next_to_tell(InodeNo(8), InodeNo(9)), None);
+    fn locking_is_local_again_after_unlock() {
+        let mut locks = AdvisoryLocks::default();
+        let (lock, unlock) = (request(1, Some(Mode::Shared)), request(1, None));
+        let lock_number = send(&mut locks, &lock);
+        // Another thread of the process unlocks before the reply. The service decides the order.
+        let unlock_number = send(&mut locks, &unlock);
+        locks.on_reply(&unlock, unlock_number, true);
+        locks.on_reply(&lock, lock_number, true);
+        let unlock_number = send(&mut locks, &unlock);
+        assert!(matches!(
+            locks.request(&request(2, None), Patience::Try, Control::Sole),
+            Step::Send(_)
+        ));
+        locks.on_reply(&unlock, unlock_number, true);
+        assert!(locks.files.is_empty());
+        assert_eq!(locks.request(&lock, Patience::Try, Control::Sole), Step::Reply(Claimed::Done));
+        // Only one task publishes a file's locks.
+        assert_eq!(locks.next_to_publish(INO..InodeNo(8)), Some((INO, true)));
+        assert_eq!(locks.next_to_publish(INO..InodeNo(8)), Some((INO, false)));
+        assert_eq!(locks.next_to_publish(InodeNo(8)..InodeNo(9)), None);
     }
 }

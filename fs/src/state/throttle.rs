@@ -35,8 +35,6 @@ pub(crate) struct Throttle {
     has_waiters: bool,
     /// Counts the times that all waiting writers were admitted.
     round: u64,
-    /// Set during an attempt of a writer that has waited and was admitted.
-    pub(crate) admitted: bool,
 }
 
 impl Default for Throttle {
@@ -50,24 +48,23 @@ impl Default for Throttle {
             last_progress: None,
             has_waiters: false,
             round: 0,
-            admitted: false,
         }
     }
 }
 
-/// The most dirty data that a cache of `cap` bytes holds, flushed or not.
-pub(crate) const fn hard_limit(cap: u64) -> u64 {
-    cap / 4 * 3
+/// The most dirty data that a cache of `capacity` bytes holds, flushed or not.
+pub(crate) const fn hard_limit(capacity: u64) -> u64 {
+    capacity / 4 * 3
 }
 
 /// Half of the hard limit: a job keeps its data dirty while writers add as much again.
-const fn max_limit(cap: u64) -> u64 {
-    hard_limit(cap) / 2
+const fn max_limit(capacity: u64) -> u64 {
+    hard_limit(capacity) / 2
 }
 
 impl Throttle {
-    fn limit(&self, cap: u64) -> u64 {
-        self.limit.min(max_limit(cap))
+    fn limit(&self, capacity: u64) -> u64 {
+        self.limit.min(max_limit(capacity))
     }
 
     /// The part of `dirty` that the disk has yet to write.
@@ -76,13 +73,13 @@ impl Throttle {
     }
 
     /// The dirty data at which background write-back starts: at most a quarter of the cache.
-    pub(crate) fn background_threshold(&self, cap: u64) -> u64 {
-        self.limit(cap) / 3 * 2
+    pub(crate) fn background_threshold(&self, capacity: u64) -> u64 {
+        self.limit(capacity) / 3 * 2
     }
 
     /// Whether writers may add to `dirty` bytes of dirty data.
-    pub(crate) fn has_room(&self, dirty: u64, cap: u64) -> bool {
-        dirty < hard_limit(cap) && self.backlog(dirty) < self.limit(cap)
+    pub(crate) fn has_room(&self, dirty: u64, capacity: u64) -> bool {
+        dirty < hard_limit(capacity) && self.backlog(dirty) < self.limit(capacity)
     }
 
     /// Registers a waiting writer, which is admitted when [`Throttle::round`] exceeds the result.
@@ -119,12 +116,12 @@ impl Throttle {
     }
 
     /// Takes a measurement: the mount flushed `bytes` in `elapsed`.
-    pub(crate) fn record_sample(&mut self, bytes: u64, elapsed: Duration, cap: u64) {
+    pub(crate) fn record_sample(&mut self, bytes: u64, elapsed: Duration, capacity: u64) {
         let scaled = u128::from(bytes) * TARGET_BACKLOG.as_micros() / elapsed.as_micros().max(1);
         // The estimate at most doubles, so one burst into a device cache does not inflate it.
         let measured = u64::try_from(scaled).unwrap_or(u64::MAX).min(2 * self.target);
         if measured > self.target || elapsed >= RELIABLE_SAMPLE {
-            self.target = measured.min(max_limit(cap)).max(MIN_LIMIT);
+            self.target = measured.min(max_limit(capacity)).max(MIN_LIMIT);
         }
         self.measured |= elapsed >= RELIABLE_SAMPLE;
         self.limit = self.limit.max(self.target);

@@ -2,23 +2,19 @@
 //! written. Servers acknowledge writes from memory, so only a flush shows real progress; each one
 //! is reported to the throttle, which admits writers.
 
-use blockstore::{Durability, Offset};
-use bytes::Bytes;
+use blockstore::Durability;
 use futures_util::{TryStreamExt, future::try_join, stream};
 use world::Time;
 
 use crate::{
-    background::PARALLEL,
     bug::{self, Bug},
+    disk::{MAX_CONCURRENT_WRITES, coalesce::DiskWrite},
     error::Error,
     fs::Fs,
     state::throttle::RELIABLE_SAMPLE,
 };
 
-/// One write: its address and its data.
-type Piece = (Offset, Vec<Bytes>);
-
-fn length((_, data): &Piece) -> u64 {
+fn length((_, data): &DiskWrite) -> u64 {
     data.iter().map(|bytes| bytes.len() as u64).sum()
 }
 
@@ -49,12 +45,12 @@ impl<'a> Progress<'a> {
         self.flushed += share;
         let now = self.fs.world.clock.now();
         let mut state = self.fs.state.lock();
-        let dirty = state.unwritten_cost();
+        let dirty = state.dirty_cost();
         // Concurrent jobs share the disk, so the sample covers all of them.
         let total = state.throttle.flushed_total() + share;
         let (began, before) = self.sample_start;
-        let (elapsed, cap) = (now.since(began), self.fs.config.cache_bytes);
-        state.throttle.record_sample(total.saturating_sub(before), elapsed, cap);
+        let (elapsed, capacity) = (now.since(began), self.fs.config.cache_bytes);
+        state.throttle.record_sample(total.saturating_sub(before), elapsed, capacity);
         state.throttle.record_flush(share, dirty, now);
         if elapsed >= RELIABLE_SAMPLE {
             self.sample_start = (now, total);
@@ -70,27 +66,27 @@ impl Drop for Progress<'_> {
 }
 
 impl Fs {
-    /// Brings `pieces` to stable storage, and the discards before them if there are any. `cost` is
+    /// Brings `writes` to stable storage, and the discards before them if there are any. `cost` is
     /// the dirty cache memory that they stand for.
     pub(crate) async fn write_durably(
         &self,
-        pieces: &[Piece],
+        writes: &[DiskWrite],
         cost: u64,
         has_discards: bool,
     ) -> Result<(), Error> {
-        let mut progress = Progress::new(self, cost, pieces.iter().map(length).sum());
-        if let ([piece @ (at, data)], false) = (pieces, has_discards) {
+        let mut progress = Progress::new(self, cost, writes.iter().map(length).sum());
+        if let ([write @ (at, data)], false) = (writes, has_discards) {
             // One write needs no flush of its own: a small file's fsync is one request shorter.
-            let when = if bug::is_enabled(Bug::ExposeUnflushed) {
+            let durability = if bug::is_enabled(Bug::ExposeUnflushed) {
                 Durability::Later
             } else {
                 Durability::Now
             };
-            self.insist(|| self.disk.write(*at, data.clone(), when)).await?;
-            progress.report(length(piece));
+            self.retry_io(|| self.disk.write(*at, data.clone(), durability)).await?;
+            progress.report(length(write));
             return Ok(());
         }
-        let mut rest = pieces;
+        let mut rest = writes;
         let mut unflushed = self.write_window(&mut rest).await?;
         while !rest.is_empty() {
             let flush = self.flush_window(&mut progress, unflushed);
@@ -99,20 +95,20 @@ impl Fs {
         self.flush_window(&mut progress, unflushed).await
     }
 
-    /// Takes one window from the front of `pieces` and writes it. Returns its length.
-    async fn write_window(&self, pieces: &mut &[Piece]) -> Result<u64, Error> {
+    /// Takes one window from the front of `writes` and writes it. Returns its length.
+    async fn write_window(&self, writes: &mut &[DiskWrite]) -> Result<u64, Error> {
         let size = self.state.lock().throttle.window();
         let (mut count, mut taken) = (0, 0);
-        while count < pieces.len() && taken < size {
-            taken += length(&pieces[count]);
+        while count < writes.len() && taken < size {
+            taken += length(&writes[count]);
             count += 1;
         }
-        let (window, rest) = pieces.split_at(count);
-        *pieces = rest;
+        let (window, rest) = writes.split_at(count);
+        *writes = rest;
         stream::iter((0..count).map(Ok))
-            .try_for_each_concurrent(PARALLEL, |index| async move {
+            .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |index| async move {
                 let (at, data) = &window[index];
-                self.insist(|| self.disk.write(*at, data.clone(), Durability::Later)).await
+                self.retry_io(|| self.disk.write(*at, data.clone(), Durability::Later)).await
             })
             .await?;
         Ok(taken)
@@ -120,7 +116,7 @@ impl Fs {
 
     async fn flush_window(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
         if !bug::is_enabled(Bug::ExposeUnflushed) {
-            self.insist(|| self.disk.flush()).await?;
+            self.retry_io(|| self.disk.flush()).await?;
         }
         progress.report(length);
         Ok(())

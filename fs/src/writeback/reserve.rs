@@ -1,5 +1,6 @@
-//! Reserves the runs for a batch of write-back plans. One attempt can reserve in one space segment
-//! only, and a segment has few large runs, so a batch of sparse files may need several attempts.
+//! Reserves the extents for a batch of write-back plans. One attempt can reserve in one space
+//! segment only, and a segment has few large extents, so a batch of sparse files may need several
+//! attempts.
 
 use crate::{
     error::Error,
@@ -9,20 +10,21 @@ use crate::{
         version::Version,
     },
     txn::{Access, Need, Stop, Tx},
-    writeback::job::Plan,
+    writeback::plan::Plan,
 };
 
-/// A reserved run that holds no data yet.
+/// A reserved extent that holds no data yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Reservation {
-    pub run: Run,
-    /// The run's bitmap must be in the journal before the run is written.
-    pub needs_announcement: bool,
+    pub extent: Run,
+    /// The extent's bitmap is not durable in the journal yet, as it must be before the extent is
+    /// written.
+    pub has_new_bitmap: bool,
 }
 
 /// The reservations that one attempt works with.
 #[derive(Default)]
-pub(crate) struct RunPool {
+pub(crate) struct ExtentPool {
     /// Reserved by earlier attempts, and not given to a file in this one.
     unused: Vec<Reservation>,
     /// Reserved by this attempt.
@@ -30,39 +32,37 @@ pub(crate) struct RunPool {
 }
 
 impl Tx<'_> {
-    /// Takes a run of `class` from `pool`, or else reserves one.
+    /// Takes an extent of `class` from `pool`, or else reserves one.
     pub(crate) fn reserve_from_pool(
         &mut self,
-        pool: &mut RunPool,
+        pool: &mut ExtentPool,
         class: u8,
     ) -> Result<Reservation, Stop> {
-        if let Some(at) = pool.unused.iter().position(|kept| kept.run.class() == class) {
+        if let Some(at) = pool.unused.iter().position(|kept| kept.extent.class() == class) {
             return Ok(pool.unused.remove(at));
         }
-        let run = self.reserve_run(class)?;
-        let version = self.map(run.map(), run.segment().space_lock())?.version();
-        let needs_announcement =
-            version == Version::ZERO || self.fs.is_being_logged(self.state, run.map());
-        let reservation = Reservation { run, needs_announcement };
+        let extent = self.reserve_extent(class)?;
+        let version = self.bitmap(extent.map(), extent.segment().space_lock())?.version();
+        let has_new_bitmap =
+            version == Version::ZERO || self.fs.is_being_committed(self.state, extent.map());
+        let reservation = Reservation { extent, has_new_bitmap };
         pool.added.push(reservation);
         Ok(reservation)
     }
 }
 
 impl Fs {
-    /// Plans the write-back of `inos`, with runs from as many space segments as that takes.
+    /// Plans the write-back of `inos`, with extents from as many space segments as that takes.
     pub(crate) async fn plan_batch(&self, inos: &[InodeNo]) -> Result<Vec<Plan>, Error> {
         let mut kept: Vec<Reservation> = Vec::new();
         // Reservations delay the revocation of their segment, so a batch keeps them only after
         // it has failed to fit in one segment twice.
         let mut has_overflowed = false;
         let result = loop {
-            let attempt = self.run_inner(Access::Plan, |tx| {
-                let mut pool = RunPool { unused: kept.clone(), added: Vec::new() };
-                let plans: Result<Vec<Plan>, Stop> = inos
-                    .iter()
-                    .filter_map(|ino| tx.plan_with(*ino, &mut pool).transpose())
-                    .collect();
+            let attempt = self.run_as(Access::Plan, |tx| {
+                let mut pool = ExtentPool { unused: kept.clone(), added: Vec::new() };
+                let plans: Result<Vec<Plan>, Stop> =
+                    inos.iter().filter_map(|ino| tx.plan(*ino, &mut pool).transpose()).collect();
                 let overflows =
                     matches!(plans, Err(Stop::Need(Need::SpaceSegment))) && !pool.added.is_empty();
                 if overflows && std::mem::replace(&mut has_overflowed, true) {
@@ -79,9 +79,9 @@ impl Fs {
                 break Ok(plans);
             }
         };
-        for Reservation { run, .. } in kept {
-            self.state.lock().segments.reserved.remove(&(run.map(), run.slot()));
-            self.signals.settled.notify_waiters();
+        for Reservation { extent, .. } in kept {
+            self.state.lock().allocator.unreserve(extent);
+            self.signals.state_changed.notify_waiters();
         }
         result
     }

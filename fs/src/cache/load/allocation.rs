@@ -1,4 +1,4 @@
-//! Reads the allocation map of a sparse file into the cache. See `data::allocation`.
+//! Reads the allocation map of a sparse file into the cache. See `state::cache::allocation`.
 
 use blockstore::{Offset, PAGE};
 use bytes::Bytes;
@@ -20,20 +20,21 @@ impl Fs {
     /// dropped if the file or its lock changed during the read.
     pub(super) async fn load_allocation_map(&self, ino: InodeNo) -> Result<(), Error> {
         let at = ino.allocation_map();
-        let (ticket, stamp, length, journaled, loading) = {
+        let (ticket, disk_epoch, length, journaled, loading) = {
             let mut state = self.state.lock();
-            let slot = state.inodes.get(&ino).filter(|slot| slot.lacks_allocation_map());
-            let Some(slot) = slot else { return Ok(()) };
-            let entries = map_entries(&slot.inode).unwrap_or(0);
-            let (stamp, length) = (slot.stamp, (entries * ENTRY_BYTES).min(ALLOCATION_MAP_BYTES));
+            let cached = state.cache.inode(ino).filter(|cached| cached.lacks_allocation_map());
+            let Some(cached) = cached else { return Ok(()) };
+            let entries = map_entries(&cached.inode).unwrap_or(0);
+            let (disk_epoch, length) =
+                (cached.disk_epoch, (entries * ENTRY_BYTES).min(ALLOCATION_MAP_BYTES));
             // Taken before the read, because a checkpoint may remove these pages meanwhile.
             let journaled: Vec<Option<Bytes>> = (0..length.div_ceil(PAGE))
-                .map(|page| state.inline.get(Offset(at.0 + page * PAGE)).cloned())
+                .map(|page| state.journal.inline().get(Offset(at.0 + page * PAGE)).cloned())
                 .collect();
             let ticket = Self::ticket(&state, Access::Io);
-            (ticket, stamp, length, journaled, self.loading(&mut state, at, length))
+            (ticket, disk_epoch, length, journaled, self.begin_load(&mut state, at, length))
         };
-        let Some(_loading) = loading else { return self.loaded(at).await };
+        let Some(_loading) = loading else { return self.wait_for_load(at).await };
         let mut bytes = self.disk.read(at, length.next_multiple_of(PAGE)).await?.to_vec();
         for (page, newer) in bytes.chunks_mut(PAGE as usize).zip(journaled) {
             if let Some(newer) = newer {
@@ -42,23 +43,22 @@ impl Fs {
         }
         bytes.truncate(length as usize);
 
-        let size = self.unchanged(&self.state.lock(), ino, (&ticket, stamp));
+        let size = self.size_if_unchanged(&self.state.lock(), ino, (&ticket, disk_epoch));
         let Some(size) = size else { return Ok(()) };
         // Decoding a large map takes too long to do under the mutex.
         let map = AllocationMap::decode(&bytes, size.div_ceil(PAGE));
         let mut state = self.state.lock();
-        let is_current = self.unchanged(&state, ino, (&ticket, stamp)).is_some();
-        let slot = state.inodes.get_mut(&ino).filter(|slot| slot.lacks_allocation_map());
-        let Some(slot) = slot.filter(|_| is_current) else { return Ok(()) };
-        let map = map.filter(|map| map.pages() * BLOCKS_PER_PAGE == slot.inode.blocks);
-        let Some(map) = map else {
-            tracing::warn!(%ino, "allocation map is damaged; holes of this file count as data");
-            slot.data.replace_allocation_map(CachedMap::Invalid);
-            return Ok(());
+        let is_current = self.size_if_unchanged(&state, ino, (&ticket, disk_epoch)).is_some();
+        let cached = state.cache.inode(ino).filter(|cached| cached.lacks_allocation_map());
+        let Some(cached) = cached.filter(|_| is_current) else { return Ok(()) };
+        let map = match map.filter(|map| map.pages() * BLOCKS_PER_PAGE == cached.inode.blocks) {
+            Some(map) => CachedMap::Loaded(Box::new(map)),
+            None => {
+                tracing::warn!(%ino, "allocation map is damaged; holes of this file count as data");
+                CachedMap::Invalid
+            }
         };
-        let cost = map.cost();
-        slot.data.replace_allocation_map(CachedMap::Loaded(Box::new(map)));
-        state.cached += cost;
+        state.cache.set_allocation_map(ino, map);
         Ok(())
     }
 }

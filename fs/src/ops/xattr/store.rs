@@ -17,7 +17,7 @@ use crate::{
             overflow::{self, INDEX_PAGES, Index, MAX_INLINE, Value, page_address},
         },
     },
-    state::Content,
+    state::cache::entry::Content,
     txn::{Need, Stop, Tx},
 };
 
@@ -34,14 +34,14 @@ impl Tx<'_> {
         if let Some(value) = self.first_page(ino)?.remove(name) {
             return Ok(Some(value));
         }
-        let Some((run, value)) = self.overflow_entry(ino, name)? else { return Ok(None) };
+        let Some((extent, value)) = self.overflow_entry(ino, name)? else { return Ok(None) };
         let length = match value {
             Value::Inline(value) => return Ok(Some(value)),
             Value::Pages { length, .. } => length as usize,
         };
         let mut bytes = Vec::with_capacity(length);
         for page in value.pages() {
-            bytes.extend_from_slice(self.text(page_address(run, page), ino.lock())?.text());
+            bytes.extend_from_slice(self.text(page_address(extent, page), ino.lock())?.text());
         }
         if bytes.len() != length {
             return Err(Damaged("xattr value: wrong length").into());
@@ -60,17 +60,18 @@ impl Tx<'_> {
         ino: InodeNo,
         name: &[u8],
     ) -> Result<Vec<Offset>, Stop> {
-        let Some((run, value)) = self.overflow_entry(ino, name)? else { return Ok(Vec::new()) };
-        let uncached =
-            |at: &Offset| !self.state.pages.contains_key(at) && self.state.in_log(*at).is_none();
-        Ok(value.pages().map(|page| page_address(run, page)).filter(uncached).collect())
+        let Some((extent, value)) = self.overflow_entry(ino, name)? else { return Ok(Vec::new()) };
+        let uncached = |at: &Offset| {
+            !self.state.cache.has_page(*at) && self.state.journal.image(*at).is_none()
+        };
+        Ok(value.pages().map(|page| page_address(extent, page)).filter(uncached).collect())
     }
 
     /// The names of all attributes, sorted.
     pub(super) fn xattr_names(&mut self, ino: InodeNo) -> Result<Vec<Vec<u8>>, Stop> {
         let mut names: Vec<Vec<u8>> = self.first_page(ino)?.into_keys().collect();
-        if let Some(run) = self.inode(ino)?.xattr_overflow {
-            names.extend(self.index(ino, run)?.0.0.into_keys());
+        if let Some(extent) = self.inode(ino)?.xattr_overflow {
+            names.extend(self.index(ino, extent)?.0.0.into_keys());
             names.sort_unstable();
         }
         Ok(names)
@@ -83,7 +84,7 @@ impl Tx<'_> {
         name: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), Stop> {
-        self.changing()?;
+        self.prepare_change()?;
         let now = self.now();
         self.inode_mut(ino)?.ctime = now;
         let mut first = self.first_page(ino)?;
@@ -110,33 +111,33 @@ impl Tx<'_> {
     }
 
     fn first_page(&mut self, ino: InodeNo) -> Result<Xattrs, Stop> {
-        let Some(run) = self.live(ino)?.xattrs else { return Ok(Xattrs::new()) };
-        Ok(xattrs::decode(self.text(run.address(), ino.lock())?.text())?)
+        let Some(extent) = self.live(ino)?.xattrs else { return Ok(Xattrs::new()) };
+        Ok(xattrs::decode(self.text(extent.address(), ino.lock())?.text())?)
     }
 
     fn put_first_page(&mut self, ino: InodeNo, all: &Xattrs) -> Result<(), Stop> {
         let page = TextPage::of(&xattrs::encode(all).ok_or(Error::NoSpace)?);
-        if let Some(run) = self.inode(ino)?.xattrs {
-            *self.text_mut(run.address(), ino.lock())? = page;
+        if let Some(extent) = self.inode(ino)?.xattrs {
+            *self.text_mut(extent.address(), ino.lock())? = page;
         } else {
-            let run = self.take_run(0)?;
-            self.inode_mut(ino)?.xattrs = Some(run);
-            self.fresh(run.address(), ino.lock(), Content::Text(page));
+            let extent = self.allocate_extent(0)?;
+            self.inode_mut(ino)?.xattrs = Some(extent);
+            self.create_page(extent.address(), ino.lock(), Content::Text(page));
         }
         Ok(())
     }
 
     fn overflow_entry(&mut self, ino: InodeNo, name: &[u8]) -> Result<Option<(Run, Value)>, Stop> {
-        let Some(run) = self.live(ino)?.xattr_overflow else { return Ok(None) };
-        let (mut index, _) = self.index(ino, run)?;
-        Ok(index.0.remove(name).map(|value| (run, value)))
+        let Some(extent) = self.live(ino)?.xattr_overflow else { return Ok(None) };
+        let (mut index, _) = self.index(ino, extent)?;
+        Ok(index.0.remove(name).map(|value| (extent, value)))
     }
 
     /// The index of the overflow extent, and the text of its pages.
-    fn index(&mut self, ino: InodeNo, run: Run) -> Result<(Index, Vec<Vec<u8>>), Stop> {
+    fn index(&mut self, ino: InodeNo, extent: Run) -> Result<(Index, Vec<Vec<u8>>), Stop> {
         let mut pages = Vec::new();
         for page in 0..INDEX_PAGES {
-            let text = self.text(page_address(run, page), ino.lock())?.text();
+            let text = self.text(page_address(extent, page), ino.lock())?.text();
             pages.push(text.to_vec());
             if text.len() < ROOM {
                 return Ok((Index::decode(&pages.concat())?, pages));
@@ -152,24 +153,24 @@ impl Tx<'_> {
         name: &[u8],
         value: Option<&[u8]>,
     ) -> Result<Index, Stop> {
-        let (run, (mut index, old_pages)) = match self.inode(ino)?.xattr_overflow {
-            Some(run) => (run, self.index(ino, run)?),
+        let (extent, (mut index, old_pages)) = match self.inode(ino)?.xattr_overflow {
+            Some(extent) => (extent, self.index(ino, extent)?),
             None => {
                 self.require(Features::LARGE_XATTRS)?;
-                let run = self.take_run(overflow::CLASS)?;
-                self.inode_mut(ino)?.xattr_overflow = Some(run);
-                (run, Default::default())
+                let extent = self.allocate_extent(overflow::CLASS)?;
+                self.inode_mut(ino)?.xattr_overflow = Some(extent);
+                (extent, Default::default())
             }
         };
         let replaced = index.0.remove(name).map_or(0..0, |old| old.pages());
         if let Some(value) = value {
-            let stored = self.put_value((ino, run), &index, replaced, value)?;
+            let stored = self.put_value((ino, extent), &index, replaced, value)?;
             index.0.insert(name.to_vec(), stored);
         }
         for (page, text) in (0..).zip(index.encode().ok_or(Error::NoSpace)?) {
             let old = old_pages.get(usize::from(page));
             if old != Some(&text) {
-                self.put_page((ino, run), page, &text, old.is_some());
+                self.put_page((ino, extent), page, &text, old.is_some());
             }
         }
         Ok(index)
@@ -192,8 +193,8 @@ impl Tx<'_> {
             if in_place { replaced.start } else { index.find_free(count).ok_or(Error::NoSpace)? };
         // Values count as data: the reserve that a full disk has for metadata is not for them.
         let bytes = u64::from(count) * PAGE;
-        if !in_place && bytes > self.state.credit {
-            return Err(Need::Space(bytes).into());
+        if !in_place && !self.state.credit.covers(bytes) {
+            return Err(Need::DataCredit(bytes).into());
         }
         for (page, text) in (first..).zip(value.chunks(ROOM)) {
             self.put_page(extent, page, text, in_place);
@@ -203,12 +204,12 @@ impl Tx<'_> {
 
     /// Pages of the extent are always journaled whole: the extent is discarded with its inode, and
     /// a delta that is replayed onto a discarded page would leave an invalid block.
-    fn put_page(&mut self, (ino, run): (InodeNo, Run), page: u16, text: &[u8], exists: bool) {
-        let (at, content) = (page_address(run, page), Content::Text(TextPage::of(text)));
+    fn put_page(&mut self, (ino, extent): (InodeNo, Run), page: u16, text: &[u8], exists: bool) {
+        let (at, content) = (page_address(extent, page), Content::Text(TextPage::of(text)));
         if exists {
             self.overwrite(at, ino.lock(), content);
         } else {
-            self.fresh(at, ino.lock(), content);
+            self.create_page(at, ino.lock(), content);
         }
     }
 }

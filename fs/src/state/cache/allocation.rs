@@ -6,7 +6,7 @@
 //! bits 0..31   0     every page is data if `blocks` covers the size; otherwise holes are unknown
 //!              1     the first `blocks / 8` pages are data, and the rest is one hole
 //!              n + 1 the file's allocation map has n entries
-//! bit 31       map pages were written, and must be discarded when the file's runs are freed
+//! bit 31       map pages were written, and must be discarded when the file's extents are freed
 //! ```
 //!
 //! Map pages are journaled in the same record as the inode, so the two agree after any crash. A
@@ -18,18 +18,17 @@ pub(crate) mod map;
 
 use std::ops::Range;
 
-use blockstore::{Offset, PAGE, SECTOR};
+use blockstore::{PAGE, SECTOR};
+use bytes::Bytes;
 
 use self::map::{AllocationMap, ENTRY_BYTES};
 use crate::{
     bug::{self, Bug},
-    fs::Fs,
     layout::{
-        geometry::{ALLOCATION_MAP_BYTES, InodeNo, run_start},
+        geometry::{InodeNo, run_start},
         inode::InodeBlock,
     },
-    state::Slot,
-    txn::{MAX_CHANGED, Need, Stop, Tx},
+    state::cache::{Cache, entry::CachedInode},
 };
 
 /// Units of `st_blocks` in a page.
@@ -39,10 +38,6 @@ pub(crate) const BLOCKS_PER_PAGE: u64 = PAGE / SECTOR;
 const UNRECORDED: u32 = 0;
 const PREFIX: u32 = 1;
 const MAP_WRITTEN: u32 = 1 << 31;
-
-/// Map pages may fill the next journal record up to this size. The margin above [`MAX_CHANGED`]
-/// lets small maps in without a wait, and leaves room for the changes that cannot wait.
-const MAX_RECORD_WITH_MAPS: u64 = MAX_CHANGED + (256 << 10);
 
 /// The state of a file's allocation map in the cache.
 #[derive(Default)]
@@ -67,7 +62,7 @@ enum Allocation<'a> {
     /// This many pages at the start are data, and no others.
     Prefix(u64),
     Map(&'a AllocationMap),
-    /// Any page of a run may be data, and `blocks` is an estimate.
+    /// Any page of an extent may be data, and `blocks` is an estimate.
     Unknown,
 }
 
@@ -121,7 +116,7 @@ pub(crate) fn map_entries(inode: &InodeBlock) -> Option<u64> {
     (word > PREFIX).then(|| u64::from(word - PREFIX))
 }
 
-impl Slot {
+impl CachedInode {
     fn allocation(&self) -> Allocation<'_> {
         let inode = &self.inode;
         let (counted, all) = (inode.blocks / BLOCKS_PER_PAGE, inode.size.div_ceil(PAGE));
@@ -132,6 +127,11 @@ impl Slot {
             (UNRECORDED, _) | (_, CachedMap::Absent | CachedMap::Invalid) => Allocation::Unknown,
             (_, CachedMap::Loaded(map)) => Allocation::Map(map),
         }
+    }
+
+    /// Whether map pages were ever written for the file, and must be discarded with its extents.
+    pub(crate) fn has_written_map_pages(&self) -> bool {
+        self.inode.allocation() & MAP_WRITTEN != 0
     }
 
     /// Whether the file has an allocation map that was not read yet.
@@ -156,11 +156,11 @@ impl Slot {
             Allocation::Map(map) => map.next_range(page),
             Allocation::Unknown => {
                 let (inode, end) = (&self.inode, self.inode.size.div_ceil(PAGE));
-                let mut runs = inode.runs().map(|(index, run)| {
+                let mut extents = inode.runs().map(|(index, extent)| {
                     let first = run_start(inode.first_class, index) / PAGE;
-                    first..end.min(first + run.bytes() / PAGE)
+                    first..end.min(first + extent.bytes() / PAGE)
                 });
-                runs.find(|range| page < range.end && !range.is_empty())
+                extents.find(|range| page < range.end && !range.is_empty())
             }
         }
     }
@@ -220,80 +220,36 @@ impl Slot {
     }
 }
 
-impl Tx<'_> {
-    /// Stops the attempt until the allocation map of `ino`, if there is one, is in memory.
-    pub(crate) fn need_allocation_map(&self, ino: InodeNo) -> Result<(), Stop> {
-        let is_missing = self.state.inodes.get(&ino).is_some_and(Slot::lacks_allocation_map);
-        if is_missing { Err(Need::Data(ino, 0, 0).into()) } else { Ok(()) }
+impl Cache {
+    /// Stores the allocation map that was read for the cached file `ino`.
+    pub(crate) fn set_allocation_map(&mut self, ino: InodeNo, map: CachedMap) {
+        let Some(cached) = self.inodes.get_mut(&ino) else { return };
+        let cost = map.cost();
+        self.bytes = self.bytes + cost - cached.data.replace_allocation_map(map).cost();
     }
 
-    /// Stops the attempt until the next journal record has room for the map pages of `edit`.
-    pub(crate) fn need_journal_room(&self, ino: InodeNo, edit: &Edit<'_>) -> Result<(), Stop> {
-        if self.has_journal_room(ino, edit) { Ok(()) } else { Err(Need::Push.into()) }
-    }
-
-    fn has_journal_room(&self, ino: InodeNo, edit: &Edit<'_>) -> bool {
-        let bytes = self.state.inodes.get(&ino).map_or(0, |slot| slot.map_journal_bytes(edit));
-        bytes == 0 || self.state.changed_bytes + bytes <= MAX_RECORD_WITH_MAPS
-    }
-
-    /// Records `edit` in the inode and the map of a file whose size on disk becomes `size`.
-    ///
-    /// The change takes effect at once, so call this when the attempt can no longer stop, and
-    /// before the cached inode gets the new size. Without [`Self::need_allocation_map`] and
-    /// [`Self::need_journal_room`] the file's holes may become unknown, which loses no data.
+    /// Applies `edit` to the cached inode and map of a file whose size on disk becomes `size`.
+    /// Returns the changed map pages, each with its offset in the map.
     pub(crate) fn edit_allocation(
         &mut self,
         ino: InodeNo,
         edit: &Edit<'_>,
         size: u64,
-    ) -> Result<(), Stop> {
-        self.inode_mut(ino)?;
-        let has_room = self.has_journal_room(ino, edit);
-        let state = &mut *self.state;
-        let slot = state.inodes.get_mut(&ino).ok_or(Need::Inode(ino))?;
-        let only_grows = matches!(edit, Edit::Write { ranges: [], .. });
-        if only_grows && map_entries(&slot.inode).is_some() {
-            return Ok(());
-        }
-        let old_cost = slot.data.bytes();
-        let (blocks, mut word, mut cached) = slot.edited(edit, size.div_ceil(PAGE), has_room);
-        word |= slot.inode.allocation() & MAP_WRITTEN;
-        if let CachedMap::Loaded(map) = &mut cached {
+        may_use_map: bool,
+    ) -> Vec<(u64, Bytes)> {
+        let Some(cached) = self.inodes.get_mut(&ino) else { return Vec::new() };
+        let old_cost = cached.data.bytes();
+        let (blocks, mut word, mut map) = cached.edited(edit, size.div_ceil(PAGE), may_use_map);
+        word |= cached.inode.allocation() & MAP_WRITTEN;
+        let mut changed_pages = Vec::new();
+        if let CachedMap::Loaded(map) = &mut map {
             word |= MAP_WRITTEN;
-            for (offset, bytes) in map.take_changes() {
-                let at = Offset(ino.allocation_map().0 + offset);
-                state.changed_bytes += state.inline.put(at, ino.lock(), bytes);
-            }
+            changed_pages = map.take_changes();
         }
-        slot.data.replace_allocation_map(cached);
-        state.cached = state.cached + slot.data.bytes() - old_cost;
-        let update = |inode: &mut InodeBlock| {
-            inode.blocks = blocks;
-            inode.set_allocation(word);
-        };
-        update(&mut slot.inode);
-        // A changed inode needs no more room in the record, so `inode_mut` cannot stop now.
-        state.inode_changed(ino);
-        update(self.inode_mut(ino)?);
-        Ok(())
-    }
-}
-
-impl Fs {
-    /// The map areas to discard for files that lose runs. Each file comes with a flag that says
-    /// whether its inode is freed too.
-    pub(crate) fn unused_allocation_maps(
-        &self,
-        files: impl Iterator<Item = (InodeNo, bool)>,
-    ) -> Vec<(Offset, u64)> {
-        let state = self.state.lock();
-        let unused = files.filter(|(ino, is_freed)| {
-            state.inodes.get(ino).is_some_and(|slot| {
-                let was_written = slot.inode.allocation() & MAP_WRITTEN != 0;
-                was_written && (*is_freed || map_entries(&slot.inode).is_none())
-            })
-        });
-        unused.map(|(ino, _)| (ino.allocation_map(), ALLOCATION_MAP_BYTES)).collect()
+        cached.data.replace_allocation_map(map);
+        cached.inode.blocks = blocks;
+        cached.inode.set_allocation(word);
+        self.bytes = self.bytes + cached.data.bytes() - old_cost;
+        changed_pages
     }
 }

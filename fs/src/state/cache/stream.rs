@@ -1,132 +1,147 @@
-//! Reading a file in order: how far to load ahead of its reader, and what was loaded for one who streams it. That is kept in extents,
-//! as the disk gave it: to cut it into pages and put these together again costs more than to fetch it.
+//! Sequential reads: the read-ahead window, and the buffers that hold what was read ahead of a
+//! stream.
 //!
-//! An extent is never changed: it goes whole when any page of it does change. Where pages lie is not known here.
+//! A stream buffer keeps the bytes as the disk returned them, because splitting them into pages and
+//! joining those again costs more than reading them. A buffer is never modified: it is dropped when
+//! any of its pages changes.
 
 use std::{collections::BTreeMap, ops::Range};
 
 use blockstore::PAGE;
 use bytes::Bytes;
 
-/// The least and the most pages that are loaded ahead of a sequential reader.
-pub(crate) const LEAST_AHEAD: u64 = 32;
-const MOST_AHEAD: u64 = 2048;
-/// So many pages are worth a request, however many are ahead already.
-const STEP: u64 = 256;
+/// The smallest and the largest read-ahead window, in pages.
+pub(crate) const MIN_READ_AHEAD: u64 = 32;
+const MAX_READ_AHEAD: u64 = 2048;
+/// This many pages justify a request, even if most of the window is already requested.
+const MIN_REQUEST_PAGES: u64 = 256;
 
-/// Where the reader of a file is.
+/// The read-ahead state of a file.
 #[derive(Default)]
-pub(crate) struct Cursor {
-    /// The byte with which he would go on.
+pub(crate) struct ReadCursor {
+    /// The offset at which a sequential read would continue.
     next: u64,
-    /// Pages to be ahead of him, and up to which page they were asked for.
+    /// The read-ahead window, in pages.
     window: u64,
-    asked: u64,
+    /// The page up to which read-ahead was requested.
+    requested: u64,
 }
 
-impl Cursor {
+impl ReadCursor {
     pub(crate) fn is_at(&self, offset: u64) -> bool {
         offset == self.next
     }
 
-    /// These `bytes` were read: which pages to load ahead, into a cache of `cap` bytes. The kernel has several reads under way
-    /// for one reader, and they may come in another order.
-    pub(crate) fn advance(&mut self, bytes: Range<u64>, cap: u64) -> Option<Range<u64>> {
+    /// Records a read of `bytes`, and returns the pages to read ahead. The kernel has several reads
+    /// in flight for one reader, so they may arrive out of order.
+    pub(crate) fn advance(&mut self, bytes: Range<u64>, capacity: u64) -> Option<Range<u64>> {
         let length = bytes.end - bytes.start;
         if bytes.start.abs_diff(self.next) > 2 * length {
             *self = Self { next: bytes.end, ..Self::default() };
             return None;
         }
         self.next = self.next.max(bytes.end);
-        self.window = (2 * self.window.max(length / PAGE)).clamp(LEAST_AHEAD, widest(cap));
+        self.window =
+            (2 * self.window.max(length / PAGE)).clamp(MIN_READ_AHEAD, max_window(capacity));
         let from = self.next.div_ceil(PAGE);
-        let pages = self.asked.max(from)..from + self.window;
-        // Who reads a little at the start may want no more.
-        let goes_on = bytes.start > 0 || length >= LEAST_AHEAD * PAGE;
-        (goes_on && pages.start + STEP.min(self.window / 2) <= pages.end).then(|| {
-            self.asked = pages.end;
-            pages
-        })
+        let pages = self.requested.max(from)..from + self.window;
+        // A small read at the start of a file does not indicate a sequential reader.
+        let is_sequential = bytes.start > 0 || length >= MIN_READ_AHEAD * PAGE;
+        (is_sequential && pages.start + MIN_REQUEST_PAGES.min(self.window / 2) <= pages.end).then(
+            || {
+                self.requested = pages.end;
+                pages
+            },
+        )
     }
 
-    /// Whether what lies at `offset` is part of a stream: so far into the file that it would push other things out of the cache.
-    pub(crate) fn streams(&self, offset: u64, cap: u64) -> bool {
-        self.window == widest(cap) && offset >= cap / 64
+    /// Whether `offset` is part of a stream: a sequential read so far into the file that it would
+    /// displace other cached data.
+    pub(crate) fn is_streaming(&self, offset: u64, capacity: u64) -> bool {
+        self.window == max_window(capacity) && offset >= capacity / 64
     }
 }
 
-fn widest(cap: u64) -> u64 {
-    (cap / 8 / PAGE).clamp(LEAST_AHEAD, MOST_AHEAD)
+fn max_window(capacity: u64) -> u64 {
+    (capacity / 8 / PAGE).clamp(MIN_READ_AHEAD, MAX_READ_AHEAD)
 }
 
-/// Whole pages side by side, as the disk has them.
-struct Extent {
+/// Consecutive whole pages from one disk read.
+struct StreamBuffer {
     bytes: Bytes,
-    /// So many of them the reader has not taken away yet.
-    left: u64,
-    /// Its key in the evictor's clock.
+    /// The bytes that the reader has not consumed yet.
+    unconsumed: u64,
+    /// Identifies the buffer in the eviction clock.
     key: u64,
-    /// The evictor has not come by yet.
-    new: bool,
+    /// The reference bit for CLOCK eviction.
+    referenced: bool,
 }
 
-/// The extents of a file, by their first byte. No two overlap.
+/// The stream buffers of a file, by first byte. They do not overlap.
 #[derive(Default)]
-pub(crate) struct Extents(BTreeMap<u64, Extent>);
+pub(crate) struct StreamBuffers(BTreeMap<u64, StreamBuffer>);
 
-impl Extents {
+impl StreamBuffers {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the extent at `offset` is the one that got `key`.
+    /// Whether a buffer with `key` starts at `offset`.
     pub(crate) fn has(&self, offset: u64, key: u64) -> bool {
-        self.0.get(&offset).is_some_and(|extent| extent.key == key)
+        self.0.get(&offset).is_some_and(|buffer| buffer.key == key)
     }
 
-    /// Whether any of these bytes is here.
-    pub(crate) fn meets(&self, bytes: &Range<u64>) -> bool {
+    pub(crate) fn overlaps(&self, bytes: &Range<u64>) -> bool {
         self.last_in(bytes).is_some()
     }
 
-    /// As much from the start of these `bytes` as one extent has.
+    /// The longest prefix of the range `bytes` that one buffer holds.
     pub(crate) fn get(&self, bytes: Range<u64>) -> Option<Bytes> {
         let found = self.last_in(&(bytes.start..bytes.start + 1))?;
         let within = |at: u64| (at.min(found.end) - found.start) as usize;
         Some(self.0[&found.start].bytes.slice(within(bytes.start)..within(bytes.end)))
     }
 
-    /// Nothing of it may be here.
+    /// Adds a buffer, which must not overlap another.
     pub(crate) fn put(&mut self, offset: u64, bytes: Bytes, key: u64) {
-        self.0.insert(offset, Extent { left: bytes.len() as u64, bytes, key, new: true });
+        self.0.insert(
+            offset,
+            StreamBuffer { unconsumed: bytes.len() as u64, bytes, key, referenced: true },
+        );
     }
 
-    /// Removes the extents that have any of these bytes. Returns their size.
+    /// Removes the buffers that overlap `bytes`. Returns their total size.
     pub(crate) fn remove(&mut self, bytes: Range<u64>) -> u64 {
         self.remove_if(bytes, |_, _| true)
     }
 
-    /// Removes the extent at `offset` that got `key`, but passes over it once, as over a new page. Returns its size.
+    /// Removes the buffer with `key` at `offset`, except on the first visit. Returns the bytes
+    /// freed.
     pub(crate) fn evict(&mut self, offset: u64, key: u64) -> u64 {
-        self.remove_if(offset..offset + 1, |extent, _| {
-            extent.key == key && !std::mem::take(&mut extent.new)
+        self.remove_if(offset..offset + 1, |buffer, _| {
+            buffer.key == key && !std::mem::take(&mut buffer.referenced)
         })
     }
 
-    /// The reader has taken these bytes away: removes the extents of which he has all. Returns their size.
+    /// Records that the reader has consumed `bytes`, and removes fully consumed buffers. Returns
+    /// their total size.
     pub(crate) fn take(&mut self, bytes: Range<u64>) -> u64 {
-        self.remove_if(bytes, |extent, taken| {
-            extent.left = extent.left.saturating_sub(taken);
-            extent.left == 0
+        self.remove_if(bytes, |buffer, taken| {
+            buffer.unconsumed = buffer.unconsumed.saturating_sub(taken);
+            buffer.unconsumed == 0
         })
     }
 
-    /// `goes` is told how many of the bytes an extent has.
-    fn remove_if(&mut self, mut bytes: Range<u64>, goes: impl Fn(&mut Extent, u64) -> bool) -> u64 {
+    /// `should_remove` gets each buffer that overlaps `bytes`, and the size of the overlap.
+    fn remove_if(
+        &mut self,
+        mut bytes: Range<u64>,
+        should_remove: impl Fn(&mut StreamBuffer, u64) -> bool,
+    ) -> u64 {
         let mut freed = 0;
         while let Some(found) = self.last_in(&bytes) {
-            let met = found.end.min(bytes.end) - found.start.max(bytes.start);
-            if self.0.get_mut(&found.start).is_some_and(|extent| goes(extent, met)) {
+            let overlap = found.end.min(bytes.end) - found.start.max(bytes.start);
+            if self.0.get_mut(&found.start).is_some_and(|buffer| should_remove(buffer, overlap)) {
                 self.0.remove(&found.start);
                 freed += found.end - found.start;
             }
@@ -135,10 +150,10 @@ impl Extents {
         freed
     }
 
-    /// Where the last extent lies that has any of these bytes.
+    /// The range of the last buffer that overlaps `bytes`.
     fn last_in(&self, bytes: &Range<u64>) -> Option<Range<u64>> {
-        let (start, extent) = self.0.range(..bytes.end).next_back()?;
-        let end = start + extent.bytes.len() as u64;
+        let (start, buffer) = self.0.range(..bytes.end).next_back()?;
+        let end = start + buffer.bytes.len() as u64;
         (end > bytes.start && !bytes.is_empty()).then_some(*start..end)
     }
 }
@@ -150,28 +165,29 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn each_page_is_asked_for_once_though_reads_overtake_each_other_and_none_after_a_jump() {
-        let mut cursor = Cursor::default();
+    fn reordered_reads_request_pages_once() {
+        let mut cursor = ReadCursor::default();
         let mut read = |mib: u64| {
             let pages = cursor.advance(mib * MIB..(mib + 1) * MIB, 512 * MIB)?;
             Some(pages.start * PAGE / MIB..pages.end * PAGE / MIB)
         };
-        let asked = [Some(1..3), Some(3..6), Some(6..11), Some(11..13), None, Some(13..14), None];
-        assert_eq!([0, 1, 2, 4, 3, 5, 90].map(&mut read), asked);
+        let requested =
+            [Some(1..3), Some(3..6), Some(6..11), Some(11..13), None, Some(13..14), None];
+        assert_eq!([0, 1, 2, 4, 3, 5, 90].map(&mut read), requested);
     }
 
     #[test]
-    fn an_extent_goes_when_all_of_it_is_taken_or_any_of_it_is_removed() {
-        let mut extents = Extents::default();
-        extents.put(10, Bytes::from_static(b"abcd"), 1);
-        extents.put(14, Bytes::from_static(b"efg"), 2);
-        assert_eq!(extents.get(12..16).unwrap(), "cd");
-        assert_eq!([extents.get(9..16), extents.get(17..18)], [None, None]);
-        assert_eq!([extents.take(12..16), extents.take(0..12)], [0, 4]);
+    fn consumed_or_changed_buffer_is_dropped() {
+        let mut buffers = StreamBuffers::default();
+        buffers.put(10, Bytes::from_static(b"abcd"), 1);
+        buffers.put(14, Bytes::from_static(b"efg"), 2);
+        assert_eq!(buffers.get(12..16).unwrap(), "cd");
+        assert_eq!([buffers.get(9..16), buffers.get(17..18)], [None, None]);
+        assert_eq!([buffers.take(12..16), buffers.take(0..12)], [0, 4]);
         assert_eq!(
-            [extents.remove(15..15), extents.remove(17..30), extents.remove(15..16)],
+            [buffers.remove(15..15), buffers.remove(17..30), buffers.remove(15..16)],
             [0, 0, 3]
         );
-        assert!(extents.is_empty());
+        assert!(buffers.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Metadata blocks that the log has and their places have not, and the memory that they take. When they are written is not known here.
+//! Images of the metadata blocks that are journaled and not checkpointed yet.
 
 use std::collections::BTreeMap;
 
@@ -8,38 +8,38 @@ use lockservice::{Name, Span};
 
 use crate::layout::record::Lsn;
 
-/// What a block costs in memory besides its bytes, about.
+/// Approximate bytes of memory for a block, besides its image.
 const OVERHEAD: u64 = 128;
 
-/// A metadata block that is in the log and not in place.
-pub(crate) struct Home {
-    /// Where the first record of it begins that is not in place.
+/// A metadata block that awaits a checkpoint.
+pub(crate) struct JournaledBlock {
+    /// The start of the block's first record since its last checkpoint.
     pub lsn: Lsn,
-    /// The lock that protects it.
+    /// The lock that protects the block.
     pub lock: Name,
-    /// The block.
+    /// The newest content.
     pub image: Bytes,
 }
 
-/// Such blocks, by their places.
+/// Journaled blocks, by address.
 #[derive(Default)]
-pub(crate) struct Homes {
-    blocks: BTreeMap<Offset, Home>,
+pub(crate) struct JournaledBlocks {
+    blocks: BTreeMap<Offset, JournaledBlock>,
     bytes: u64,
 }
 
-impl Homes {
-    /// If an earlier image of the block is here, the log must keep the earlier record: the later one says only what has changed
-    /// since.
-    pub(crate) fn put(&mut self, at: Offset, home: Home) {
-        let lsn = self.get(at).map_or(home.lsn, |earlier| earlier.lsn);
-        self.bytes += home.image.len() as u64;
-        if let Some(earlier) = self.blocks.insert(at, Home { lsn, ..home }) {
+impl JournaledBlocks {
+    /// Adds or replaces an image. A replaced image keeps its position, because the later record is
+    /// only a delta against the earlier one.
+    pub(crate) fn put(&mut self, at: Offset, block: JournaledBlock) {
+        let lsn = self.get(at).map_or(block.lsn, |earlier| earlier.lsn);
+        self.bytes += block.image.len() as u64;
+        if let Some(earlier) = self.blocks.insert(at, JournaledBlock { lsn, ..block }) {
             self.bytes -= earlier.image.len() as u64;
         }
     }
 
-    pub(crate) fn get(&self, at: Offset) -> Option<&Home> {
+    pub(crate) fn get(&self, at: Offset) -> Option<&JournaledBlock> {
         self.blocks.get(&at)
     }
 
@@ -47,22 +47,22 @@ impl Homes {
         self.blocks.is_empty()
     }
 
-    /// Whether `span` protects any of them.
+    /// Whether `span` protects any of the blocks.
     pub(crate) fn any_in(&self, span: Span) -> bool {
-        self.blocks.values().any(|home| span.contains(home.lock))
+        self.blocks.values().any(|block| span.contains(block.lock))
     }
 
-    /// From where on the log is needed for them.
-    pub(crate) fn first(&self) -> Option<Lsn> {
-        self.blocks.values().map(|home| home.lsn).min()
+    /// The start of the oldest record that the blocks need.
+    pub(crate) fn first_lsn(&self) -> Option<Lsn> {
+        self.blocks.values().map(|block| block.lsn).min()
     }
 
-    /// In the order of their places.
+    /// The images, in address order.
     pub(crate) fn images(&self) -> Vec<(Offset, Bytes)> {
-        self.blocks.iter().map(|(at, home)| (*at, home.image.clone())).collect()
+        self.blocks.iter().map(|(at, block)| (*at, block.image.clone())).collect()
     }
 
-    /// Bytes that are to be written.
+    /// The total size of the images.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -77,16 +77,17 @@ impl Homes {
 mod tests {
     use super::*;
 
-    /// Found by a simulated cluster (`sim fs`, seed 42): a block was logged twice while others were written in place,
-    /// and the log was cut before its second record, which was worth nothing without the first.
+    /// A block can be journaled twice during one checkpoint. Its second record is useless without
+    /// the first, so the trim must keep both.
     #[test]
-    fn the_log_is_kept_from_the_first_record_of_a_block_that_is_not_in_place() {
-        let mut homes = Homes::default();
+    fn block_keeps_its_first_record() {
+        let mut blocks = JournaledBlocks::default();
         let (at, lock) = (Offset(4096), Name::new(1, 0, 1));
-        let home = |lsn, byte| Home { lsn: Lsn(lsn), lock, image: Bytes::from(vec![byte; 8]) };
-        homes.put(at, home(100, 1));
-        homes.put(at, home(200, 2));
-        assert_eq!((homes.first(), homes.bytes()), (Some(Lsn(100)), 8));
-        assert_eq!(homes.images(), [(at, Bytes::from(vec![2; 8]))]);
+        let block =
+            |lsn, byte| JournaledBlock { lsn: Lsn(lsn), lock, image: Bytes::from(vec![byte; 8]) };
+        blocks.put(at, block(100, 1));
+        blocks.put(at, block(200, 2));
+        assert_eq!((blocks.first_lsn(), blocks.bytes()), (Some(Lsn(100)), 8));
+        assert_eq!(blocks.images(), [(at, Bytes::from(vec![2; 8]))]);
     }
 }

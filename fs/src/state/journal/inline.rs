@@ -1,10 +1,9 @@
-//! Pages of files that are in the log and not in place, because a sync of a small write waited for nothing else: what
-//! the next record takes, what is to be written in place, what is being written there, and which bytes in the log do
-//! not count any more.
+//! Tracks inline pages: file pages that travel in journal records. A page moves from `pending` to
+//! `journaled` with a commit, and through `checkpointing` to its extent.
 //!
-//! Two writes to one page must not overtake each other. So who writes to pages in place, or discards them, first holds
-//! back what the log has for them, and waits for that if it is being written this moment. Pure: the writing is done in
-//! `writeout`.
+//! Two writes to one page must not be reordered. A task that writes or discards pages directly
+//! therefore first holds back their inline versions, and waits if a checkpoint is writing one.
+//! Afterwards the next record cancels those versions, so that a replay cannot restore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,178 +16,194 @@ use crate::{
     layout::{inline::Inline, record::Lsn},
 };
 
-/// What a page takes in a record besides its bytes.
+/// The bytes that a page takes in a record besides its data.
 const OVERHEAD: u64 = 26;
 
-/// A page that is in the log.
-struct Logged {
+/// A page that is in the journal.
+struct JournaledPage {
     lsn: Lsn,
     lock: Name,
     bytes: Bytes,
 }
 
-/// A page that is being written in place.
-struct Landing {
-    page: Logged,
-    /// Until the disk answered, nobody else may write there.
-    under_way: bool,
+/// A page that the running checkpoint writes.
+struct CheckpointingPage {
+    page: JournaledPage,
+    /// The disk has not replied yet, so no other task may write to the page's address.
+    in_flight: bool,
 }
 
-/// Such pages of one mount, by their places on the disk.
+/// The inline pages of a mount, by disk address.
 #[derive(Default)]
 pub(crate) struct InlinePages {
-    /// For the next record.
-    next: BTreeMap<Offset, (Name, Bytes)>,
-    logged: BTreeMap<Offset, Logged>,
-    landing: BTreeMap<Offset, Landing>,
-    /// Not to be written in place: somebody writes something newer there.
+    /// Pages for the next record.
+    pending: BTreeMap<Offset, (Name, Bytes)>,
+    /// Pages that await the next checkpoint.
+    journaled: BTreeMap<Offset, JournaledPage>,
+    checkpointing: BTreeMap<Offset, CheckpointingPage>,
+    /// Pages that checkpoints must skip, because a task is writing newer data to their address.
     held_back: BTreeSet<Offset>,
-    /// Where the newest record begins that has bytes of a page; they count when the log is replayed.
-    live: BTreeMap<Offset, Lsn>,
-    /// Pages whose bytes in the log do not count any more: the next record says so.
+    /// Pages that a replay would write, each with the start of its newest record.
+    replayable: BTreeMap<Offset, Lsn>,
+    /// Pages that the next record cancels.
     cancelled: BTreeSet<Offset>,
 }
 
 impl InlinePages {
-    /// Puts a page into the next record; returns what it takes there at most.
+    /// Adds a page to the next record. Returns the most bytes that it takes there.
     pub(crate) fn put(&mut self, at: Offset, lock: Name, bytes: Bytes) -> u64 {
-        let takes = bytes.len() as u64 + OVERHEAD;
-        self.next.insert(at, (lock, bytes));
-        takes
+        let record_bytes = bytes.len() as u64 + OVERHEAD;
+        self.pending.insert(at, (lock, bytes));
+        record_bytes
     }
 
-    /// The locks of what the next record takes.
+    /// The locks of the pages for the next record.
     pub(crate) fn locks(&self) -> impl Iterator<Item = Name> {
-        self.next.values().map(|(lock, _)| *lock)
+        self.pending.values().map(|(lock, _)| *lock)
     }
 
-    /// The page at `at`, if its place does not have it yet.
+    /// The newest inline version of the page at `at`, if one is not checkpointed yet.
     pub(crate) fn get(&self, at: Offset) -> Option<&Bytes> {
-        let next = self.next.get(&at).map(|(_, bytes)| bytes);
-        let logged = || self.logged.get(&at).map(|page| &page.bytes);
-        next.or_else(logged).or_else(|| self.landing.get(&at).map(|landing| &landing.page.bytes))
+        let pending = self.pending.get(&at).map(|(_, bytes)| bytes);
+        let journaled = || self.journaled.get(&at).map(|page| &page.bytes);
+        pending
+            .or_else(journaled)
+            .or_else(|| self.checkpointing.get(&at).map(|checkpointing| &checkpointing.page.bytes))
     }
 
-    /// What the record that begins at `lsn` is to say.
-    pub(crate) fn log(&mut self, lsn: Lsn, grant: impl Fn(Name) -> Option<Grant>) -> Vec<Inline> {
+    /// Takes the pages and cancellations for the record that starts at `lsn`.
+    pub(crate) fn take_entries(
+        &mut self,
+        lsn: Lsn,
+        grant: impl Fn(Name) -> Option<Grant>,
+    ) -> Vec<Inline> {
         let cancelled = std::mem::take(&mut self.cancelled);
-        let mut said: Vec<Inline> = cancelled.into_iter().map(Inline::Cancel).collect();
-        for (at, (lock, bytes)) in std::mem::take(&mut self.next) {
+        let mut entries: Vec<Inline> = cancelled.into_iter().map(Inline::Cancel).collect();
+        for (at, (lock, bytes)) in std::mem::take(&mut self.pending) {
             let Some(grant) = grant(lock) else {
-                tracing::error!(at = at.0, "a file was written without its lock: not logged");
+                tracing::error!(
+                    at = at.0,
+                    "file was written without its lock; dropping the inline page"
+                );
                 continue;
             };
-            said.push(Inline::Bytes { at, lock, grant, bytes: bytes.clone() });
-            self.live.insert(at, lsn);
-            self.logged.insert(at, Logged { lsn, lock, bytes });
+            entries.push(Inline::Bytes { at, lock, grant, bytes: bytes.clone() });
+            self.replayable.insert(at, lsn);
+            self.journaled.insert(at, JournaledPage { lsn, lock, bytes });
         }
-        said
+        entries
     }
 
-    /// Keeps what the log has for these stretches from being written there, until [`Self::supersede`] or
-    /// [`Self::let_go`]. `false` if some of it is under way right now.
-    pub(crate) fn hold_back(&mut self, stretches: &[(Offset, u64)]) -> bool {
+    /// Keeps checkpoints from writing to `ranges` until [`Self::supersede`] or [`Self::release`].
+    /// Returns `false`, and changes nothing, while a checkpoint write to them is in flight.
+    pub(crate) fn hold_back(&mut self, ranges: &[(Offset, u64)]) -> bool {
         if self.is_empty() {
             return true;
         }
-        let ranges = || stretches.iter().map(|(at, length)| *at..Offset(at.0 + length));
-        let landing = |range| self.landing.range(range).any(|(_, landing)| landing.under_way);
-        if ranges().any(landing) {
+        let addresses = || ranges.iter().map(|(at, length)| *at..Offset(at.0 + length));
+        let is_in_flight = |range| self.checkpointing.range(range).any(|(_, page)| page.in_flight);
+        if addresses().any(is_in_flight) {
             return false;
         }
-        for range in ranges() {
-            self.held_back.extend(self.next.range(range.clone()).map(|(at, _)| *at));
-            self.held_back.extend(self.logged.range(range).map(|(at, _)| *at));
+        for range in addresses() {
+            self.held_back.extend(self.pending.range(range.clone()).map(|(at, _)| *at));
+            self.held_back.extend(self.journaled.range(range).map(|(at, _)| *at));
         }
         true
     }
 
-    /// Whether something is held back.
-    pub(crate) fn holds_back(&self) -> bool {
+    pub(crate) fn has_held_back(&self) -> bool {
         !self.held_back.is_empty()
     }
 
-    /// Nothing was written there after all, or nobody knows what.
-    pub(crate) fn let_go(&mut self, from: Offset, to: Offset) {
+    /// Ends [`Self::hold_back`] after a direct write that failed or has an unknown outcome.
+    pub(crate) fn release(&mut self, from: Offset, to: Offset) {
         self.held_back.extract_if(from..to, |_| true).for_each(drop);
     }
 
-    /// From `from` to `to` the disk has something newer, flushed; returns what saying so takes in the next record.
+    /// Ends [`Self::hold_back`] after a direct write that was flushed. Returns the bytes that the
+    /// cancellations take in the next record.
     pub(crate) fn supersede(&mut self, from: Offset, to: Offset) -> u64 {
-        self.let_go(from, to);
+        self.release(from, to);
         if self.is_empty() {
             return 0;
         }
-        self.next.extract_if(from..to, |_, _| true).for_each(drop);
-        self.logged.extract_if(from..to, |_, _| true).for_each(drop);
-        self.landing.extract_if(from..to, |_, _| true).for_each(drop);
-        let live: Vec<Offset> =
-            self.live.extract_if(from..to, |_, _| true).map(|(at, _)| at).collect();
-        let takes = live.len() as u64 * OVERHEAD;
+        self.pending.extract_if(from..to, |_, _| true).for_each(drop);
+        self.journaled.extract_if(from..to, |_, _| true).for_each(drop);
+        self.checkpointing.extract_if(from..to, |_, _| true).for_each(drop);
+        let replayable: Vec<Offset> =
+            self.replayable.extract_if(from..to, |_, _| true).map(|(at, _)| at).collect();
+        let record_bytes = replayable.len() as u64 * OVERHEAD;
         if !bug::is_enabled(Bug::KeepInline) {
-            self.cancelled.extend(live);
+            self.cancelled.extend(replayable);
         }
-        takes
+        record_bytes
     }
 
-    /// Takes what is to be written in place now.
-    pub(crate) fn land(&mut self) -> Vec<(Offset, Bytes)> {
+    /// Takes the pages that a checkpoint can write now.
+    pub(crate) fn begin_checkpoint(&mut self) -> Vec<(Offset, Bytes)> {
         let mut pages = Vec::new();
         let held_back = &self.held_back;
-        for (at, page) in self.logged.extract_if(.., |at, _| !held_back.contains(at)) {
+        for (at, page) in self.journaled.extract_if(.., |at, _| !held_back.contains(at)) {
             pages.push((at, page.bytes.clone()));
-            self.landing.insert(at, Landing { page, under_way: true });
+            self.checkpointing.insert(at, CheckpointingPage { page, in_flight: true });
         }
         pages
     }
 
-    /// The disk answered for the pages from `from` to `to`. Those that it had no room for wait for another time.
-    pub(crate) fn answered(&mut self, from: Offset, to: Offset, written: bool) {
+    /// Records the disk's reply for the pages in `from..to`. Pages that found no space wait for the
+    /// next checkpoint.
+    pub(crate) fn write_finished(&mut self, from: Offset, to: Offset, written: bool) {
         if written {
-            self.landing.range_mut(from..to).for_each(|(_, landing)| landing.under_way = false);
+            self.checkpointing
+                .range_mut(from..to)
+                .for_each(|(_, checkpointing)| checkpointing.in_flight = false);
             return;
         }
-        for (at, landing) in self.landing.extract_if(from..to, |_, _| true) {
-            self.logged.entry(at).or_insert(landing.page);
+        for (at, checkpointing) in self.checkpointing.extract_if(from..to, |_, _| true) {
+            self.journaled.entry(at).or_insert(checkpointing.page);
         }
     }
 
-    /// What was written is flushed.
-    pub(crate) fn landed(&mut self) {
-        self.landing.clear();
+    /// Records that the checkpoint's writes are flushed.
+    pub(crate) fn finish_checkpoint(&mut self) {
+        self.checkpointing.clear();
     }
 
-    /// The first record that is still needed.
-    pub(crate) fn first(&self) -> Option<Lsn> {
-        self.logged.values().map(|page| page.lsn).min()
+    /// The start of the oldest record that is still needed.
+    pub(crate) fn first_lsn(&self) -> Option<Lsn> {
+        self.journaled.values().map(|page| page.lsn).min()
     }
 
-    /// The log begins at `tail` now: what was before it does not count any more.
+    /// Records that the journal now starts at `tail`, so earlier records are never replayed.
     pub(crate) fn trimmed(&mut self, tail: Lsn) {
-        self.live.retain(|_, lsn| *lsn >= tail);
+        self.replayable.retain(|_, lsn| *lsn >= tail);
     }
 
-    /// Whether the log has pages under `span` that are not in place.
-    pub(crate) fn is_away(&self, span: Span) -> bool {
-        self.logged.values().any(|page| span.contains(page.lock))
-            || self.landing.values().any(|landing| span.contains(landing.page.lock))
+    /// Whether the journal has pages under `span` that are not checkpointed.
+    pub(crate) fn needs_checkpoint(&self, span: Span) -> bool {
+        self.journaled.values().any(|page| span.contains(page.lock))
+            || self
+                .checkpointing
+                .values()
+                .any(|checkpointing| span.contains(checkpointing.page.lock))
     }
 
-    /// Whether something is to be written in place.
-    pub(crate) fn is_waiting(&self) -> bool {
-        !self.logged.is_empty()
+    /// Whether any page awaits the next checkpoint.
+    pub(crate) fn has_journaled(&self) -> bool {
+        !self.journaled.is_empty()
     }
 
-    /// Bytes of memory, at most.
+    /// An upper bound on the bytes of memory.
     pub(crate) fn bytes(&self) -> u64 {
-        (self.next.len() + self.logged.len() + self.landing.len()) as u64 * PAGE
+        (self.pending.len() + self.journaled.len() + self.checkpointing.len()) as u64 * PAGE
     }
 
     fn is_empty(&self) -> bool {
-        self.next.is_empty()
-            && self.logged.is_empty()
-            && self.landing.is_empty()
-            && self.live.is_empty()
+        self.pending.is_empty()
+            && self.journaled.is_empty()
+            && self.checkpointing.is_empty()
+            && self.replayable.is_empty()
     }
 }
 
@@ -205,57 +220,63 @@ mod tests {
         pages.put(at, InodeNo::ROOT.lock(), Bytes::from_static(bytes));
     }
 
-    fn log(pages: &mut InlinePages, lsn: u64) -> Vec<(Offset, Option<Bytes>)> {
-        let said = pages.log(Lsn(lsn), |_| Some(Grant(1)));
-        let told = |inline: Inline| match inline {
+    fn take_entries(pages: &mut InlinePages, lsn: u64) -> Vec<(Offset, Option<Bytes>)> {
+        let entries = pages.take_entries(Lsn(lsn), |_| Some(Grant(1)));
+        let summarize = |inline: Inline| match inline {
             Inline::Bytes { at, bytes, .. } => (at, Some(bytes)),
             Inline::Cancel(at) => (at, None),
         };
-        said.into_iter().map(told).collect()
+        entries.into_iter().map(summarize).collect()
     }
 
     #[test]
-    fn a_page_that_was_written_in_place_is_cancelled_once_and_only_if_the_log_has_it() {
+    fn overwritten_page_is_cancelled_once() {
         let mut pages = InlinePages::default();
         put(&mut pages, ONE, b"old");
-        assert_eq!(log(&mut pages, 10), [(ONE, Some(Bytes::from_static(b"old")))]);
+        assert_eq!(take_entries(&mut pages, 10), [(ONE, Some(Bytes::from_static(b"old")))]);
         put(&mut pages, TWO, b"never logged");
         pages.supersede(ONE, END);
         assert_eq!(pages.get(ONE), None);
-        assert_eq!(log(&mut pages, 20), [(ONE, None)]);
-        assert_eq!(log(&mut pages, 30), []);
-        assert!(!pages.is_waiting() && pages.is_empty());
+        assert_eq!(take_entries(&mut pages, 20), [(ONE, None)]);
+        assert_eq!(take_entries(&mut pages, 30), []);
+        assert!(!pages.has_journaled() && pages.is_empty());
     }
 
     #[test]
-    fn what_the_log_has_still_counts_after_it_landed_until_the_log_is_cut() {
+    fn page_is_replayable_until_trim() {
         let mut pages = InlinePages::default();
         put(&mut pages, ONE, b"1");
         put(&mut pages, TWO, b"2");
-        log(&mut pages, 10);
-        assert_eq!(pages.land().len(), 2);
-        pages.answered(ONE, END, true);
-        pages.landed();
+        take_entries(&mut pages, 10);
+        assert_eq!(pages.begin_checkpoint().len(), 2);
+        pages.write_finished(ONE, END, true);
+        pages.finish_checkpoint();
         pages.supersede(ONE, TWO);
-        assert_eq!(log(&mut pages, 20), [(ONE, None)]);
+        assert_eq!(take_entries(&mut pages, 20), [(ONE, None)]);
         pages.trimmed(Lsn(11));
         pages.supersede(ONE, END);
-        assert_eq!(log(&mut pages, 30), []);
+        assert_eq!(take_entries(&mut pages, 30), []);
     }
 
     #[test]
-    fn a_page_stays_in_the_log_while_somebody_writes_to_its_place_and_when_there_is_no_room() {
+    fn held_back_or_refused_page_stays() {
         let mut pages = InlinePages::default();
         put(&mut pages, ONE, b"1");
-        log(&mut pages, 10);
-        assert!(pages.hold_back(&[(ONE, PAGE)]) && pages.land().is_empty());
-        pages.let_go(ONE, TWO);
-        assert_eq!((pages.first(), pages.land().len()), (Some(Lsn(10)), 1));
+        take_entries(&mut pages, 10);
+        assert!(pages.hold_back(&[(ONE, PAGE)]) && pages.begin_checkpoint().is_empty());
+        pages.release(ONE, TWO);
+        assert_eq!((pages.first_lsn(), pages.begin_checkpoint().len()), (Some(Lsn(10)), 1));
         assert!(!pages.hold_back(&[(ONE, PAGE)]) && pages.hold_back(&[(TWO, PAGE)]));
         put(&mut pages, ONE, b"newer");
-        pages.answered(ONE, TWO, false);
-        pages.landed();
-        assert!(pages.hold_back(&[(ONE, PAGE)]) && pages.is_away(Span::one(InodeNo::ROOT.lock())));
-        assert_eq!((pages.first(), pages.get(ONE)), (Some(Lsn(10)), Some(&Bytes::from("newer"))));
+        pages.write_finished(ONE, TWO, false);
+        pages.finish_checkpoint();
+        assert!(
+            pages.hold_back(&[(ONE, PAGE)])
+                && pages.needs_checkpoint(Span::one(InodeNo::ROOT.lock()))
+        );
+        assert_eq!(
+            (pages.first_lsn(), pages.get(ONE)),
+            (Some(Lsn(10)), Some(&Bytes::from("newer")))
+        );
     }
 }

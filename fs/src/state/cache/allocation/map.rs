@@ -1,4 +1,4 @@
-//! The allocation map of a sparse file: the ranges of pages that hold data. Pure.
+//! The allocation map of a sparse file: the ranges of pages that hold data.
 //!
 //! On disk the map is an unordered array of 8-byte entries: the first and the last page of a
 //! range, each a little-endian `u32`. A new entry goes to the end, and the last entry replaces a

@@ -1,0 +1,161 @@
+//! Checkpoint: writes committed blocks and inline pages to their final addresses, flushes them, and
+//! trims the journal.
+
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use blockstore::{Durability, Offset};
+use bytes::Bytes;
+use futures_util::{
+    TryStreamExt,
+    future::{select, try_join},
+    stream,
+};
+use tokio::sync::oneshot;
+
+use crate::{
+    bug::{self, Bug},
+    disk::{
+        MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull,
+        coalesce::{DiskWrite, coalesce_blocks, coalesce_pages},
+    },
+    error::Error,
+    fs::Fs,
+    journal::{
+        Trim,
+        ring::{Journal, RING_BYTES},
+    },
+    state::journal::CheckpointBatch,
+};
+
+/// The most writes of a checkpoint that are made durable one by one instead of by a flush.
+const MAX_DURABLE_WRITES: usize = 8;
+/// With [`Trim::IfWorthwhile`], a journal with fewer bytes in use is not trimmed.
+const MIN_TRIM_BYTES: u64 = RING_BYTES / 16;
+
+impl Fs {
+    /// Waits until everything that was committed before the call is checkpointed.
+    pub(crate) async fn checkpoint(&self, trim: Trim) -> Result<(), Error> {
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        // A task that holds back inline pages waits only for the disk, so this cannot deadlock.
+        self.wait_until(|state| !state.journal.inline().has_held_back()).await?;
+        let (sender, receiver) = oneshot::channel();
+        self.world.spawn("checkpoint", async move {
+            let _ = sender.send(fs.run_checkpoint(trim).await);
+        });
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Commits and checkpoints all metadata. Returns as soon as metadata fits its memory limit.
+    pub(crate) async fn reduce_dirty_metadata(&self) -> Result<(), Error> {
+        let flushed = pin!(async {
+            self.commit_journal().await?;
+            self.checkpoint(Trim::IfWorthwhile).await
+        });
+        let fits =
+            pin!(self.wait_until(|state| !state.exceeds_metadata_limit(self.config.cache_bytes)));
+        select(fits, flushed).await.factor_first().0
+    }
+
+    /// Runs one checkpoint in the calling task, which must not be cancelled.
+    pub(crate) async fn run_checkpoint(&self, trim: Trim) -> Result<(), Error> {
+        let Some(journal) = self.journal.get() else { return Ok(()) };
+        let _guard = self.mutexes.checkpoint.lock().await;
+        let batch = {
+            let _no_commit = self.mutexes.commit.lock().await;
+            self.state.lock().journal.begin_checkpoint()
+        };
+        // Trim even if there is nothing to write, because the last trim may have failed.
+        let Some(CheckpointBatch { blocks, pages }) = batch else {
+            return self.trim(journal).await;
+        };
+        let writes = coalesce_blocks(blocks);
+        // Durable writes save the flush request, but each is a separate sync on every server.
+        // Several are worthwhile only when a flush would also wait for file data.
+        let limit = if self.state.lock().writeback.is_idle() { 1 } else { MAX_DURABLE_WRITES };
+        let is_small = writes.len() + pages.len() <= limit && !bug::is_enabled(Bug::TrimEarly);
+        let durability = if is_small { Durability::Now } else { Durability::Later };
+        try_join(self.write_blocks(writes, durability), self.write_inline_pages(pages, durability))
+            .await?;
+        if !is_small && !bug::is_enabled(Bug::TrimEarly) {
+            self.retry_io(|| self.disk.flush()).await?;
+        }
+        self.state.lock().journal.finish_checkpoint();
+        self.signals.state_changed.notify_waiters();
+        match trim {
+            Trim::IfWorthwhile if journal.used() < MIN_TRIM_BYTES => Ok(()),
+            Trim::Now | Trim::IfWorthwhile => self.trim(journal).await,
+        }
+    }
+
+    async fn write_blocks(
+        &self,
+        writes: Vec<DiskWrite>,
+        durability: Durability,
+    ) -> Result<(), Error> {
+        stream::iter(writes.into_iter().map(Ok))
+            .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |(at, data)| async move {
+                self.retry_io_with(WhenFull::Wait, || self.write_in_place(at, &data, durability))
+                    .await
+            })
+            .await
+    }
+
+    /// Pages for which the disk has no space stay in the journal.
+    async fn write_inline_pages(
+        &self,
+        pages: Vec<(Offset, Bytes)>,
+        durability: Durability,
+    ) -> Result<(), Error> {
+        let is_full = &AtomicBool::new(false);
+        stream::iter(coalesce_pages(&pages, &BTreeMap::new()).into_iter().map(Ok::<_, Error>))
+            .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |(at, data)| async move {
+                let end = Offset(at.0 + data.iter().map(Bytes::len).sum::<usize>() as u64);
+                let result = self.retry_io(|| self.write_in_place(at, &data, durability)).await;
+                let no_space = result.as_ref().is_err_and(Error::is_no_space);
+                self.state.lock().journal.inline_write_finished(at, end, !no_space);
+                self.signals.state_changed.notify_waiters();
+                is_full.fetch_or(no_space, Ordering::Relaxed);
+                if no_space { Ok(()) } else { result }
+            })
+            .await?;
+        if is_full.load(Ordering::Relaxed) {
+            self.note_disk_full();
+            self.world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// On a full disk, repeats the write as a durable one, which may use the servers' reserve. The
+    /// journal would otherwise fill up, and without a journal no file can be deleted.
+    async fn write_in_place(
+        &self,
+        at: Offset,
+        data: &[Bytes],
+        durability: Durability,
+    ) -> Result<(), blockstore::Error> {
+        match self.disk.write(at, data.to_vec(), durability).await {
+            Err(blockstore::Error::NoSpace) if durability == Durability::Later => {
+                self.disk.write(at, data.to_vec(), Durability::Now).await
+            }
+            result => result,
+        }
+    }
+
+    /// Drops the records whose changes are all checkpointed.
+    async fn trim(&self, journal: &Journal) -> Result<(), Error> {
+        let tail = self.state.lock().journal.trim_point(journal.committed());
+        match journal.trim(tail).await {
+            Ok(()) => {
+                self.state.lock().journal.trimmed(tail);
+                Ok(())
+            }
+            // The next trim writes the header again.
+            Err(error) if error.is_transient() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

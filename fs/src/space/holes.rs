@@ -1,0 +1,87 @@
+//! Updates the allocation maps of sparse files within transactions. `state::cache::allocation`
+//! describes the representation.
+
+use blockstore::Offset;
+
+use crate::{
+    fs::Fs,
+    layout::geometry::{ALLOCATION_MAP_BYTES, InodeNo},
+    state::cache::{
+        allocation::{Edit, map_entries},
+        entry::CachedInode,
+    },
+    txn::{MAX_UNCOMMITTED_BYTES, Need, Stop, Tx},
+};
+
+/// Map pages may fill the next journal record up to this size. The margin above
+/// [`MAX_UNCOMMITTED_BYTES`] lets small maps in without a wait, and leaves room for the changes
+/// that cannot wait.
+const MAX_RECORD_WITH_MAPS: u64 = MAX_UNCOMMITTED_BYTES + (256 << 10);
+
+impl Tx<'_> {
+    /// Stops the attempt until the allocation map of `ino`, if there is one, is in memory.
+    pub(crate) fn need_allocation_map(&self, ino: InodeNo) -> Result<(), Stop> {
+        let is_missing = self.state.cache.inode(ino).is_some_and(CachedInode::lacks_allocation_map);
+        if is_missing { Err(Need::Data(ino, 0, 0).into()) } else { Ok(()) }
+    }
+
+    /// Stops the attempt until the next journal record has space for the map pages of `edit`.
+    pub(crate) fn need_journal_space(&self, ino: InodeNo, edit: &Edit<'_>) -> Result<(), Stop> {
+        if self.has_journal_space(ino, edit) { Ok(()) } else { Err(Need::Commit.into()) }
+    }
+
+    fn has_journal_space(&self, ino: InodeNo, edit: &Edit<'_>) -> bool {
+        let bytes = self.state.cache.inode(ino).map_or(0, |cached| cached.map_journal_bytes(edit));
+        bytes == 0 || self.state.journal.uncommitted_bytes() + bytes <= MAX_RECORD_WITH_MAPS
+    }
+
+    /// Records `edit` in the inode and the map of a file whose size on disk becomes `size`.
+    ///
+    /// The change takes effect at once, so call this when the attempt can no longer stop, and
+    /// before the cached inode gets the new size. Without [`Self::need_allocation_map`] and
+    /// [`Self::need_journal_space`] the file's holes may become unknown, which loses no data.
+    pub(crate) fn edit_allocation(
+        &mut self,
+        ino: InodeNo,
+        edit: &Edit<'_>,
+        size: u64,
+    ) -> Result<(), Stop> {
+        self.inode_mut(ino)?;
+        let may_use_map = self.has_journal_space(ino, edit);
+        let cached = self.state.cache.inode(ino).ok_or(Need::Inode(ino))?;
+        let only_grows = matches!(edit, Edit::Write { ranges: [], .. });
+        if only_grows && map_entries(&cached.inode).is_some() {
+            return Ok(());
+        }
+        for (offset, bytes) in self.state.cache.edit_allocation(ino, edit, size, may_use_map) {
+            let at = Offset(ino.allocation_map().0 + offset);
+            self.state.journal.put_inline(at, ino.lock(), bytes);
+        }
+        // A changed inode needs no more space in the record, so `inode_mut` cannot stop now.
+        self.state.inode_changed(ino);
+        let edited = &self.state.cache[ino].inode;
+        let (blocks, word) = (edited.blocks, edited.allocation());
+        let inode = self.inode_mut(ino)?;
+        inode.blocks = blocks;
+        inode.set_allocation(word);
+        Ok(())
+    }
+}
+
+impl Fs {
+    /// The map areas to discard for files that lose extents. Each file comes with a flag that says
+    /// whether its inode is freed too.
+    pub(super) fn unused_allocation_maps(
+        &self,
+        files: impl Iterator<Item = (InodeNo, bool)>,
+    ) -> Vec<(Offset, u64)> {
+        let state = self.state.lock();
+        let unused = files.filter(|(ino, is_freed)| {
+            state.cache.inode(*ino).is_some_and(|cached| {
+                cached.has_written_map_pages()
+                    && (*is_freed || map_entries(&cached.inode).is_none())
+            })
+        });
+        unused.map(|(ino, _)| (ino.allocation_map(), ALLOCATION_MAP_BYTES)).collect()
+    }
+}

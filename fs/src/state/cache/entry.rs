@@ -1,0 +1,167 @@
+//! The entries of the cache: inodes and metadata pages.
+
+use std::ops::Range;
+
+use blockstore::{Offset, PAGE};
+use lockservice::Name;
+
+use crate::{
+    error::Error,
+    layout::{
+        bitmap::Bitmap,
+        dirpage::DirPage,
+        geometry::Use,
+        inode::{FileType, InodeBlock},
+        text::TextPage,
+        version::Version,
+    },
+    state::cache::file_pages::{FilePages, disk_ranges, on_disk},
+};
+
+/// A cached inode with its file pages.
+pub(crate) struct CachedInode {
+    /// The inode as it may be journaled: a file's extents and size cover only flushed data.
+    pub inode: InodeBlock,
+    /// The file size that applications see, dirty data included.
+    pub size: u64,
+    pub data: FilePages,
+    /// The inode has changed since the last journal record. Maintained by `JournalState`.
+    pub changed: bool,
+    /// A write-back, hole punch or reclaim is in flight, so the extents and the size must not
+    /// shrink. Maintained by `Writeback`.
+    pub busy: bool,
+    /// The extents may hold stale bytes past the end of the file, which must be discarded before
+    /// the file grows.
+    pub stale_past_eof: bool,
+    /// Pages that are being discarded. They read as zeros whatever the disk still holds.
+    pub discarding: Range<u64>,
+    /// The file's key in the write-back queue, if it is queued.
+    pub(in crate::state) queue_key: Option<u64>,
+    /// The reference bit for CLOCK eviction.
+    pub referenced: bool,
+    /// Changes whenever the file's data on disk may change. A load that began in an earlier epoch
+    /// discards its result.
+    pub disk_epoch: u64,
+    /// A write-back error that has not been reported yet.
+    pub error: Option<Error>,
+    /// The last write-back failed for lack of space. Reporting the error does not reset this.
+    pub hit_enospc: bool,
+    /// The number of cached metadata pages of this inode. They are evicted before the inode.
+    pub(super) metadata_pages: u32,
+}
+
+impl CachedInode {
+    pub(super) fn new(inode: InodeBlock, is_new: bool, disk_epoch: u64) -> Self {
+        Self {
+            size: inode.size,
+            stale_past_eof: !is_new && inode.runs().next().is_some(),
+            inode,
+            data: FilePages::default(),
+            changed: false,
+            busy: false,
+            discarding: 0..0,
+            queue_key: None,
+            referenced: true,
+            disk_epoch,
+            error: None,
+            hit_enospc: false,
+            metadata_pages: 0,
+        }
+    }
+
+    pub(crate) fn is_regular(&self) -> bool {
+        self.inode.file_type() == Some(FileType::Regular)
+    }
+
+    /// Whether the disk may hold data for `page`.
+    pub(crate) fn on_disk(&self, page: u64) -> bool {
+        !self.discarding.contains(&page) && on_disk(&self.inode, page) && self.may_have_data(page)
+    }
+
+    /// Whether `page` must be loaded before it can be read.
+    pub(crate) fn is_missing(&self, page: u64) -> bool {
+        !self.data.has(page) && self.on_disk(page)
+    }
+
+    /// Whether the file has dirty pages, or a size that its inode does not record yet.
+    pub(crate) fn needs_write_back(&self) -> bool {
+        self.data.dirty_bytes() > 0 || (self.is_regular() && self.size != self.inode.size)
+    }
+
+    /// The disk ranges to discard before write-back extends the file over stale bytes. There are
+    /// none if dirty pages overwrite the whole extension, as they do after appends.
+    pub(crate) fn stale_ranges(&self) -> Vec<(Offset, u64)> {
+        let grows = self.stale_past_eof && self.size > self.inode.size;
+        let old_end = self.inode.size.next_multiple_of(PAGE);
+        let is_dirty = |page| self.data.get(page).is_some_and(|page| page.dirty.is_some());
+        if !grows || (old_end / PAGE..self.size.div_ceil(PAGE)).all(is_dirty) {
+            return Vec::new();
+        }
+        disk_ranges(&self.inode, old_end, u64::MAX)
+    }
+
+    /// The address ranges of the inode's metadata pages.
+    pub(super) fn metadata_ranges(&self) -> Vec<Range<Offset>> {
+        self.inode
+            .runs()
+            .map(|(_, extent)| extent)
+            .chain(self.inode.xattr_runs())
+            .filter(|extent| extent.use_() == Use::Metadata)
+            .map(|extent| extent.address()..Offset(extent.address().0 + extent.bytes()))
+            .collect()
+    }
+}
+
+/// The decoded content of a metadata page.
+#[derive(Clone)]
+pub(crate) enum Content {
+    Directory(DirPage),
+    Bitmap(Bitmap),
+    /// A long symlink target, or extended attributes.
+    Text(TextPage),
+}
+
+impl Content {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Directory(page) => page.bytes(),
+            Self::Bitmap(bitmap) => bitmap.bytes(),
+            Self::Text(page) => page.bytes(),
+        }
+    }
+
+    /// Whether this is a bitmap that was never journaled and has no bit set.
+    pub(crate) fn is_blank(&self) -> bool {
+        matches!(self, Self::Bitmap(bitmap) if bitmap.is_blank())
+    }
+
+    pub(crate) fn set_version(&mut self, version: Version) {
+        match self {
+            Self::Directory(page) => page.set_version(version),
+            Self::Bitmap(bitmap) => bitmap.set_version(version),
+            Self::Text(page) => page.set_version(version),
+        }
+    }
+}
+
+/// A cached metadata page. `JournalState` maintains `base`, `changed` and `record_bytes`.
+pub(crate) struct CachedPage {
+    pub content: Content,
+    /// The lock that protects the page.
+    pub lock: Name,
+    /// The content as last journaled, if the page has changed since. Without it, the next record
+    /// holds the whole page instead of a delta.
+    pub(in crate::state) base: Option<Content>,
+    /// The page has changed since the last journal record.
+    pub(in crate::state) changed: bool,
+    /// An upper bound on the bytes that the change takes in the next record.
+    pub(in crate::state) record_bytes: u64,
+    /// The reference bit for CLOCK eviction.
+    pub referenced: bool,
+}
+
+impl CachedPage {
+    pub(super) const fn new(content: Content, lock: Name) -> Self {
+        Self { content, lock, base: None, changed: false, record_bytes: 0, referenced: true }
+    }
+}

@@ -1,0 +1,152 @@
+//! What the kernel holds of a mount: inode references, open handles and writable mappings.
+
+use std::{collections::BTreeMap, ops::RangeBounds};
+
+use lockservice::Span;
+
+use crate::{error::Error, layout::geometry::InodeNo, span::inodes_in};
+
+/// An inode that is open on this mount.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct OpenFile {
+    handles: u32,
+    /// Distinguishes the file from others that reuse its inode number.
+    generation: u32,
+}
+
+/// The kernel's references to inodes. They outlive the inode's lock, its cache entry, and even the
+/// session.
+///
+/// Invariants: no count is zero, and only open files have an entry in `errors`.
+#[derive(Default)]
+pub(crate) struct OpenFiles {
+    /// FUSE lookup counts.
+    lookups: BTreeMap<InodeNo, u64>,
+    open: BTreeMap<InodeNo, OpenFile>,
+    /// The number of opens of each file that allow a shared writable mapping.
+    mapped: BTreeMap<InodeNo, u32>,
+    /// Unreported write-back errors of files that have left the cache.
+    errors: BTreeMap<InodeNo, Error>,
+}
+
+impl OpenFiles {
+    pub(crate) fn add_lookup(&mut self, ino: InodeNo) {
+        *self.lookups.entry(ino).or_default() += 1;
+    }
+
+    /// Drops `count` references, as `FUSE_FORGET` does.
+    pub(crate) fn forget(&mut self, ino: InodeNo, count: u64) {
+        if let Some(remaining) = self.lookups.get_mut(&ino) {
+            *remaining = remaining.saturating_sub(count);
+            if *remaining == 0 {
+                self.lookups.remove(&ino);
+            }
+        }
+    }
+
+    /// The inodes under `span` that the kernel references. It always references the root.
+    pub(crate) fn referenced_in(&self, span: Span) -> impl Iterator<Item = InodeNo> {
+        let looked_up = inodes_in(span).into_iter().flat_map(|range| self.lookups.range(range));
+        let root = span.contains(InodeNo::ROOT.lock()).then_some(InodeNo::ROOT);
+        looked_up.map(|(ino, _)| *ino).chain(root)
+    }
+
+    pub(crate) fn open(&mut self, ino: InodeNo, generation: u32) {
+        let file = self.open.entry(ino).or_default();
+        *file = OpenFile { handles: file.handles + 1, generation };
+    }
+
+    /// Closes one handle. Returns whether it was the last.
+    pub(crate) fn close(&mut self, ino: InodeNo) -> bool {
+        let Some(file) = self.open.get_mut(&ino) else { return false };
+        file.handles -= 1;
+        if file.handles > 0 {
+            return false;
+        }
+        self.open.remove(&ino);
+        self.errors.remove(&ino);
+        true
+    }
+
+    /// Closes all handles, at unmount.
+    pub(crate) fn close_all(&mut self) {
+        self.open.clear();
+    }
+
+    pub(crate) fn is_open(&self, ino: InodeNo) -> bool {
+        self.open.contains_key(&ino)
+    }
+
+    pub(crate) fn open_in(
+        &self,
+        range: impl RangeBounds<InodeNo>,
+    ) -> impl DoubleEndedIterator<Item = InodeNo> {
+        self.open.range(range).map(|(ino, _)| *ino)
+    }
+
+    pub(crate) fn any_open_in(&self, span: Span) -> bool {
+        inodes_in(span).is_some_and(|range| self.open.range(range).next().is_some())
+    }
+
+    /// The open files with their generations.
+    pub(crate) fn generations(&self) -> impl Iterator<Item = (InodeNo, u32)> {
+        self.open.iter().map(|(ino, file)| (*ino, file.generation))
+    }
+
+    pub(crate) fn add_mapping(&mut self, ino: InodeNo) {
+        *self.mapped.entry(ino).or_default() += 1;
+    }
+
+    pub(crate) fn remove_mapping(&mut self, ino: InodeNo) {
+        if let Some(remaining) = self.mapped.get_mut(&ino) {
+            *remaining -= 1;
+            if *remaining == 0 {
+                self.mapped.remove(&ino);
+            }
+        }
+    }
+
+    /// Whether `ino` may be mapped for writing.
+    pub(crate) fn is_mapped(&self, ino: InodeNo) -> bool {
+        self.mapped.contains_key(&ino)
+    }
+
+    pub(crate) fn any_mapped_in(&self, span: Span) -> bool {
+        inodes_in(span).is_some_and(|range| self.mapped.range(range).next().is_some())
+    }
+
+    /// Keeps the write-back error of a file that leaves the cache, if the file is open.
+    pub(super) fn keep_error(&mut self, ino: InodeNo, error: Error) {
+        if self.is_open(ino) {
+            self.errors.insert(ino, error);
+        }
+    }
+
+    pub(crate) fn take_error(&mut self, ino: InodeNo) -> Option<Error> {
+        self.errors.remove(&ino)
+    }
+
+    pub(super) fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    pub(super) fn without_errors(self) -> Self {
+        Self { errors: BTreeMap::new(), ..self }
+    }
+
+    /// Copies the counts of the `previous` session, whose files were each reopened once in this
+    /// one. Returns the files that were closed in the meantime; the caller must close them here.
+    pub(crate) fn inherit(&mut self, previous: &Self) -> Vec<InodeNo> {
+        self.lookups.clone_from(&previous.lookups);
+        let mapped = previous.mapped.iter().filter(|(ino, _)| previous.is_open(**ino));
+        self.mapped = mapped.map(|(ino, count)| (*ino, *count)).collect();
+        let mut closed = Vec::new();
+        for (ino, file) in &mut self.open {
+            match previous.open.get(ino) {
+                Some(still_open) => file.handles = still_open.handles,
+                None => closed.push(*ino),
+            }
+        }
+        closed
+    }
+}

@@ -1,0 +1,96 @@
+//! Detects runs of cache and lock misses, and sizes the prefetch window for them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use world::Time;
+
+use crate::layout::geometry::InodeNo;
+
+/// The most inodes that are prefetched after one miss.
+pub(crate) const MAX_PREFETCH_INODES: usize = 1024;
+/// A pause of this length between misses resets the window.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One tracker for each kind of miss.
+#[derive(Default)]
+pub(crate) struct Prefetch {
+    /// Missing locks of inodes that were found in a directory.
+    pub entry_locks: MissTracker,
+    /// Missing locks of open files.
+    pub open_file_locks: MissTracker,
+    /// Inodes and directory pages that were not cached.
+    pub metadata: MissTracker,
+    /// Small files whose data was not cached.
+    pub small_files: MissTracker,
+}
+
+/// The inodes with a recent miss.
+#[derive(Default)]
+pub(crate) struct MissTracker {
+    missed: BTreeSet<InodeNo>,
+    last_miss: Option<Time>,
+}
+
+impl MissTracker {
+    /// Resets the window after a revocation. When several mounts are active, prefetching would take
+    /// locks that the others need.
+    pub(crate) fn reset(&mut self) {
+        self.missed.clear();
+    }
+
+    /// Records a miss and returns the number of inodes to fetch, which doubles with each new inode.
+    /// A repeated miss returns 1: that inode is shared with another mount, which says nothing about
+    /// its neighbours.
+    pub(crate) fn record(&mut self, ino: InodeNo, now: Time) -> usize {
+        self.expire(now);
+        self.insert(ino, self.missed.len())
+    }
+
+    /// As [`Self::record`], but counts only earlier misses within `distance` of `ino`. Several
+    /// processes may be walking different parts of a tree.
+    pub(crate) fn record_nearby(&mut self, ino: InodeNo, distance: u64, now: Time) -> usize {
+        self.expire(now);
+        let nearby = InodeNo(ino.0.saturating_sub(distance))..InodeNo(ino.0 + distance);
+        self.insert(ino, self.missed.range(nearby).count())
+    }
+
+    fn expire(&mut self, now: Time) {
+        let was_idle = self.last_miss.is_none_or(|last| now.since(last) >= IDLE_TIMEOUT);
+        if was_idle || self.missed.len() == MAX_PREFETCH_INODES {
+            self.missed.clear();
+        }
+        self.last_miss = Some(now);
+    }
+
+    fn insert(&mut self, ino: InodeNo, earlier_misses: usize) -> usize {
+        let doublings = earlier_misses.min(MAX_PREFETCH_INODES.ilog2() as usize);
+        if self.missed.insert(ino) { 1 << doublings } else { 1 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn window_doubles_for_each_new_inode() {
+        let mut misses = MissTracker::default();
+        let at = |ms| Time::ZERO + Duration::from_millis(ms);
+        let windows: Vec<usize> = (0..13).map(|i| misses.record(InodeNo(i), at(i * 900))).collect();
+        assert_eq!(windows[..5], [1, 2, 4, 8, 16]);
+        assert_eq!(windows[10..], [MAX_PREFETCH_INODES; 3]);
+        assert_eq!(misses.record(InodeNo(7), at(12 * 900)), 1);
+        assert_eq!(misses.record(InodeNo(13), at(12 * 900)), MAX_PREFETCH_INODES);
+        assert_eq!(misses.record(InodeNo(14), at(12 * 900 + 1000)), 1);
+    }
+
+    #[test]
+    fn only_nearby_misses_count_until_reset() {
+        let mut misses = MissTracker::default();
+        let mut read = |ino| misses.record_nearby(InodeNo(ino), 64, Time::ZERO);
+        assert_eq!([read(1000), read(1050), read(1030)], [1, 2, 4]);
+        assert_eq!([read(9000), read(1001), read(9001)], [1, 8, 2], "two concurrent readers");
+        misses.reset();
+        assert_eq!(misses.record_nearby(InodeNo(1002), 64, Time::ZERO), 1);
+    }
+}

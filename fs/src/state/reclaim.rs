@@ -1,0 +1,113 @@
+//! The queues of deleted and truncated files whose space is to be freed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockservice::{Name, Span};
+use world::Time;
+
+use crate::layout::geometry::InodeNo;
+
+/// The work of the reaper.
+///
+/// The queues are hints: the reaper checks each inode again under its lock. The orphan bitmaps are
+/// the durable record of deleted inodes, so losing the queues leaks nothing.
+#[derive(Default)]
+pub(crate) struct Reclaim {
+    /// Inodes without a name that are not open on this mount.
+    orphans: BTreeSet<InodeNo>,
+    /// Inodes without a name that are open on this mount. The last close makes them orphans.
+    open_unlinked: BTreeSet<InodeNo>,
+    /// Orphans that are open on another mount, each with the time of the next check.
+    deferred: BTreeMap<InodeNo, Time>,
+    /// Files with extents past their end.
+    truncated: BTreeSet<InodeNo>,
+    /// The locks of the bitmaps that the running batch will change. A revocation of one waits,
+    /// because the batch must finish under the locks with which it began.
+    freeing: BTreeSet<Name>,
+}
+
+impl Reclaim {
+    /// Records that `ino` has no name. `is_open` refers to this mount.
+    pub(crate) fn add_unlinked(&mut self, ino: InodeNo, is_open: bool) {
+        let queue = if is_open { &mut self.open_unlinked } else { &mut self.orphans };
+        queue.insert(ino);
+    }
+
+    pub(crate) fn add_truncated(&mut self, ino: InodeNo) {
+        self.truncated.insert(ino);
+    }
+
+    /// Records that an unnamed file got a name.
+    pub(crate) fn on_linked(&mut self, ino: InodeNo) {
+        self.open_unlinked.remove(&ino);
+        self.orphans.remove(&ino);
+        self.deferred.remove(&ino);
+    }
+
+    /// Records that the orphan `ino` is open on this mount again.
+    pub(crate) fn on_reopened(&mut self, ino: InodeNo) {
+        self.orphans.remove(&ino);
+        self.open_unlinked.insert(ino);
+    }
+
+    /// Records the last close of `ino`. Returns whether that made it an orphan.
+    pub(crate) fn on_last_close(&mut self, ino: InodeNo) -> bool {
+        let was_unlinked = self.open_unlinked.remove(&ino);
+        if was_unlinked {
+            self.orphans.insert(ino);
+        }
+        was_unlinked
+    }
+
+    /// Records that all files were closed.
+    pub(crate) fn on_close_all(&mut self) {
+        self.orphans.append(&mut self.open_unlinked);
+    }
+
+    pub(crate) fn is_orphan(&self, ino: InodeNo) -> bool {
+        self.orphans.contains(&ino)
+    }
+
+    pub(crate) fn has_orphans(&self) -> bool {
+        !self.orphans.is_empty()
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_orphans() || !self.truncated.is_empty()
+    }
+
+    /// Up to `max` queued inodes, orphans first. They stay queued.
+    pub(crate) fn batch(&self, max: usize) -> Vec<InodeNo> {
+        self.orphans.iter().chain(&self.truncated).take(max).copied().collect()
+    }
+
+    pub(crate) fn dequeue(&mut self, ino: InodeNo) {
+        self.orphans.remove(&ino);
+        self.truncated.remove(&ino);
+    }
+
+    /// Sets aside an orphan that another mount has open.
+    pub(crate) fn defer(&mut self, ino: InodeNo, until: Time) {
+        self.dequeue(ino);
+        self.deferred.insert(ino, until);
+    }
+
+    /// Queues the deferred orphans whose next check is due.
+    pub(crate) fn requeue_due(&mut self, now: Time) {
+        let due = self.deferred.extract_if(.., |_, until| *until <= now);
+        self.orphans.extend(due.map(|(ino, _)| ino));
+    }
+
+    pub(crate) fn begin_freeing(&mut self, bitmap_locks: BTreeSet<Name>) {
+        self.freeing = bitmap_locks;
+    }
+
+    pub(crate) fn end_freeing(&mut self) {
+        self.freeing.clear();
+    }
+
+    /// Whether the running batch will change a bitmap whose lock is in `span`.
+    pub(crate) fn is_freeing(&self, span: Span) -> bool {
+        self.freeing.range(span.start()..span.end()).next().is_some()
+    }
+}

@@ -1,0 +1,149 @@
+//! What a revocation asks of the state: what is dirty or in flight under a span of locks, and how
+//! to drop what the span protects.
+
+use std::collections::BTreeSet;
+
+use lockservice::{Mode, Name, Span};
+
+use crate::{
+    layout::geometry::InodeNo,
+    span::inodes_in,
+    state::{State, gates::GateId},
+};
+
+/// Revocations of this many dirty inodes within one tick indicate that another mount is scanning
+/// files that this mount wrote.
+const SCAN_THRESHOLD: usize = 16;
+
+/// Detects that another mount is scanning recently written files.
+#[derive(Default)]
+pub(crate) struct ScanDetector {
+    /// The inodes that needed flushing when they were revoked, since the last tick.
+    revoked: BTreeSet<InodeNo>,
+}
+
+impl ScanDetector {
+    pub(crate) fn tick(&mut self) {
+        self.revoked.clear();
+    }
+
+    /// Records a revocation of `span`. Returns `true`, at most once per tick, when it reaches
+    /// [`SCAN_THRESHOLD`].
+    fn record(&mut self, span: Span, needs_flush: impl Fn(InodeNo) -> bool) -> bool {
+        let Some(range) = inodes_in(span).filter(|_| self.revoked.len() < SCAN_THRESHOLD) else {
+            return false;
+        };
+        let inos = (range.start.0..range.end.0).take(SCAN_THRESHOLD).map(InodeNo);
+        self.revoked.extend(inos.filter(|ino| ino.is_valid() && needs_flush(*ino)));
+        self.revoked.len() >= SCAN_THRESHOLD
+    }
+}
+
+/// A revocation in progress, and the facts that decide its steps.
+pub(crate) struct Revocation {
+    /// The gate that keeps operations away from the span.
+    pub gate: GateId,
+    /// The mount is closing, so it has no kernel cache and no advisory locks to preserve.
+    pub is_closing: bool,
+    /// A file under the span may be mapped for writing.
+    pub has_mappings: bool,
+    /// This revocation revealed that another mount is scanning files that this mount wrote.
+    pub scan_detected: bool,
+}
+
+impl State {
+    /// Starts to revoke `span`, or to downgrade it to `keep`. Returns `None` if the mount has
+    /// stopped, in which case nothing is cached.
+    pub(crate) fn begin_revocation(
+        &mut self,
+        span: Span,
+        keep: Option<Mode>,
+    ) -> Option<Revocation> {
+        if self.status.is_stopped() {
+            return None;
+        }
+        self.counters.revocations += 1;
+        self.prefetch.entry_locks.reset();
+        if self.open_files.any_open_in(span) {
+            self.prefetch.open_file_locks.reset();
+        }
+        let scan_detected = self.scans.record(span, |ino| {
+            self.cache.inode(ino).is_some_and(|cached| cached.changed || cached.needs_write_back())
+                || self.journal.image(ino.address()).is_some()
+        });
+        Some(Revocation {
+            gate: self.gates.open(span, keep),
+            is_closing: self.status.is_closing(),
+            has_mappings: self.open_files.any_mapped_in(span),
+            scan_detected,
+        })
+    }
+
+    /// The files under `span` that need write-back.
+    pub(crate) fn dirty_in(&self, span: Span) -> Vec<InodeNo> {
+        self.writeback.files_in(&self.cache, span)
+    }
+
+    /// Whether write-back of a file under `span` has failed for lack of space.
+    pub(crate) fn hit_enospc_in(&self, span: Span) -> bool {
+        let hit_enospc = |ino| self.cache.inode(ino).is_some_and(|cached| cached.hit_enospc);
+        self.dirty_in(span).into_iter().any(hit_enospc)
+    }
+
+    /// Whether `span` has no busy inode, no reserved extent, and no bitmap that reclaim will change.
+    pub(crate) fn is_idle(&self, span: Span) -> bool {
+        let has_busy_inode = || {
+            inodes_in(span).is_some_and(|range| self.cache.inodes_in(range).any(|(_, it)| it.busy))
+        };
+        !self.reclaim.is_freeing(span)
+            && (self.writeback.is_idle() || !has_busy_inode())
+            && !self.allocator.has_reservations_in(span)
+    }
+
+    /// Whether a running mount has journaled changes under `span` that are not checkpointed.
+    pub(crate) fn needs_checkpoint(&self, span: Span) -> bool {
+        !self.status.is_stopped() && self.journal.needs_checkpoint(span)
+    }
+
+    /// Drops everything that is cached under `span`.
+    pub(crate) fn drop_span(&mut self, span: Span) {
+        if let Some(range) = inodes_in(span) {
+            let inos: Vec<InodeNo> = self.cache.inodes_in(range).map(|(ino, _)| ino).collect();
+            inos.into_iter().for_each(|ino| self.drop_inode(ino));
+        }
+        // The first lock of a segment protects its bitmaps.
+        let last = Name(span.end().0 - 1);
+        if span.contains(Name::new(last.kind(), last.segment(), 0)) {
+            self.cache.remove_bitmaps(span);
+            self.allocator.drop_segments(span);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::geometry::{SegmentNo, Use};
+
+    /// If the bitmap were released first, the freed inode's bits would stay set.
+    #[test]
+    fn reclaim_delays_bitmap_revocation() {
+        let lock = SegmentNo::new(3).unwrap().inode_map_lock();
+        let mut state = State::new();
+        assert!(state.is_idle(Span::one(lock)));
+        state.reclaim.begin_freeing([lock].into());
+        assert!(!state.is_idle(Span::one(lock)));
+        assert!(state.is_idle(Span::one(Name(lock.0 + 1))));
+    }
+
+    /// The segment's next owner could otherwise allocate an extent that is being written.
+    #[test]
+    fn reservation_pins_an_earlier_segment() {
+        let [old, new] = [3, 4].map(|number| SegmentNo::new(number).unwrap());
+        let mut state = State::new();
+        state.allocator.apply(vec![(old.run_map(Use::Data, 0), 7)], Vec::new());
+        state.allocator.use_space_segment(new);
+        assert!(!state.is_idle(Span::one(old.space_lock())));
+        assert!(state.is_idle(Span::one(new.space_lock())));
+    }
+}

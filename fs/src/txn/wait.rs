@@ -1,0 +1,98 @@
+//! The ways in which a call waits: for a condition on the state, under a fixed deadline, or under a
+//! deadline that write-back progress extends.
+
+use std::pin::pin;
+
+use world::Time;
+
+use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, state::State};
+
+/// While this guard lives, background write-back starts no new job for its files. Otherwise a file
+/// that is written continuously would be in another job before the waiter could run.
+pub(crate) struct WriteBackPause<'a> {
+    fs: &'a Fs,
+    inos: Vec<InodeNo>,
+}
+
+impl Drop for WriteBackPause<'_> {
+    fn drop(&mut self) {
+        let mut state = self.fs.state.lock();
+        for ino in &self.inos {
+            state.writeback.resume(*ino);
+        }
+        self.fs.balance_memory(&mut state);
+    }
+}
+
+impl Fs {
+    pub(crate) fn pause_write_back(&self, inos: &[InodeNo]) -> WriteBackPause<'_> {
+        let mut state = self.state.lock();
+        for ino in inos {
+            state.writeback.pause(*ino);
+        }
+        WriteBackPause { fs: self, inos: inos.to_vec() }
+    }
+
+    /// Waits until `condition` holds, or fails when the mount stops. The condition is checked after
+    /// each `state_changed` signal. There is no deadline: the caller must add one if it needs one.
+    pub(crate) async fn wait_until(
+        &self,
+        mut condition: impl FnMut(&mut State) -> bool + Send,
+    ) -> Result<(), Error> {
+        loop {
+            let mut notified = pin!(self.signals.state_changed.notified());
+            notified.as_mut().enable();
+            {
+                let mut state = self.state.lock();
+                if condition(&mut state) {
+                    return Ok(());
+                }
+                state.status.check()?;
+            }
+            notified.await;
+        }
+    }
+
+    /// The deadline of a call that starts to wait now.
+    pub(crate) fn new_deadline(&self) -> Time {
+        self.world.clock.now() + self.config.patience
+    }
+
+    /// Runs `work` until `deadline`. `waiting_for` goes into the timeout error.
+    pub(crate) async fn with_deadline<T>(
+        &self,
+        deadline: Time,
+        waiting_for: &'static str,
+        work: impl Future<Output = Result<T, Error>> + Send,
+    ) -> Result<T, Error> {
+        match self.world.until(deadline, work).await {
+            Ok(result) => result,
+            Err(world::Elapsed) => Err(Error::Late(waiting_for)),
+        }
+    }
+
+    /// As [`Fs::with_deadline`], for `work` that may wait for write-back: every advance of
+    /// write-back moves `deadline` to a full timeout later.
+    ///
+    /// The wait is still bounded. A flush covers all writes of the mount, so one write that is
+    /// stuck stops the progress of all.
+    pub(crate) async fn while_progressing<T>(
+        &self,
+        deadline: &mut Time,
+        waiting_for: &'static str,
+        work: impl Future<Output = Result<T, Error>> + Send,
+    ) -> Result<T, Error> {
+        let mut work = pin!(work);
+        loop {
+            let result = self.world.until(*deadline, &mut work).await;
+            let extended = self.last_write_back_progress().map(|at| at + self.config.patience);
+            let extended = extended.filter(|extended| *extended > *deadline);
+            *deadline = extended.unwrap_or(*deadline);
+            match result {
+                Ok(result) => return result,
+                Err(world::Elapsed) if extended.is_none() => return Err(Error::Late(waiting_for)),
+                Err(world::Elapsed) => {}
+            }
+        }
+    }
+}
