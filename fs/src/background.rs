@@ -45,8 +45,8 @@ impl Fs {
         self.spawn_loop("write-back retry", |s| &s.never, retry_interval, retry_write_back_task);
     }
 
-    /// Spawns a task that runs `work` whenever `signal` is sent or `interval` has passed. The second
-    /// argument of `work` is `true` after a signal.
+    /// Spawns a task that runs `work` whenever `signal` is sent or `interval` has passed. The
+    /// second argument of `work` is `true` after a signal.
     fn spawn_loop<F>(
         self: &Arc<Self>,
         name: &'static str,

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use lockservice::advisory::LockOwner as Claimant;
+
 use crate::{
-    Claim, Claimant, Claimed, CurrentSize, Entry, Error, Fs, InodeNo, MAX_IO_PAUSE, Patience,
-    Stats,
+    ByteRange, CurrentSize, Entry, Error, Fs, InodeNo, LockOutcome, LockOwner, LockRequest,
+    MAX_IO_PAUSE, Stats, WaitMode,
     journal::{Journal, Purpose},
     layout::record::Lsn,
 };
@@ -38,6 +41,22 @@ pub type SizeNow<'a> = CurrentSize<'a>;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `MAX_IO_PAUSE`")]
 pub const HELD_BACK: Duration = MAX_IO_PAUSE;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LockRequest`")]
+pub type Claim = LockRequest;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LockOutcome`")]
+pub type Claimed = LockOutcome;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `WaitMode`")]
+pub type Patience = WaitMode;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ByteRange`")]
+pub type Stretch = ByteRange;
 
 impl Fs {
     #[doc(hidden)]
@@ -81,16 +100,16 @@ impl Fs {
     #[deprecated(note = "renamed to `advisory_lock`")]
     pub async fn claim_lock(
         &self,
-        claim: Claim,
-        patience: Patience,
+        claim: LockRequest,
+        patience: WaitMode,
         back: impl Future<Output = ()> + Send,
-    ) -> Result<Claimed, Error> {
+    ) -> Result<LockOutcome, Error> {
         self.advisory_lock(claim, patience, back).await
     }
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `release_advisory_locks`")]
-    pub async fn give_up_locks(&self, ino: InodeNo, by: Claimant) -> Result<(), Error> {
+    pub async fn give_up_locks(&self, ino: InodeNo, by: LockOwner) -> Result<(), Error> {
         self.release_advisory_locks(ino, by).await
     }
 

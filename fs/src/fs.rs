@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{SpaceAsk, VirtualDisk};
+use blockstore::{SpaceRequest, VirtualDisk};
 use lockservice::{Locks, Mode, Span};
 use parking_lot::{Mutex, RwLock};
 use world::World;
@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     journal::{Journal, Trim},
     kernel::KernelCache,
-    layout::{features::Features, geometry::log_lock},
+    layout::{features::Features, geometry::journal_lock},
     mkfs,
     state::State,
     sync::{Mutexes, Signals},
@@ -104,7 +104,7 @@ impl Fs {
     pub(crate) async fn claim_journal(&self, slots: u32) -> Result<(), Error> {
         self.check_features(true).await?;
         for slot in 0..slots {
-            let span = Span::one(log_lock(slot));
+            let span = Span::one(journal_lock(slot));
             if self.locks.try_acquire(span, Mode::Exclusive).await?.is_some() {
                 let disk = Arc::clone(&self.disk);
                 let journal = Journal::start(disk, self.locks.session(), slot).await?;
@@ -149,7 +149,7 @@ impl Fs {
         let flushed = self.flush_all().await;
         if flushed.is_ok() && self.state.lock().credit.has_grant() {
             // If this times out, the volume map expires the grant because it is not renewed.
-            let returned = self.disk.reserve(SpaceAsk::default());
+            let returned = self.disk.reserve(SpaceRequest::default());
             let _ = self.world.until(self.world.clock.now() + RETURN_GRANT_TIMEOUT, returned).await;
         }
         let closed = self.locks.close().await;

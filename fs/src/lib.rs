@@ -61,7 +61,7 @@ pub use journal::recover::Recovery;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use lockservice::{
     Mode,
-    advisory::{Claim, Claimant, Claimed, Patience, Stretch},
+    advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, InodeFlags, InodeNo, Kind, Lookup, Node,

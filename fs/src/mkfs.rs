@@ -13,9 +13,9 @@ use crate::{
     error::Error,
     layout::{
         bitmap::Bitmap,
-        geometry::{InodeNo, LOG_SLOTS, SUPERBLOCK},
+        geometry::{InodeNo, JOURNAL_SLOTS, SUPERBLOCK},
         hash::HashKey,
-        inode::{FileType, Inode, Stamp},
+        inode::{FileType, Inode, Timestamp},
         superblock::{FORMAT, FORMAT_WITH_FEATURES, Superblock},
         version::Version,
     },
@@ -56,7 +56,7 @@ pub async fn format(
         return Ok((superblock, false));
     }
     let wall = world.clock.wall();
-    let birth = Stamp { seconds: wall.seconds, nanos: wall.nanos };
+    let birth = Timestamp { seconds: wall.seconds, nanos: wall.nanos };
     let version = Version { grant: 0, counter: 1 };
 
     let mut inode =
@@ -76,12 +76,12 @@ pub async fn format(
     disk.flush().await?;
 
     let mut volume = [0; 16];
-    world.dice.fill(&mut volume);
+    world.rng().fill(&mut volume);
     let superblock = Superblock {
         format: FORMAT,
         volume: u128::from_le_bytes(volume),
-        log_slots: LOG_SLOTS,
-        hash_key: HashKey([world.dice.roll(), world.dice.roll()]),
+        log_slots: JOURNAL_SLOTS,
+        hash_key: HashKey([world.rng().next_u64(), world.rng().next_u64()]),
         birth,
     };
     write_block(disk, SUPERBLOCK, &superblock.encode(), Durability::Now).await?;
@@ -92,7 +92,8 @@ async fn read_superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Option<Superbloc
     let found = Superblock::decode(&disk.read(SUPERBLOCK, PAGE).await?)?;
     match found {
         Some(superblock) if !superblock.is_known_format() => Err(Error::Format(format!(
-            "the volume has format version {}, this program knows {FORMAT} and {FORMAT_WITH_FEATURES}: upgrade the program",
+            "the volume has format version {}, this program knows {FORMAT} and \
+             {FORMAT_WITH_FEATURES}: upgrade the program",
             superblock.format
         ))),
         found => Ok(found),

@@ -24,7 +24,7 @@ use crate::{
     error::Error,
     layout::{
         geometry::InodeNo,
-        inode::{FileType, Inode, Stamp},
+        inode::{FileType, Inode, Timestamp},
     },
     state::cache::allocation::BLOCKS_PER_PAGE,
     txn::{Effect, Stop, Tx},
@@ -38,12 +38,12 @@ const SETUID: u32 = 0o4000;
 /// The setgid bit.
 const SETGID: u32 = 0o2000;
 
-const fn wall(stamp: Stamp) -> Wall {
+const fn wall(stamp: Timestamp) -> Wall {
     Wall { seconds: stamp.seconds, nanos: stamp.nanos }
 }
 
-const fn stamp(wall: Wall) -> Stamp {
-    Stamp { seconds: wall.seconds, nanos: wall.nanos }
+const fn stamp(wall: Wall) -> Timestamp {
+    Timestamp { seconds: wall.seconds, nanos: wall.nanos }
 }
 
 /// Converts an on-disk file type to the public one.
@@ -124,7 +124,7 @@ impl Tx<'_> {
         if inode.links > 0 {
             return Ok(());
         }
-        let has_no_extents = inode.runs().next().is_none() && !inode.has_xattrs();
+        let has_no_extents = inode.extents().next().is_none() && !inode.has_xattrs();
         let is_busy = self.state.cache.is_busy(ino);
         let is_open = self.state.open_files.is_open(ino);
         if has_no_extents && !is_busy && !is_open && self.fs.is_sole_user(ino) {

@@ -19,9 +19,9 @@ use crate::{
         Damaged,
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::{InodeNo, LOCK_INODES, Run},
+        geometry::{Extent, InodeNo, LOCK_INODES},
         hash::NameHash,
-        inode::{FileType, InodeBlock, Stamp},
+        inode::{FileType, InodeBlock, Timestamp},
         text::TextPage,
     },
     state::{
@@ -46,9 +46,9 @@ pub(crate) enum Need {
     Page(Offset, Name, PageKind),
     /// Cached file pages: the first page and the count.
     Data(InodeNo, u64, u64),
-    /// That this inode is not busy.
+    /// The end of the I/O that makes this inode busy.
     Idle(InodeNo),
-    /// That this file's data is written back.
+    /// The write-back of this file's dirty data.
     WrittenBack(InodeNo),
     /// Admission by the write throttle.
     Admission,
@@ -129,9 +129,9 @@ pub(crate) enum Effect {
     /// A handle was opened.
     Opened(InodeNo),
     /// The bit of a reserved extent was set.
-    Unreserve(Run),
+    Unreserve(Extent),
     /// A metadata extent was freed, so its cached pages are dropped.
-    DropPages(Run),
+    DropPages(Extent),
     /// All dirty data of a file went into the next record.
     Inlined(InodeNo),
 }
@@ -163,8 +163,8 @@ pub(crate) struct Tx<'a> {
     pub effects: Vec<Effect>,
     /// The result of the last directory lookup.
     pub last_found: Option<Found>,
-    /// The depth of the leaf that the last search reached, by directory and hash. Pages never merge,
-    /// so the next search for that hash can start there.
+    /// The depth of the leaf that the last search reached, by directory and hash. Pages never
+    /// merge, so the next search for that hash can start there.
     pub last_leaf: Option<(InodeNo, NameHash, u8)>,
     /// Staged inodes. The flag marks those that are new rather than changed.
     inodes: Vec<(InodeNo, InodeBlock, bool)>,
@@ -203,9 +203,9 @@ impl<'a> Tx<'a> {
     }
 
     /// The wall time of this attempt.
-    pub(crate) fn now(&mut self) -> Stamp {
+    pub(crate) fn now(&mut self) -> Timestamp {
         let now = *self.now.get_or_insert_with(|| self.fs.world.clock.wall());
-        Stamp { seconds: now.seconds, nanos: now.nanos }
+        Timestamp { seconds: now.seconds, nanos: now.nanos }
     }
 
     /// Whether `name` may be used in `mode` right now.

@@ -19,7 +19,7 @@ use crate::{
     fs::Fs,
     layout::{
         Damaged,
-        geometry::{INODE, InodeNo, SegmentNo, inode_address, run_start},
+        geometry::{INODE_BYTES, InodeNo, SegmentNo, extent_start, inode_address},
         inode::{FileType, Inode, InodeBlock},
         version::Version,
     },
@@ -192,7 +192,8 @@ impl Fs {
         ticket: &Ticket,
         wanted: Option<InodeNo>,
     ) -> Result<(), Error> {
-        let (at, length) = (inode_address(segment, indices.start), indices.len() as u64 * INODE);
+        let (at, length) =
+            (inode_address(segment, indices.start), indices.len() as u64 * INODE_BYTES);
         if let Some(ino) = wanted
             && self.state.lock().cache.is_loading(ino.address())
         {
@@ -204,28 +205,28 @@ impl Fs {
         let held = self.held_before(ticket, inos.map(InodeNo::lock));
         let bytes = self.disk.read(at, length).await?;
         let mut state = self.state.lock();
-        for (index, block) in indices.zip(bytes.chunks_exact(INODE as usize)) {
-            let Some(other_ino) = InodeNo::new(segment, index) else { continue };
-            if state.cache.has_inode(other_ino)
-                || state.journal.image(other_ino.address()).is_some()
-                || !held.contains(&other_ino.lock())
-                || !self.may_cache_metadata(&state, ticket, other_ino.lock())
+        for (index, block) in indices.zip(bytes.chunks_exact(INODE_BYTES as usize)) {
+            let Some(ino) = InodeNo::new(segment, index) else { continue };
+            if state.cache.has_inode(ino)
+                || state.journal.image(ino.address()).is_some()
+                || !held.contains(&ino.lock())
+                || !self.may_cache_metadata(&state, ticket, ino.lock())
             {
                 continue;
             }
             match InodeBlock::decode(block) {
                 Ok(Some(inode)) => {
                     if !self.config.read_only && has_extents_past_eof(&inode) {
-                        state.reclaim.add_truncated(other_ino);
+                        state.reclaim.add_truncated(ino);
                         self.signals.reclaim.notify_one();
                     }
-                    state.cache.insert_inode(other_ino, inode, false);
+                    state.cache.insert_inode(ino, inode, false);
                 }
-                Ok(None) if Some(other_ino) == wanted => {
-                    state.cache.insert_inode(other_ino, Inode::freed(Version::ZERO, 0), true);
+                Ok(None) if Some(ino) == wanted => {
+                    state.cache.insert_inode(ino, Inode::freed(Version::ZERO, 0), true);
                 }
-                Err(damaged) if Some(other_ino) == wanted => {
-                    return Err(damaged_at(damaged, other_ino.address()));
+                Err(damaged) if Some(ino) == wanted => {
+                    return Err(damaged_at(damaged, ino.address()));
                 }
                 Ok(None) | Err(_) => {}
             }
@@ -425,8 +426,8 @@ impl Fs {
 /// Whether a file has extents past its end, which happens when a mount dies between truncating it
 /// and freeing them.
 fn has_extents_past_eof(inode: &Inode) -> bool {
-    let past = |index| run_start(inode.first_class, index) >= inode.size;
-    inode.file_type() == Some(FileType::Regular) && inode.runs().any(|(index, _)| past(index))
+    let past = |index| extent_start(inode.first_class, index) >= inode.size;
+    inode.file_type() == Some(FileType::Regular) && inode.extents().any(|(index, _)| past(index))
 }
 
 /// Groups `pages` into reads, leaving out pages that are being loaded.

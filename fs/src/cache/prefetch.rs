@@ -144,7 +144,7 @@ impl Fs {
 
     /// Up to about `limit` entries of those of `dirs` that are cached directories.
     fn children(&self, dirs: &[InodeNo], limit: usize) -> Vec<InodeNo> {
-        let mut listed = Vec::new();
+        let mut children = Vec::new();
         for ino in dirs {
             let mut state = self.state.lock();
             let is_directory =
@@ -153,11 +153,11 @@ impl Fs {
                 continue;
             }
             let mut tx = Tx::new(self, &mut state, Access::Operation);
-            let remaining = limit.saturating_sub(listed.len());
+            let remaining = limit.saturating_sub(children.len());
             let names = tx.list(*ino, &mut NameHash(0), remaining).unwrap_or_default();
-            listed.extend(names.iter().map(|name| name.ino));
+            children.extend(names.iter().map(|name| name.ino));
         }
-        listed
+        children
     }
 
     /// Those of `inos` that are not cached, or whose locks are not usable in `mode`.
@@ -181,11 +181,11 @@ impl Fs {
         let names = covering_spans(&locks_of(inos), MAX_LOCK_GAP)
             .into_iter()
             .flat_map(|span| span.start().0..span.end().0);
-        let listed: Vec<InodeNo> = names.map(Name).filter_map(InodeNo::of_lock).collect();
-        if listed.len() > MAX_CANDIDATES {
+        let filled: Vec<InodeNo> = names.map(Name).filter_map(InodeNo::of_lock).collect();
+        if filled.len() > MAX_CANDIDATES {
             inos.to_vec()
         } else {
-            self.missing_inodes(&listed, mode)
+            self.missing_inodes(&filled, mode)
         }
     }
 
@@ -281,7 +281,7 @@ impl Fs {
             let first_page = |ino: &InodeNo| {
                 let inode = &state.cache.inode(*ino)?.inode;
                 let extent =
-                    inode.run(0).filter(|_| inode.file_type() == Some(FileType::Directory));
+                    inode.extent(0).filter(|_| inode.file_type() == Some(FileType::Directory));
                 let at = extent?.address();
                 (!state.cache.has_page(at)).then_some((at, ino.lock()))
             };

@@ -14,7 +14,7 @@ use std::{
 
 use lockservice::{
     Mode, Span,
-    advisory::{Claim, Claimant, Claimed, Patience, Stretch},
+    advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 
 use crate::{
@@ -42,14 +42,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// cancelled.
 struct InFlight<'a> {
     fs: &'a Fs,
-    claim: Claim,
+    request: LockRequest,
     number: u64,
     granted: bool,
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.fs.state.lock().advisory.on_reply(&self.claim, self.number, self.granted);
+        self.fs.state.lock().advisory.on_reply(&self.request, self.number, self.granted);
     }
 }
 
@@ -62,68 +62,66 @@ impl Fs {
     /// If the session has ended, or the lock service cannot be reached.
     pub async fn advisory_lock(
         &self,
-        claim: Claim,
-        patience: Patience,
+        request: LockRequest,
+        wait_mode: WaitMode,
         cancel: impl Future<Output = ()> + Send,
-    ) -> Result<Claimed, Error> {
-        let ino = InodeNo(claim.file);
+    ) -> Result<LockOutcome, Error> {
+        let ino = InodeNo(request.file);
         let is_shared = self.locks.held(ino.lock(), Mode::Shared).is_some();
-        let mut outcome = self.try_advisory_lock(claim, patience, cancel).await?;
+        let mut outcome = self.try_advisory_lock(request, wait_mode, cancel).await?;
         if !is_shared
-            && patience != Patience::Wait
-            && let Claimed::Busy(held) = outcome
+            && wait_mode != WaitMode::Wait
+            && let LockOutcome::Busy(held) = outcome
             && held.stretch.is_whole_file()
             && held.mode == Mode::Exclusive
         {
             // The holder may have unlocked within its turn. Its mount publishes that before it
             // shares the inode.
-            let _ = self
-                .world
-                .until(self.world.clock.now() + PROBE_TIMEOUT, self.acquire_shared(ino))
-                .await;
-            outcome = self.try_advisory_lock(claim, patience, pending()).await?;
+            let deadline = self.world.clock.now() + PROBE_TIMEOUT;
+            let _ = self.world.until(deadline, self.acquire_shared(ino)).await;
+            outcome = self.try_advisory_lock(request, wait_mode, pending()).await?;
         }
-        if outcome == Claimed::Done {
+        if outcome == LockOutcome::Done {
             let until = self.world.clock.now() + self.config.lock_turn / TIGHT_LOOP_DIVISOR;
-            self.state.lock().advisory.on_granted(&claim, until);
+            self.state.lock().advisory.on_granted(&request, until);
         }
         Ok(outcome)
     }
 
     async fn try_advisory_lock(
         &self,
-        claim: Claim,
-        patience: Patience,
+        request: LockRequest,
+        wait_mode: WaitMode,
         cancel: impl Future<Output = ()> + Send,
-    ) -> Result<Claimed, Error> {
-        let ino = InodeNo(claim.file);
+    ) -> Result<LockOutcome, Error> {
+        let ino = InodeNo(request.file);
         let is_due =
-            self.state.lock().advisory.is_turn_due(&claim, patience, self.world.clock.now());
+            self.state.lock().advisory.is_turn_due(&request, wait_mode, self.world.clock.now());
         let number = loop {
             let step = {
                 let mut state = self.state.lock();
                 let control = self.control_of(&state, ino);
-                state.advisory.request(&claim, patience, control)
+                state.advisory.request(&request, wait_mode, control)
             };
             match step {
                 Step::Reply(outcome) => return Ok(outcome),
                 Step::Send(number) => {
-                    if claim.mode.is_some() {
+                    if request.mode.is_some() {
                         self.start_open_lock_probe(ino);
                     }
                     break number;
                 }
                 Step::Publish(file) => self.publish_advisory_locks(file).await?,
                 Step::Wait(file) => {
-                    self.wait_until(|state| !state.advisory.is_publishing(file)).await?
+                    self.wait_until(|state| !state.advisory.is_publishing(file)).await?;
                 }
             }
         };
-        let mut in_flight = InFlight { fs: self, claim, number, granted: false };
-        let outcome = self.locks.claim(claim, patience, Box::pin(cancel)).await?;
-        in_flight.granted = outcome == Claimed::Done;
+        let mut in_flight = InFlight { fs: self, request, number, granted: false };
+        let outcome = self.locks.claim(request, wait_mode, Box::pin(cancel)).await?;
+        in_flight.granted = outcome == LockOutcome::Done;
         if in_flight.granted && is_due {
-            self.begin_turn(&claim, number);
+            self.begin_turn(&request, number);
         }
         Ok(outcome)
     }
@@ -139,9 +137,9 @@ impl Fs {
     }
 
     /// Begins a turn, and spawns the task that ends it.
-    fn begin_turn(&self, claim: &Claim, number: u64) {
-        self.state.lock().advisory.begin_turn(claim, number);
-        let (weak, ino) = (self.weak_self.clone(), InodeNo(claim.file));
+    fn begin_turn(&self, request: &LockRequest, number: u64) {
+        self.state.lock().advisory.begin_turn(request, number);
+        let (weak, ino) = (self.weak_self.clone(), InodeNo(request.file));
         let expiry = self.world.clock.sleep(self.config.lock_turn);
         self.world.spawn("advisory lock turn", async move {
             expiry.await;
@@ -173,17 +171,18 @@ impl Fs {
         let Some(_pin) = self.try_acquire(Span::one(ino.lock())).await? else { return Ok(()) };
         // The open lock's holder may be frozen, and other mounts may be waiting for the pinned
         // lock.
-        let request = self.request_open_locks(vec![ino.open_lock()]);
-        self.world.until(self.world.clock.now() + PROBE_TIMEOUT, request).await.unwrap_or(Ok(()))
+        let probe = self.request_open_locks(vec![ino.open_lock()]);
+        self.world.until(self.world.clock.now() + PROBE_TIMEOUT, probe).await.unwrap_or(Ok(()))
     }
 
     /// Releases all advisory locks that `by` holds on a file.
     ///
     /// # Errors
     /// As [`Fs::advisory_lock`].
-    pub async fn release_advisory_locks(&self, ino: InodeNo, by: Claimant) -> Result<(), Error> {
-        let claim = Claim { file: ino.0, by, process: 0, stretch: Stretch::WHOLE, mode: None };
-        self.advisory_lock(claim, Patience::Try, pending()).await.map(|_| ())
+    pub async fn release_advisory_locks(&self, ino: InodeNo, by: LockOwner) -> Result<(), Error> {
+        let request =
+            LockRequest { file: ino.0, by, process: 0, stretch: ByteRange::WHOLE, mode: None };
+        self.advisory_lock(request, WaitMode::Try, pending()).await.map(|_| ())
     }
 
     /// Publishes the local advisory locks of the inodes under `span`. Retries until that succeeds
@@ -201,7 +200,7 @@ impl Fs {
                 if self.state.lock().status.is_stopped() {
                     return;
                 }
-                tracing::warn!(%error, "cannot publish advisory locks to the lock service; retrying");
+                tracing::warn!(%error, "cannot publish advisory locks; retrying");
                 self.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
@@ -225,19 +224,19 @@ impl Fs {
     async fn send_local_locks(&self, ino: InodeNo) -> Result<(), Error> {
         let mut retries = 0;
         loop {
-            let Some(claim) = self.state.lock().advisory.next_unpublished(ino) else {
+            let Some(request) = self.state.lock().advisory.next_unpublished(ino) else {
                 return Ok(());
             };
-            let outcome = self.locks.claim(claim, Patience::Try, Box::pin(pending())).await?;
-            if outcome != Claimed::Done {
+            let outcome = self.locks.claim(request, WaitMode::Try, Box::pin(pending())).await?;
+            if outcome != LockOutcome::Done {
                 retries += 1;
                 if retries <= MAX_PUBLISH_RETRIES {
                     self.world.clock.sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                tracing::error!(%ino, ?claim, ?outcome, "cannot publish an advisory lock; the lock is lost");
+                tracing::error!(%ino, ?request, ?outcome, "advisory lock is lost: publishing failed");
             }
-            self.state.lock().advisory.on_published(&claim);
+            self.state.lock().advisory.on_published(&request);
         }
     }
 }

@@ -71,8 +71,8 @@ impl Fs {
         let mut invalidation = pin!(invalidation);
         let deadline = self.world.clock.now() + MAX_IO_PAUSE;
         let is_done = self.world.until(deadline, &mut invalidation).await.is_ok();
-        // A late invalidation may have finished only because it took the paused requests for ones
-        // that wait for a lock.
+        // A late invalidation may have finished only because it mistook the paused requests for
+        // requests that wait for a lock.
         if !is_done || self.world.clock.now() >= deadline {
             self.state.lock().gates.resume_io(gate);
             self.signals.state_changed.notify_waiters();

@@ -1,4 +1,4 @@
-//! Keeps files alive that are open on one mount and unlinked on another.
+//! Keeps a file alive while it is open on one mount and unlinked on another.
 //!
 //! Each inode has a second lock, its *open lock*:
 //!
@@ -132,7 +132,7 @@ impl Fs {
         for name in missing {
             let one = Span::one(name);
             if let Err(error) = self.locks.acquire(one, one, Mode::Shared).await {
-                tracing::error!(?name, %error, "cannot take an open lock; another mount may free the open file");
+                tracing::error!(?name, %error, "cannot protect an open file from being freed");
             }
         }
     }

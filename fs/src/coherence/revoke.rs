@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     fs::Fs,
     journal::Trim,
-    layout::geometry::{InodeNo, log_lock},
+    layout::geometry::{InodeNo, journal_lock},
     span::has_only_open_locks,
     state::{State, cache::entry::CachedInode, gates::Stage},
 };
@@ -71,7 +71,8 @@ impl Holder for Fs {
             }
             state.gates.advance(revocation.gate, Stage::Finished);
         }
-        tracing::debug!(?span, ?keep, took = ?self.world.clock.now().since(started), "revocation finished");
+        let took = self.world.clock.now().since(started);
+        tracing::debug!(?span, ?keep, ?took, "revocation finished");
         self.signals.state_changed.notify_waiters();
     }
 
@@ -105,9 +106,9 @@ impl Fs {
         self.checkpoint(Trim::Now).await
     }
 
-    /// Writes most of what is dirty, so that little remains once the gate is closed. An error recurs
-    /// then. Large files are left out: their writers would refill them meanwhile, and the other
-    /// mount would wait for the disk twice.
+    /// Writes most of what is dirty, so that little remains once the gate is closed. An error
+    /// recurs then. Large files are left out: their writers would refill them meanwhile, and the
+    /// other mount would wait for the disk twice.
     async fn flush_early(&self, span: Span) {
         let files = early_files(&self.state.lock(), span);
         if !files.is_empty() && !bug::is_enabled(Bug::ReleaseUnwritten) {
@@ -157,7 +158,7 @@ impl Fs {
                 Err(error) => return Err(error),
             }
         }
-        self.world.pass("revocation: written back").await;
+        self.world.fault_point("revocation: written back").await;
         // This also waits for blocks that another checkpoint is writing.
         while self.state.lock().needs_checkpoint(span) && !bug::is_enabled(Bug::ReleaseUnflushed) {
             let checkpoint = pin!(self.checkpoint(Trim::IfWorthwhile));
@@ -165,7 +166,7 @@ impl Fs {
             let written = pin!(self.wait_until(|state| !state.needs_checkpoint(span)));
             select(checkpoint, written).await.factor_first().0?;
         }
-        if self.journal.get().is_some_and(|journal| span.contains(log_lock(journal.slot()))) {
+        if self.journal.get().is_some_and(|journal| span.contains(journal_lock(journal.slot()))) {
             // Wait for a trim in flight: the journal header will belong to the slot's next holder.
             drop(self.mutexes.checkpoint.lock().await);
         }
@@ -190,8 +191,9 @@ impl Fs {
         }
     }
 
-    /// Whether nothing under `span` awaits write-back or a checkpoint, as is required once its locks
-    /// are released. Always `true` for a mount that has stopped, since that writes nothing more.
+    /// Whether nothing under `span` awaits write-back or a checkpoint, as is required once its
+    /// locks are released. Always `true` for a mount that has stopped, since that writes nothing
+    /// more.
     #[must_use]
     pub fn is_clean(&self, span: Span) -> bool {
         let state = self.state.lock();

@@ -125,9 +125,9 @@ impl Fs {
         }
     }
 
-    /// Writes back the files that were renamed while dirty. More are renamed meanwhile, but fewer in
-    /// each round, and the record carries the last few inline. A file whose write-back fails keeps
-    /// its error and does not delay the commit.
+    /// Writes back the files that were renamed while dirty. More are renamed meanwhile, but fewer
+    /// in each round, and the record carries the last few inline. A file whose write-back fails
+    /// keeps its error and does not delay the commit.
     async fn write_back_renamed(&self, round: u32) -> Result<(), Error> {
         let is_last_round = round >= MAX_RENAME_ROUNDS;
         let renamed: Vec<InodeNo> = {

@@ -27,9 +27,9 @@ use crate::{
     layout::{
         Damaged,
         bitmap::Bitmap,
-        geometry::{Block, LOCK_LOGS, LOCK_SPACE, LOG_SLOTS, SegmentNo, log_start},
+        geometry::{Block, JOURNAL_SLOTS, LOCK_JOURNALS, LOCK_SPACE, SegmentNo, journal_start},
         inline::Inline,
-        logheader::LogHeader,
+        journal_header::JournalHeader,
         record::{Change, Lsn, Record},
         version::version_of,
     },
@@ -66,7 +66,7 @@ impl Recovery {
         if !bug::is_enabled(Bug::RecoverUnfenced) {
             self.disk.fence(Fence(dead.0)).await?;
         }
-        self.world.pass("recovery: fenced").await;
+        self.world.fault_point("recovery: fenced").await;
         let (mut records, mut blocks) = (0, 0);
         let mut slots = Vec::new();
         for slot in journal_slots(held) {
@@ -79,15 +79,15 @@ impl Recovery {
         for segment in space_segments(held).filter(|_| !bug::is_enabled(Bug::SkipMark)) {
             mark_dirty(&self.disk, segment).await?;
         }
-        self.world.pass("recovery: replayed").await;
+        self.world.fault_point("recovery: replayed").await;
         if !bug::is_enabled(Bug::LogBlankedEarly) {
             self.disk.flush().await?;
         }
-        self.world.pass("recovery: flushed").await;
+        self.world.fault_point("recovery: flushed").await;
         for slot in slots {
-            let header = LogHeader { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
+            let header = JournalHeader { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
             let sector = Bytes::copy_from_slice(&header.encode());
-            self.disk.write(log_start(slot), vec![sector], Durability::Now).await?;
+            self.disk.write(journal_start(slot), vec![sector], Durability::Now).await?;
         }
         let took = self.world.clock.now().since(started);
         tracing::info!(session = dead.0, records, blocks, ?took, "recovered a dead session");
@@ -99,7 +99,7 @@ impl Recovery {
 impl Recoverer for Recovery {
     async fn recover(&self, dead: SessionId, held: Vec<Held>) -> Result<(), RecoverError> {
         self.run(dead, &held).await.map_err(|error| {
-            tracing::warn!(session = dead.0, %error, "recovery failed; the lock service will retry");
+            tracing::warn!(session = dead.0, %error, "recovery failed; it will be retried");
             RecoverError(Arc::new(error))
         })
     }
@@ -107,7 +107,8 @@ impl Recoverer for Recovery {
 
 fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
     exclusive(held).flat_map(|held| {
-        (0..LOG_SLOTS).filter(move |slot| held.span.contains(Name::new(LOCK_LOGS, 0, *slot)))
+        (0..JOURNAL_SLOTS)
+            .filter(move |slot| held.span.contains(Name::new(LOCK_JOURNALS, 0, *slot)))
     })
 }
 
@@ -134,8 +135,8 @@ pub(crate) async fn scan(
     session: SessionId,
     slot: u32,
 ) -> Result<Option<Vec<Record>>, Error> {
-    let sector = disk.read(log_start(slot), SECTOR).await?;
-    let Some(header) = LogHeader::decode(&sector)? else { return Ok(None) };
+    let sector = disk.read(journal_start(slot), SECTOR).await?;
+    let Some(header) = JournalHeader::decode(&sector)? else { return Ok(None) };
     if header.session != session {
         return Ok(None);
     }
@@ -160,15 +161,15 @@ pub(crate) async fn scan(
 struct Window<'a> {
     disk: &'a Arc<dyn VirtualDisk>,
     start: Offset,
-    header: LogHeader,
+    header: JournalHeader,
     /// The position of `bytes` in the stream. Always a sector boundary.
     at: u64,
     bytes: Vec<u8>,
 }
 
 impl<'a> Window<'a> {
-    fn new(disk: &'a Arc<dyn VirtualDisk>, slot: u32, header: LogHeader) -> Self {
-        let start = Offset(log_start(slot).0 + PAGE);
+    fn new(disk: &'a Arc<dyn VirtualDisk>, slot: u32, header: JournalHeader) -> Self {
+        let start = Offset(journal_start(slot).0 + PAGE);
         let at = header.tail.0 / SECTOR * SECTOR;
         Self { disk, start, header, at, bytes: Vec::new() }
     }

@@ -17,14 +17,14 @@ use parking_lot::Mutex;
 use crate::{
     error::Error,
     layout::{
-        geometry::{LOG_SLOT, log_start},
-        logheader::LogHeader,
+        geometry::{JOURNAL_SLOT_BYTES, journal_start},
+        journal_header::JournalHeader,
         record::{Lsn, Record},
     },
 };
 
 /// The size of the ring in a journal slot.
-pub const RING_BYTES: u64 = LOG_SLOT - PAGE;
+pub const RING_BYTES: u64 = JOURNAL_SLOT_BYTES - PAGE;
 /// The space that ordinary records leave free, for records that a flush needs in order to make
 /// progress.
 const RESERVED_BYTES: u64 = 8 << 20;
@@ -224,11 +224,11 @@ impl Journal {
         let in_ring = batch.at % self.ring;
         let first = (self.ring - in_ring).min(batch.bytes.len() as u64) as usize;
         let rest = batch.bytes.slice(first..);
-        let at = Offset(log_start(self.slot).0 + PAGE + in_ring);
+        let at = Offset(journal_start(self.slot).0 + PAGE + in_ring);
         let durability = if rest.is_empty() { Durability::Now } else { Durability::Later };
         self.disk.write(at, vec![batch.bytes.slice(..first)], durability).await?;
         if !rest.is_empty() {
-            let at = Offset(log_start(self.slot).0 + PAGE);
+            let at = Offset(journal_start(self.slot).0 + PAGE);
             self.disk.write(at, vec![rest], Durability::Now).await?;
         }
         if batch.is_retry {
@@ -275,16 +275,16 @@ impl Journal {
     }
 
     async fn write_header(&self, tail: u64) -> Result<(), Error> {
-        let header = LogHeader { session: self.session, ring: self.ring, tail: Lsn(tail) };
+        let header = JournalHeader { session: self.session, ring: self.ring, tail: Lsn(tail) };
         let sector = Bytes::copy_from_slice(&header.encode());
-        self.disk.write(log_start(self.slot), vec![sector], Durability::Now).await?;
+        self.disk.write(journal_start(self.slot), vec![sector], Durability::Now).await?;
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use blockstore::{Fence, memory::MemoryDisk};
+    use blockstore::{Fence, testing::MemoryDisk};
     use lockservice::Grant;
     use proptest::prelude::*;
 
@@ -294,7 +294,7 @@ mod tests {
         layout::{
             geometry::InodeNo,
             record::Change,
-            version::{Kind, Version, put_head},
+            version::{Kind, Version, write_header},
         },
     };
 
@@ -302,8 +302,8 @@ mod tests {
 
     fn record(number: u64, bytes: usize) -> Record {
         let mut image = vec![0; 512];
-        image[HEAD..HEAD + bytes].fill(7);
-        put_head(&mut image, Kind::Inode, Version { grant: 1, counter: number });
+        image[HEADER_BYTES..HEADER_BYTES + bytes].fill(7);
+        write_header(&mut image, Kind::Inode, Version { grant: 1, counter: number });
         let root = InodeNo::ROOT;
         let old = [0; 512];
         Record {
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    const HEAD: usize = crate::layout::version::HEAD;
+    const HEADER_BYTES: usize = crate::layout::version::HEADER_BYTES;
 
     async fn recovered(disk: &MemoryDisk) -> Vec<u64> {
         let disk: Arc<dyn VirtualDisk> = disk.open(Fence(99));
@@ -373,7 +373,7 @@ mod tests {
         let first = journal.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.break_after(0);
         assert!(journal.commit(first).await.is_err());
-        disk.mend();
+        disk.reconnect();
         let second = journal.append(&record(2, 9), Purpose::Operation).unwrap();
         journal.commit(second).await.unwrap();
         disk.crash_to_flushed();
@@ -387,8 +387,8 @@ mod tests {
         let lsn = journal.append(&record(1, 9), Purpose::Operation).unwrap();
         disk.fence(Fence(SESSION.0));
         let error = journal.commit(lsn).await.unwrap_err();
-        let error = journal.append(&record(2, 9), Purpose::Operation);
-        assert_eq!(error, Err(AppendError::Failed(error)));
+        let result = journal.append(&record(2, 9), Purpose::Operation);
+        assert_eq!(result, Err(AppendError::Failed(error)));
         assert!(journal.trim(lsn).await.is_err());
     }
 
@@ -396,7 +396,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn crash_keeps_all_committed_records(
-            sizes in prop::collection::vec((0..480_usize, any::<bool>(), any::<bool>()), 1..60), seed: u64,
+            sizes in prop::collection::vec((0..480_usize, any::<bool>(), any::<bool>()), 1..60),
+            seed: u64,
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async {

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{
-        geometry::{InodeNo, MAX_SIZE, run_start},
+        geometry::{InodeNo, MAX_SIZE, extent_start},
         inode::FileType,
     },
     state::cache::allocation::Edit,
@@ -74,9 +74,9 @@ impl Fs {
         self.run_io(|tx| Ok(tx.kill_privileges(ino, bits)?.0)).await
     }
 
-    /// As [`Fs::kill_privileges`] with `bits`. A set-group-id bit without group execute permission is also
-    /// cleared, unless `may_keep_setgid` returns `true` for the file's group: the caller is a
-    /// member or has `CAP_FSETID`. Only such a file calls the function, and with no mutex held.
+    /// As [`Fs::kill_privileges`] with `bits`. A set-group-id bit without group execute permission
+    /// is also cleared, unless `may_keep_setgid` returns `true` for the file's group: the caller is
+    /// a member or has `CAP_FSETID`. Only such a file calls the function, and with no mutex held.
     ///
     /// # Errors
     /// [`Error::Stale`]; [`Error::NotPermitted`] for an immutable file.
@@ -111,7 +111,8 @@ const fn truncation(size: u64) -> Edit<'static> {
 }
 
 impl Tx<'_> {
-    /// Does [`Fs::kill_privileges`]. Also returns the group of a file that keeps its set-group-id bit.
+    /// Does [`Fs::kill_privileges`]. Also returns the group of a file that keeps its set-group-id
+    /// bit.
     fn kill_privileges(&mut self, ino: InodeNo, bits: bool) -> Result<(bool, Option<u32>), Stop> {
         self.hold(ino.lock(), Mode::Exclusive)?;
         let inode = self.live(ino)?;
@@ -176,7 +177,8 @@ impl Tx<'_> {
         let inode = self.inode_mut(ino)?;
         inode.size = inode.size.min(size);
         let first = inode.first_class;
-        let has_extents_past_eof = inode.runs().any(|(index, _)| run_start(first, index) >= size);
+        let has_extents_past_eof =
+            inode.extents().any(|(index, _)| extent_start(first, index) >= size);
         if shrinks && has_extents_past_eof {
             self.effects.push(Effect::Truncated(ino));
         }
@@ -187,7 +189,7 @@ impl Tx<'_> {
         }
         state.cache.update_pages(ino, |pages| pages.truncate(size));
         let Some(cached) = state.cache.inode_mut(ino) else { return Ok(()) };
-        cached.stale_past_eof |= shrinks && cached.inode.runs().next().is_some();
+        cached.stale_past_eof |= shrinks && cached.inode.extents().next().is_some();
         cached.size = size;
         if shrinks {
             cached.inode.size = size;
@@ -196,7 +198,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Stops the attempt until the file's last page is cached, if extending the file must rewrite it.
+    /// Stops the attempt until the file's last page is cached, if extending the file must rewrite
+    /// it.
     pub(super) fn need_last_page(&self, ino: InodeNo) -> Result<(), Stop> {
         match self.state.cache.missing_last_page(ino) {
             Some(page) => Err(Need::Data(ino, page, 1).into()),

@@ -11,9 +11,9 @@ use crate::{
     fs::Fs,
     layout::{
         features::Features,
-        geometry::{InodeNo, RUNS},
-        inode::{Body, FileType, Inode, InodeBlock, InodeFlags, SHORT_TARGET},
-        text::{ROOM, TextPage},
+        geometry::{EXTENTS_PER_INODE, InodeNo},
+        inode::{Body, FileType, Inode, InodeBlock, InodeFlags, MAX_SHORT_TARGET},
+        text::{TEXT_CAPACITY, TextPage},
     },
     ops::{dir::check_name, flags::protects},
     state::cache::entry::Content,
@@ -262,7 +262,7 @@ impl Tx<'_> {
         match node.kind {
             Kind::Directory => inode.parent = parent,
             Kind::CharDevice | Kind::BlockDevice => inode.device = node.rdev,
-            Kind::Symlink if node.target.len() <= SHORT_TARGET => {
+            Kind::Symlink if node.target.len() <= MAX_SHORT_TARGET => {
                 inode.size = node.target.len() as u64;
                 inode.body = Body::Target(node.target.as_ref().into());
             }
@@ -284,14 +284,14 @@ impl Tx<'_> {
         inode: &mut Inode,
         target: &[u8],
     ) -> Result<(), Stop> {
-        let pages: Vec<&[u8]> = target.chunks(ROOM).collect();
+        let pages: Vec<&[u8]> = target.chunks(TEXT_CAPACITY).collect();
         inode.first_class = pages.len().next_power_of_two().ilog2() as u8;
         let extent = self.allocate_extent(inode.first_class)?;
         for (page, part) in pages.iter().enumerate() {
             let at = Offset(extent.address().0 + page as u64 * PAGE);
             self.create_page(at, ino.lock(), Content::Text(TextPage::of(part)));
         }
-        let mut extents = Box::new([None; RUNS]);
+        let mut extents = Box::new([None; EXTENTS_PER_INODE]);
         extents[0] = Some(extent);
         inode.body = Body::Runs(extents);
         inode.size = target.len() as u64;

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     layout::{
         dirpage::{DirPage, Full, MAX_NAME},
-        geometry::{InodeNo, Run},
+        geometry::{Extent, InodeNo},
         hash::NameHash,
         inode::{Body, FileType},
         version::Version,
@@ -49,7 +49,7 @@ impl Tx<'_> {
     fn leaf(&mut self, dir: InodeNo, hash: NameHash) -> Result<Option<(u8, Offset)>, Stop> {
         let last_leaf = self.last_leaf.filter(|(of, to, _)| (*of, *to) == (dir, hash));
         for depth in last_leaf.map_or(0, |(.., depth)| depth)..=MAX_DEPTH {
-            let Some(extent) = self.inode(dir)?.run(depth as usize) else {
+            let Some(extent) = self.inode(dir)?.extent(depth as usize) else {
                 if depth == 0 {
                     return Ok(None);
                 }
@@ -124,8 +124,8 @@ impl Tx<'_> {
     }
 
     /// The extent for the pages at `depth`. Allocates it if necessary.
-    fn level_extent(&mut self, dir: InodeNo, depth: u8) -> Result<Run, Stop> {
-        if let Some(extent) = self.inode(dir)?.run(depth as usize) {
+    fn level_extent(&mut self, dir: InodeNo, depth: u8) -> Result<Extent, Stop> {
+        if let Some(extent) = self.inode(dir)?.extent(depth as usize) {
             return Ok(extent);
         }
         let extent = self.allocate_extent(depth)?;
@@ -206,6 +206,6 @@ fn as_listing(stop: Stop) -> Stop {
     }
 }
 
-fn page_at(extent: Run, page: u64) -> Offset {
+fn page_at(extent: Extent, page: u64) -> Offset {
     Offset(extent.address().0 + page * PAGE)
 }

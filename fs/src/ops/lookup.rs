@@ -11,7 +11,7 @@ use crate::{
         Damaged,
         geometry::InodeNo,
         inode::{Body, FileType},
-        text::ROOM,
+        text::TEXT_CAPACITY,
     },
     ops::{create::MAX_TARGET, dir::check_name, kind_of},
     txn::Effect,
@@ -76,8 +76,8 @@ impl Fs {
         self.run(|tx| Ok(tx.find(directory, name)?.map(|(ino, kind)| (ino, kind_of(kind))))).await
     }
 
-    /// Drops `count` kernel references (`FUSE_FORGET`). The kernel gets references from lookup, make,
-    /// create, link, and readdir with attributes.
+    /// Drops `count` kernel references (`FUSE_FORGET`). The kernel gets references from lookup,
+    /// make, create, link, and readdir with attributes.
     pub fn forget(&self, ino: InodeNo, count: u64) {
         self.state.lock().open_files.forget(ino, count);
     }
@@ -118,13 +118,13 @@ impl Fs {
             if let Body::Target(target) = &inode.body {
                 return Ok(Bytes::copy_from_slice(target));
             }
-            let (extent, size) = (inode.run(0), inode.size as usize);
+            let (extent, size) = (inode.extent(0), inode.size as usize);
             let Some(extent) = extent else { return Ok(Bytes::new()) };
             if size > MAX_TARGET {
                 return Err(Damaged("inode: symlink target too long").into());
             }
             let mut target = Vec::with_capacity(size);
-            for page in 0..size.div_ceil(ROOM) as u64 {
+            for page in 0..size.div_ceil(TEXT_CAPACITY) as u64 {
                 let at = Offset(extent.address().0 + page * PAGE);
                 target.extend_from_slice(tx.text(at, ino.lock())?.text());
             }

@@ -120,7 +120,7 @@ impl Tx<'_> {
         Ok(true)
     }
 
-    /// Ensures that the data of `update_moved` is durable before the record with its new name, so that no
+    /// Ensures that the data of `moved` is durable before the record with its new name, so that no
     /// crash exposes an empty file under that name. Normally the commit waits for the data. The
     /// caller waits only if the file is busy or the commit is already overdue.
     pub(super) fn order_data_before_name(

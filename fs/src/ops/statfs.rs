@@ -13,7 +13,7 @@ use crate::{
     fs::Fs,
     layout::{
         dirpage::MAX_NAME,
-        geometry::{BITS, SEGMENTS, SegmentNo},
+        geometry::{BITMAP_BITS, SEGMENTS, SegmentNo},
     },
     space::census::{Maps, Walk},
     state::cache::{Cache, entry::Content},
@@ -33,7 +33,7 @@ impl Fs {
     /// If the volume map does not respond.
     pub async fn statfs(&self) -> Result<Statfs, Error> {
         let space = self.disk.space().await?;
-        let inodes = u64::from(BITS - 1) * u64::from(SEGMENTS);
+        let inodes = u64::from(BITMAP_BITS - 1) * u64::from(SEGMENTS);
         Ok(Statfs {
             block_size: PAGE as u32,
             blocks: space.total / PAGE,

@@ -10,8 +10,8 @@ use crate::{
     layout::{
         bitmap::Bitmap,
         geometry::{
-            BITS, InodeNo, LAST_CLASS, LOCK_TAKING_INODES, LOCK_TAKING_SPACE, Run, SEGMENTS,
-            SegmentNo, Use, class_slots,
+            BITMAP_BITS, Extent, ExtentKind, InodeNo, LOCK_NEW_INODE_SEGMENT,
+            LOCK_NEW_SPACE_SEGMENT, MAX_CLASS, SEGMENTS, SegmentNo, class_slots,
         },
         version::Version,
     },
@@ -30,7 +30,7 @@ impl Tx<'_> {
         let mut hint = self.state.allocator.inode_hint();
         let mut first = None;
         for _ in 0..MAX_CANDIDATES {
-            let found = self.bitmap(at, lock)?.find_free(1, BITS, hint);
+            let found = self.bitmap(at, lock)?.find_free(1, BITMAP_BITS, hint);
             let Some(bit) = found else { break };
             let Some(ino) = InodeNo::new(segment, bit) else { break };
             first.get_or_insert(ino);
@@ -48,15 +48,15 @@ impl Tx<'_> {
     }
 
     /// Finds a free extent in this mount's space segment, without marking it.
-    fn find_free_extent(&mut self, use_: Use, class: u8) -> Result<Run, Stop> {
+    fn find_free_extent(&mut self, kind: ExtentKind, class: u8) -> Result<Extent, Stop> {
         let segment = self.state.allocator.space_segment().ok_or(Need::SpaceSegment)?;
-        let (at, lock) = (segment.run_map(use_, class), segment.space_lock());
+        let (at, lock) = (segment.extent_bitmap(kind, class), segment.space_lock());
         if !self.is_held(lock, Mode::Exclusive) {
             // The lock is moving to a mount that frees an extent there. Taking another segment is
             // faster than waiting.
             return Err(Need::SpaceSegment.into());
         }
-        let key = (use_, class);
+        let key = (kind, class);
         let staged = self
             .hints
             .iter()
@@ -72,7 +72,7 @@ impl Tx<'_> {
             if !is_reserved {
                 self.hints.retain(|(class_of_hint, _)| *class_of_hint != key);
                 self.hints.push((key, bit + 1));
-                let extent = Run::new(use_, class, segment, bit);
+                let extent = Extent::new(kind, class, segment, bit);
                 return extent.ok_or_else(|| Error::Damaged("invalid extent".into()).into());
             }
             from = if bit + 1 < slots { bit + 1 } else { 0 };
@@ -81,15 +81,15 @@ impl Tx<'_> {
     }
 
     /// Allocates an extent for metadata, and sets its bit in this attempt.
-    pub(crate) fn allocate_extent(&mut self, class: u8) -> Result<Run, Stop> {
-        let extent = self.find_free_extent(Use::Metadata, class)?;
+    pub(crate) fn allocate_extent(&mut self, class: u8) -> Result<Extent, Stop> {
+        let extent = self.find_free_extent(ExtentKind::Metadata, class)?;
         self.bitmap_mut(extent.map(), extent.segment().space_lock())?.put(extent.slot(), true);
         Ok(extent)
     }
 
     /// Reserves an extent for data, in memory only. Its bit is set once the data is durable.
-    pub(crate) fn reserve_extent(&mut self, class: u8) -> Result<Run, Stop> {
-        let extent = self.find_free_extent(Use::Data, class)?;
+    pub(crate) fn reserve_extent(&mut self, class: u8) -> Result<Extent, Stop> {
+        let extent = self.find_free_extent(ExtentKind::Data, class)?;
         if self.bitmap(extent.map(), extent.segment().space_lock())?.version() == Version::ZERO {
             // Cleanup after a crash of this mount must see that the class was in use.
             self.bitmap_mut(extent.map(), extent.segment().space_lock())?;
@@ -99,9 +99,9 @@ impl Tx<'_> {
     }
 
     /// Clears the bit of `extent`, in whichever segment it lies.
-    pub(crate) fn free_extent(&mut self, extent: Run) -> Result<(), Stop> {
+    pub(crate) fn free_extent(&mut self, extent: Extent) -> Result<(), Stop> {
         self.bitmap_mut(extent.map(), extent.segment().space_lock())?.put(extent.slot(), false);
-        if extent.use_() == Use::Metadata {
+        if extent.kind() == ExtentKind::Metadata {
             // The extent's next owner must not find the old pages cached under the lock of a freed
             // inode.
             self.effects.push(Effect::DropPages(extent));
@@ -122,7 +122,7 @@ impl Fs {
             // Another operation has already switched segments.
             return Ok(());
         }
-        let _no_check = self.exclude_check(LOCK_TAKING_INODES).await?;
+        let _no_check = self.exclude_check(LOCK_NEW_INODE_SEGMENT).await?;
         for number in 0..SEGMENTS {
             let Some(segment) = SegmentNo::new(number) else { break };
             if Some(segment) == current {
@@ -152,7 +152,7 @@ impl Fs {
 
     async fn has_free_inodes(&self, segment: SegmentNo) -> Result<bool, Error> {
         let bitmap = self.bitmap(segment.inode_map(), segment.inode_map_lock()).await?;
-        Ok(bitmap.count() < BITS - 1 && bitmap.find_free(1, BITS, 1).is_some())
+        Ok(bitmap.count() < BITMAP_BITS - 1 && bitmap.find_free(1, BITMAP_BITS, 1).is_some())
     }
 
     /// The current content of a bitmap. Pins its lock if that is missing or the load keeps being
@@ -218,7 +218,7 @@ impl Fs {
     /// Switches to the next unused space segment after the current one.
     pub(crate) async fn take_space_segment(&self) -> Result<(), Error> {
         let _guard = self.mutexes.space_segment.lock().await;
-        let _no_check = self.exclude_check(LOCK_TAKING_SPACE).await?;
+        let _no_check = self.exclude_check(LOCK_NEW_SPACE_SEGMENT).await?;
         let current = self.state.lock().allocator.space_segment();
         // The current segment is full, or was lost to a mount that freed an extent in it.
         let from = current.map_or(0, |segment| segment.get() + 1);
@@ -242,10 +242,12 @@ impl Fs {
             return Ok(());
         }
         let mut free = Vec::new();
-        for class in 0..=LAST_CLASS {
-            let bitmap = self.bitmap(segment.run_map(Use::Data, class), lock).await?;
+        for class in 0..=MAX_CLASS {
+            let bitmap = self.bitmap(segment.extent_bitmap(ExtentKind::Data, class), lock).await?;
             for (from, to) in bitmap.gaps(class_slots(class)) {
-                let Some(extent) = Run::new(Use::Data, class, segment, from) else { continue };
+                let Some(extent) = Extent::new(ExtentKind::Data, class, segment, from) else {
+                    continue;
+                };
                 free.push((extent.address(), u64::from(to - from) * extent.bytes()));
             }
         }

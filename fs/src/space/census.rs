@@ -11,7 +11,7 @@ use crate::{
     layout::{
         Damaged,
         bitmap::Bitmap,
-        geometry::{LOG_SLOTS, SEGMENTS, SegmentNo},
+        geometry::{JOURNAL_SLOTS, SEGMENTS, SegmentNo},
     },
 };
 
@@ -47,7 +47,7 @@ impl Walk {
     /// The segments that are read next, or `None` at the end. Mounts take the lowest free segment,
     /// so a gap of blank segments is no longer than the number of mounts.
     pub(crate) fn ahead(&self) -> Option<Range<u32>> {
-        (self.at < SEGMENTS && self.blank <= LOG_SLOTS)
+        (self.at < SEGMENTS && self.blank <= JOURNAL_SLOTS)
             .then(|| self.at..self.at + SEGMENTS_PER_READ)
     }
 

@@ -17,7 +17,7 @@ use crate::{
     fs::Fs,
     journal::Trim,
     layout::{
-        geometry::{InodeNo, Run, Use, run_start},
+        geometry::{Extent, ExtentKind, InodeNo, extent_start},
         inode::{Body, Inode},
         xattrs::overflow,
     },
@@ -26,7 +26,8 @@ use crate::{
 
 /// The most inodes that are freed together.
 const MAX_BATCH_INODES: usize = 2048;
-
+/// The most inodes whose bits are cleared in one transaction.
+const MAX_INODES_PER_TRANSACTION: usize = 64;
 /// How long an orphan that is open on another mount waits for the next check.
 const ORPHAN_RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -36,7 +37,7 @@ const XATTRS: usize = usize::MAX;
 /// An inode and its extents that are to be freed, each with its index in the inode.
 struct Victim {
     ino: InodeNo,
-    extents: Vec<(usize, Run)>,
+    extents: Vec<(usize, Extent)>,
     /// The inode is freed too.
     frees_inode: bool,
 }
@@ -104,10 +105,11 @@ impl Fs {
 
     async fn free_victims(&self, victims: &[Victim]) -> Result<(), Error> {
         // Of metadata, only xattr overflow extents are discarded: they can be as large as files.
-        let is_discarded = |(index, extent): &&(usize, Run)| {
-            extent.use_() == Use::Data || (*index == XATTRS && extent.class() == overflow::CLASS)
+        let is_discarded = |(index, extent): &&(usize, Extent)| {
+            extent.kind() == ExtentKind::Data
+                || (*index == XATTRS && extent.class() == overflow::CLASS)
         };
-        let data: Vec<Run> = victims
+        let data: Vec<Extent> = victims
             .iter()
             .flat_map(|victim| {
                 victim.extents.iter().filter(is_discarded).map(|(_, extent)| *extent)
@@ -119,7 +121,7 @@ impl Fs {
         if victims
             .iter()
             .flat_map(|victim| &victim.extents)
-            .any(|(_, extent)| extent.use_() == Use::Metadata)
+            .any(|(_, extent)| extent.kind() == ExtentKind::Metadata)
         {
             // Once these pages have a new owner, this mount's journal must hold no change to them.
             // A replay could consider that change newer than the new owner's content.
@@ -131,7 +133,7 @@ impl Fs {
             ranges.extend(self.unused_allocation_maps(files));
             self.superseding_inline(&ranges, self.discard_all(&ranges)).await?;
         }
-        for batch in victims.chunks(64) {
+        for batch in victims.chunks(MAX_INODES_PER_TRANSACTION) {
             self.run_as(Access::Finish, |tx| {
                 batch.iter().try_for_each(|victim| tx.free_victim(victim))
             })
@@ -154,8 +156,8 @@ impl Tx<'_> {
         let inode = self.inode(ino)?;
         let frees_inode = inode.links == 0 && !inode.is_free();
         let first = inode.first_class;
-        let extents: Vec<(usize, Run)> =
-            inode.runs().chain(inode.xattr_runs().map(|extent| (XATTRS, extent))).collect();
+        let extents: Vec<(usize, Extent)> =
+            inode.extents().chain(inode.xattr_extents().map(|extent| (XATTRS, extent))).collect();
         // The commit may wait for the data of a renamed file, and reclaim waits for the commit.
         let is_idle = self.state.cache.inode(ino).is_some_and(|cached| !cached.busy)
             && !self.state.journal.waits_for(ino);
@@ -180,9 +182,9 @@ impl Tx<'_> {
         self.state.reclaim.dequeue(ino);
         let cached = &self.state.cache[ino];
         let end = cached.size.max(cached.inode.size);
-        let past_eof: Vec<(usize, Run)> = extents
+        let past_eof: Vec<(usize, Extent)> = extents
             .into_iter()
-            .filter(|(index, _)| *index != XATTRS && run_start(first, *index) >= end)
+            .filter(|(index, _)| *index != XATTRS && extent_start(first, *index) >= end)
             .collect();
         Ok((!past_eof.is_empty()).then_some(Victim { ino, extents: past_eof, frees_inode }))
     }
@@ -211,7 +213,7 @@ impl Tx<'_> {
 }
 
 /// The disk ranges of `extents`, with adjacent ones merged.
-fn merged_ranges(mut extents: Vec<Run>) -> Vec<(Offset, u64)> {
+fn merged_ranges(mut extents: Vec<Extent>) -> Vec<(Offset, u64)> {
     extents.sort_unstable_by_key(|extent| extent.address());
     let mut ranges: Vec<(Offset, u64)> = Vec::new();
     for extent in extents {

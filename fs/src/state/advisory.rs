@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use lockservice::advisory::{Claim, Claimant, Claimed, Holdings, InTheWay, Patience, Stretch};
+use lockservice::advisory::{
+    ByteRange, Conflict, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode,
+};
 use world::Time;
 
 use self::turns::Turns;
@@ -27,7 +29,7 @@ const MAX_PROBE_DELAY: Duration = Duration::from_secs(100);
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// The request was decided locally.
-    Reply(Claimed),
+    Reply(LockOutcome),
     /// Send the request to the service, then call [`AdvisoryLocks::on_reply`] with this number.
     Send(u64),
     /// Publish this file's local locks, then try again. The file is now marked as being published.
@@ -60,8 +62,8 @@ struct RemoteOwner {
 #[derive(Default)]
 struct File {
     /// The locks that the service does not know about.
-    local: Holdings<Claimant>,
-    remote: BTreeMap<Claimant, RemoteOwner>,
+    local: FileLocks<LockOwner>,
+    remote: BTreeMap<LockOwner, RemoteOwner>,
     /// A task is sending `local` to the service.
     publishing: bool,
 }
@@ -91,16 +93,16 @@ impl AdvisoryLocks {
     /// Decides a request locally, or says what the caller must do first.
     pub(crate) fn request(
         &mut self,
-        request: &Claim,
-        patience: Patience,
+        request: &LockRequest,
+        wait_mode: WaitMode,
         control: Control,
     ) -> Step {
         let ino = InodeNo(request.file);
         if self.is_publishing(ino) {
             return Step::Wait(ino);
         }
-        if self.turns.grant(request, patience, control >= Control::Exclusive) {
-            return Step::Reply(Claimed::Done);
+        if self.turns.grant(request, wait_mode, control >= Control::Exclusive) {
+            return Step::Reply(LockOutcome::Done);
         }
         // An unlock that the service has not seen would cause a false conflict here, or a false
         // deadlock elsewhere.
@@ -115,16 +117,16 @@ impl AdvisoryLocks {
         let is_local = control == Control::Sole
             && file.remote.is_empty()
             && file.local.len() < MAX_LOCAL_RANGES;
-        let conflict = file.local.in_the_way(request.by, request).next();
+        let conflict = file.local.conflicts(request.by, request).next();
         let step = match conflict {
             None if is_local => {
-                if patience != Patience::Test {
+                if wait_mode != WaitMode::Test {
                     file.local.set(request.by, request);
                 }
-                Step::Reply(Claimed::Done)
+                Step::Reply(LockOutcome::Done)
             }
-            Some((_, held)) if is_local && patience != Patience::Wait => {
-                Step::Reply(Claimed::Busy(held))
+            Some((_, held)) if is_local && wait_mode != WaitMode::Wait => {
+                Step::Reply(LockOutcome::Busy(held))
             }
             _ if !file.local.is_empty() => {
                 file.publishing = true;
@@ -134,7 +136,7 @@ impl AdvisoryLocks {
                 self.last_request += 1;
                 // An unlock by an owner without locks at the service leaves it without any.
                 let may_hold = request.mode.is_some() || file.remote.contains_key(&request.by);
-                if may_hold && patience != Patience::Test {
+                if may_hold && wait_mode != WaitMode::Test {
                     let remote = file.remote.entry(request.by).or_default();
                     remote.last = self.last_request;
                     remote.in_flight.insert(self.last_request);
@@ -148,14 +150,14 @@ impl AdvisoryLocks {
 
     /// Records that the service has replied to request `number`, or that the caller has stopped
     /// waiting. An owner is forgotten once its last request has unlocked the whole file.
-    pub(crate) fn on_reply(&mut self, request: &Claim, number: u64, granted: bool) {
+    pub(crate) fn on_reply(&mut self, request: &LockRequest, number: u64, granted: bool) {
         let ino = InodeNo(request.file);
         let Some(file) = self.files.get_mut(&ino) else { return };
         let Some(remote) = file.remote.get_mut(&request.by) else { return };
         let is_latest = remote.in_flight.remove(&number)
             && remote.in_flight.is_empty()
             && remote.last == number;
-        let is_unlocked = granted && request.mode.is_none() && request.stretch == Stretch::WHOLE;
+        let is_unlocked = granted && request.mode.is_none() && request.stretch == ByteRange::WHOLE;
         if is_unlocked && is_latest {
             file.remote.remove(&request.by);
             self.remove_if_idle(ino);
@@ -163,13 +165,18 @@ impl AdvisoryLocks {
     }
 
     /// See [`Turns::on_granted`].
-    pub(crate) fn on_granted(&mut self, request: &Claim, until: Time) {
+    pub(crate) fn on_granted(&mut self, request: &LockRequest, until: Time) {
         self.turns.on_granted(request, until);
     }
 
     /// See [`Turns::is_due`].
-    pub(crate) fn is_turn_due(&self, request: &Claim, patience: Patience, now: Time) -> bool {
-        self.turns.is_due(request, patience, now)
+    pub(crate) fn is_turn_due(
+        &self,
+        request: &LockRequest,
+        wait_mode: WaitMode,
+        now: Time,
+    ) -> bool {
+        self.turns.is_due(request, wait_mode, now)
     }
 
     /// Ends the turn on `ino`. Returns whether that leaves an unlock to publish.
@@ -178,7 +185,7 @@ impl AdvisoryLocks {
     }
 
     /// Begins a turn for the granted request `number`, unless its owner has made another since.
-    pub(crate) fn begin_turn(&mut self, request: &Claim, number: u64) {
+    pub(crate) fn begin_turn(&mut self, request: &LockRequest, number: u64) {
         let ino = InodeNo(request.file);
         let remote = self.files.get(&ino).and_then(|file| file.remote.get(&request.by));
         if remote.is_some_and(|remote| remote.last == number && remote.in_flight.len() == 1) {
@@ -202,24 +209,24 @@ impl AdvisoryLocks {
     }
 
     /// The next request that must be sent to publish the state of `ino`.
-    pub(crate) fn next_unpublished(&mut self, ino: InodeNo) -> Option<Claim> {
+    pub(crate) fn next_unpublished(&mut self, ino: InodeNo) -> Option<LockRequest> {
         if let Some(unlock) = self.turns.end(ino) {
             return Some(unlock);
         }
-        let (by, InTheWay { stretch, mode, process }) =
+        let (by, Conflict { stretch, mode, process }) =
             self.files.get(&ino)?.local.iter().next()?;
-        Some(Claim { file: ino.0, by, process, stretch, mode: Some(mode) })
+        Some(LockRequest { file: ino.0, by, process, stretch, mode: Some(mode) })
     }
 
     /// Records that the service has accepted a request from [`Self::next_unpublished`].
-    pub(crate) fn on_published(&mut self, request: &Claim) {
+    pub(crate) fn on_published(&mut self, request: &LockRequest) {
         let Some(file) = self.files.get_mut(&InodeNo(request.file)) else { return };
         if request.mode.is_none() {
             self.turns.on_unlock_published(InodeNo(request.file), request.by);
             file.remote.remove(&request.by);
             return;
         }
-        file.local.set(request.by, &Claim { mode: None, ..*request });
+        file.local.set(request.by, &LockRequest { mode: None, ..*request });
         file.remote.entry(request.by).or_default();
     }
 
@@ -266,12 +273,12 @@ mod tests {
 
     const INO: InodeNo = InodeNo(7);
 
-    fn request(by: u64, mode: Option<Mode>) -> Claim {
-        Claim { file: INO.0, by: Claimant(by), process: 1, stretch: Stretch::WHOLE, mode }
+    fn request(by: u64, mode: Option<Mode>) -> LockRequest {
+        LockRequest { file: INO.0, by: LockOwner(by), process: 1, stretch: ByteRange::WHOLE, mode }
     }
 
-    fn send(locks: &mut AdvisoryLocks, request: &Claim) -> u64 {
-        match locks.request(request, Patience::Try, Control::Shared) {
+    fn send(locks: &mut AdvisoryLocks, request: &LockRequest) -> u64 {
+        match locks.request(request, WaitMode::Try, Control::Shared) {
             Step::Send(number) => number,
             other => panic!("{other:?}"),
         }
@@ -281,15 +288,18 @@ mod tests {
     fn local_locks_are_published_before_a_wait() {
         let mut locks = AdvisoryLocks::default();
         let (one, two) = (request(1, Some(Mode::Exclusive)), request(2, Some(Mode::Shared)));
-        assert_eq!(locks.request(&one, Patience::Try, Control::Sole), Step::Reply(Claimed::Done));
-        let busy = locks.request(&two, Patience::Try, Control::Sole);
-        assert!(matches!(busy, Step::Reply(Claimed::Busy(_))), "{busy:?}");
-        assert_eq!(locks.request(&two, Patience::Wait, Control::Sole), Step::Publish(INO));
-        assert_eq!(locks.request(&two, Patience::Try, Control::Sole), Step::Wait(INO));
+        assert_eq!(
+            locks.request(&one, WaitMode::Try, Control::Sole),
+            Step::Reply(LockOutcome::Done)
+        );
+        let busy = locks.request(&two, WaitMode::Try, Control::Sole);
+        assert!(matches!(busy, Step::Reply(LockOutcome::Busy(_))), "{busy:?}");
+        assert_eq!(locks.request(&two, WaitMode::Wait, Control::Sole), Step::Publish(INO));
+        assert_eq!(locks.request(&two, WaitMode::Try, Control::Sole), Step::Wait(INO));
         assert_eq!(locks.next_unpublished(INO), Some(one));
         locks.on_published(&one);
         locks.finish_publishing(INO);
-        assert!(matches!(locks.request(&two, Patience::Wait, Control::Sole), Step::Send(_)));
+        assert!(matches!(locks.request(&two, WaitMode::Wait, Control::Sole), Step::Send(_)));
     }
 
     #[test]
@@ -303,12 +313,15 @@ mod tests {
         locks.on_reply(&lock, lock_number, true);
         let unlock_number = send(&mut locks, &unlock);
         assert!(matches!(
-            locks.request(&request(2, None), Patience::Try, Control::Sole),
+            locks.request(&request(2, None), WaitMode::Try, Control::Sole),
             Step::Send(_)
         ));
         locks.on_reply(&unlock, unlock_number, true);
         assert!(locks.files.is_empty());
-        assert_eq!(locks.request(&lock, Patience::Try, Control::Sole), Step::Reply(Claimed::Done));
+        assert_eq!(
+            locks.request(&lock, WaitMode::Try, Control::Sole),
+            Step::Reply(LockOutcome::Done)
+        );
         // Only one task publishes a file's locks.
         assert_eq!(locks.next_to_publish(INO..InodeNo(8)), Some((INO, true)));
         assert_eq!(locks.next_to_publish(INO..InodeNo(8)), Some((INO, false)));

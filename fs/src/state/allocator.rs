@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use blockstore::Offset;
 use lockservice::Span;
 
-use crate::layout::geometry::{Block, Run, SegmentNo, Use};
+use crate::layout::geometry::{Block, Extent, ExtentKind, SegmentNo};
 
 /// Identifies one extent bitmap of a space segment: the extents' use and their size class.
-pub(crate) type ExtentClass = (Use, u8);
+pub(crate) type ExtentClass = (ExtentKind, u8);
 
 /// The allocation state of a mount. The bitmaps themselves are pages in the cache.
 ///
@@ -72,7 +72,7 @@ impl Allocator {
         self.reserved.contains(&(bitmap, bit))
     }
 
-    pub(crate) fn unreserve(&mut self, extent: Run) {
+    pub(crate) fn unreserve(&mut self, extent: Extent) {
         self.reserved.remove(&(extent.map(), extent.slot()));
     }
 

@@ -1,6 +1,6 @@
 //! The disk space that the volume map has granted to a mount, and how much of it is left.
 
-use blockstore::SpaceAsk;
+use blockstore::SpaceRequest;
 
 /// The credit that a mount asks for when it needs space.
 pub(crate) const TARGET_CREDIT: u64 = 256 << 20;
@@ -74,10 +74,10 @@ impl SpaceCredit {
     }
 
     /// Builds a request for between `min` and `max` bytes beyond the `dirty` bytes.
-    pub(crate) fn begin_request(&mut self, dirty: u64, min: u64, max: u64) -> SpaceAsk {
+    pub(crate) fn begin_request(&mut self, dirty: u64, min: u64, max: u64) -> SpaceRequest {
         let [holds, least, most] =
             [self.available, min, max].map(|more| dirty.saturating_add(more));
-        SpaceAsk { spent: std::mem::take(&mut self.spent), holds, least, most }
+        SpaceRequest { spent: std::mem::take(&mut self.spent), holds, least, most }
     }
 
     /// Applies a grant of `granted` bytes to a request for at least `min`. Data that was dirtied or

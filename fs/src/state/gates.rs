@@ -203,8 +203,9 @@ impl Gates {
 
     /// Whether no revocation that was in progress at `snapshot` has taken `name` since.
     fn survived_earlier_revocations(&self, snapshot: &GateSnapshot, name: Name) -> bool {
-        let elsewhere = |id| self.recent.iter().any(|(of, s)| *of == id && !s.contains(name));
-        snapshot.in_progress.iter().all(|id| self.is_in_progress(*id) || elsewhere(*id))
+        let is_elsewhere =
+            |id| self.recent.iter().any(|(other, span)| *other == id && !span.contains(name));
+        snapshot.in_progress.iter().all(|id| self.is_in_progress(*id) || is_elsewhere(*id))
     }
 
     /// Whether `name` has stayed with this mount since `snapshot`: no revocation of it has
@@ -213,11 +214,11 @@ impl Gates {
         let is_finished = |gate: &Gate| {
             gate.stage == Stage::Finished && gate.keep.is_none() && gate.span.contains(name)
         };
-        let after = |id| id > snapshot.last && !self.is_in_progress(id);
+        let finished_since = |id| id > snapshot.last && !self.is_in_progress(id);
         self.remembers(snapshot)
             && !self.gates.iter().any(is_finished)
             && self.survived_earlier_revocations(snapshot, name)
-            && !self.recent.iter().any(|(id, span)| after(*id) && span.contains(name))
+            && !self.recent.iter().any(|(id, span)| finished_since(*id) && span.contains(name))
     }
 
     /// Whether all gates since `snapshot` are remembered. That is also false for a snapshot from

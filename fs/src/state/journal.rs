@@ -219,8 +219,7 @@ impl JournalState {
         }
     }
 
-    /// Counts a tick. Returns whether a background checkpoint is due: there is work, and it is
-    /// `requested` or `max_age` ticks old, or else the journal `is_filling_up`.
+    /// Counts a tick. Returns whether a background checkpoint is due.
     pub(crate) fn checkpoint_is_due(&mut self, tick: &CheckpointTick) -> bool {
         self.checkpoint_age += 1;
         let has_work =
@@ -233,8 +232,8 @@ impl JournalState {
         is_due
     }
 
-    /// Takes everything that is to be checkpointed, or returns `None` if there is nothing. No record
-    /// may be in flight, and no other checkpoint may be running.
+    /// Takes everything that is to be checkpointed, or returns `None` if there is nothing. No
+    /// record may be in flight, and no other checkpoint may be running.
     pub(crate) fn begin_checkpoint(&mut self) -> Option<CheckpointBatch> {
         let pages = self.inline.begin_checkpoint();
         (!self.journaled.is_empty() || !pages.is_empty()).then(|| {

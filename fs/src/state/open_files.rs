@@ -1,4 +1,4 @@
-//! What the kernel holds of a mount: inode references, open handles and writable mappings.
+//! The kernel's inode references, open handles and writable mappings.
 
 use std::{collections::BTreeMap, ops::RangeBounds};
 

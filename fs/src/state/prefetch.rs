@@ -1,4 +1,4 @@
-//! Detects runs of cache and lock misses, and sizes the prefetch window for them.
+//! Detects sequences of cache and lock misses, and sizes the prefetch window for them.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,4 @@
-//! What a revocation asks of the state: what is dirty or in flight under a span of locks, and how
-//! to drop what the span protects.
+//! The state transitions and queries of a lock revocation. `coherence::revoke` performs its I/O.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +89,8 @@ impl State {
         self.dirty_in(span).into_iter().any(hit_enospc)
     }
 
-    /// Whether `span` has no busy inode, no reserved extent, and no bitmap that reclaim will change.
+    /// Whether `span` has no busy inode, no reserved extent, and no bitmap that reclaim will
+    /// change.
     pub(crate) fn is_idle(&self, span: Span) -> bool {
         let has_busy_inode = || {
             inodes_in(span).is_some_and(|range| self.cache.inodes_in(range).any(|(_, it)| it.busy))
@@ -123,7 +123,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::geometry::{SegmentNo, Use};
+    use crate::layout::geometry::{ExtentKind, SegmentNo};
 
     /// If the bitmap were released first, the freed inode's bits would stay set.
     #[test]
@@ -141,7 +141,7 @@ mod tests {
     fn reservation_pins_an_earlier_segment() {
         let [old, new] = [3, 4].map(|number| SegmentNo::new(number).unwrap());
         let mut state = State::new();
-        state.allocator.apply(vec![(old.run_map(Use::Data, 0), 7)], Vec::new());
+        state.allocator.apply(vec![(old.extent_bitmap(ExtentKind::Data, 0), 7)], Vec::new());
         state.allocator.use_space_segment(new);
         assert!(!state.is_idle(Span::one(old.space_lock())));
         assert!(state.is_idle(Span::one(new.space_lock())));

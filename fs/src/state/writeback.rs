@@ -112,7 +112,7 @@ impl Writeback {
             cached.hit_enospc = error.is_some_and(Error::is_no_space);
             if let Some(error) = error {
                 // Part of the data may have reached the disk, past the journaled end of the file.
-                cached.stale_past_eof |= cached.inode.runs().next().is_some();
+                cached.stale_past_eof |= cached.inode.extents().next().is_some();
                 tracing::error!(%ino, %error, "write-back failed");
                 cached.error = Some(error.clone());
             }

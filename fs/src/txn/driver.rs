@@ -17,12 +17,16 @@ use crate::{
     txn::{Access, Need, Stop, Tx, cancel::is_cancelled, wait::WriteBackPause},
 };
 
+/// What a timeout error names as the cause of the wait.
+const DISK: &str = "the virtual disk";
+const LOCK_HOLDER: &str = "a lock holder";
+
 /// After this many attempts, an operation pins every lock that it uses.
 const PIN_ALL_AFTER: u32 = 2;
 
 /// What an operation keeps between attempts.
 #[derive(Default)]
-pub(crate) struct RetryState<'a> {
+struct RetryState<'a> {
     /// Set at the first wait.
     deadline: Option<Time>,
     attempts: u32,
@@ -143,43 +147,34 @@ impl Fs {
         let deadline = *retry.deadline.get_or_insert_with(|| self.new_deadline());
         match need {
             Need::Lock(name, mode) => {
-                self.prefetch_open_locks((name, mode), access, retry, deadline).await;
-                self.with_deadline(deadline, "a lock holder", self.lock(retry, name, mode)).await
+                self.prefetch_open_file_locks((name, mode), access, retry, deadline).await;
+                self.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
             Need::Entry(found, mode) => {
                 if !std::mem::replace(&mut retry.has_prefetched, true) {
                     // Waiting for many locks while holding some could deadlock.
                     retry.pins.clear();
-                    let _ =
-                        self.world.until(deadline, self.prefetch_entry_locks(found, mode)).await;
+                    let prefetch = self.prefetch_entry_locks(found, mode);
+                    let _ = self.world.until(deadline, prefetch).await;
                 }
-                self.with_deadline(
-                    deadline,
-                    "a lock holder",
-                    self.lock(retry, found.ino.lock(), mode),
-                )
-                .await
+                let lock = self.lock(retry, found.ino.lock(), mode);
+                self.with_deadline(deadline, LOCK_HOLDER, lock).await
             }
             Need::IoResumed(name) => {
                 let resumed = self.wait_until(move |state| !state.gates.is_io_paused(name));
                 self.with_deadline(deadline, "the kernel", resumed).await
             }
             Need::Inode(ino) => {
-                self.with_deadline(
-                    deadline,
-                    "the virtual disk",
-                    self.load_inode_with_prefetch(ino, access),
-                )
-                .await
+                self.with_deadline(deadline, DISK, self.load_inode_with_prefetch(ino, access)).await
             }
             Need::Page(at, lock, kind) => {
                 let load = self.load_page_with_prefetch(at, lock, kind, access);
-                self.with_deadline(deadline, "the virtual disk", load).await
+                self.with_deadline(deadline, DISK, load).await
             }
             Need::Data(ino, first, count) => {
                 self.prefetch_small_files(ino);
                 let load = self.load_data(ino, first..first + count, CacheAs::Pages);
-                self.with_deadline(deadline, "the virtual disk", load).await
+                self.with_deadline(deadline, DISK, load).await
             }
             Need::Idle(ino) => self.await_idle(ino, retry).await,
             Need::WrittenBack(ino) => {
@@ -197,12 +192,10 @@ impl Fs {
                 self.await_write_back(retry, "the journal", self.reduce_dirty_metadata()).await
             }
             Need::DataCredit(bytes) => {
-                self.with_deadline(deadline, "the virtual disk", self.obtain_data_credit(bytes))
-                    .await
+                self.with_deadline(deadline, DISK, self.obtain_data_credit(bytes)).await
             }
             Need::MetadataCredit(bytes) => {
-                self.with_deadline(deadline, "the virtual disk", self.obtain_metadata_credit(bytes))
-                    .await
+                self.with_deadline(deadline, DISK, self.obtain_metadata_credit(bytes)).await
             }
             Need::Commit => {
                 self.await_write_back(retry, "the journal", self.commit_journal()).await
@@ -224,7 +217,7 @@ impl Fs {
     }
 
     /// Once per operation, takes the locks of the open files that the program will use next.
-    async fn prefetch_open_locks(
+    async fn prefetch_open_file_locks(
         &self,
         (name, mode): (Name, Mode),
         access: Access,

@@ -12,7 +12,7 @@ use crate::{
     disk::coalesce::coalesce_pages,
     error::Error,
     fs::Fs,
-    layout::geometry::{InodeNo, Run},
+    layout::geometry::{Extent, InodeNo},
     state::cache::INODE_COST,
     txn::Access,
     writeback::plan::Plan,
@@ -160,7 +160,7 @@ impl Fs {
     /// Gives up the extents of failed plans. They may hold data, so they stay reserved until they
     /// are discarded.
     fn abandon_plans(&self, plans: &[Plan]) {
-        let extents: Vec<Run> = plans.iter().flat_map(Plan::new_extents).collect();
+        let extents: Vec<Extent> = plans.iter().flat_map(Plan::new_extents).collect();
         let Some(fs) = self.weak_self.upgrade() else { return };
         self.world.spawn("discard after a failed write-back", async move {
             for extent in extents {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     error::Error,
     layout::{
-        geometry::{InodeNo, Run, first_class, locate, run_class},
+        geometry::{Extent, InodeNo, extent_class, first_class, locate},
         inode::{Body, Inode},
     },
     state::cache::allocation::Edit,
@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     size: u64,
     first_class: u8,
     /// The extents reserved for the file, each with its index in the inode.
-    reserved: Vec<(usize, Run)>,
+    reserved: Vec<(usize, Extent)>,
     pub pages: Vec<PlannedPage>,
     /// Disk ranges past the old end that must read as zeros before the file grows over them.
     pub(super) discards: Vec<(Offset, u64)>,
@@ -49,7 +49,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new_extents(&self) -> impl Iterator<Item = Run> {
+    pub(super) fn new_extents(&self) -> impl Iterator<Item = Extent> {
         self.reserved.iter().map(|(_, extent)| *extent)
     }
 
@@ -83,7 +83,7 @@ impl Tx<'_> {
         if !cached.needs_write_back() || cached.inode.is_free() {
             return Ok(None);
         }
-        let existing: Vec<(usize, Run)> = cached.inode.runs().collect();
+        let existing: Vec<(usize, Extent)> = cached.inode.extents().collect();
         let dirty: Vec<(u64, Bytes, u64)> = cached
             .data
             .dirty_pages()
@@ -113,8 +113,8 @@ impl Tx<'_> {
             let extent = match found {
                 Some((_, extent)) => *extent,
                 None => {
-                    let Reservation { extent, has_new_bitmap } =
-                        self.reserve_from_pool(pool, run_class(plan.first_class, position.index))?;
+                    let Reservation { extent, has_new_bitmap } = self
+                        .reserve_from_pool(pool, extent_class(plan.first_class, position.index))?;
                     plan.new_bitmaps.extend(has_new_bitmap.then(|| extent.map()));
                     plan.reserved.push((position.index, extent));
                     extent

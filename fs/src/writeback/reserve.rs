@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::{
-        geometry::{InodeNo, Run},
+        geometry::{Extent, InodeNo},
         version::Version,
     },
     txn::{Access, Need, Stop, Tx},
@@ -16,7 +16,7 @@ use crate::{
 /// A reserved extent that holds no data yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Reservation {
-    pub extent: Run,
+    pub extent: Extent,
     /// The extent's bitmap is not durable in the journal yet, as it must be before the extent is
     /// written.
     pub has_new_bitmap: bool,

@@ -10,8 +10,8 @@ use crate::{
     layout::{
         Damaged,
         features::Features,
-        geometry::{InodeNo, Run},
-        text::{ROOM, TextPage},
+        geometry::{Extent, InodeNo},
+        text::{TEXT_CAPACITY, TextPage},
         xattrs::{
             self, Xattrs,
             overflow::{self, INDEX_PAGES, Index, MAX_INLINE, Value, page_address},
@@ -127,19 +127,23 @@ impl Tx<'_> {
         Ok(())
     }
 
-    fn overflow_entry(&mut self, ino: InodeNo, name: &[u8]) -> Result<Option<(Run, Value)>, Stop> {
+    fn overflow_entry(
+        &mut self,
+        ino: InodeNo,
+        name: &[u8],
+    ) -> Result<Option<(Extent, Value)>, Stop> {
         let Some(extent) = self.live(ino)?.xattr_overflow else { return Ok(None) };
         let (mut index, _) = self.index(ino, extent)?;
         Ok(index.0.remove(name).map(|value| (extent, value)))
     }
 
     /// The index of the overflow extent, and the text of its pages.
-    fn index(&mut self, ino: InodeNo, extent: Run) -> Result<(Index, Vec<Vec<u8>>), Stop> {
+    fn index(&mut self, ino: InodeNo, extent: Extent) -> Result<(Index, Vec<Vec<u8>>), Stop> {
         let mut pages = Vec::new();
         for page in 0..INDEX_PAGES {
             let text = self.text(page_address(extent, page), ino.lock())?.text();
             pages.push(text.to_vec());
-            if text.len() < ROOM {
+            if text.len() < TEXT_CAPACITY {
                 return Ok((Index::decode(&pages.concat())?, pages));
             }
         }
@@ -179,7 +183,7 @@ impl Tx<'_> {
     /// Stores `value`, in the pages of the `replaced` value if they suffice.
     fn put_value(
         &mut self,
-        extent: (InodeNo, Run),
+        extent: (InodeNo, Extent),
         index: &Index,
         replaced: Range<u16>,
         value: &[u8],
@@ -187,7 +191,7 @@ impl Tx<'_> {
         if value.len() <= MAX_INLINE {
             return Ok(Value::Inline(value.to_vec()));
         }
-        let count = value.len().div_ceil(ROOM) as u16;
+        let count = value.len().div_ceil(TEXT_CAPACITY) as u16;
         let in_place = replaced.len() >= count.into();
         let first =
             if in_place { replaced.start } else { index.find_free(count).ok_or(Error::NoSpace)? };
@@ -196,7 +200,7 @@ impl Tx<'_> {
         if !in_place && !self.state.credit.covers(bytes) {
             return Err(Need::DataCredit(bytes).into());
         }
-        for (page, text) in (first..).zip(value.chunks(ROOM)) {
+        for (page, text) in (first..).zip(value.chunks(TEXT_CAPACITY)) {
             self.put_page(extent, page, text, in_place);
         }
         Ok(Value::Pages { first, length: value.len() as u32 })
@@ -204,7 +208,7 @@ impl Tx<'_> {
 
     /// Pages of the extent are always journaled whole: the extent is discarded with its inode, and
     /// a delta that is replayed onto a discarded page would leave an invalid block.
-    fn put_page(&mut self, (ino, extent): (InodeNo, Run), page: u16, text: &[u8], exists: bool) {
+    fn put_page(&mut self, (ino, extent): (InodeNo, Extent), page: u16, text: &[u8], exists: bool) {
         let (at, content) = (page_address(extent, page), Content::Text(TextPage::of(text)));
         if exists {
             self.overwrite(at, ino.lock(), content);

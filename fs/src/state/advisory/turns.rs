@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use lockservice::{
     Mode,
-    advisory::{Claim, Claimant, Patience, Stretch},
+    advisory::{ByteRange, LockOwner, LockRequest, WaitMode},
 };
 use world::Time;
 
@@ -26,33 +26,33 @@ enum Phase {
 #[derive(Default)]
 pub(crate) struct Turns {
     /// The current turn on each file: its owner, its range and its phase.
-    files: BTreeMap<InodeNo, (Claimant, Stretch, Phase)>,
+    files: BTreeMap<InodeNo, (LockOwner, ByteRange, Phase)>,
     /// The last unlock of a whole file, and the time until which locking it again counts as a tight
     /// loop.
-    last_unlock: Option<(InodeNo, Claimant, Time)>,
+    last_unlock: Option<(InodeNo, LockOwner, Time)>,
 }
 
 impl Turns {
     /// Records a granted request. After an unlock, locking again before `until` starts a turn.
-    pub(crate) fn on_granted(&mut self, request: &Claim, until: Time) {
-        if request.mode.is_none() && request.stretch == Stretch::WHOLE {
+    pub(crate) fn on_granted(&mut self, request: &LockRequest, until: Time) {
+        if request.mode.is_none() && request.stretch == ByteRange::WHOLE {
             self.last_unlock = Some((InodeNo(request.file), request.by, until));
         }
     }
 
     /// Whether a turn begins when the service grants `request`.
-    pub(crate) fn is_due(&self, request: &Claim, patience: Patience, now: Time) -> bool {
-        let is_relock = |(ino, by, until): (InodeNo, Claimant, Time)| {
+    pub(crate) fn is_due(&self, request: &LockRequest, wait_mode: WaitMode, now: Time) -> bool {
+        let is_relock = |(ino, by, until): (InodeNo, LockOwner, Time)| {
             (ino.0, by) == (request.file, request.by) && now < until
         };
         request.stretch.is_whole_file()
-            && (request.mode, patience) == (Some(Mode::Exclusive), Patience::Wait)
+            && (request.mode, wait_mode) == (Some(Mode::Exclusive), WaitMode::Wait)
             && self.last_unlock.is_some_and(is_relock)
     }
 
     /// Begins a turn for a granted request. The grant proves that an earlier turn on the same bytes
     /// is over, but an flock turn and an fcntl turn are independent.
-    pub(crate) fn begin(&mut self, request: &Claim) {
+    pub(crate) fn begin(&mut self, request: &LockRequest) {
         let ino = InodeNo(request.file);
         if self.files.get(&ino).is_none_or(|(_, locked, _)| locked.overlaps(request.stretch)) {
             self.files.insert(ino, (request.by, request.stretch, Phase::Locked));
@@ -63,8 +63,8 @@ impl Turns {
     /// the turn.
     pub(crate) fn grant(
         &mut self,
-        request: &Claim,
-        patience: Patience,
+        request: &LockRequest,
+        wait_mode: WaitMode,
         is_exclusive: bool,
     ) -> bool {
         let ino = InodeNo(request.file);
@@ -73,8 +73,8 @@ impl Turns {
         else {
             return false;
         };
-        let expected = if request.mode.is_some() { *locked } else { Stretch::WHOLE };
-        let fits = is_exclusive && request.stretch == expected && patience != Patience::Test;
+        let expected = if request.mode.is_some() { *locked } else { ByteRange::WHOLE };
+        let fits = is_exclusive && request.stretch == expected && wait_mode != WaitMode::Test;
         match (*phase, request.mode) {
             (Phase::Locked, None) if fits => *phase = Phase::Unlocked,
             (Phase::Unlocked, Some(Mode::Exclusive)) if fits => *phase = Phase::Locked,
@@ -87,22 +87,22 @@ impl Turns {
     }
 
     /// Ends the turn on `ino`. Returns the unlock that must be published, if there is one.
-    pub(crate) fn end(&mut self, ino: InodeNo) -> Option<Claim> {
+    pub(crate) fn end(&mut self, ino: InodeNo) -> Option<LockRequest> {
         let (by, locked, _) =
             self.files.remove(&ino).filter(|(.., phase)| *phase != Phase::Locked)?;
         self.files.insert(ino, (by, locked, Phase::Ending));
-        Some(Claim { file: ino.0, by, process: 0, stretch: Stretch::WHOLE, mode: None })
+        Some(LockRequest { file: ino.0, by, process: 0, stretch: ByteRange::WHOLE, mode: None })
     }
 
     /// Records that the service knows of the unlock by `by`. Another turn may have begun since.
-    pub(crate) fn on_unlock_published(&mut self, ino: InodeNo, by: Claimant) {
+    pub(crate) fn on_unlock_published(&mut self, ino: InodeNo, by: LockOwner) {
         if self.files.get(&ino).is_some_and(|turn| (turn.0, turn.2) == (by, Phase::Ending)) {
             self.files.remove(&ino);
         }
     }
 
     /// The files that the service still considers locked although their owners have unlocked them.
-    pub(crate) fn unpublished(&self) -> impl Iterator<Item = (InodeNo, Claimant)> {
+    pub(crate) fn unpublished(&self) -> impl Iterator<Item = (InodeNo, LockOwner)> {
         let unpublished = self.files.iter().filter(|(_, (.., phase))| *phase != Phase::Locked);
         unpublished.map(|(ino, (by, ..))| (*ino, *by))
     }
@@ -112,7 +112,7 @@ impl Turns {
 mod tests {
     use lockservice::{
         Mode,
-        advisory::{Claim, Claimant, Patience, Stretch},
+        advisory::{ByteRange, LockOwner, LockRequest, WaitMode},
     };
 
     use super::Turns;
@@ -121,14 +121,15 @@ mod tests {
     #[test]
     fn fcntl_turn_keeps_pending_flock_unlock() {
         let mode = Some(Mode::Exclusive);
-        let flock = Claim { file: 7, by: Claimant(1), process: 1, stretch: Stretch::FLOCK, mode };
-        let unlock = Claim { stretch: Stretch::WHOLE, mode: None, ..flock };
+        let flock =
+            LockRequest { file: 7, by: LockOwner(1), process: 1, stretch: ByteRange::FLOCK, mode };
+        let unlock = LockRequest { stretch: ByteRange::WHOLE, mode: None, ..flock };
         let mut turns = Turns::default();
         turns.begin(&flock);
         for request in [unlock, flock, unlock] {
-            assert!(turns.grant(&request, Patience::Try, true));
+            assert!(turns.grant(&request, WaitMode::Try, true));
         }
-        turns.begin(&Claim { by: Claimant(2), stretch: Stretch::RECORDS, ..flock });
-        assert_eq!(turns.unpublished().collect::<Vec<_>>(), [(InodeNo(7), Claimant(1))]);
+        turns.begin(&LockRequest { by: LockOwner(2), stretch: ByteRange::RECORDS, ..flock });
+        assert_eq!(turns.unpublished().collect::<Vec<_>>(), [(InodeNo(7), LockOwner(1))]);
     }
 }

@@ -25,7 +25,7 @@ use self::map::{AllocationMap, ENTRY_BYTES};
 use crate::{
     bug::{self, Bug},
     layout::{
-        geometry::{InodeNo, run_start},
+        geometry::{InodeNo, extent_start},
         inode::InodeBlock,
     },
     state::cache::{Cache, entry::CachedInode},
@@ -122,7 +122,7 @@ impl CachedInode {
         let (counted, all) = (inode.blocks / BLOCKS_PER_PAGE, inode.size.div_ceil(PAGE));
         match (inode.allocation() & !MAP_WRITTEN, self.data.allocation_map()) {
             (UNRECORDED, _) if counted >= all => Allocation::Prefix(all),
-            (UNRECORDED, _) if inode.runs().next().is_none() => Allocation::Prefix(0),
+            (UNRECORDED, _) if inode.extents().next().is_none() => Allocation::Prefix(0),
             (PREFIX, _) => Allocation::Prefix(counted.min(all)),
             (UNRECORDED, _) | (_, CachedMap::Absent | CachedMap::Invalid) => Allocation::Unknown,
             (_, CachedMap::Loaded(map)) => Allocation::Map(map),
@@ -156,8 +156,8 @@ impl CachedInode {
             Allocation::Map(map) => map.next_range(page),
             Allocation::Unknown => {
                 let (inode, end) = (&self.inode, self.inode.size.div_ceil(PAGE));
-                let mut extents = inode.runs().map(|(index, extent)| {
-                    let first = run_start(inode.first_class, index) / PAGE;
+                let mut extents = inode.extents().map(|(index, extent)| {
+                    let first = extent_start(inode.first_class, index) / PAGE;
                     first..end.min(first + extent.bytes() / PAGE)
                 });
                 extents.find(|range| page < range.end && !range.is_empty())

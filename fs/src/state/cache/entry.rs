@@ -10,7 +10,7 @@ use crate::{
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::Use,
+        geometry::ExtentKind,
         inode::{FileType, InodeBlock},
         text::TextPage,
         version::Version,
@@ -54,7 +54,7 @@ impl CachedInode {
     pub(super) fn new(inode: InodeBlock, is_new: bool, disk_epoch: u64) -> Self {
         Self {
             size: inode.size,
-            stale_past_eof: !is_new && inode.runs().next().is_some(),
+            stale_past_eof: !is_new && inode.extents().next().is_some(),
             inode,
             data: FilePages::default(),
             changed: false,
@@ -103,10 +103,10 @@ impl CachedInode {
     /// The address ranges of the inode's metadata pages.
     pub(super) fn metadata_ranges(&self) -> Vec<Range<Offset>> {
         self.inode
-            .runs()
+            .extents()
             .map(|(_, extent)| extent)
-            .chain(self.inode.xattr_runs())
-            .filter(|extent| extent.use_() == Use::Metadata)
+            .chain(self.inode.xattr_extents())
+            .filter(|extent| extent.kind() == ExtentKind::Metadata)
             .map(|extent| extent.address()..Offset(extent.address().0 + extent.bytes()))
             .collect()
     }

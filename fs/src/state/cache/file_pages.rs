@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     layout::{
-        geometry::{locate, run_start},
+        geometry::{extent_start, locate},
         inode::Inode,
     },
     state::cache::{
@@ -320,7 +320,7 @@ pub(crate) fn patch(page: &[u8], from: usize, data: &[u8]) -> Bytes {
 /// The disk address of `page`, or `None` if its extent is not allocated.
 pub(crate) fn address(inode: &Inode, page: u64) -> Option<Offset> {
     let position = locate(inode.first_class, page * PAGE)?;
-    Some(Offset(inode.run(position.index)?.address().0 + position.at))
+    Some(Offset(inode.extent(position.index)?.address().0 + position.at))
 }
 
 /// Whether `page` is within the inode's size and in an allocated extent.
@@ -331,8 +331,8 @@ pub(crate) fn on_disk(inode: &Inode, page: u64) -> bool {
 /// The disk ranges that hold the bytes `from..to` of a file.
 pub(crate) fn disk_ranges(inode: &Inode, from: u64, to: u64) -> Vec<(Offset, u64)> {
     let mut ranges = Vec::new();
-    for (index, extent) in inode.runs() {
-        let start = run_start(inode.first_class, index);
+    for (index, extent) in inode.extents() {
+        let start = extent_start(inode.first_class, index);
         let skip = from.saturating_sub(start).min(extent.bytes());
         let end = to.saturating_sub(start).min(extent.bytes());
         if skip < end {

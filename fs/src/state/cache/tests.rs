@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::layout::{
-    geometry::{RUNS, Run, SegmentNo, Use},
+    geometry::{EXTENTS_PER_INODE, Extent, ExtentKind, SegmentNo},
     inode::{Body, FileType, Inode},
     version::Version,
 };
@@ -13,8 +13,8 @@ use crate::layout::{
 fn removed_directory_owns_no_pages() {
     let mut cache = Cache::default();
     let (ino, segment) = (InodeNo(9), SegmentNo::default());
-    let extent = Run::new(Use::Metadata, 0, segment, 7).unwrap();
-    let mut extents = Box::new([None; RUNS]);
+    let extent = Extent::new(ExtentKind::Metadata, 0, segment, 7).unwrap();
+    let mut extents = Box::new([None; EXTENTS_PER_INODE]);
     extents[0] = Some(extent);
     let mut inode = Inode::new(FileType::Directory.mode_bits(), 0, 0);
     inode.body = Body::Runs(extents);
