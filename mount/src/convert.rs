@@ -1,7 +1,7 @@
 //! Conversions between the types of `fuse` and `fs`. `*_in` converts from the kernel, and `*_out`
 //! to the kernel.
 
-use fs::{Claim, Claimant, Claimed, Mode, Stretch};
+use fs::{ByteRange, LockOutcome, LockOwner, LockRequest, Mode};
 use fuse::{Errno, FileLock, Ino, LockKind};
 
 pub(crate) fn ino_in(ino: Ino) -> fs::InodeNo {
@@ -23,18 +23,18 @@ pub(crate) fn error_out(error: fs::Error) -> Errno {
 }
 
 /// The kernel's end offset for a lock that extends to the end of the file, however large it grows.
-pub(crate) const LAST_BYTE: u64 = Stretch::RECORDS.last();
+pub(crate) const LAST_BYTE: u64 = ByteRange::RECORDS.last();
 
 /// Converts a record lock for the lock service, which identifies the file by its inode number.
-pub(crate) fn lock_request_in(ino: Ino, lock: &FileLock) -> Result<Claim, Errno> {
-    let stretch = Stretch::new(lock.first, lock.last.min(LAST_BYTE)).ok_or(Errno::INVAL)?;
+pub(crate) fn lock_request_in(ino: Ino, lock: &FileLock) -> Result<LockRequest, Errno> {
+    let stretch = ByteRange::new(lock.first, lock.last.min(LAST_BYTE)).ok_or(Errno::INVAL)?;
     let mode = match lock.kind {
         LockKind::Read => Some(Mode::Shared),
         LockKind::Write => Some(Mode::Exclusive),
         LockKind::Unlock => None,
     };
-    let (by, process) = (Claimant(lock.owner), lock.process);
-    Ok(Claim { file: ino.0, by, process, stretch, mode })
+    let (by, process) = (LockOwner(lock.owner), lock.process);
+    Ok(LockRequest { file: ino.0, by, process, stretch, mode })
 }
 
 pub(crate) fn lock_kind_out(mode: Mode) -> LockKind {
@@ -45,13 +45,13 @@ pub(crate) fn lock_kind_out(mode: Mode) -> LockKind {
 }
 
 /// The result that the process sees for a lock request.
-pub(crate) fn lock_outcome_out(outcome: Claimed) -> Result<(), Errno> {
+pub(crate) fn lock_outcome_out(outcome: LockOutcome) -> Result<(), Errno> {
     match outcome {
-        Claimed::Done => Ok(()),
-        Claimed::Busy(_) => Err(Errno::AGAIN),
-        Claimed::Deadlock => Err(Errno::DEADLK),
-        Claimed::Cancelled => Err(Errno::INTR),
-        Claimed::Full => Err(Errno::NOLCK),
+        LockOutcome::Done => Ok(()),
+        LockOutcome::Busy(_) => Err(Errno::AGAIN),
+        LockOutcome::Deadlock => Err(Errno::DEADLK),
+        LockOutcome::Cancelled => Err(Errno::INTR),
+        LockOutcome::Full => Err(Errno::NOLCK),
     }
 }
 

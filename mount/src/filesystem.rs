@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{Claimant, Fs};
+use fs::{Fs, LockOwner};
 use fuse::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, FileSystem, Found, Ino, Interrupted,
     NewNode, Notifier, OpenFlags, Opened, Process, RenameFlags, Result, SetAttributes, Space,
@@ -109,7 +109,7 @@ impl MountedFs {
     async fn commit_if_sync<T>(&self, result: std::result::Result<T, fs::Error>) -> Result<T> {
         let result = self.check_stale(result)?;
         if self.synchronous {
-            self.fs().sync_names().await.map_err(error_out)?;
+            self.fs().sync_metadata().await.map_err(error_out)?;
         }
         Ok(result)
     }
@@ -154,7 +154,7 @@ impl FileSystem for MountedFs {
         // The kernel checks the permissions of a directory before it uses any cached name in it.
         self.verify_names(ino).await?;
         let entry = self.check_stale(match handle {
-            Some(_) => self.fs().getattr_to_read(ino_in(ino)).await,
+            Some(_) => self.fs().getattr_for_read(ino_in(ino)).await,
             None => self.fs().getattr(ino_in(ino)).await,
         })?;
         self.current_attributes(ino, &entry)
@@ -342,7 +342,7 @@ impl FileSystem for MountedFs {
         if !open::is_writable(handle) {
             return Ok(());
         }
-        self.fs().told(ino_in(ino)).map_err(error_out)
+        self.fs().take_writeback_error(ino_in(ino)).map_err(error_out)
     }
 
     async fn getlk(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
@@ -372,7 +372,7 @@ impl FileSystem for MountedFs {
     async fn unlock(&self, ino: Ino, owner: Option<u64>, handle: Option<u64>) -> Result<()> {
         match (handle, owner) {
             (Some(handle), _) => self.unlock_at_release(ino, handle).await,
-            (None, Some(owner)) => self.unlock_at_close(ino, Claimant(owner)).await,
+            (None, Some(owner)) => self.unlock_at_close(ino, LockOwner(owner)).await,
             (None, None) => Ok(()),
         }
     }

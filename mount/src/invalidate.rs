@@ -25,7 +25,7 @@ use crate::{
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(180);
 /// A READ or WRITE that takes longer than this is assumed to be waiting for the lock that is being
 /// revoked.
-const BLOCKED_IO_THRESHOLD: Duration = fs::HELD_BACK.saturating_mul(2);
+const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
 /// How long to wait for the kernel to instantiate an inode from a reply.
 const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry interval during that wait.
@@ -46,7 +46,7 @@ pub(crate) struct Invalidator {
 impl Invalidator {
     /// Invalidates the attributes and pages of `ino`, except pages that pending requests have
     /// locked.
-    async fn invalidate_inode(&self, ino: Ino, size: fs::SizeNow<'_>) {
+    async fn invalidate_inode(&self, ino: Ino, size: fs::CurrentSize<'_>) {
         let pending = self.in_flight.overlapping(ino, ALL);
         self.size_hints.send(&self.notifier, ino, size, &pending).await;
         for range in subtract(ALL, &pending) {
@@ -131,7 +131,7 @@ impl Invalidator {
 
 #[async_trait]
 impl fs::KernelCache for Invalidator {
-    async fn drop_pages(&self, ino: fs::InodeNo, size: fs::SizeNow<'_>) {
+    async fn drop_pages(&self, ino: fs::InodeNo, size: fs::CurrentSize<'_>) {
         // Invalidate even without a lookup count: the reply that creates one may be in flight.
         self.invalidate_inode(ino_out(ino), size).await;
     }

@@ -212,7 +212,7 @@ impl Mount {
         next.reopen(&failed).await?;
         // Drop everything that the kernel cached from the failed file system.
         fs::KernelCache::drop_all(&*self.invalidator).await;
-        if !failed.over().await {
+        if !failed.wait_until_failed().await {
             // The invalidation wrote back dirty mapped pages, which the failed file system lost.
             return Err(fs::Error::Expired);
         }

@@ -13,7 +13,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use fs::Claimant;
+use fs::LockOwner;
 use fuse::Ino;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -23,7 +23,7 @@ use world::Time;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
     pub(crate) ino: Ino,
-    pub(crate) by: Claimant,
+    pub(crate) by: LockOwner,
     pub(crate) handle: u64,
 }
 
@@ -43,10 +43,10 @@ struct Record {
 pub(crate) struct Records(BTreeMap<Key, Record>);
 
 fn of_file(ino: Ino) -> RangeInclusive<Key> {
-    *of_owner(ino, Claimant(0)).start()..=*of_owner(ino, Claimant(u64::MAX)).end()
+    *of_owner(ino, LockOwner(0)).start()..=*of_owner(ino, LockOwner(u64::MAX)).end()
 }
 
-fn of_owner(ino: Ino, by: Claimant) -> RangeInclusive<Key> {
+fn of_owner(ino: Ino, by: LockOwner) -> RangeInclusive<Key> {
     Key { ino, by, handle: 0 }..=Key { ino, by, handle: u64::MAX }
 }
 
@@ -72,7 +72,7 @@ impl Records {
             .map(|(key, _)| *key)
     }
 
-    pub(crate) fn is_releasing(&self, ino: Ino, by: Claimant) -> bool {
+    pub(crate) fn is_releasing(&self, ino: Ino, by: LockOwner) -> bool {
         self.0.range(of_owner(ino, by)).any(|(_, record)| record.releasing)
     }
 
@@ -82,7 +82,7 @@ impl Records {
 
     /// A process closed a descriptor of the file. Returns whether it may have had locks. A request
     /// of another thread keeps its record, since it may be granted after the close.
-    pub(crate) fn close_by(&mut self, ino: Ino, by: Claimant) -> bool {
+    pub(crate) fn close_by(&mut self, ino: Ino, by: LockOwner) -> bool {
         let keys: Vec<Key> = self.0.range(of_owner(ino, by)).map(|(key, _)| *key).collect();
         for key in &keys {
             if self.0.get(key).is_some_and(|record| record.in_flight == 0) {
@@ -171,7 +171,7 @@ impl LockOwners {
 
 #[cfg(test)]
 mod tests {
-    use fs::Claimant;
+    use fs::LockOwner;
     use fuse::Ino;
 
     use super::{Key, LockOwners};
@@ -179,7 +179,7 @@ mod tests {
     const FILE: Ino = Ino(7);
 
     fn key(by: u64, handle: u64) -> Key {
-        Key { ino: FILE, by: Claimant(by), handle }
+        Key { ino: FILE, by: LockOwner(by), handle }
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
             drop(owners.begin_request(key));
         }
         assert_eq!(owners.records.lock().begin_release(FILE, 10), [key(2, 10)]);
-        assert!(owners.records.lock().is_releasing(FILE, Claimant(2)));
+        assert!(owners.records.lock().is_releasing(FILE, LockOwner(2)));
         owners.end_release(key(2, 10));
         assert_eq!(owners.records.lock().begin_release(FILE, 11), [key(1, 11), key(3, 11)]);
     }
@@ -198,9 +198,9 @@ mod tests {
     fn late_grant_ends_at_the_next_close() {
         let owners = LockOwners::default();
         let request = owners.begin_request(key(1, 10));
-        assert!(owners.records.lock().close_by(FILE, Claimant(1)));
+        assert!(owners.records.lock().close_by(FILE, LockOwner(1)));
         drop(request);
-        assert!(owners.records.lock().close_by(FILE, Claimant(1)));
-        assert!(!owners.records.lock().close_by(FILE, Claimant(1)));
+        assert!(owners.records.lock().close_by(FILE, LockOwner(1)));
+        assert!(!owners.records.lock().close_by(FILE, LockOwner(1)));
     }
 }

@@ -11,7 +11,7 @@ use crate::in_flight::{Range, unlocked_page};
 
 /// How long to wait for a hint once it is being sent. The kernel has applied the size by then, and
 /// can only be blocked on a page.
-const SEND_TIMEOUT: Duration = fs::HELD_BACK.saturating_mul(2);
+const SEND_TIMEOUT: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
 
 /// Each hint in flight holds this lock shared, from before it reads the size.
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl SizeHints {
         &self,
         notifier: &Notifier,
         ino: Ino,
-        size: fs::SizeNow<'_>,
+        size: fs::CurrentSize<'_>,
         locked: &[(u64, Range)],
     ) {
         let _in_flight = self.0.read().await;

@@ -16,9 +16,9 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{Fence, VirtualDisk, memory::MemoryDisk};
+use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::{Config, Fs, Recovery, mkfs};
-use lockservice::{Clerk, Locks, local::LocalLocks};
+use lockservice::{Clerk, Locks, testing::LocalLocks};
 use mount::{Error, Mount, Options};
 use tokio::runtime::Runtime;
 use world::World;
@@ -255,11 +255,11 @@ fn cached_stats_and_durable_unmount() {
     os::write(mount.path("file"), b"content").unwrap();
     os::read(mount.path("file")).unwrap();
     os::metadata(mount.path("file")).unwrap();
-    let before = mount.fs.numbers().operations;
+    let before = mount.fs.stats().operations;
     for _ in 0..200 {
         os::metadata(mount.path("file")).unwrap();
     }
-    assert!(mount.fs.numbers().operations < before + 10);
+    assert!(mount.fs.stats().operations < before + 10);
 
     let held = os::File::open(mount.path("file")).unwrap();
     let refused = mount.unmount().unwrap_err();

@@ -7,18 +7,18 @@ use bytes::Bytes;
 use fs::{Config, InodeNo};
 use lockservice::{
     Locks, Mode,
-    advisory::{Claim, Claimant, Claimed, Holdings, Patience, Stretch},
+    advisory::{ByteRange, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 
 use crate::common::{Mount, ROOT, Rng, Volume, close, two};
 
-fn whole_file(file: InodeNo, by: u64, mode: Option<Mode>) -> Claim {
-    Claim { file: file.0, by: Claimant(by), process: 1, stretch: Stretch::WHOLE, mode }
+fn whole_file(file: InodeNo, by: u64, mode: Option<Mode>) -> LockRequest {
+    LockRequest { file: file.0, by: LockOwner(by), process: 1, stretch: ByteRange::WHOLE, mode }
 }
 
 impl Mount {
-    async fn lock(&self, claim: Claim, wait_mode: Patience) -> Claimed {
-        self.fs.claim_lock(claim, wait_mode, pending()).await.unwrap()
+    async fn lock(&self, request: LockRequest, wait_mode: WaitMode) -> LockOutcome {
+        self.fs.advisory_lock(request, wait_mode, pending()).await.unwrap()
     }
 }
 
@@ -29,11 +29,11 @@ async fn unshared_file_locks_send_no_messages() {
     a.fs.open(ino, false).await.unwrap();
     let before = a.clerk.messages();
     for _ in 0..100 {
-        let acquired = a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Try).await;
-        assert_eq!(acquired, Claimed::Done);
-        let busy = a.lock(whole_file(ino, 2, Some(Mode::Shared)), Patience::Try).await;
-        assert!(matches!(busy, Claimed::Busy(_)), "{busy:?}");
-        assert_eq!(a.lock(whole_file(ino, 1, None), Patience::Try).await, Claimed::Done);
+        let acquired = a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
+        assert_eq!(acquired, LockOutcome::Done);
+        let busy = a.lock(whole_file(ino, 2, Some(Mode::Shared)), WaitMode::Try).await;
+        assert!(matches!(busy, LockOutcome::Busy(_)), "{busy:?}");
+        assert_eq!(a.lock(whole_file(ino, 1, None), WaitMode::Try).await, LockOutcome::Done);
     }
     assert_eq!(a.clerk.messages(), before);
 
@@ -45,8 +45,8 @@ async fn unshared_file_locks_send_no_messages() {
     let deadline = volume.world.clock.now() + Duration::from_secs(20);
     loop {
         let before = b.clerk.messages();
-        b.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Try).await;
-        b.lock(whole_file(ino, 1, None), Patience::Try).await;
+        b.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
+        b.lock(whole_file(ino, 1, None), WaitMode::Try).await;
         if b.clerk.messages() == before {
             break;
         }
@@ -65,17 +65,17 @@ async fn local_lock_blocks_another_mount() {
     let (volume, a, b) = two().await;
     let ino = a.file(ROOT, "f", b"").await;
     a.fs.open(ino, false).await.unwrap();
-    a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Try).await;
+    a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
     b.fs.open(ino, false).await.unwrap();
     let waiter = tokio::spawn(async move {
-        let outcome = b.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Wait).await;
+        let outcome = b.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await;
         (b, outcome)
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!waiter.is_finished());
-    a.lock(whole_file(ino, 1, None), Patience::Try).await;
+    a.lock(whole_file(ino, 1, None), WaitMode::Try).await;
     let (b, outcome) = waiter.await.unwrap();
-    assert_eq!(outcome, Claimed::Done);
+    assert_eq!(outcome, LockOutcome::Done);
     close(volume, a, b).await;
 }
 
@@ -86,11 +86,11 @@ impl Mount {
     /// Locks a file, writes to it and unlocks it.
     async fn update(&self, ino: InodeNo) {
         assert_eq!(
-            self.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Wait).await,
-            Claimed::Done
+            self.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await,
+            LockOutcome::Done
         );
         self.fs.write(ino, 0, Bytes::from_static(b"new")).await.unwrap();
-        assert_eq!(self.lock(whole_file(ino, 1, None), Patience::Try).await, Claimed::Done);
+        assert_eq!(self.lock(whole_file(ino, 1, None), WaitMode::Try).await, LockOutcome::Done);
     }
 }
 
@@ -117,25 +117,25 @@ async fn in_turn(lock_turn: Duration) -> (Volume, [Mount; 2], [InodeNo; 2]) {
 
 #[tokio::test]
 async fn lock_released_in_turn_can_be_taken() {
-    for (mount_index, wait_mode) in [(0, Patience::Try), (1, Patience::Try), (1, Patience::Test)] {
+    for (mount_index, wait_mode) in [(0, WaitMode::Try), (1, WaitMode::Try), (1, WaitMode::Test)] {
         let (_volume, mounts, [ino, _]) = in_turn(LONG).await;
         let other = whole_file(ino, 2, Some(Mode::Exclusive));
-        assert_eq!(mounts[mount_index].lock(other, wait_mode).await, Claimed::Done);
-        let again = mounts[0].lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Try).await;
-        assert_eq!(again == Claimed::Done, wait_mode == Patience::Test, "{again:?}");
+        assert_eq!(mounts[mount_index].lock(other, wait_mode).await, LockOutcome::Done);
+        let again = mounts[0].lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
+        assert_eq!(again == LockOutcome::Done, wait_mode == WaitMode::Test, "{again:?}");
     }
 }
 
 #[tokio::test]
 async fn lock_taken_in_turn_blocks_others() {
     let (_volume, [a, b], [ino, _]) = in_turn(LONG).await;
-    a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), Patience::Wait).await;
+    a.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await;
     let shared = whole_file(ino, 2, Some(Mode::Shared));
     for mount in [&a, &b] {
-        assert!(matches!(mount.lock(shared, Patience::Try).await, Claimed::Busy(_)));
+        assert!(matches!(mount.lock(shared, WaitMode::Try).await, LockOutcome::Busy(_)));
     }
-    a.lock(whole_file(ino, 1, None), Patience::Try).await;
-    assert_eq!(b.lock(shared, Patience::Try).await, Claimed::Done);
+    a.lock(whole_file(ino, 1, None), WaitMode::Try).await;
+    assert_eq!(b.lock(shared, WaitMode::Try).await, LockOutcome::Done);
 }
 
 #[tokio::test]
@@ -159,10 +159,10 @@ async fn waiter_gets_the_lock_after_a_turn() {
 #[tokio::test]
 async fn lock_released_in_turn_cannot_deadlock() {
     let (_volume, [a, b], [first, second]) = in_turn(LONG).await;
-    b.lock(whole_file(second, 1, Some(Mode::Exclusive)), Patience::Try).await;
+    b.lock(whole_file(second, 1, Some(Mode::Exclusive)), WaitMode::Try).await;
     let on_b = async {
         b.update(first).await;
-        b.lock(whole_file(second, 1, None), Patience::Try).await;
+        b.lock(whole_file(second, 1, None), WaitMode::Try).await;
     };
     tokio::join!(on_b, a.update(second));
 }
@@ -175,9 +175,9 @@ async fn random_locks_match_a_local_model() {
         let mut rng = Rng::new(seed);
         let volume = Volume::new().await;
         let mounts = [volume.mount().await, volume.mount().await, volume.mount().await];
-        let mut files: Vec<(InodeNo, Holdings<(usize, u64)>)> = Vec::new();
+        let mut files: Vec<(InodeNo, FileLocks<(usize, u64)>)> = Vec::new();
         for name in ["one", "two"] {
-            files.push((mounts[files.len()].file(ROOT, name, b"").await, Holdings::default()));
+            files.push((mounts[files.len()].file(ROOT, name, b"").await, FileLocks::default()));
         }
         // Indexed by mount, process and file.
         let mut open = [[[false; 2]; 2]; 3];
@@ -193,7 +193,7 @@ async fn random_locks_match_a_local_model() {
             }
             match rng.below(10) {
                 0 => {
-                    mount.fs.give_up_locks(*ino, Claimant(owner.1)).await.unwrap();
+                    mount.fs.release_advisory_locks(*ino, LockOwner(owner.1)).await.unwrap();
                     mount.fs.release(*ino);
                     model.set(owner, &whole_file(*ino, owner.1, None));
                     *is_open = false;
@@ -201,19 +201,19 @@ async fn random_locks_match_a_local_model() {
                 1 | 2 => mount.fs.write(*ino, 0, Bytes::from_static(b"new")).await.unwrap(),
                 kind => {
                     let first = rng.below(4);
-                    let stretch = Stretch::new(first, first + rng.below(4)).unwrap();
+                    let stretch = ByteRange::new(first, first + rng.below(4)).unwrap();
                     let mode = [None, Some(Mode::Shared), Some(Mode::Exclusive)];
                     let mode = mode[rng.below(3) as usize];
-                    let claim = Claim { stretch, mode, ..whole_file(*ino, owner.1, None) };
-                    let wait_mode = if kind == 3 { Patience::Test } else { Patience::Try };
-                    let free = model.in_the_way(owner, &claim).next().is_none();
-                    if free && wait_mode == Patience::Try {
-                        model.set(owner, &claim);
+                    let request = LockRequest { stretch, mode, ..whole_file(*ino, owner.1, None) };
+                    let wait_mode = if kind == 3 { WaitMode::Test } else { WaitMode::Try };
+                    let free = model.conflicts(owner, &request).next().is_none();
+                    if free && wait_mode == WaitMode::Try {
+                        model.set(owner, &request);
                     }
-                    let outcome = mount.lock(claim, wait_mode).await;
+                    let outcome = mount.lock(request, wait_mode).await;
                     let context =
-                        format!("seed {seed}, step {step}: {claim:?} of {owner:?}: {outcome:?}");
-                    assert_eq!(outcome == Claimed::Done, free, "{context}");
+                        format!("seed {seed}, step {step}: {request:?} of {owner:?}: {outcome:?}");
+                    assert_eq!(outcome == LockOutcome::Done, free, "{context}");
                 }
             }
         }

@@ -13,7 +13,7 @@ async fn mount_with_limit(volume: &Volume) -> Mount {
 
 /// Each operation does a bounded amount of eviction, so the cache may exceed its limit slightly.
 fn assert_within_limit(mount: &Mount) {
-    let cached = mount.fs.numbers().cached_bytes;
+    let cached = mount.fs.stats().cached_bytes;
     assert!(cached < CACHE_LIMIT + CACHE_LIMIT / 4, "{cached} bytes are cached");
 }
 

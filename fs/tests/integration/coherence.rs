@@ -119,7 +119,7 @@ async fn uncontended_metadata_sends_no_messages() {
     assert_no_messages("rmdir");
     m.fs.sync().await.unwrap();
     assert_no_messages("write-back");
-    assert_eq!(m.fs.numbers().lock_messages, m.clerk.messages(), "the stats report the same count");
+    assert_eq!(m.fs.stats().lock_messages, m.clerk.messages(), "the stats report the same count");
     m.fs.close().await.unwrap();
     volume.check().await;
 }
@@ -160,7 +160,7 @@ async fn small_cache_keeps_limit_and_data() {
     }
     for (i, ino) in inos.iter().enumerate() {
         assert!(m.content(*ino).await == content(i as u32), "file {i}");
-        let cached = m.fs.numbers().cached_bytes;
+        let cached = m.fs.stats().cached_bytes;
         assert!(cached < (4 << 20) + (2 << 20), "{cached} bytes are cached");
     }
     m.fs.close().await.unwrap();

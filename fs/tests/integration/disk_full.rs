@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{ME, Mount, ROOT, Volume, close, errno};
-use blockstore::{Durability, Fence, Offset, VirtualDisk, memory::MemoryDisk};
+use blockstore::{Durability, Fence, Offset, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{Error, InodeNo, SetAttributes};
 use tokio::sync::Semaphore;
@@ -219,7 +219,7 @@ async fn wait_for_space(polls_errors: bool) {
     let poller = tokio::spawn(async move {
         let mut errors = 0;
         while polls_errors && errors < 1000 {
-            errors += u32::from(fs.told(ino).is_err());
+            errors += u32::from(fs.take_writeback_error(ino).is_err());
             tokio::task::yield_now().await;
         }
     });

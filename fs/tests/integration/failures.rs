@@ -77,7 +77,7 @@ async fn unjournaled_data_never_leaks() {
     for number in 0..40 {
         sparse(&m, &format!("old{number}"), FAR).await;
     }
-    eventually(|| m.fs.numbers().dirty_bytes == 0).await;
+    eventually(|| m.fs.stats().dirty_bytes == 0).await;
     let next = crash_and_recover(&volume, [&m]).await;
     assert_holes_are_zero(&next, 40).await;
     next.fs.close().await.unwrap();
@@ -131,7 +131,7 @@ async fn closed_file_is_retried_after_enospc() {
     let ino = m.file(ROOT, "f", &[7; 100_000]).await;
     assert_eq!(errno(m.fs.sync().await), 28);
     disk.rejects_data.store(false, Ordering::SeqCst);
-    eventually(|| m.fs.numbers().dirty_bytes == 0).await;
+    eventually(|| m.fs.stats().dirty_bytes == 0).await;
     m.fs.fsyncdir(ROOT).await.unwrap();
     let next = crash_and_recover(&volume, [&m]).await;
     assert!(next.content(ino).await == [7; 100_000]);
@@ -152,10 +152,10 @@ async fn fsync_covers_other_mounts_changes() {
     b.file(dir, "name", b"").await;
     a.fs.fsync(ino).await.unwrap();
     a.fs.fsyncdir(dir).await.unwrap();
-    let messages = a.fs.numbers().lock_messages;
+    let messages = a.fs.stats().lock_messages;
     a.fs.fsync(ino).await.unwrap();
     a.fs.fsyncdir(dir).await.unwrap();
-    assert_eq!(a.fs.numbers().lock_messages, messages, "the lock holder sends no messages");
+    assert_eq!(a.fs.stats().lock_messages, messages, "the lock holder sends no messages");
     let next = crash_and_recover(&volume, [&a, &b]).await;
     assert_eq!(next.content(ino).await, b"later");
     assert_eq!(next.names(dir).await, ["name"]);
@@ -174,7 +174,7 @@ async fn segment_owner_frees_dead_mounts_orphan() {
     volume.disk.fence(Fence(b.clerk.session().0));
     volume.locks.kill(b.clerk.session()).await.unwrap();
     drop(b);
-    a.fs.adopt_left().await.unwrap();
+    a.fs.adopt_orphans().await.unwrap();
     // Allow for metadata that is written meanwhile.
     eventually(|| volume.disk.used() < used - 300_000).await;
     // The mount keeps using the same segment.

@@ -2,21 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, memory::MemoryDisk};
+use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{
     check::{Finding, Report, check},
     layout::{
         bitmap::Bitmap,
         dirpage::DirPage,
-        geometry::{InodeNo, LOCK_TAKING_INODES, Run, SegmentNo, Use},
+        geometry::{Extent, ExtentKind, InodeNo, LOCK_NEW_INODE_SEGMENT, SegmentNo},
         hash::{HashKey, NameHash},
         inode::{Body, FileType, Inode},
-        version::{Kind, Version, put_head},
+        version::{Kind, Version, write_header},
     },
     mkfs::{Root, format},
 };
-use lockservice::{Locks as _, Mode, clerk::Nothing};
+use lockservice::{Locks as _, Mode, clerk::NoopHolder};
 use tokio::sync::Semaphore;
 use world::World;
 
@@ -29,8 +29,8 @@ fn ino(index: u32) -> InodeNo {
     InodeNo::new(SegmentNo::default(), index).unwrap()
 }
 
-fn extent(kind: Use, class: u8, slot: u32) -> Run {
-    Run::new(kind, class, SegmentNo::default(), slot).unwrap()
+fn extent(kind: ExtentKind, class: u8, slot: u32) -> Extent {
+    Extent::new(kind, class, SegmentNo::default(), slot).unwrap()
 }
 
 /// A volume built block by block: `/d` (inode 2), `/f` and `/d/hard` (inode 3, one extent), `/l`
@@ -39,10 +39,10 @@ struct Volume {
     disk: Arc<dyn VirtualDisk>,
     key: HashKey,
     inodes: Vec<(InodeNo, Inode)>,
-    names: Vec<(InodeNo, Run, DirPage)>,
+    names: Vec<(InodeNo, Extent, DirPage)>,
     map: Bitmap,
     orphans: Bitmap,
-    extents: Vec<Run>,
+    extents: Vec<Extent>,
 }
 
 impl Volume {
@@ -51,8 +51,9 @@ impl Volume {
         let (superblock, new) = format(&World::real(), &disk, ROOT).await.unwrap();
         assert!(new);
         let key = superblock.hash_key;
-        let (root_extent, d_extent) = (extent(Use::Metadata, 0, 0), extent(Use::Metadata, 0, 1));
-        let data = extent(Use::Data, 2, 0);
+        let (root_extent, d_extent) =
+            (extent(ExtentKind::Metadata, 0, 0), extent(ExtentKind::Metadata, 0, 1));
+        let data = extent(ExtentKind::Data, 2, 0);
         let mut map = Bitmap::blank();
         for i in 1..=4 {
             map.put(i, true);
@@ -111,12 +112,12 @@ impl Volume {
         let segment = SegmentNo::default();
         self.put(segment.inode_map(), self.map.bytes()).await;
         self.put(segment.orphan_map(), self.orphans.bytes()).await;
-        for (kind, class) in [(Use::Metadata, 0), (Use::Data, 2)] {
+        for (kind, class) in [(ExtentKind::Metadata, 0), (ExtentKind::Data, 2)] {
             let mut map = Bitmap::blank();
             for extent in self.extents.iter().filter(|r| (r.kind(), r.class()) == (kind, class)) {
                 map.put(extent.slot(), true);
             }
-            self.put(segment.run_map(kind, class), map.bytes()).await;
+            self.put(segment.extent_bitmap(kind, class), map.bytes()).await;
         }
         check(Arc::clone(&self.disk), None).await.unwrap()
     }
@@ -134,7 +135,7 @@ fn inode(kind: FileType, links: u32, parent: InodeNo) -> Inode {
     inode
 }
 
-fn set_extent(inode: &mut Inode, index: usize, extent: Run) {
+fn set_extent(inode: &mut Inode, index: usize, extent: Extent) {
     let Body::Runs(extents) = &mut inode.body else { panic!("the inode has no extents") };
     extents[index] = Some(extent);
 }
@@ -154,7 +155,7 @@ async fn new_volume_is_clean_and_formatted_once() {
 async fn online_check_quiesces_mounts() {
     let (volume, a, b) = two().await;
     let fsck = volume.locks.open("fsck").await.unwrap();
-    fsck.attach(Arc::new(Nothing), None);
+    fsck.attach(Arc::new(NoopHolder), None);
     // The file is so large that its space is allocated only at write-back, which the check forces.
     a.file(crate::common::ROOT, "one", &[1; 300_000]).await;
     let disk = volume.faulty_disk(&fsck, 0, 0);
@@ -168,7 +169,7 @@ async fn online_check_quiesces_mounts() {
     disk.reads.add_permits(1);
     let mut checking = Box::pin(check(Arc::clone(&disk) as _, Some(&*fsck)));
     let slow = tokio::time::timeout(Duration::from_millis(100), &mut checking).await;
-    assert!(slow.is_err() && fsck.held(LOCK_TAKING_INODES, Mode::Exclusive).is_some());
+    assert!(slow.is_err() && fsck.held(LOCK_NEW_INODE_SEGMENT, Mode::Exclusive).is_some());
     let mut second = Box::pin(b.file(crate::common::ROOT, "two", b"of the other"));
     let early = tokio::time::timeout(Duration::from_millis(100), &mut second).await;
     assert!(early.is_err(), "a segment was taken during the check");
@@ -266,21 +267,21 @@ async fn finds_misplaced_entries() {
 #[tokio::test]
 async fn finds_shared_and_mismarked_extents() {
     let mut volume = Volume::new().await;
-    let data = extent(Use::Data, 2, 0);
+    let data = extent(ExtentKind::Data, 2, 0);
     let mut twin = inode(FileType::Regular, 1, InodeNo(0));
     (twin.size, twin.first_class) = (5, 2);
     set_extent(&mut twin, 0, data);
-    set_extent(&mut twin, 1, extent(Use::Data, 3, 8));
+    set_extent(&mut twin, 1, extent(ExtentKind::Data, 3, 8));
     volume.inodes.push((ino(5), twin));
     volume.map.put(5, true);
     volume.name(1, "twin", ino(5), FileType::Regular);
-    volume.extents.push(extent(Use::Data, 2, 30));
+    volume.extents.push(extent(ExtentKind::Data, 2, 30));
     let found = volume.findings().await;
-    let extra = extent(Use::Data, 3, 8);
+    let extra = extent(ExtentKind::Data, 3, 8);
     let expected = [
         Finding::RunTwice { run: data, one: ino(3), other: ino(5) },
         Finding::RunPastEnd { run: extra, ino: ino(5) },
-        Finding::RunLost { run: extent(Use::Data, 2, 30) },
+        Finding::RunLost { run: extent(ExtentKind::Data, 2, 30) },
         Finding::RunNotInMap { run: extra, ino: ino(5) },
     ];
     assert_eq!(found, expected);
@@ -291,7 +292,7 @@ async fn finds_corrupt_blocks() {
     let mut volume = Volume::new().await;
     let page = volume.names.remove(1).1;
     let mut noise = vec![0xaa; PAGE as usize];
-    put_head(&mut noise, Kind::Directory, V);
+    write_header(&mut noise, Kind::Directory, V);
     volume.put(page.address(), &noise).await;
     volume.inodes.remove(3);
     volume.put(ino(4).address(), &noise[1024..1536]).await;
@@ -305,10 +306,10 @@ async fn finds_corrupt_blocks() {
 #[tokio::test]
 async fn walks_split_directory_pages() {
     let mut volume = Volume::new().await;
-    let children = extent(Use::Metadata, 1, 4);
+    let children = extent(ExtentKind::Metadata, 1, 4);
     let mut map = Bitmap::blank();
     map.put(4, true);
-    volume.put(SegmentNo::default().run_map(Use::Metadata, 1), map.bytes()).await;
+    volume.put(SegmentNo::default().extent_bitmap(ExtentKind::Metadata, 1), map.bytes()).await;
     let (low, high) = volume.names[0].2.split(0);
     let root = volume.inode(1);
     set_extent(root, 1, children);

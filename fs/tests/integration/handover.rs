@@ -104,7 +104,7 @@ async fn scan_and_remove_need_few_revocations() {
         let found = other.find(dir, &name(number)).await.unwrap();
         assert_eq!(found.attributes.size, name(number).len() as u64);
     }
-    let after_scan = creator.fs.numbers().revocations;
+    let after_scan = creator.fs.stats().revocations;
     assert!(after_scan < 40, "{after_scan} revocations to stat {FILES} files");
     assert_eq!(
         other.content(other.find(dir, "file-7").await.unwrap().attributes.ino).await,
@@ -115,7 +115,7 @@ async fn scan_and_remove_need_few_revocations() {
         other.fs.unlink(dir, name(number).as_bytes()).await.unwrap();
     }
     other.fs.rmdir(ROOT, b"dir").await.unwrap();
-    let after_removal = creator.fs.numbers().revocations - after_scan;
+    let after_removal = creator.fs.stats().revocations - after_scan;
     assert!(after_removal < 60, "{after_removal} revocations to remove {FILES} files");
     assert!(creator.find(ROOT, "dir").await.is_none());
     close(volume, creator, other).await;
@@ -137,13 +137,13 @@ async fn scattered_inodes_are_batched_too() {
             creator.file(*dir, &name(number), b"").await;
         }
     }
-    let before = other.fs.numbers().waits;
+    let before = other.fs.stats().waits;
     for dir in &dirs {
         for number in 0..FILES {
             assert!(other.find(*dir, &name(number)).await.is_some());
         }
     }
-    let waits = other.fs.numbers().waits - before;
+    let waits = other.fs.stats().waits - before;
     let files = (DIRECTORIES * FILES) as u64;
     assert!(waits < files / 4, "{waits} waits to stat {files} files");
     close(volume, creator, other).await;
@@ -186,6 +186,6 @@ async fn listing_does_not_flush_a_large_file() {
     let dir = a.dir(ROOT, "dir").await;
     a.file(dir, "large", &vec![7; 4 << 20]).await;
     assert_eq!(b.names(ROOT).await, ["dir"]);
-    assert!(a.fs.numbers().dirty_bytes >= 4 << 20);
+    assert!(a.fs.stats().dirty_bytes >= 4 << 20);
     close(volume, a, b).await;
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fs::{
     Allocate, InodeNo, SetAttributes, XattrMode,
     layout::{
-        geometry::{INODE, MAX_SIZE},
+        geometry::{INODE_BYTES, MAX_SIZE},
         inode::Inode,
     },
 };
@@ -222,8 +222,9 @@ async fn version_4_data_is_not_reported_as_hole() {
     let (volume, ino) = sparse_file().await;
     // Version 4 fills the hole in place, and rewrites only the inode fields that it knows.
     let disk = volume.disk.open(Fence(u64::MAX));
-    let inode = Inode::decode(&disk.read(ino.address(), INODE).await.unwrap()).unwrap().unwrap();
-    let hole = Offset(inode.run(0).unwrap().address().0 + 20 * PAGE);
+    let inode =
+        Inode::decode(&disk.read(ino.address(), INODE_BYTES).await.unwrap()).unwrap().unwrap();
+    let hole = Offset(inode.extent(0).unwrap().address().0 + 20 * PAGE);
     disk.write(hole, vec![vec![4; PAGE as usize].into()], Durability::Now).await.unwrap();
     let block = Bytes::copy_from_slice(&inode.encode());
     disk.write(ino.address(), vec![block], Durability::Now).await.unwrap();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::common::{ME, ROOT, RecordingKernel, Volume, close, errno, two};
-use blockstore::{Fence, memory::MemoryDisk};
+use blockstore::{Fence, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{Allocate, Caller, Node, SetAttributes, XattrMode};
 use lockservice::Locks;
@@ -139,7 +139,7 @@ async fn chown_and_write_kill_privileges() {
     assert_eq!(m.fs.setattr(ino, owner).await.unwrap().attributes.mode, 0o755);
     assert_eq!(errno(m.fs.getxattr(ino, b"security.capability").await), 61);
     m.fs.setattr(ino, mode(0o6745)).await.unwrap();
-    assert!(m.fs.strip(ino, true).await.unwrap());
+    assert!(m.fs.kill_privileges(ino, true).await.unwrap());
     assert_eq!(
         m.fs.getattr(ino).await.unwrap().attributes.mode,
         0o2745,
@@ -336,7 +336,7 @@ async fn write_back_error_is_reported_once() {
     disk.rejects_data.store(true, Ordering::SeqCst);
     a.fs.write(ino, 0, large(2)).await.unwrap();
     assert_eq!(errno(a.fs.fsync(ino).await), 28);
-    a.fs.told(ino).expect("fsync already reported the error");
+    a.fs.take_writeback_error(ino).expect("fsync already reported the error");
     a.fs.write(ino, 0, large(3)).await.unwrap();
     assert!(b.content(ino).await == large(1), "the failed write is dropped, not applied late");
     disk.rejects_data.store(false, Ordering::SeqCst);
@@ -392,7 +392,7 @@ async fn atime_follows_relatime() {
 async fn reused_directory_extent_gets_new_lock() {
     let (volume, a, b) = two().await;
     // Cycle once through all the smallest extents of a segment.
-    for number in 0..fs::layout::geometry::BITS + 10 {
+    for number in 0..fs::layout::geometry::BITMAP_BITS + 10 {
         let dir = a.dir(ROOT, "d").await;
         a.file(dir, "f", b"").await;
         if number % 2000 == 0 {

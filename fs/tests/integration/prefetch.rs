@@ -58,7 +58,7 @@ fn assert_few_waits(waits: u64) {
 async fn lookup_scan_rarely_waits() {
     let volume = unmounted_tree().await;
     let other = volume.mount().await;
-    let before = other.fs.numbers().waits;
+    let before = other.fs.stats().waits;
     for outer in 0..DIRECTORIES {
         let outer = other.find(ROOT, &format!("outer-{outer}")).await.unwrap().attributes.ino;
         for inner in 0..DIRECTORIES {
@@ -68,7 +68,7 @@ async fn lookup_scan_rarely_waits() {
             }
         }
     }
-    assert_few_waits(other.fs.numbers().waits - before);
+    assert_few_waits(other.fs.stats().waits - before);
     other.fs.close().await.unwrap();
 }
 
@@ -88,22 +88,22 @@ async fn listing_prefetches_unlocked_neighbours() {
     for ino in busy {
         writer.fs.write(ino, 0, "some".into()).await.unwrap();
     }
-    let revocations = writer.fs.numbers().revocations;
+    let revocations = writer.fs.stats().revocations;
     other.fs.readdir(ROOT, 0, 10, true).await.unwrap();
-    assert_eq!(writer.fs.numbers().revocations, revocations);
-    let before = other.fs.numbers().waits;
+    assert_eq!(writer.fs.stats().revocations, revocations);
+    let before = other.fs.stats().waits;
     assert!(other.find(first, "between").await.is_some());
-    assert_eq!(other.fs.numbers().waits, before);
+    assert_eq!(other.fs.stats().waits, before);
 }
 
 #[tokio::test]
 async fn listing_scan_rarely_waits() {
     let volume = unmounted_tree().await;
     let other = volume.mount().await;
-    let before = other.fs.numbers().waits;
+    let before = other.fs.stats().waits;
     let files = walk(&other).await;
     assert_eq!(files, DIRECTORIES * DIRECTORIES * FILES);
-    assert_few_waits(other.fs.numbers().waits - before);
+    assert_few_waits(other.fs.stats().waits - before);
     other.fs.close().await.unwrap();
 }
 
@@ -117,7 +117,7 @@ async fn removing_a_shared_tree_rarely_waits() {
     // List first, as `rm -r` does. The locks that this reacquires are still covered by the gates of
     // their earlier revocation.
     walk(&creator).await;
-    let before = creator.fs.numbers().waits;
+    let before = creator.fs.stats().waits;
     for outer in 0..DIRECTORIES {
         let outer_name = format!("outer-{outer}");
         let outer = creator.find(ROOT, &outer_name).await.unwrap().attributes.ino;
@@ -131,7 +131,7 @@ async fn removing_a_shared_tree_rarely_waits() {
         }
         creator.fs.rmdir(ROOT, outer_name.as_bytes()).await.unwrap();
     }
-    assert_few_waits(creator.fs.numbers().waits - before);
+    assert_few_waits(creator.fs.stats().waits - before);
     creator.fs.close().await.unwrap();
     volume.check().await;
 }
@@ -177,7 +177,7 @@ async fn drop_behind_keeps_dirty_pages() {
         m.fs.read(ino, at, MIB).await.unwrap();
         m.fs.drop_behind(ino, at, MIB);
     }
-    assert_eq!(m.fs.numbers().cached_bytes / MIB, 8, "the start of the file stays cached");
+    assert_eq!(m.fs.stats().cached_bytes / MIB, 8, "the start of the file stays cached");
     assert!(m.content(ino).await == content);
 }
 
@@ -214,12 +214,11 @@ async fn scan_triggers_small_file_write_back() {
         assert!(reader.find(ROOT, &number.to_string()).await.is_some());
     }
     let written = async {
-        while creator.fs.numbers().dirty_bytes >= 3 * MIB || creator.fs.numbers().dirty_metadata > 0
-        {
+        while creator.fs.stats().dirty_bytes >= 3 * MIB || creator.fs.stats().dirty_metadata > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::time::timeout(Config::default().data_push_after / 2, written).await.unwrap();
-    assert_eq!(creator.fs.numbers().dirty_bytes / MIB, 2);
+    assert_eq!(creator.fs.stats().dirty_bytes / MIB, 2);
     close(volume, creator, reader).await;
 }

@@ -3,7 +3,9 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::{Claim, Claimant, Claimed, Error, InodeNo, Mode, Patience, SetAttributes, Stretch};
+use fs::{
+    ByteRange, Error, InodeNo, LockOutcome, LockOwner, LockRequest, Mode, SetAttributes, WaitMode,
+};
 use lockservice::{Holder as _, Locks as _};
 
 use crate::common::{Mount, ROOT, Volume, close, errno, two};
@@ -12,7 +14,7 @@ use crate::common::{Mount, ROOT, Volume, close, errno, two};
 async fn expire(volume: &Volume, mount: &Mount) -> bool {
     volume.locks.kill(mount.clerk.session()).await.unwrap();
     mount.fs.expired();
-    mount.fs.over().await
+    mount.fs.wait_until_failed().await
 }
 
 #[tokio::test]
@@ -52,10 +54,10 @@ async fn lost_state_prevents_a_reconnect() {
     assert!(!expire(&volume, &a).await, "a write was lost");
 
     b.fs.open(ino, false).await.unwrap();
-    let (by, stretch) = (Claimant(1), Stretch::WHOLE);
-    let claim = Claim { file: ino.0, by, process: 1, stretch, mode: Some(Mode::Exclusive) };
-    let claimed = b.fs.claim_lock(claim, Patience::Try, pending()).await;
-    assert_eq!(claimed, Ok(Claimed::Done));
+    let (by, stretch) = (LockOwner(1), ByteRange::WHOLE);
+    let request = LockRequest { file: ino.0, by, process: 1, stretch, mode: Some(Mode::Exclusive) };
+    let outcome = b.fs.advisory_lock(request, WaitMode::Try, pending()).await;
+    assert_eq!(outcome, Ok(LockOutcome::Done));
     b.fs.sync().await.unwrap();
     assert!(!expire(&volume, &b).await, "an advisory lock was lost");
 
@@ -72,12 +74,12 @@ async fn lost_state_prevents_a_reconnect() {
 async fn commit_in_flight_prevents_a_reconnect() {
     let volume = Volume::new().await;
     let (mount, disk) = volume.mount_faulty(0, 0).await;
-    let before = mount.fs.numbers().pushes;
+    let before = mount.fs.stats().pushes;
     disk.writes.forget_permits(usize::MAX);
     mount.dir(ROOT, "new").await;
     let fs = Arc::clone(&mount.fs);
     let commit = tokio::spawn(async move { fs.fsyncdir(ROOT).await });
-    while mount.fs.numbers().pushes == before {
+    while mount.fs.stats().pushes == before {
         volume.world.clock.sleep(Duration::from_millis(1)).await;
     }
     assert!(!expire(&volume, &mount).await, "the new directory was never committed");
@@ -88,9 +90,9 @@ async fn commit_in_flight_prevents_a_reconnect() {
 async fn late_mmap_write_prevents_a_reconnect() {
     let (volume, a, b) = two().await;
     assert!(expire(&volume, &a).await);
-    a.fs.mourn();
-    assert!(!a.fs.over().await);
-    b.fs.mourn();
+    a.fs.note_lost_mmap_write();
+    assert!(!a.fs.wait_until_failed().await);
+    b.fs.note_lost_mmap_write();
     b.fs.close().await.unwrap();
 }
 

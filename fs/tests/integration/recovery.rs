@@ -1,19 +1,19 @@
 //! Journal replay for a dead session, on an in-memory disk: which changes are applied, and that
 //! replay can be interrupted anywhere. The tests build the records directly, without a mount.
 
-use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, memory::MemoryDisk};
+use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{
     Recovery,
+    journal::{Journal, Purpose},
     layout::{
         bitmap::Bitmap,
-        geometry::{InodeNo, Run, SegmentNo, Use, log_lock},
+        geometry::{Extent, ExtentKind, InodeNo, SegmentNo, journal_lock},
         inline::Inline,
         inode::{FileType, Inode},
         record::{Change, Record},
         version::Version,
     },
-    log::{Log, Purpose},
 };
 use lockservice::{Grant, Held, Mode, Recoverer, SessionId, Span};
 use world::World;
@@ -44,7 +44,7 @@ fn held(span: Span, mode: Mode, grant: Grant) -> Held {
 /// The locks of the dead session: its journal slot, its inode segment and its space segment.
 fn all_held() -> Vec<Held> {
     vec![
-        held(Span::one(log_lock(SLOT)), Mode::Exclusive, Grant(3)),
+        held(Span::one(journal_lock(SLOT)), Mode::Exclusive, Grant(3)),
         held(SegmentNo::default().inode_locks(), Mode::Exclusive, GRANT),
         held(Span::one(SegmentNo::default().space_lock()), Mode::Exclusive, Grant(4)),
     ]
@@ -53,11 +53,11 @@ fn all_held() -> Vec<Held> {
 /// A disk with a committed journal of these transactions.
 async fn dead_journal(records: Vec<Vec<Change>>) -> MemoryDisk {
     let disk = MemoryDisk::new();
-    let log = Log::start(disk.open(Fence(DEAD.0)), DEAD, SLOT).await.unwrap();
+    let journal = Journal::start(disk.open(Fence(DEAD.0)), DEAD, SLOT).await.unwrap();
     for changes in records {
-        log.append(&Record { changes, inline: Vec::new() }, Purpose::Operation).unwrap();
+        journal.append(&Record { changes, inline: Vec::new() }, Purpose::Operation).unwrap();
     }
-    log.push(log.end()).await.unwrap();
+    journal.commit(journal.end()).await.unwrap();
     disk
 }
 
@@ -95,7 +95,7 @@ async fn each_change_needs_its_lock_and_grant() {
         dead_journal(vec![vec![change(2, 1, 0o1), change(3, 2, 0o2), change(4, 3, 0o4)]]).await;
     let (two, three, four) = (ino(2).lock(), ino(3).lock(), ino(4).lock());
     let held = vec![
-        held(Span::one(log_lock(SLOT)), Mode::Exclusive, Grant(3)),
+        held(Span::one(journal_lock(SLOT)), Mode::Exclusive, Grant(3)),
         held(Span::one(two), Mode::Exclusive, GRANT),
         // The lock was released and reacquired, so the earlier change was already checkpointed.
         held(Span::one(three), Mode::Exclusive, Grant(GRANT.0 + 1)),
@@ -136,7 +136,8 @@ async fn replay_flushes_before_clearing_journal() {
 
 #[tokio::test]
 async fn inline_data_obeys_grants_and_cancels() {
-    let page = |slot| Run::new(Use::Data, 0, SegmentNo::default(), slot).unwrap().address();
+    let page =
+        |slot| Extent::new(ExtentKind::Data, 0, SegmentNo::default(), slot).unwrap().address();
     let bytes = |slot, grant, bytes: &'static [u8]| Inline::Bytes {
         at: page(slot),
         lock: ino(2).lock(),
@@ -144,15 +145,15 @@ async fn inline_data_obeys_grants_and_cancels() {
         bytes: Bytes::from_static(bytes),
     };
     let disk = MemoryDisk::new();
-    let log = Log::start(disk.open(Fence(DEAD.0)), DEAD, SLOT).await.unwrap();
+    let journal = Journal::start(disk.open(Fence(DEAD.0)), DEAD, SLOT).await.unwrap();
     for inline in [
         vec![bytes(1, GRANT, b"first"), bytes(2, GRANT, b"old"), bytes(3, Grant(9), b"flushed")],
         vec![bytes(1, GRANT, b"last"), Inline::Cancel(page(2))],
         vec![bytes(4, GRANT, b"")],
     ] {
-        log.append(&Record { inline, ..Record::default() }, Purpose::Operation).unwrap();
+        journal.append(&Record { inline, ..Record::default() }, Purpose::Operation).unwrap();
     }
-    log.push(log.end()).await.unwrap();
+    journal.commit(journal.end()).await.unwrap();
     for slot in 1..5 {
         put(&disk, page(slot), vec![b'x'; PAGE as usize]).await;
     }
@@ -231,16 +232,17 @@ async fn journals_are_replayed_concurrently() {
     let mut recoveries = Vec::new();
     for i in 0..20_u32 {
         let session = SessionId(100 + u64::from(i));
-        let log = Log::start(disk.open(Fence(session.0)), session, i).await.unwrap();
-        log.append(
-            &Record { changes: vec![change(2 + i, 1, 0o6)], inline: Vec::new() },
-            Purpose::Operation,
-        )
-        .unwrap();
-        log.push(log.end()).await.unwrap();
+        let journal = Journal::start(disk.open(Fence(session.0)), session, i).await.unwrap();
+        journal
+            .append(
+                &Record { changes: vec![change(2 + i, 1, 0o6)], inline: Vec::new() },
+                Purpose::Operation,
+            )
+            .unwrap();
+        journal.commit(journal.end()).await.unwrap();
         let recovery = Recovery::new(World::real(), disk.open(Fence(99)));
         let held = vec![
-            held(Span::one(log_lock(i)), Mode::Exclusive, Grant(3)),
+            held(Span::one(journal_lock(i)), Mode::Exclusive, Grant(3)),
             held(Span::one(ino(2 + i).lock()), Mode::Exclusive, GRANT),
         ];
         recoveries.push(async move { recovery.recover(session, held).await });

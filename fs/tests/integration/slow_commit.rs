@@ -36,7 +36,7 @@ async fn rename_write_back_ignores_full_record() {
     mount.fs.rename(ROOT, b"old", ROOT, b"new", RenameMode::Replace).await.unwrap();
     let others = async {
         let mut number = 0;
-        while mount.fs.numbers().dirty_metadata <= RECORD_FULL_BYTES {
+        while mount.fs.stats().dirty_metadata <= RECORD_FULL_BYTES {
             number += 1;
             let name = format!("other-{number}");
             mount.fs.create(ROOT, name.as_bytes(), 0o644, ME).await.unwrap();

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{Fence, VirtualDisk, memory::MemoryDisk};
+use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::{
     Config, Fs, Recovery,
     check::{Finding, check},
     mkfs::{Root, format},
 };
-use lockservice::{Clerk, Locks, local::LocalLocks};
+use lockservice::{Clerk, Locks, testing::LocalLocks};
 use world::World;
 
 use crate::slow_disk::{Device, SlowDisk};
@@ -86,7 +86,7 @@ impl Cluster {
         }
         match power_loss {
             Some(seed) => self.disk.crash(seed),
-            None => self.disk.mend(),
+            None => self.disk.reconnect(),
         }
         for mount in &mounts {
             self.locks.kill(mount.clerk.session()).await.unwrap();

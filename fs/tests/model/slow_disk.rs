@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use blockstore::{Durability, Error, Fence, Offset, Space, SpaceAsk, Traffic, VirtualDisk};
+use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use world::{Time, World};
@@ -84,7 +84,7 @@ impl VirtualDisk for SlowDisk {
         self.disk.space().await
     }
 
-    async fn reserve(&self, request: SpaceAsk) -> Result<u64, Error> {
+    async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {
         self.disk.reserve(request).await
     }
 

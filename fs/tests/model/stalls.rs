@@ -201,7 +201,7 @@ fn open_files_relock_in_batches() {
         for number in (0..FILES).step_by(2) {
             b.unlink(InodeNo::ROOT, number.to_string().as_bytes()).await.unwrap();
         }
-        let revocations = || a.numbers().revocations + b.numbers().revocations;
+        let revocations = || a.stats().revocations + b.stats().revocations;
         let before = revocations();
         for ino in files {
             watch.time("append", a.append(ino, Bytes::from_static(b" end"))).await;

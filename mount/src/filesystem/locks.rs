@@ -2,7 +2,7 @@
 
 use std::{future::pending, time::Duration};
 
-use fs::{Claim, Claimant, Claimed, Patience, Stretch};
+use fs::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode};
 use fuse::{FileLock, Ino, Interrupted, Result};
 use world::Time;
 
@@ -21,8 +21,8 @@ const CYCLE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl MountedFs {
     pub(super) async fn test_lock(&self, ino: Ino, lock: FileLock) -> Result<Option<FileLock>> {
-        match self.try_lock(lock_request_in(ino, &lock)?, Patience::Test).await? {
-            Claimed::Busy(found) => Ok(Some(FileLock {
+        match self.try_lock(lock_request_in(ino, &lock)?, WaitMode::Test).await? {
+            LockOutcome::Busy(found) => Ok(Some(FileLock {
                 owner: 0,
                 process: found.process,
                 first: found.stretch.first(),
@@ -45,14 +45,14 @@ impl MountedFs {
         let key = Key { ino, by: request.by, handle };
         if request.mode.is_none() {
             return match request.stretch {
-                Stretch::RECORDS => self.unlock_all(key).await,
-                _ => lock_outcome_out(self.submit(request, Patience::Try).await?),
+                ByteRange::RECORDS => self.unlock_all(key).await,
+                _ => lock_outcome_out(self.submit(request, WaitMode::Try).await?),
             };
         }
         let _in_flight = self.begin_request(key).await;
         let outcome = match wait {
             Some(interrupted) => self.wait_for_record_lock(request, &interrupted).await?,
-            None => self.try_lock(request, Patience::Try).await?,
+            None => self.try_lock(request, WaitMode::Try).await?,
         };
         self.finish(key, outcome)
     }
@@ -66,8 +66,9 @@ impl MountedFs {
         lock: FileLock,
         wait: Option<Interrupted>,
     ) -> Result<()> {
-        let key = Key { ino, by: Claimant(handle), handle };
-        let request = Claim { by: key.by, stretch: Stretch::FLOCK, ..lock_request_in(ino, &lock)? };
+        let key = Key { ino, by: LockOwner(handle), handle };
+        let request =
+            LockRequest { by: key.by, stretch: ByteRange::FLOCK, ..lock_request_in(ino, &lock)? };
         if request.mode.is_none() {
             return self.unlock_all(key).await;
         }
@@ -75,10 +76,10 @@ impl MountedFs {
         let converts = self.lock_owners.records.lock().is_held(key);
         if converts || wait.is_none() {
             let outcome = match wait {
-                Some(_) => self.submit(request, Patience::Try).await?,
-                None => self.try_lock(request, Patience::Try).await?,
+                Some(_) => self.submit(request, WaitMode::Try).await?,
+                None => self.try_lock(request, WaitMode::Try).await?,
             };
-            let is_busy = matches!(outcome, Claimed::Busy(_));
+            let is_busy = matches!(outcome, LockOutcome::Busy(_));
             // On Linux, a conversion that cannot succeed at once loses the old lock.
             if is_busy && converts {
                 self.unlock_all(key).await?;
@@ -90,7 +91,7 @@ impl MountedFs {
         while let Some(interrupted) = &wait {
             match self.wait_for_lock(request, interrupted).await? {
                 // Another thread has locked this open file meanwhile, so this is a conversion too.
-                Claimed::Deadlock => self.unlock_all(key).await?,
+                LockOutcome::Deadlock => self.unlock_all(key).await?,
                 outcome => return self.finish(key, outcome),
             }
         }
@@ -98,11 +99,11 @@ impl MountedFs {
     }
 
     /// Ends the POSIX locks of a process that closed a descriptor of the file.
-    pub(super) async fn unlock_at_close(&self, ino: Ino, by: Claimant) -> Result<()> {
+    pub(super) async fn unlock_at_close(&self, ino: Ino, by: LockOwner) -> Result<()> {
         if !self.lock_owners.records.lock().close_by(ino, by) {
             return Ok(());
         }
-        Box::pin(self.fs().give_up_locks(ino_in(ino), by)).await.map_err(error_out)
+        Box::pin(self.fs().release_advisory_locks(ino_in(ino), by)).await.map_err(error_out)
     }
 
     /// Ends the flock and OFD locks of an open file.
@@ -127,57 +128,65 @@ impl MountedFs {
         request
     }
 
-    fn finish(&self, key: Key, outcome: Claimed) -> Result<()> {
+    fn finish(&self, key: Key, outcome: LockOutcome) -> Result<()> {
         lock_outcome_out(outcome)?;
         self.lock_owners.records.lock().set_held(key, true);
         Ok(())
     }
 
     async fn unlock_all(&self, key: Key) -> Result<()> {
-        self.fs().give_up_locks(ino_in(key.ino), key.by).await.map_err(error_out)?;
+        self.fs().release_advisory_locks(ino_in(key.ino), key.by).await.map_err(error_out)?;
         self.lock_owners.records.lock().set_held(key, false);
         Ok(())
     }
 
-    async fn submit(&self, request: Claim, wait_mode: Patience) -> Result<Claimed> {
-        self.fs().claim_lock(request, wait_mode, pending()).await.map_err(error_out)
+    async fn submit(&self, request: LockRequest, wait_mode: WaitMode) -> Result<LockOutcome> {
+        self.fs().advisory_lock(request, wait_mode, pending()).await.map_err(error_out)
     }
 
-    async fn wait_for_lock(&self, request: Claim, interrupted: &Interrupted) -> Result<Claimed> {
+    async fn wait_for_lock(
+        &self,
+        request: LockRequest,
+        interrupted: &Interrupted,
+    ) -> Result<LockOutcome> {
         let signalled = interrupted.signalled();
-        self.fs().claim_lock(request, Patience::Wait, signalled).await.map_err(error_out)
+        self.fs().advisory_lock(request, WaitMode::Wait, signalled).await.map_err(error_out)
     }
 
     /// Linux reports `EDEADLK` for POSIX locks only. An OFD request keeps waiting, because
     /// another thread that shares the open file may break the cycle.
-    async fn wait_for_record_lock(&self, request: Claim, signal: &Interrupted) -> Result<Claimed> {
+    async fn wait_for_record_lock(
+        &self,
+        request: LockRequest,
+        signal: &Interrupted,
+    ) -> Result<LockOutcome> {
         loop {
             let outcome = self.wait_for_lock(request, signal).await?;
-            if outcome != Claimed::Deadlock || !signal.process().waits_for_ofd_lock() {
+            if outcome != LockOutcome::Deadlock || !signal.process().waits_for_ofd_lock() {
                 return Ok(outcome);
             }
             let retry = self.world.clock.now() + CYCLE_RETRY_INTERVAL;
             if self.world.until(retry, signal.signalled()).await.is_ok() {
-                return Ok(Claimed::Cancelled);
+                return Ok(LockOutcome::Cancelled);
             }
         }
     }
 
     /// Requests a lock without waiting for holders. A conflicting lock may belong to an open file
     /// whose `close` has already returned, so such a refusal is confirmed by a second attempt.
-    async fn try_lock(&self, request: Claim, wait_mode: Patience) -> Result<Claimed> {
+    async fn try_lock(&self, request: LockRequest, wait_mode: WaitMode) -> Result<LockOutcome> {
         let ino = Ino(request.file);
         let is_other = |key: Key| key.by != request.by;
         let is_closing =
             self.lock_owners.records.lock().closing(ino, self.release_cutoff()).any(is_other);
         let outcome = self.submit(request, wait_mode).await?;
-        let Claimed::Busy(holder) = outcome else { return Ok(outcome) };
+        let LockOutcome::Busy(holder) = outcome else { return Ok(outcome) };
         let is_remote = holder.process == 0;
         if is_closing {
             self.wait_for_release(ino, is_other).await;
         } else if !is_remote {
             return Ok(outcome);
-        } else if request.stretch == Stretch::FLOCK {
+        } else if request.stretch == ByteRange::FLOCK {
             self.world.clock.sleep(REMOTE_RELEASE_WAIT).await;
         }
         self.submit(request, wait_mode).await

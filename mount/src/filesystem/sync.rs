@@ -10,14 +10,14 @@ use crate::{control, convert::error_out};
 impl MountedFs {
     pub(crate) async fn sync_mount(&self) -> Result<()> {
         let fs = self.fs();
-        if fs.over().now_or_never().is_none() {
+        if fs.wait_until_failed().now_or_never().is_none() {
             let synced = fs.sync().await;
-            if fs.over().now_or_never().is_none() {
+            if fs.wait_until_failed().now_or_never().is_none() {
                 return synced.map_err(error_out);
             }
         }
         // The file system has failed. If it lost nothing but its lease, nothing is left to write.
-        if fs.over().await { Ok(()) } else { Err(Errno::IO) }
+        if fs.wait_until_failed().await { Ok(()) } else { Err(Errno::IO) }
     }
 
     /// See [`fuse::FileSystem::destroy`]. [`Mount::unmount`](crate::Mount::unmount) does the
@@ -36,7 +36,9 @@ impl MountedFs {
         }
         match self.sync_mount().await {
             Ok(()) => Ok(Bytes::new()),
-            Err(_) if self.fs().over().now_or_never() == Some(false) => Err(Errno::SHUTDOWN),
+            Err(_) if self.fs().wait_until_failed().now_or_never() == Some(false) => {
+                Err(Errno::SHUTDOWN)
+            }
             Err(error) => Err(error),
         }
     }

@@ -29,7 +29,7 @@ impl MountedFs {
     ) -> Result<u64> {
         let length = bytes.len() as u64;
         let is_non_blocking =
-            (options.mapped || length < PAGE) && self.fs().may_be_stored_to(ino_in(ino));
+            (options.mapped || length < PAGE) && self.fs().may_have_dirty_mappings(ino_in(ino));
         let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
         let io = self.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
         if options.strip && self.clear_set_id(ino, process).await? {
@@ -43,7 +43,7 @@ impl MountedFs {
             self.world.spawn("deferred invalidation", self.invalidate_pages(ino, range));
         }
         if options.mapped && written.is_err() {
-            self.fs().mourn();
+            self.fs().note_lost_mmap_write();
         }
         written
     }
@@ -62,7 +62,7 @@ impl MountedFs {
         let mode_changed = if options.strip {
             self.clear_set_id(ino, process).await?
         } else {
-            self.fs().strip(ino_in(ino), false).await.map_err(error_out)?
+            self.fs().kill_privileges(ino_in(ino), false).await.map_err(error_out)?
         };
         if mode_changed {
             // With its cached mode, the kernel would still execute the new contents as setuid.
@@ -108,7 +108,7 @@ impl MountedFs {
     pub(super) async fn flush_stores_before_setattr(&self, ino: Ino, set: &SetAttributes) {
         // The kernel blocks the write-back of a file during a truncation, so this would deadlock.
         let truncates = set.size.is_some();
-        if set.mtime.is_some() && !truncates && self.fs().may_be_stored_to(ino_in(ino)) {
+        if set.mtime.is_some() && !truncates && self.fs().may_have_dirty_mappings(ino_in(ino)) {
             self.invalidate_pages(ino, ALL).await;
         }
     }
@@ -126,7 +126,7 @@ impl MountedFs {
         let mut flushed = offset;
         loop {
             let found = fs.seek(file, offset, wants_hole).await;
-            let size = fs.may_be_stored_to(file).then(|| fs.size_of(file)).flatten();
+            let size = fs.may_have_dirty_mappings(file).then(|| fs.cached_size(file)).flatten();
             let Some(size) = size else { return found.map_err(error_out) };
             let (start, end) = match found {
                 Ok(hole) if wants_hole && hole < flushed => return Ok(hole),
@@ -179,7 +179,12 @@ impl MountedFs {
         async move {
             let Some(notifier) = notifier else { return };
             size_hints
-                .send(&notifier, ino, &|| fs.size_of(ino_in(ino)), &in_flight.overlapping(ino, ALL))
+                .send(
+                    &notifier,
+                    ino,
+                    &|| fs.cached_size(ino_in(ino)),
+                    &in_flight.overlapping(ino, ALL),
+                )
                 .await;
             if let Err(error) =
                 notifier.invalidate(ino, Invalidation::pages(from, to), INVALIDATE_TIMEOUT).await

@@ -10,12 +10,12 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{
-    Durability, Error as DiskError, Fence, Offset, Space, SpaceAsk, Traffic, VirtualDisk,
-    memory::MemoryDisk,
+    Durability, Error as DiskError, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk,
+    testing::MemoryDisk,
 };
 use bytes::Bytes;
 use fs::{Caller, Config, Entry, Error, Fs, InodeNo, KernelCache, Lookup, Node, Recovery, mkfs};
-use lockservice::{Clerk, Holder, Locks, Mode, Span, local::LocalLocks};
+use lockservice::{Clerk, Holder, Locks, Mode, Span, testing::LocalLocks};
 use parking_lot::Mutex;
 use rand_xoshiro::{
     SplitMix64,
@@ -273,13 +273,13 @@ impl VirtualDisk for FaultyDisk {
         let space = self.disk.space().await?;
         Ok(Space { free: space.free.saturating_sub(self.reserve), ..space })
     }
-    async fn reserve(&self, request: SpaceAsk) -> Result<u64, DiskError> {
+    async fn reserve(&self, request: SpaceRequest) -> Result<u64, DiskError> {
         if self.full.load(Ordering::SeqCst) {
             return Ok(0);
         }
         let [holds, least, most] =
             [request.holds, request.least, request.most].map(|x| x + self.reserve);
-        let granted = self.disk.reserve(SpaceAsk { holds, least, most, ..request }).await?;
+        let granted = self.disk.reserve(SpaceRequest { holds, least, most, ..request }).await?;
         Ok(granted.saturating_sub(self.reserve))
     }
     fn traffic(&self) -> Traffic {
@@ -293,7 +293,7 @@ pub(crate) struct RecordingKernel(pub Mutex<Vec<(InodeNo, &'static str)>>);
 
 #[async_trait]
 impl KernelCache for RecordingKernel {
-    async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
+    async fn drop_pages(&self, ino: InodeNo, _size: fs::CurrentSize<'_>) {
         self.0.lock().push((ino, "pages"));
     }
     async fn drop_names(&self, directory: InodeNo) {

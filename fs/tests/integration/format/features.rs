@@ -12,7 +12,7 @@ use fs::{
         superblock::{self, Superblock},
     },
 };
-use lockservice::{Clerk, Locks, Mode, Span, clerk::Nothing};
+use lockservice::{Clerk, Locks, Mode, Span, clerk::NoopHolder};
 use tokio::sync::Semaphore;
 
 use super::{EOPNOTSUPP, crash, eventually, raw_disk, read_raw, write_raw};
@@ -33,7 +33,7 @@ async fn store(volume: &Volume, features: Features) {
 /// A mount's session without any lock, which is all that a read-only version 4 mount shows.
 async fn bare_session(volume: &Volume) -> Arc<Clerk> {
     let clerk = volume.locks.open("old mount").await.unwrap();
-    clerk.attach(Arc::new(Nothing), None);
+    clerk.attach(Arc::new(NoopHolder), None);
     clerk
 }
 

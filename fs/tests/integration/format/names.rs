@@ -51,7 +51,7 @@ async fn unnamed_file_is_freed_unless_linked() {
     eventually(async || m.fs.getattr(closed.ino).await.is_err()).await;
     m.fs.fsync(open.ino).await.unwrap();
     m.fs.link(linked.ino, ROOT, b"f").await.unwrap();
-    m.fs.sync_names().await.unwrap();
+    m.fs.sync_metadata().await.unwrap();
 
     let m = crash(&volume, &m).await;
     assert_eq!(m.content(linked.ino).await, [7; 50_000]);

@@ -46,6 +46,6 @@ async fn non_member_write_clears_setgid() {
     }
     chmod(&m, ino, 0o4777).await;
     m.fs.set_flags(ino, InodeFlags::IMMUTABLE).await.unwrap();
-    assert_eq!(errno(m.fs.strip(ino, true).await), EPERM);
+    assert_eq!(errno(m.fs.kill_privileges(ino, true).await), EPERM);
     assert_eq!(mode(&m, ino).await, 0o4777);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blockstore::memory::MemoryDisk;
+use blockstore::testing::MemoryDisk;
 use fs::{
     Config, Error, InodeNo, Node, SetAttributes, XattrMode,
     check::{Finding, check},
@@ -124,7 +124,7 @@ async fn large_acls_inherit_and_follow_chmod() {
     set(&a, ino, "system.posix_acl_access", &acl).await.unwrap();
     set(&a, ino, "security.capability", &[1; 20]).await.unwrap();
     b.fs.setattr(ino, SetAttributes { mode: Some(0o770), ..Default::default() }).await.unwrap();
-    b.fs.strip(ino, true).await.unwrap();
+    b.fs.kill_privileges(ino, true).await.unwrap();
     let left = all(&a, ino).await;
     assert_eq!((left.len(), left["system.posix_acl_access"][acl.len() - 6]), (2, 0));
     close(volume, a, b).await;
@@ -142,7 +142,7 @@ async fn full_disk_rejects_only_new_values() {
             Err(error) => break error,
         }
         // Metadata counts against the disk only once it is journaled.
-        m.fs.sync_names().await.unwrap();
+        m.fs.sync_metadata().await.unwrap();
     };
     assert!(full.errno() == ENOSPC && (2..28).contains(&count), "{full} after {count} values");
     set(&m, ino, "user.0", &value(77, MAX)).await.unwrap();
