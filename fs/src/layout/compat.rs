@@ -114,7 +114,7 @@ pub(super) mod inode {
     use blockstore::PAGE;
 
     use crate::layout::geometry::Extent;
-    use crate::layout::inode::{Extents, Inode, InodeBlock, MAX_SHORT_TARGET, Timestamp};
+    use crate::layout::inode::{Extents, Inode, MAX_SHORT_TARGET, Timestamp};
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `MAX_SHORT_TARGET`")]
@@ -149,14 +149,6 @@ pub(super) mod inode {
             self.extents()
         }
     }
-
-    impl InodeBlock {
-        #[doc(hidden)]
-        #[deprecated(note = "renamed to `xattr_extents`")]
-        pub fn xattr_runs(&self) -> impl Iterator<Item = Extent> + use<> {
-            self.xattr_extents()
-        }
-    }
 }
 
 pub(super) mod text {
@@ -184,7 +176,7 @@ pub(super) mod version {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `write_header`")]
     pub fn put_head(block: &mut [u8], kind: Kind, version: Version) {
-        write_header(block, kind, version)
+        write_header(block, kind, version);
     }
 }
 
