@@ -122,7 +122,7 @@ impl Worker {
             crashed: Arc::default(),
             threads,
             leaving: watch::Sender::default(),
-            incarnation: world.dice.roll(),
+            incarnation: world.rng().next_u64(),
         });
         cluster.peers.add(&place, Arc::<Self>::downgrade(&worker));
         Ok(worker)

@@ -132,7 +132,7 @@ pub async fn run(
     }
     let mut splits = plan(files.as_ref(), &mut spec, (&programs, workers.len())).await?;
     HostList::of(workers).find(files.as_ref(), &mut splits).await?;
-    let id = world.dice.roll();
+    let id = world.rng().next_u64();
     output::rewrite_upload_paths(&mut spec, id);
     let crew = WorkerSet { job: id, peers: cluster.peers.clone(), workers: workers.to_vec() };
     watch.crew.send_replace(Some(crew));

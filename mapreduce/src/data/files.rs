@@ -199,7 +199,7 @@ impl Files for Fs {
     }
 
     async fn settle(&self) -> Result<(), fs::Error> {
-        self.sync_names().await
+        self.sync_metadata().await
     }
 
     async fn hosts(

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use lockservice::{
     Registry,
     registry::{
-        Make, NodePath, Refusal,
+        CreateOptions, NodeError, NodePath,
         recipes::{self, Candidate},
     },
 };
@@ -95,13 +95,13 @@ impl Election for Registry {
         let (root, node) = (path(ROOT)?, path(&format!("{ROOT}/{job:016x}"))?);
         self.ensure(&root).await.map_err(|error| failed(&error))?;
         // The node holds the output path from its creation, so any worker can resume the job.
-        match self.create(&node, output.as_bytes().to_vec(), Make::default()).await {
-            Ok(_) | Err(lockservice::Error::Node { why: Refusal::Exists, .. }) => {}
+        match self.create(&node, output.as_bytes().to_vec(), CreateOptions::default()).await {
+            Ok(_) | Err(lockservice::Error::Node { why: NodeError::Exists, .. }) => {}
             Err(error) => return Err(failed(&error)),
         }
         let election = recipes::Election::new(self, node.clone());
         let candidate =
-            election.stand(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
+            election.campaign(name.as_bytes().to_vec()).await.map_err(|error| failed(&error))?;
         Ok(Box::new(RegistryCandidacy { registry: self.clone(), node, candidate }))
     }
 
@@ -159,7 +159,9 @@ impl Candidacy for RegistryCandidacy {
         // Deleting the node succeeds only for the last candidate.
         match registry.delete(&node, None).await {
             Ok(()) => {}
-            Err(lockservice::Error::Node { why: Refusal::NotEmpty | Refusal::NoNode, .. }) => {}
+            Err(lockservice::Error::Node {
+                why: NodeError::NotEmpty | NodeError::NoNode, ..
+            }) => {}
             Err(error) => {
                 tracing::debug!(%error, "cannot remove the job's election node from the registry")
             }

@@ -222,7 +222,7 @@ impl Store {
                 world.disk.remove(&path).map_err(failed)?;
             } else if name.starts_with(JOB_DIR_PREFIX) {
                 // A worker that was killed may have left its programs running.
-                world.tasks.end_left(&path, ATTEMPT_ENV_VAR).map_err(failed)?;
+                world.tasks.kill_orphans(&path, ATTEMPT_ENV_VAR).map_err(failed)?;
                 world.disk.remove_all(&path).map_err(failed)?;
             }
         }

@@ -89,7 +89,7 @@ impl TaskContext {
         };
         let aborted = tokio::select! {
             biased;
-            done = self.world.foreign(work) => return done.map_err(|signal| {
+            done = self.world.run_user_code(work) => return done.map_err(|signal| {
                 self.crashed.notify_one();
                 Aborted::Signal(signal)
             }),

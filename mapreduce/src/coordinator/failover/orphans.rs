@@ -78,7 +78,7 @@ pub(super) async fn watch(
     let mut orphans = Orphans::default();
     let mut pause = RESCAN_INTERVAL;
     loop {
-        let jitter = Duration::from_nanos(world.dice.roll() % pause.as_nanos() as u64);
+        let jitter = Duration::from_nanos(world.rng().next_u64() % pause.as_nanos() as u64);
         world.clock.sleep(pause + jitter).await;
         pause = SCAN_INTERVAL;
         let found = match election.orphans().await {
@@ -92,7 +92,7 @@ pub(super) async fn watch(
         if bug::is_enabled(Bug::OrphansLeft) {
             continue;
         }
-        let (adopted, rescan_soon) = orphans.scan(world.clock.now(), found, world.dice.roll());
+        let (adopted, rescan_soon) = orphans.scan(world.clock.now(), found, world.rng().next_u64());
         if let Some((orphan, since)) = adopted {
             let Orphan { job, output } = orphan;
             tracing::warn!(job, output, "job has no coordinator; this worker is adopting it");

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fs::{InodeNo, Kind};
 use parking_lot::Mutex;
-use world::{Disk, File, Look, OpenMode, What, World};
+use world::{Disk, File, FileKind, Metadata, OpenMode, World};
 
 use super::{DirEntry, Files, Stat};
 
@@ -77,11 +77,11 @@ fn error(error: &io::Error) -> fs::Error {
     }
 }
 
-fn stat(names: &Mutex<InodeTable>, path: &Path, look: Look) -> Stat {
+fn stat(names: &Mutex<InodeTable>, path: &Path, look: Metadata) -> Stat {
     let kind = match look.what {
-        What::File => Kind::File,
-        What::Directory => Kind::Directory,
-        What::Other => Kind::Fifo,
+        FileKind::File => Kind::File,
+        FileKind::Directory => Kind::Directory,
+        FileKind::Other => Kind::Fifo,
     };
     Stat { ino: names.lock().number(path), kind, size: look.size }
 }
@@ -90,7 +90,7 @@ fn stat(names: &Mutex<InodeTable>, path: &Path, look: Look) -> Stat {
 impl Files for LocalFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         let path = PathBuf::from(path);
-        self.on_disk(move |disk, names| match disk.look(&path) {
+        self.on_disk(move |disk, names| match disk.stat(&path) {
             Ok(look) => Ok(Some(stat(names, &path, look))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -104,7 +104,7 @@ impl Files for LocalFiles {
             let directory = names.lock().path(directory)?;
             let mut entries = Vec::new();
             for path in disk.list(&directory)? {
-                let stat = match disk.look(&path) {
+                let stat = match disk.stat(&path) {
                     Ok(look) => stat(names, &path, look),
                     // The kernel follows valid links, so this entry is a broken link.
                     Err(_) => {
