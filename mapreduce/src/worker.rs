@@ -402,7 +402,7 @@ impl Service for Worker {
             match self.world.until(self.world.clock.now() + KILL_MARKER_TIMEOUT, written).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, job, "cannot write the kill marker; the job may resume after a failover")
+                    tracing::warn!(%error, job, "cannot write the kill marker; the job may resume after a failover");
                 }
                 Err(_) => tracing::warn!(
                     job,

@@ -214,7 +214,7 @@ async fn prepare_output(job: &mut JobDriver, uploads: Vec<Upload>) -> Result<(),
             Ok(()) => job.end().await,
             // A standby will remove the directory.
             Err(error) => {
-                tracing::warn!(%error, staging, "cannot remove the job's staging directory")
+                tracing::warn!(%error, staging, "cannot remove the job's staging directory");
             }
         }
     }

@@ -270,7 +270,7 @@ impl Scheduler {
                 self.remove_worker(now, worker, Departure::Lost("was lost"), &mut effects);
             }
             Event::Left { worker } => {
-                self.remove_worker(now, worker, Departure::Left, &mut effects)
+                self.remove_worker(now, worker, Departure::Left, &mut effects);
             }
             Event::Tick => self.tick(now, &mut effects),
             Event::Resumed => self.resume(now, &mut effects),

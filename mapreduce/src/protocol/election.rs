@@ -163,7 +163,7 @@ impl Candidacy for RegistryCandidacy {
                 why: NodeError::NotEmpty | NodeError::NoNode, ..
             }) => {}
             Err(error) => {
-                tracing::debug!(%error, "cannot remove the job's election node from the registry")
+                tracing::debug!(%error, "cannot remove the job's election node from the registry");
             }
         }
     }
@@ -173,14 +173,14 @@ impl Candidacy for RegistryCandidacy {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use lockservice::{Clerk, Locks as _, Registry, clerk::Nothing, local::LocalLocks};
+    use lockservice::{Clerk, Locks as _, Registry, clerk::NoopHolder, testing::LocalLocks};
     use world::World;
 
     use super::{Election as _, Orphan, Term};
 
     async fn join(locks: &LocalLocks, owner: &str) -> (Arc<Clerk>, Registry) {
         let clerk = locks.open(owner).await.unwrap();
-        clerk.attach(Arc::new(Nothing), None);
+        clerk.attach(Arc::new(NoopHolder), None);
         let registry = clerk.registry();
         (clerk, registry)
     }

@@ -162,7 +162,7 @@ impl Standby {
                 match election.stand(self.job, &self.name, &self.output).await {
                     Ok(candidacy) => break candidacy,
                     Err(error) => {
-                        tracing::warn!(%error, "job standby cannot join the election; retrying")
+                        tracing::warn!(%error, "job standby cannot join the election; retrying");
                     }
                 }
                 if self.is_over() {

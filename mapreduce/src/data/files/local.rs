@@ -77,13 +77,13 @@ fn error(error: &io::Error) -> fs::Error {
     }
 }
 
-fn stat(names: &Mutex<InodeTable>, path: &Path, look: Metadata) -> Stat {
-    let kind = match look.what {
+fn stat(names: &Mutex<InodeTable>, path: &Path, metadata: Metadata) -> Stat {
+    let kind = match metadata.what {
         FileKind::File => Kind::File,
         FileKind::Directory => Kind::Directory,
         FileKind::Other => Kind::Fifo,
     };
-    Stat { ino: names.lock().number(path), kind, size: look.size }
+    Stat { ino: names.lock().number(path), kind, size: metadata.size }
 }
 
 #[async_trait]
@@ -91,7 +91,7 @@ impl Files for LocalFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         let path = PathBuf::from(path);
         self.on_disk(move |disk, names| match disk.stat(&path) {
-            Ok(look) => Ok(Some(stat(names, &path, look))),
+            Ok(metadata) => Ok(Some(stat(names, &path, metadata))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         })
@@ -105,7 +105,7 @@ impl Files for LocalFiles {
             let mut entries = Vec::new();
             for path in disk.list(&directory)? {
                 let stat = match disk.stat(&path) {
-                    Ok(look) => stat(names, &path, look),
+                    Ok(metadata) => stat(names, &path, metadata),
                     // The kernel follows valid links, so this entry is a broken link.
                     Err(_) => {
                         Stat { ino: names.lock().number(&path), kind: Kind::Symlink, size: 0 }

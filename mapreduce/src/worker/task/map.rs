@@ -157,7 +157,7 @@ impl NativeMap {
             self.monitor.check()?;
             match feed? {
                 ReadEvent::Open(piece) => {
-                    open = Some((piece, parser(&self.record_format, &self.pieces[piece])))
+                    open = Some((piece, parser(&self.record_format, &self.pieces[piece])));
                 }
                 ReadEvent::Bytes(parts) => {
                     if let Some((piece, parser)) = &mut open {
