@@ -123,7 +123,7 @@ async fn serve(
     let world = &world.with_private_files();
     let cannot = || format!("worker {} cannot start", config.node);
     let me = super::identity(&config.client, NodeId(config.node), Role::Worker);
-    let place = mapreduce::Place::from(&listen.address);
+    let place = mapreduce::WorkerAddress::from(&listen.address);
     let settings = mapreduce::Config {
         place,
         dir: config.scratch.join("maps"),

@@ -1,6 +1,6 @@
 //! `plumeria mr ls`, `status`, `kill`, `logs` and `history`: query the workers about jobs.
 
-use mapreduce::{JobInfo, Peers, Place};
+use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
 use world::World;
 
@@ -16,13 +16,14 @@ use crate::{
 /// The workers of a cluster.
 struct Workers {
     peers: Peers,
-    addresses: Vec<Place>,
+    addresses: Vec<WorkerAddress>,
 }
 
 impl Workers {
     fn connect(world: &World, cluster: impl AsRef<std::path::Path>) -> Outcome<Self> {
         let client = Client::find(cluster)?;
-        let addresses = client.workers.iter().map(|peer| Place::from(&peer.address)).collect();
+        let addresses =
+            client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
         let peers = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).peers;
         Ok(Self { peers, addresses })
     }

@@ -9,8 +9,8 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
-    JobRegistry, JobSpec, Place, Program, Rule, StatusPage, Submission, Summary, Upload, User,
-    Watch, Worker,
+    JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Upload, User,
+    Watch, Worker, WorkerAddress,
 };
 use world::World;
 
@@ -53,8 +53,8 @@ pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Out
         Job::Vectors { terms, native } => (native, "vectors", vec![terms.to_string()]),
     };
     let records = match job {
-        Job::Sort { record_bytes: Some(bytes), .. } => Rule::Fixed(*bytes),
-        _ => Rule::Lines,
+        Job::Sort { record_bytes: Some(bytes), .. } => RecordFormat::Fixed(*bytes),
+        _ => RecordFormat::Lines,
     };
     let programs = JobRegistry::builtin();
     let native_job = NativeJob { name: name.to_owned(), arguments, programs, local_workers: None };
@@ -79,14 +79,14 @@ pub(crate) async fn run_custom(
 ) -> Outcome {
     let job_result = native_job.programs.build(&native_job.name, &native_job.arguments);
     let job = job_result.map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
-    let records = job.record_format().unwrap_or(Rule::Lines);
+    let records = job.record_format().unwrap_or(RecordFormat::Lines);
     run_native(world, native_job, (native, records), options).await
 }
 
 async fn run_native(
     world: &World,
     NativeJob { name, arguments, programs, local_workers }: NativeJob,
-    (native, records): (&JobOptions, Rule),
+    (native, records): (&JobOptions, RecordFormat),
     (timeout, output): (Duration, Output),
 ) -> Outcome {
     // Without reduce tasks, the matches of grep keep their input order.
@@ -260,8 +260,8 @@ async fn on_cluster(
 ) -> Outcome<Summary> {
     submission.spec.user = current_user();
     let client = Client::find(cluster)?;
-    let mut addresses: Vec<Place> =
-        client.workers.iter().map(|peer| Place::from(&peer.address)).collect();
+    let mut addresses: Vec<WorkerAddress> =
+        client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
     if addresses.is_empty() && local_workers.is_none() {
         return Err(Failure::new(
             Kind::Failed,
