@@ -59,7 +59,7 @@ fn job_binary_runs_with_its_own_workers() {
     let second_run = run(&[]);
     assert_eq!(second_run.status.code(), Some(1));
     assert!(
-        String::from_utf8_lossy(&second_run.stdout).contains("exists already"),
+        String::from_utf8_lossy(&second_run.stdout).contains("already exists"),
         "{second_run:?}"
     );
     let unknown = run(&["--job", "visitors"]);

@@ -142,7 +142,13 @@ async fn watch(
     output.json(&json!({ "path": at.as_str(), "happened": "watching" }));
     output.line(&format!("{at} watching"));
     for _ in 0..count {
-        let change = watch.next(world.clock.now() + timeout).await.map_err(to_failure)?;
+        let change = match watch.next(world.clock.now() + timeout).await {
+            Err(Error::Deadline) => {
+                let message = format!("{at} did not change before the deadline set by --timeout");
+                return Err(Failure::new(Kind::Failed, message));
+            }
+            change => change.map_err(to_failure)?,
+        };
         let happened = match change.happened {
             ChangeKind::Created => "created",
             ChangeKind::Set => "set",
