@@ -51,7 +51,7 @@ pub enum Error {
         /// The operating system's error.
         reason: String,
     },
-    /// A file is corrupt or belongs to another node.
+    /// A file is corrupt.
     #[error("{path} is damaged: {reason}")]
     Damaged {
         /// The file.
@@ -59,7 +59,7 @@ pub enum Error {
         /// The problem and its remedy.
         reason: String,
     },
-    /// The settings or the stored state are invalid, or of an unsupported version.
+    /// The settings or the stored state are invalid, another node's, or of an unsupported version.
     #[error("{0}")]
     Refused(String),
 }

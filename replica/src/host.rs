@@ -43,7 +43,7 @@ use crate::{
     config::{GroupConfig, member},
     error::Error,
     machine::StateMachine,
-    membership::Change,
+    membership::{Change, check_addresses},
     net::transport::{AdminCommand, Inbox, Transport},
     session::{Caller, ClientId},
     status::{Role, Status},
@@ -129,7 +129,7 @@ impl<M: StateMachine> Host<M> {
         let mut machine = ReplicatedState::new(machine, configuration, runtime.owner().versions);
         if let Some(checkpoint) = &recovered.stored.checkpoint {
             machine.restore(checkpoint, &checkpoints).map_err(|damaged| {
-                Error::damaged(&runtime.dir().join("checkpoint"), damaged.to_string())
+                Error::damaged(&checkpoints.path("checkpoint"), damaged.to_string())
             })?;
         }
         let refused =
@@ -344,6 +344,7 @@ impl<M: StateMachine> Shared<M> {
             Change::Add { node, address } => addresses.insert(*node, address.clone()),
             Change::Remove(node) => addresses.remove(node),
         };
+        check_addresses(&addresses)?;
         if let Change::Add { node, address } = &change {
             self.request(deadline, |reply| Request::SetAddresses(addresses, reply)).await?;
             self.transport.learn(*node, address);

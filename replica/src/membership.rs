@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::Configuration;
 use wire::NodeId;
 
-use crate::config::member;
+use crate::{config::member, error::Error};
 
 /// The maximum length of an address, in bytes.
 const MAX_ADDRESS_LENGTH: usize = 512;
@@ -43,6 +43,17 @@ impl Change {
         target.voters.sort_unstable();
         target.voters.dedup();
         target
+    }
+}
+
+/// Refuses a table that `decode_addresses` would reject. Once committed, such a table would stop
+/// every replica, again after each restart.
+pub(crate) fn check_addresses(addresses: &BTreeMap<NodeId, String>) -> Result<(), Error> {
+    match addresses.iter().find(|(_, address)| address.len() > MAX_ADDRESS_LENGTH) {
+        Some((node, _)) => Err(Error::Unchanged(format!(
+            "the address of node {node} is longer than {MAX_ADDRESS_LENGTH} bytes"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -80,7 +80,7 @@ impl CheckpointStore {
         }))
     }
 
-    fn path(&self, kind: &str) -> PathBuf {
+    pub(crate) fn path(&self, kind: &str) -> PathBuf {
         self.0.dir.join(format!("group-{}-{kind}", self.0.group))
     }
 

@@ -291,3 +291,41 @@ async fn wiped_joiner_is_rebuilt_before_voting() {
     wait_until(&cluster, new, "rebuilt", |status| !status.rebuilding).await;
     cluster.applied(new, 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlong_address_is_refused() {
+    let cluster = Cluster::local(1).await;
+    let leader = cluster.leader().await;
+    let add = Change::Add { node: NodeId(2), address: format!("unix:/{}", "a".repeat(600)) };
+    let error = cluster.host(leader).change(add, cluster.deadline()).await.unwrap_err();
+    assert!(matches!(error, Error::Unchanged(_)), "{error}");
+    assert_eq!(cluster.add(1).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_directory_is_left_untouched() {
+    let mut cluster = Cluster::local(3).await;
+    cluster.add(1).await;
+    for node in cluster.nodes.values() {
+        node.host.stop().await;
+    }
+    cluster.nodes.clear();
+    let (own, foreign) = (cluster.path(NodeId(1)), cluster.path(NodeId(2)));
+    let parked = own.with_extension("parked");
+    fs::rename(&own, &parked).unwrap();
+    fs::rename(&foreign, &own).unwrap();
+    let names = || {
+        let entries = fs::read_dir(&own).unwrap().map(|entry| entry.unwrap().file_name());
+        entries.collect::<std::collections::BTreeSet<_>>()
+    };
+    let before = names();
+
+    let error = cluster.start(NodeId(1)).await.unwrap_err().to_string();
+    assert!(error.contains("belongs to node 2"), "{error}");
+    assert_eq!(names(), before);
+
+    fs::rename(&own, &foreign).unwrap();
+    fs::rename(&parked, &own).unwrap();
+    cluster.start_all().await;
+    assert_eq!(cluster.add(1).await, 2);
+}

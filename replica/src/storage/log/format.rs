@@ -98,7 +98,7 @@ pub(crate) fn check_version(
 /// Validates the header of the segment at `path` and returns its version.
 ///
 /// # Errors
-/// [`Error::Damaged`], or [`Error::Refused`] for an unsupported version.
+/// [`Error::Damaged`], or [`Error::Refused`] for an unsupported version or another node's log.
 pub(crate) fn check_header(
     path: &Path,
     bytes: &[u8],
@@ -109,24 +109,28 @@ pub(crate) fn check_header(
         return Err(Error::damaged(path, "it is not a log segment"));
     }
     let version = check_version(path, &bytes[..HEADER_SIZE], owner.versions)?;
-    check_owner(bytes, owner, segment).map_err(|reason| Error::damaged(path, reason))?;
+    check_owner(path, bytes, owner)?;
+    if u64_at(bytes, 40) != segment {
+        return Err(Error::damaged(path, "its name and its header give different segment numbers"));
+    }
     Ok(version)
 }
 
-fn check_owner(bytes: &[u8], owner: Owner, segment: u64) -> Result<(), String> {
+/// Refuses the log of another node. The header's checksum is valid, so the cause is a wrong
+/// setting or directory. Reporting damage would quarantine a healthy log.
+fn check_owner(path: &Path, bytes: &[u8], owner: Owner) -> Result<(), Error> {
     let cluster = u128::from(u64_at(bytes, 16)) | u128::from(u64_at(bytes, 24)) << 64;
     let (cluster, node) = (ClusterId(cluster), NodeId(u64_at(bytes, 32)));
-    if (cluster, node) != (owner.cluster, owner.node) {
-        return Err(format!(
-            "it belongs to node {node} of cluster {cluster}, this is node {} of cluster {}: check \
-             the directory",
-            owner.node, owner.cluster
-        ));
+    if (cluster, node) == (owner.cluster, owner.node) {
+        return Ok(());
     }
-    if u64_at(bytes, 40) != segment {
-        return Err("its name and its header give different segment numbers".to_owned());
-    }
-    Ok(())
+    Err(Error::Refused(format!(
+        "{} belongs to node {node} of cluster {cluster}, but this is node {} of cluster {}: check \
+         the directory, the node number and the cluster id",
+        path.display(),
+        owner.node,
+        owner.cluster
+    )))
 }
 
 /// Writes the header of a record whose payload is already in `buffer`.
