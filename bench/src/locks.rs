@@ -15,7 +15,7 @@ use clap::Args;
 use lockservice::{
     Clerk, Held, Locks as _, Mode, Name, RecoverError, Recoverer, Router, Server, Service,
     SessionId, Span, Table,
-    clerk::{self, Nothing},
+    clerk::{self, NoopHolder},
     engine::Replicated,
     message::{Client, Kind, Renewal},
     server,
@@ -137,7 +137,7 @@ impl Cluster {
             patience: None,
         };
         let clerk = Clerk::open(self.world.clone(), self.router(), config).await?;
-        clerk.attach(Arc::new(Nothing), None);
+        clerk.attach(Arc::new(NoopHolder), None);
         Ok(clerk)
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
     /// and journal replay.
     async fn crash_recovery_latency(&self) -> Result<Duration> {
         let survivor = self.clerk("heir").await?;
-        survivor.attach(Arc::new(Nothing), Some(Arc::new(NoopRecoverer)));
+        survivor.attach(Arc::new(NoopHolder), Some(Arc::new(NoopRecoverer)));
         let killed = (0..KILLS).map(|number| {
             let survivor = &survivor;
             async move {

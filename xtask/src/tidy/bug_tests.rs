@@ -1,5 +1,6 @@
-//! Checks that every `Test("name")` in a crate's `bug.rs` names a test function of that crate.
+//! Checks that every `Test("name")` in a crate's `bug.rs` names a test function.
 //!
+//! The test must be in that crate, or in `sim`, which has the tests that need a simulated disk.
 //! `cargo xtask bugs` would notice a renamed test too, but only after a full seeded build.
 
 use std::{collections::BTreeSet, path::Path};
@@ -14,13 +15,14 @@ pub(super) fn check(member: &str, sources: &Sources) -> Result<Vec<String>> {
     let catalog = Path::new(member).join("src/bug.rs");
     let mut missing = BTreeSet::new();
     collect_references(&tokens::parse(&catalog, sources)?.unwrap_or_default(), &mut missing);
-    for file in sources.keys().filter(|file| file.starts_with(member)) {
+    for file in sources.keys().filter(|file| file.starts_with(member) || file.starts_with("sim")) {
         if missing.is_empty() {
             break;
         }
         remove_defined_tests(&tokens::parse(file, sources)?.unwrap_or_default(), &mut missing);
     }
-    let finding = |name| format!("{}: `{member}` has no test named `{name}`", catalog.display());
+    let finding =
+        |name| format!("{}: no test named `{name}` in `{member}` or `sim`", catalog.display());
     Ok(missing.iter().map(finding).collect())
 }
 
@@ -77,13 +79,18 @@ mod tests {
     }
 
     #[test]
+    fn test_in_the_simulator_passes() {
+        assert_eq!(findings("sim/tests/all.rs", "#[test] fn catches_a() {}"), [""; 0]);
+    }
+
+    #[test]
     fn missing_test_is_reported() {
         for (file, text) in [
             ("demo/src/lib.rs", "#[test] fn catches_a_too() {} fn catches_a() {}"),
             ("demo/src/lib.rs", "// #[test] fn catches_a() {}"),
             ("demo2/src/lib.rs", "#[test] fn catches_a() {}"),
         ] {
-            let expected = "demo/src/bug.rs: `demo` has no test named `catches_a`";
+            let expected = "demo/src/bug.rs: no test named `catches_a` in `demo` or `sim`";
             assert_eq!(findings(file, text), [expected], "{text}");
         }
     }

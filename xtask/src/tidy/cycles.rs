@@ -14,7 +14,24 @@ use proc_macro2::{Delimiter, TokenTree};
 use super::tokens::{self, Sources, is_ident, is_punct};
 
 /// Groups of modules that may import each other, because they hold one type's `impl` split by role.
-const ALLOWED_CYCLES: &[(&str, &[&str])] = &[];
+const ALLOWED_CYCLES: &[(&str, &[&str])] = &[
+    // `Node`
+    (
+        "raft",
+        &[
+            "candidate",
+            "follower",
+            "follower_read",
+            "leader",
+            "membership",
+            "node",
+            "read",
+            "transfer",
+        ],
+    ),
+    // `Fs`
+    ("fs", &["cache", "disk", "features", "fs", "journal", "space", "sync", "txn", "writeback"]),
+];
 
 /// For each top-level module, the top-level modules that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
