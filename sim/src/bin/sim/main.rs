@@ -3,6 +3,7 @@
 //! `cargo xtask sim` and `cargo xtask soak` call this program.
 
 mod bugs;
+mod catalogue;
 mod histories;
 mod seeds;
 mod subprocess;
@@ -30,9 +31,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Deterministic simulation of Plumeria with fault injection.
 #[derive(Parser)]
 #[command(name = "plumeria-sim", version)]
+#[command(arg_required_else_help = true, args_conflicts_with_subcommands = true)]
 struct Arguments {
+    /// List all seeded bugs and exit.
+    ///
+    /// Prints one tab-separated line per bug: crate, name, the test that detects it (`-` if the
+    /// simulator does) and description.
+    #[arg(long)]
+    list_bugs: bool,
     #[command(subcommand)]
-    command: Command,
+    command: Option<Command>,
 }
 
 #[derive(Subcommand)]
@@ -141,7 +149,12 @@ fn parse_fault<S: Simulation>(text: &str) -> anyhow::Result<S::Fault> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let mut out = stdout().lock();
-    match Arguments::parse().command {
+    // Without `--list-bugs`, clap requires a subcommand.
+    let Arguments { list_bugs: false, command: Some(command) } = Arguments::parse() else {
+        catalogue::print(&mut out)?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    match command {
         Command::Raft(run) => run_schedules::<sim::targets::raft::Raft>(&mut out, &run),
         Command::Lockservice(run) => {
             run_schedules::<sim::targets::locks::Lockservice>(&mut out, &run)
