@@ -387,12 +387,12 @@ struct SimRng {
     shared: Arc<Shared>,
 }
 
-impl world::Dice for SimRng {
+impl world::Rng for SimRng {
     fn fill(&self, bytes: &mut [u8]) {
         self.rng.lock().fill(bytes);
     }
 
-    fn hold_up(&self, point: &'static str) -> Option<Duration> {
+    fn fault_delay(&self, point: &'static str) -> Option<Duration> {
         let mut state = self.shared.0.lock();
         let mut delay_rng = self.delay_rng.lock();
         if state.delay_percent == 0 || !delay_rng.chance(state.delay_percent) {

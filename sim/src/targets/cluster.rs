@@ -10,7 +10,7 @@
 //! The `check` module has the invariants of the file system and the virtual disk. Those of Raft,
 //! the lock table and the chains come from their own targets. Three coordinators run the lock
 //! service on a Raft group and the volume map on a simplified substitute. Fault points
-//! ([`world::World::pass`]) add delays in places where they are otherwise rare.
+//! ([`world::World::fault_point`]) add delays in places where they are otherwise rare.
 
 mod check;
 mod coordinators;

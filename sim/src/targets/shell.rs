@@ -12,7 +12,7 @@ mod host;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
-use lockservice::{Clerk, Locks as _, Mode, Server, Span, engine::Direct, server};
+use lockservice::{Clerk, Locks as _, Mode, Server, Span, engine::InMemory, server};
 use parking_lot::Mutex;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::Address;
@@ -144,7 +144,7 @@ impl Schedule {
             .build();
         let shared = Arc::new(Mutex::new(Shared::default()));
         shared.lock().trace = Trace::new(options.lines);
-        let (engine, server_rng) = (Arc::<Direct>::default(), Mutex::new(rng.fork()));
+        let (engine, server_rng) = (Arc::<InMemory>::default(), Mutex::new(rng.fork()));
         sim.host(SERVER, move || serve(Arc::clone(&engine), server_rng.lock().fork()));
         let mut clients = Vec::new();
         for number in 1..=rng.between(2, 5) {
@@ -276,7 +276,7 @@ impl Schedule {
 }
 
 /// The main function of the lock server's host.
-async fn serve(engine: Arc<Direct>, rng: Rng) -> turmoil::Result {
+async fn serve(engine: Arc<InMemory>, rng: Rng) -> turmoil::Result {
     let world = host::world(rng);
     let server = Server::start(world.clone(), engine as _, server::Config { lease: LEASE });
     let me = Identity::new(CLUSTER, NodeId(1), Role::Coordinator);

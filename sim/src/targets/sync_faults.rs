@@ -16,8 +16,8 @@ use std::{
 
 use blockstore::{
     engine::{Engine, EngineConfig},
-    place::ServerId,
-    store::{Hashes, Store, StoreError},
+    ids::ServerId,
+    store::{HashRange, Store, StoreError},
 };
 use bytes::Bytes;
 use replica::{Damaged, GroupConfig, GroupId, Host, Image, Index, LocalMesh, StateMachine};
@@ -176,7 +176,7 @@ fn remove(world: &World, dir: &Path) -> Result<(), String> {
 }
 
 fn commit(engine: &Engine) -> Result<(), StoreError> {
-    Handle::current().block_on(engine.commit(vec![Hashes::ALL]))
+    Handle::current().block_on(engine.commit(vec![HashRange::ALL]))
 }
 
 fn open(world: &World, dir: &Path) -> Result<Engine, String> {
@@ -244,9 +244,9 @@ async fn start(world: &World, dir: &Path) -> Result<Host<AppliedNumbers>, String
     let host = host.map_err(|error| error.to_string())?;
     let mut role = host.role();
     let deadline = world.clock.now() + TIMEOUT;
-    let settled = role.wait_for(|role| role.leads() || *role == replica::Role::Stopped);
+    let settled = role.wait_for(|role| role.is_ready_leader() || *role == replica::Role::Stopped);
     match world.until(deadline, settled).await {
-        Ok(Ok(role)) if role.leads() => {}
+        Ok(Ok(role)) if role.is_ready_leader() => {}
         _ => return Err(format!("the member did not become leader: {:?}", host.status().stopped)),
     }
     Ok(host)

@@ -12,11 +12,11 @@ use std::{
 
 use blockstore::{
     BLOCK, PAGE,
-    engine::{Drive, Engine, EngineConfig},
+    engine::{CommitterMode, Engine, EngineConfig},
+    ids::{BlockId, BlockVersion, ChainVersion, Order, ServerId},
     map::MAIN,
-    message::{Change, Discard, Write, page_sums},
-    place::{BlockId, BlockVersion, ChainVersion, Order, ServerId},
-    store::{Hashes, Store, StoreError},
+    protocol::message::{Change, Discard, Write, page_sums},
+    store::{HashRange, Store, StoreError},
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use sim::{
@@ -54,7 +54,7 @@ impl Machine {
             self.disk_dir(path);
             Ok(self.disk.index())
         };
-        Engine::over(&self.world, config, index, Drive::Stepped)
+        Engine::with_index(&self.world, config, index, CommitterMode::Stepped)
     }
 
     fn disk_dir(&self, path: &std::path::Path) {
@@ -63,7 +63,7 @@ impl Machine {
 }
 
 fn commit(engine: &Engine) -> Result<(), StoreError> {
-    engine.commit(vec![Hashes::ALL]).now_or_never().expect("the stepped committer runs inline")
+    engine.commit(vec![HashRange::ALL]).now_or_never().expect("the stepped committer runs inline")
 }
 
 /// Runs the workload until it ends or the power fails.
@@ -124,7 +124,7 @@ fn power_cut_during_punch_keeps_data() {
             let (offset, body) = (block * BLOCK, content(block));
             let (volume, sums, body) = (MAIN, page_sums(offset, &body), body.into());
             let write = Write { volume, offset, durable: false, condition: None, sums, body };
-            engine.apply(Hashes::ALL, &Change::Write(write), version)?;
+            engine.apply(HashRange::ALL, &Change::Write(write), version)?;
         }
         commit(engine)
     };
@@ -139,7 +139,7 @@ fn power_cut_during_punch_keeps_data() {
         machine.disk.cut_after(cut);
         let discard =
             Change::Discard(Discard { volume: MAIN, offset: BLOCK, length: (OLD - 2) * BLOCK });
-        engine.apply(Hashes::ALL, &discard, version).unwrap();
+        engine.apply(HashRange::ALL, &discard, version).unwrap();
         let discarded = commit(&engine).is_ok();
         let _ = (0..3).try_for_each(|_| commit(&engine));
         punched |= free() > before + (8 << 20);
@@ -209,7 +209,7 @@ fn bit_rot_is_detected_and_repaired() {
             let (volume, sums) = (MAIN, page_sums(offset, part));
             let body = part.to_vec().into();
             let write = Write { volume, offset, durable: false, condition: None, sums, body };
-            one.apply(Hashes::ALL, &Change::Write(write), version).unwrap();
+            one.apply(HashRange::ALL, &Change::Write(write), version).unwrap();
         }
         commit(one).unwrap();
     }
@@ -235,7 +235,7 @@ fn bit_rot_is_detected_and_repaired() {
             [] => unused += 1,
             [page] => {
                 detected += 1;
-                let block = BlockId::holding(MAIN, page);
+                let block = BlockId::containing(MAIN, page);
                 let lost = engine.fetch(block).unwrap().lost;
                 assert_eq!(lost, 1 << (page % BLOCK / PAGE), "flip {flip}");
                 engine.install(block, &good.fetch(block).unwrap()).unwrap();

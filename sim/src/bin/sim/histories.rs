@@ -4,8 +4,8 @@ use std::{io::Write, path::PathBuf, process::ExitCode, sync::Arc, time::Duration
 
 use anyhow::Context as _;
 use blockstore::{
-    bulk::Lines,
-    map::{MapClient, MapService, MapWire},
+    map::{MapClient, MapService, RemoteMap},
+    protocol::bulk::ConnectionPool,
 };
 use clap::Args;
 use sim::targets::blocks::live_cluster::{Cluster, HistoryStats};
@@ -50,11 +50,11 @@ fn connect(world: &World, dir: &std::path::Path) -> anyhow::Result<Cluster> {
             .get("a coordinator has no address")
             .and_then(toml::Value::as_str)
             .context("an address")?;
-        let map = MapWire::new(world, me, &address.parse()?);
+        let map = RemoteMap::new(world, me, &address.parse()?);
         peers.push((node.cast_unsigned(), Arc::new(map) as Arc<dyn MapService>));
     }
     let map = MapClient::new(world, peers);
-    Ok(Cluster { world: world.clone(), map, lines: Arc::new(Lines::new(world, me)) })
+    Ok(Cluster { world: world.clone(), map, lines: Arc::new(ConnectionPool::new(world, me)) })
 }
 
 /// Records and checks the histories, and prints a summary.

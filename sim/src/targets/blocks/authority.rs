@@ -5,8 +5,8 @@ pub(crate) mod heads;
 pub(crate) mod lease;
 
 use blockstore::{
+    ids::{ChainVersion, Incarnation, ServerId},
     map::Map,
-    place::{ChainVersion, Incarnation, ServerId},
 };
 
 use super::{cluster::Cluster, net::NodeAddr};
@@ -29,7 +29,7 @@ type Incarnations = Vec<(NodeAddr, (ServerId, Incarnation))>;
 fn claims(cluster: &Cluster) -> (Incarnations, Vec<Claim>) {
     let (mut incarnations, mut served) = (Vec::new(), Vec::new());
     for (server, one) in cluster.running() {
-        let serves = one.server.serves();
+        let serves = one.server.serving_groups();
         if !serves.is_empty() {
             incarnations.push((server, (one.server.id(), one.server.incarnation())));
         }
@@ -54,7 +54,7 @@ pub(crate) fn check(
 ) -> Result<[Option<&'static str>; 2], (&'static str, String)> {
     let (incarnations, claims) = claims(cluster);
     let violation =
-        lease::violation(&incarnations, &cluster.map_group.inspect(Map::acting), &claims);
+        lease::violation(&incarnations, &cluster.map_group.inspect(Map::active_servers), &claims);
     violation.map_or(Ok(()), |what| Err((lease::NAME, what)))?;
     heads::violation(&claims).map_or(Ok(()), |what| Err((heads::NAME, what)))?;
     let heads = claims.iter().any(|claim| claim.head);

@@ -5,11 +5,10 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use blockstore::{
     Fence,
     client::{Client, ClientConfig},
-    engine::{Drive, Engine, EngineConfig},
-    link::Chain,
-    map::{Chart, Map, MapClient, MapConfig},
-    message::Service,
-    place::{GroupBits, ServerId},
+    engine::{CommitterMode, Engine, EngineConfig},
+    ids::{GroupBits, ServerId},
+    map::{Map, MapClient, MapConfig, MapView},
+    protocol::{link::Chain, message::Service},
     server::{Server, ServerConfig},
 };
 use futures_util::future::BoxFuture;
@@ -201,8 +200,8 @@ impl Cluster {
     }
 
     /// Returns the committed view of the map, or `None` before the first one exists.
-    pub(crate) fn map_view(&self) -> Option<Chart> {
-        Some(self.map_group.inspect(Map::chart)).filter(|map_view| map_view.version > 0)
+    pub(crate) fn map_view(&self) -> Option<MapView> {
+        Some(self.map_group.inspect(Map::view)).filter(|map_view| map_view.version > 0)
     }
 
     /// Returns whether every chain has its full number of in-sync replicas.
@@ -243,8 +242,9 @@ impl Cluster {
             let server =
                 ServerConfig { reserve: RESERVE, few, ..ServerConfig::new(ServerId(id), address) };
             let started = async {
-                let engine =
-                    Arc::new(Engine::over(&task_world, config, index, Drive::Stepped).ok()?);
+                let engine = Arc::new(
+                    Engine::with_index(&task_world, config, index, CommitterMode::Stepped).ok()?,
+                );
                 let server =
                     Server::start(&task_world, server, engine.clone(), link, dial).await.ok()?;
                 Some(Running { server, engine })

@@ -15,9 +15,9 @@ use std::{
 use blockstore::{
     CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk,
     client::{Client, ClientConfig},
+    ids::Volume,
     map::MapClient,
-    message::Dial,
-    place::Volume,
+    protocol::message::Dial,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -83,7 +83,7 @@ impl Cluster {
     /// If the history is not linearizable, the check runs out of budget, or an operation times out.
     pub async fn history(&self, seed: u64, time: Duration) -> Result<HistoryStats, String> {
         // Use fresh sectors, even if this seed has run before.
-        let base = self.world.dice.roll() % (1 << 28) * 64 * CHUNK;
+        let base = self.world.rng().next_u64() % (1 << 28) * 64 * CHUNK;
         let recording = Arc::new(Recording {
             cluster: self.clone(),
             base,
@@ -94,7 +94,7 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let mut sessions = Vec::new();
         for _ in 0..CLIENTS {
-            let session = Fence(self.world.dice.roll() | 1 << 63);
+            let session = Fence(self.world.rng().next_u64() | 1 << 63);
             sessions.push((session, self.open(session).await?));
         }
         let end = self.world.clock.now() + time;
@@ -218,7 +218,7 @@ impl Recording {
 
     /// Reads every sector once more and checks the history.
     async fn verify(&self) -> Result<HistoryStats, String> {
-        let session = Fence(self.cluster.world.dice.roll() | 1 << 63);
+        let session = Fence(self.cluster.world.rng().next_u64() | 1 << 63);
         let disk = self.cluster.open(session).await?;
         for at in OFFSETS {
             self.read(session, &disk, at)

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use blockstore::{
-    link::Bygone,
     map::{Log, Map, MapClient, MapConfig, MapError, MapServer, MapService},
+    protocol::link::FenceWatermark,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
@@ -116,7 +116,7 @@ impl MapGroup {
         self.group.lock().restart(member_index, world.is_some());
         let Some(world) = world else { return };
         let log = MapLog(Consensus::member(&self.group, world, member_index));
-        let server = MapServer::over(world, Arc::new(log), self.config.clone());
+        let server = MapServer::with_log(world, Arc::new(log), self.config.clone());
         *self.service_slots[member_index].lock() = Some((world.clone(), server));
     }
 
@@ -125,10 +125,10 @@ impl MapGroup {
     pub(crate) fn watch_ended_sessions(
         &self,
         member_index: usize,
-        watermark: impl Fn() -> Bygone + Send + Sync + 'static,
+        watermark: impl Fn() -> FenceWatermark + Send + Sync + 'static,
     ) {
         if let Some((_, server)) = &*self.service_slots[member_index].lock() {
-            server.follow(2, watermark);
+            server.enable_fence_pruning(2, watermark);
         }
     }
 

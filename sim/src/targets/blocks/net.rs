@@ -12,13 +12,15 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{
-    Fence, SpaceAsk,
-    bulk::{decode_reply, decode_request, encode_reply, encode_request},
-    identity::{Call, Checked, Claim},
-    link::{Granted, Heartbeat, Known, News, Registration},
-    map::{Change, Chart, MapError, MapServer, MapService, ServerInfo},
-    message::{Dial, Reply, Request, Service, Unanswered},
-    place::{Incarnation, ServerId},
+    Fence, SpaceRequest,
+    ids::{Incarnation, ServerId},
+    map::{Change, MapError, MapServer, MapService, MapView, ServerInfo},
+    protocol::{
+        bulk::{decode_reply, decode_request, encode_reply, encode_request},
+        identity::{Call, Checked, Claim},
+        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        message::{Dial, Reply, Request, Service, Unanswered},
+    },
 };
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -307,7 +309,11 @@ impl MapService for MapConnection {
         self.relay(deadline, |map, until| async move { map.register(x, until).await }).await
     }
 
-    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time) -> Result<Granted, MapError> {
+    async fn heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        deadline: Time,
+    ) -> Result<LeaseGrant, MapError> {
         self.relay(deadline, |map, until| async move { map.heartbeat(heartbeat, until).await })
             .await
     }
@@ -316,9 +322,9 @@ impl MapService for MapConnection {
         &self,
         server: ServerId,
         start: Incarnation,
-        known: Known,
+        known: KnownVersions,
         deadline: Time,
-    ) -> Result<Option<News>, MapError> {
+    ) -> Result<Option<MapUpdate>, MapError> {
         let ask = move |map: Arc<MapServer>, until| async move {
             map.news(server, start, known, until).await
         };
@@ -338,7 +344,7 @@ impl MapService for MapConnection {
         self.relay(deadline, ask).await
     }
 
-    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<Chart>, MapError> {
+    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         self.relay(deadline, move |map, until| async move { map.chart(newer_than, until).await })
             .await
     }
@@ -354,7 +360,7 @@ impl MapService for MapConnection {
     async fn reserve(
         &self,
         session: Fence,
-        ask: SpaceAsk,
+        ask: SpaceRequest,
         deadline: Time,
     ) -> Result<u64, MapError> {
         let ask =

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use blockstore::{
     BLOCK, PAGE,
     engine::Engine,
+    ids::{BlockVersion, ChainVersion, Order},
     map::MAIN,
-    message::{Change, Discard, Write, page_sums},
-    place::{BlockVersion, ChainVersion, Order},
-    store::{Hashes, Store, StoreError},
+    protocol::message::{Change, Discard, Write, page_sums},
+    store::{HashRange, Store, StoreError},
 };
 
 use crate::runtime::rng::Rng;
@@ -78,7 +78,7 @@ impl Pages {
                 Some(change) => {
                     // Record the change first, because a failed apply may still reach the disk.
                     self.apply(&change);
-                    engine.apply(Hashes::ALL, &change, version(number))?;
+                    engine.apply(HashRange::ALL, &change, version(number))?;
                 }
                 None => {
                     commit(engine)?;
@@ -109,7 +109,7 @@ impl Pages {
         }
         let next =
             change(&mut Rng::new(4), 9).ok_or("the fixed seed no longer produces a write")?;
-        let applied = engine.apply(Hashes::ALL, &next, version(1 << 20));
+        let applied = engine.apply(HashRange::ALL, &next, version(1 << 20));
         applied
             .and_then(|()| commit(engine))
             .map_err(|error| format!("the engine rejects new writes: {error}"))

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::link::Bygone;
+use blockstore::protocol::link::FenceWatermark;
 use lockservice::{Server, Service, Table, server};
 use parking_lot::Mutex;
 use world::Time;
@@ -31,9 +31,9 @@ use crate::{
 const LEASE: Duration = Duration::from_secs(2);
 
 /// The sessions that are over for good: all that there were, but those that the lock table still knows.
-fn bygone(table: &Table) -> Bygone {
+fn bygone(table: &Table) -> FenceWatermark {
     let (newest, known) = table.known_sessions();
-    Bygone::but_known(newest.0, known.map(|session| session.0))
+    FenceWatermark::up_to_except(newest.0, known.map(|session| session.0))
 }
 
 /// A coordinator as seen by clients: its member id, address and lock service.
@@ -117,7 +117,7 @@ impl Coordinators {
     pub(super) fn are_all_recovered(&self) -> bool {
         self.quorum.replicas.iter().all(|replica| {
             let table = &replica.lock().table;
-            table.known_sessions().1.all(|session| table.lives(session))
+            table.known_sessions().1.all(|session| table.is_live(session))
         })
     }
 

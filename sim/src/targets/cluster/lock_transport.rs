@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use futures_util::StreamExt;
 use lockservice::{
     Error, Grant, SessionId,
-    message::{Ask, Client, Event, LockRows, Opened, Renewal, Seq, SessionRow},
-    registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
+    message::{Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
+    registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     service::{Events, Service},
 };
 use tokio::sync::mpsc;
@@ -75,7 +75,7 @@ impl Store for LockConnection {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         let ops = ops.to_vec();
         self.relay(deadline, move |service_slot, until| async move {
             service_slot.change(session, seq, &ops, until).await
@@ -85,10 +85,10 @@ impl Store for LockConnection {
 
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error> {
+    ) -> Result<QueryResults, Error> {
         let questions = questions.to_vec();
         self.relay(deadline, move |service_slot, until| async move {
             service_slot.read(&questions, seen, until).await
@@ -103,16 +103,16 @@ impl Store for LockConnection {
 
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error> {
-        let tidings = self
+    ) -> Result<WatchBatches, Error> {
+        let batches = self
             .relay(deadline, move |service_slot, until| async move {
                 service_slot.watch(watching, seen, until).await
             })
             .await?;
-        Ok(self.forward(tidings))
+        Ok(self.forward(batches))
     }
 }
 
@@ -129,7 +129,7 @@ impl Service for LockConnection {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
         let asks = asks.to_vec();

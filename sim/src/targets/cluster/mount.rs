@@ -98,7 +98,7 @@ struct Parting(Arc<Clerk>);
 
 impl Drop for Parting {
     fn drop(&mut self) {
-        self.0.attach(Arc::new(clerk::Nothing), None);
+        self.0.attach(Arc::new(clerk::NoopHolder), None);
     }
 }
 

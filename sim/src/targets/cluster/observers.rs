@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use blockstore::{Durability, Error, Fence, Offset, Space, SpaceAsk, Traffic, VirtualDisk};
+use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
 use bytes::Bytes;
 use fs::{Fs, Recovery};
 use lockservice::{Held, Holder, Mode, RecoverError, Recoverer, SessionId, Span};
@@ -83,7 +83,7 @@ impl VirtualDisk for ObservedDisk {
         self.disk.space().await
     }
 
-    async fn reserve(&self, ask: SpaceAsk) -> Result<u64, Error> {
+    async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error> {
         self.disk.reserve(ask).await
     }
 

@@ -53,7 +53,7 @@ pub(super) struct Kernel {
 
 #[async_trait]
 impl KernelCache for Kernel {
-    async fn drop_pages(&self, ino: InodeNo, _size: fs::SizeNow<'_>) {
+    async fn drop_pages(&self, ino: InodeNo, _size: fs::CurrentSize<'_>) {
         self.world.clock.sleep(INVALIDATION_DELAY).await;
         self.caches.lock().invalidate(ino);
     }

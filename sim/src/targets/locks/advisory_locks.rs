@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use lockservice::{
     Mode, SessionId,
-    advisory::{Claim, Claimant},
+    advisory::{LockOwner, LockRequest},
 };
 
-type Owner = (SessionId, Claimant);
+type Owner = (SessionId, LockOwner);
 
 /// The bytes and modes that an owner held in a range before a request.
 pub(super) type PreviousLocks = Vec<(u64, Mode)>;
@@ -22,7 +22,7 @@ impl AdvisoryLocks {
     pub(super) fn narrow_before_request(
         &mut self,
         session: SessionId,
-        claim: &Claim,
+        claim: &LockRequest,
     ) -> PreviousLocks {
         let owner = (session, claim.by);
         let mut before = Vec::new();
@@ -37,14 +37,23 @@ impl AdvisoryLocks {
     }
 
     /// Restores the previous locks after a refused request.
-    pub(super) fn restore(&mut self, session: SessionId, claim: &Claim, before: PreviousLocks) {
+    pub(super) fn restore(
+        &mut self,
+        session: SessionId,
+        claim: &LockRequest,
+        before: PreviousLocks,
+    ) {
         for (byte, mode) in before {
             self.0.entry((claim.file, byte)).or_default().insert((session, claim.by), mode);
         }
     }
 
     /// Records a granted request. Returns a conflicting holder, if there is one.
-    pub(super) fn take(&mut self, session: SessionId, claim: &Claim) -> Option<(Owner, Mode)> {
+    pub(super) fn take(
+        &mut self,
+        session: SessionId,
+        claim: &LockRequest,
+    ) -> Option<(Owner, Mode)> {
         let owner = (session, claim.by);
         let mode = claim.mode?;
         let mut conflict = None;
@@ -59,7 +68,7 @@ impl AdvisoryLocks {
     }
 
     /// Returns whether the owner holds the whole range in the requested mode.
-    pub(super) fn has(&self, session: SessionId, claim: &Claim) -> bool {
+    pub(super) fn has(&self, session: SessionId, claim: &LockRequest) -> bool {
         let owner = (session, claim.by);
         (claim.stretch.first()..=claim.stretch.last()).all(|byte| {
             let holders = self.0.get(&(claim.file, byte));

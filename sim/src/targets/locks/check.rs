@@ -16,8 +16,8 @@ use std::{
 
 use lockservice::{
     Clerk, Grant, Held, Locks as _, Mode, SessionId, Shard, Span, Table,
-    advisory::{Claim, Claimed},
-    message::{Acquire, Ask, LockRows, Seq},
+    advisory::{LockOutcome, LockRequest},
+    message::{Acquire, LockOp, LockRows, Seq},
 };
 use parking_lot::Mutex;
 use replaying::Replaying;
@@ -163,7 +163,7 @@ impl LockChecker {
         shard: usize,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
     ) {
         if self.batches.insert((shard, session), seq).is_some_and(|before| before >= seq) {
             return;
@@ -171,8 +171,8 @@ impl LockChecker {
         let cache = self.clients.get(&session).map(|client| Arc::clone(&client.cache));
         for ask in asks {
             let (held, keep) = match ask {
-                Ask::Release(held) => (held, None),
-                Ask::Downgrade(held) => (held, Some(Mode::Shared)),
+                LockOp::Release(held) => (held, None),
+                LockOp::Downgrade(held) => (held, Some(Mode::Shared)),
                 _ => continue,
             };
             self.histories.released(session, held.span, keep);
@@ -247,7 +247,7 @@ impl LockChecker {
             return;
         }
         let rows = rows_of(table).waiters;
-        for (_, session, ask) in waiters.iter().filter(|(_, session, _)| table.lives(*session)) {
+        for (_, session, ask) in waiters.iter().filter(|(_, session, _)| table.is_live(*session)) {
             let waits = rows.iter().any(|row| row.session == *session && row.need == ask.need);
             let has = || table.held_by(*session).iter().any(|h| h.span.contains(ask.need.start()));
             self.expect(WAITERS, waits || has(), || {
@@ -258,7 +258,7 @@ impl LockChecker {
 
     /// Checks that a client knows of an advisory lock that the table lists for it. The client must
     /// have no request in flight.
-    pub(super) fn check_advisory_known(&mut self, session: SessionId, claim: &Claim) {
+    pub(super) fn check_advisory_known(&mut self, session: SessionId, claim: &LockRequest) {
         let known = self.claims.has(session, claim);
         self.expect(NO_ADVISORY_LEAK, known, || {
             format!("{session:?} does not know that it has {claim:?}")
@@ -274,29 +274,32 @@ impl LockChecker {
     /// Checks the reply to an advisory lock request. `None` means that the outcome is unknown.
     pub(super) fn check_advisory_reply(
         &mut self,
-        (session, claim): (SessionId, &Claim),
-        claimed: Option<&Claimed>,
+        (session, claim): (SessionId, &LockRequest),
+        claimed: Option<&LockOutcome>,
         before: PreviousLocks,
     ) {
-        let refused = claimed.is_some_and(|claimed| *claimed != Claimed::Done);
+        let refused = claimed.is_some_and(|claimed| *claimed != LockOutcome::Done);
         if refused && !self.refused.contains(&session) {
             self.claims.restore(session, claim, before);
         }
         match claimed {
-            Some(Claimed::Done) => {
+            Some(LockOutcome::Done) => {
                 let conflict = self.claims.take(session, claim);
                 self.expect(ADVISORY, conflict.is_none(), || {
                     format!("{claim:?} of {session:?} was granted, but conflicts with {conflict:?}")
                 });
                 self.count("advisory locks claimed and got");
             }
-            Some(Claimed::Busy(_)) => self.count("advisory locks in the way"),
-            Some(Claimed::Deadlock) => self.count("advisory locks in a circle"),
-            Some(Claimed::Cancelled) => self.count("advisory locks not waited for"),
-            Some(Claimed::Full) => self.count("advisory locks beyond the limit"),
+            Some(LockOutcome::Busy(_)) => self.count("advisory locks in the way"),
+            Some(LockOutcome::Deadlock) => self.count("advisory locks in a circle"),
+            Some(LockOutcome::Cancelled) => self.count("advisory locks not waited for"),
+            Some(LockOutcome::Full) => self.count("advisory locks beyond the limit"),
             // The clerk releases the lock if it is granted after all.
             None => {
-                drop(self.claims.narrow_before_request(session, &Claim { mode: None, ..*claim }));
+                drop(
+                    self.claims
+                        .narrow_before_request(session, &LockRequest { mode: None, ..*claim }),
+                );
             }
         }
     }
@@ -347,7 +350,7 @@ fn rows_of(table: &Table) -> LockRows {
 mod tests {
     use lockservice::{
         Grant, Held, Mode, Name, SessionId, Span,
-        message::{Ask, Seq},
+        message::{LockOp, Seq},
     };
 
     use super::LockChecker;
@@ -388,9 +391,9 @@ mod tests {
         assert!(reacquire(&mut checker));
         // The holder began flushing everything before this grant, and now releases a different
         // lock.
-        checker.check_releases(0, session, Seq(1), &[Ask::Release(held(1, 5))]);
+        checker.check_releases(0, session, Seq(1), &[LockOp::Release(held(1, 5))]);
         assert!(reacquire(&mut checker), "the lock was not released");
-        checker.check_releases(0, session, Seq(2), &[Ask::Release(held(0, 6))]);
+        checker.check_releases(0, session, Seq(2), &[LockOp::Release(held(0, 6))]);
         assert!(!reacquire(&mut checker), "a released grant number is not reused");
     }
 }

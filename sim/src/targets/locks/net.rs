@@ -11,10 +11,10 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Bo
 use lockservice::{
     Error, Grant, LockGroup, MoveId, Name, Server, Service, SessionId, Shard,
     message::{
-        Ask, Assignment, Client, Estate, GroupCommand, GroupReply, LockRows, Opened, Part, Renewal,
-        Seq, SessionRow,
+        Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
+        Opened, Renewal, Seq, SessionRow,
     },
-    registry::{Answers, Changed, Op, Question, Revision, Store, TidingsStream, Watching},
+    registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     service::Events,
 };
 use parking_lot::Mutex;
@@ -355,11 +355,11 @@ impl Service for Connection {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[Ask],
+        asks: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
         self.checker.lock().check_releases(self.shard, session, seq, asks);
-        let asks: Arc<[Ask]> = asks.into();
+        let asks: Arc<[LockOp]> = asks.into();
         let request = handler(move |server, until| {
             let asks = Arc::clone(&asks);
             async move { server.request(session, seq, &asks, until).await }
@@ -430,7 +430,7 @@ impl Service for Connection {
         self.call(deadline, list).await
     }
 
-    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<Estate, Error> {
+    async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
         let call = handler(move |server, until| async move { server.estate(dead, until).await });
         self.call(deadline, call).await
     }
@@ -449,7 +449,7 @@ impl Service for Connection {
         by: MoveId,
         from: Name,
         deadline: Time,
-    ) -> Result<Part, Error> {
+    ) -> Result<GroupPart, Error> {
         let export =
             handler(
                 move |server, until| async move { server.export(group, by, from, until).await },
@@ -479,7 +479,7 @@ impl Store for Connection {
         seq: Seq,
         ops: &[Op],
         deadline: Time,
-    ) -> Result<Changed, Error> {
+    ) -> Result<OpResults, Error> {
         let ops: Arc<[Op]> = ops.into();
         let change = handler(move |server, until| {
             let ops = Arc::clone(&ops);
@@ -490,11 +490,11 @@ impl Store for Connection {
 
     async fn read(
         &self,
-        questions: &[Question],
+        questions: &[Query],
         seen: Revision,
         deadline: Time,
-    ) -> Result<Answers, Error> {
-        let questions: Arc<[Question]> = questions.into();
+    ) -> Result<QueryResults, Error> {
+        let questions: Arc<[Query]> = questions.into();
         let read = handler(move |server, until| {
             let questions = Arc::clone(&questions);
             async move { server.read(&questions, seen, until).await }
@@ -509,10 +509,10 @@ impl Store for Connection {
 
     async fn watch(
         &self,
-        watching: Watching,
+        watching: WatchSpec,
         seen: Revision,
         deadline: Time,
-    ) -> Result<TidingsStream, Error> {
+    ) -> Result<WatchBatches, Error> {
         let watch = handler(move |server, until| {
             let watching = watching.clone();
             async move { server.watch(watching, seen, until).await }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use lockservice::{
     LockGroup, Name, SessionId, Shard, Table,
-    message::{Acquire, Command, GroupCommand, GroupRow, Part},
+    message::{Acquire, Command, GroupCommand, GroupPart, GroupRow},
 };
 use parking_lot::Mutex;
 use raft::{Entry, Index, Payload, Ticket};
@@ -115,7 +115,7 @@ impl Replica {
 /// Builds the table of `shard` with the lock groups already spread over `shards` shards.
 pub(super) fn initial_table(shard: Shard, shards: u32) -> Table {
     let mut home = Table::new();
-    let mut table = Table::of(shard);
+    let mut table = Table::for_shard(shard);
     if shards == 1 {
         return home;
     }
@@ -124,7 +124,7 @@ pub(super) fn initial_table(shard: Shard, shards: u32) -> Table {
     for GroupRow { group, moving, .. } in home.assignment().groups {
         let Some((to, by)) = moving else { continue };
         if to == shard {
-            let part = Part { to: Name(u64::MAX), ..Part::nothing() };
+            let part = GroupPart { to: Name(u64::MAX), ..GroupPart::probe() };
             apply(&mut table, GroupCommand::Adopt { group, by, part });
         }
         apply(&mut home, GroupCommand::Freeze { group, by });

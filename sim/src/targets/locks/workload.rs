@@ -12,8 +12,8 @@ use std::{
 use bytes::Bytes;
 use lockservice::{
     Clerk, Error, Locks as _, Mode, Name, Pin, Service, Span,
-    advisory::{Claim, ClaimRow, Claimant, Claimed, Patience, Stretch},
-    registry::{Make, NodePath, Refusal},
+    advisory::{AdvisoryLockRow, ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
+    registry::{CreateOptions, NodeError, NodePath},
 };
 use parking_lot::Mutex;
 use world::{Time, World};
@@ -298,9 +298,10 @@ impl Worker {
             histories.node(called, session, (node, input.clone()), reply);
         });
         let result = match &op {
-            NodeOp::Create(data) => {
-                registry.create(&path, data.clone(), Make::default()).await.map(|_| NodeReply::Done)
-            }
+            NodeOp::Create(data) => registry
+                .create(&path, data.clone(), CreateOptions::default())
+                .await
+                .map(|_| NodeReply::Done),
             NodeOp::Set(data, version) => {
                 let set = registry.set(&path, data.clone(), *version).await;
                 set.map(|stat| NodeReply::Version(stat.version))
@@ -331,41 +332,41 @@ impl Worker {
         let first = self.rng.between(0, BYTES);
         let last = self.rng.between(first, BYTES);
         let mode = [Some(Mode::Exclusive), Some(Mode::Shared), None][self.rng.pick(3)];
-        let claim = Claim {
+        let claim = LockRequest {
             file: self.rng.between(0, 2),
-            by: Claimant(self.number * 2 + self.rng.between(0, 2)),
+            by: LockOwner(self.number * 2 + self.rng.between(0, 2)),
             process: 1,
-            stretch: Stretch::new(first, last).expect("the range is not empty"),
+            stretch: ByteRange::new(first, last).expect("the range is not empty"),
             mode,
         };
-        let wait_mode = if self.rng.chance(60) { Patience::Wait } else { Patience::Try };
+        let wait_mode = if self.rng.chance(60) { WaitMode::Wait } else { WaitMode::Try };
         let give_up_after = self.random_timeout();
         let session = self.clerk.session();
         let before = self.checker.lock().claims.narrow_before_request(session, &claim);
         let cancel = Box::pin(self.world.clock.sleep(give_up_after));
         let claimed = self.clerk.claim(claim, wait_mode, cancel).await;
         self.checker.lock().check_advisory_reply((session, &claim), claimed.as_ref().ok(), before);
-        if claimed? == Claimed::Done && mode.is_some() && self.rng.chance(50) {
+        if claimed? == LockOutcome::Done && mode.is_some() && self.rng.chance(50) {
             // Most programs hold such a lock only briefly.
             self.unlock(claim).await?;
         }
         Ok(())
     }
 
-    async fn unlock(&self, claim: Claim) -> Result<(), Error> {
-        let claim = Claim { mode: None, ..claim };
+    async fn unlock(&self, claim: LockRequest) -> Result<(), Error> {
+        let claim = LockRequest { mode: None, ..claim };
         self.checker.lock().claims.narrow_before_request(self.clerk.session(), &claim);
         let never = Box::pin(std::future::pending());
-        self.clerk.claim(claim, Patience::Try, never).await.map(|_| ())
+        self.clerk.claim(claim, WaitMode::Try, never).await.map(|_| ())
     }
 
     /// Returns a request that unlocks all of `file` for one of this worker's two owners.
-    fn unlock_all_request(&self, file: u64, owner: u64) -> Claim {
-        Claim {
+    fn unlock_all_request(&self, file: u64, owner: u64) -> LockRequest {
+        LockRequest {
             file,
-            by: Claimant(self.number * 2 + owner),
+            by: LockOwner(self.number * 2 + owner),
             process: 1,
-            stretch: Stretch::new(0, BYTES).expect("the range is not empty"),
+            stretch: ByteRange::new(0, BYTES).expect("the range is not empty"),
             mode: None,
         }
     }
@@ -384,8 +385,8 @@ impl Worker {
             }
         };
         let session = self.clerk.session();
-        let own = [Claimant(self.number * 2), Claimant(self.number * 2 + 1)];
-        let own = |row: &&ClaimRow| row.session == session && own.contains(&row.claim.by);
+        let own = [LockOwner(self.number * 2), LockOwner(self.number * 2 + 1)];
+        let own = |row: &&AdvisoryLockRow| row.session == session && own.contains(&row.claim.by);
         for row in rows.iter().filter(own) {
             self.checker.lock().check_advisory_known(session, &row.claim);
         }
@@ -468,11 +469,13 @@ impl<T> Drop for PendingOp<T> {
 /// The requirement that a waiter gets its lock once all holders respond.
 pub(super) const LIVENESS: &str = "liveness after healing";
 
-fn refusal_reply(why: &Refusal) -> Option<NodeReply> {
+fn refusal_reply(why: &NodeError) -> Option<NodeReply> {
     match why {
-        Refusal::NoNode => Some(NodeReply::NoNode),
-        Refusal::Exists => Some(NodeReply::Exists),
-        Refusal::Version(found) => Some(NodeReply::WrongVersion(*found)),
-        Refusal::NoParent | Refusal::NotEmpty | Refusal::Forbidden | Refusal::TooLarge => None,
+        NodeError::NoNode => Some(NodeReply::NoNode),
+        NodeError::Exists => Some(NodeReply::Exists),
+        NodeError::Version(found) => Some(NodeReply::WrongVersion(*found)),
+        NodeError::NoParent | NodeError::NotEmpty | NodeError::Forbidden | NodeError::TooLarge => {
+            None
+        }
     }
 }

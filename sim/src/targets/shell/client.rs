@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use lockservice::{
     Clerk, Held, Locks as _, Mode, Name, RecoverError, Recoverer, Remote, Router, Service,
     SessionId, Span,
-    clerk::{self, Nothing},
+    clerk::{self, NoopHolder},
     message::Kind,
 };
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ pub(super) async fn run(number: u64, mut rng: Rng, shared: Arc<Mutex<Shared>>) -
             world.clock.sleep(Duration::from_millis(100)).await;
             continue;
         };
-        clerk.attach(Arc::new(Nothing), Some(Arc::new(NoopRecoverer)));
+        clerk.attach(Arc::new(NoopHolder), Some(Arc::new(NoopRecoverer)));
         shared.lock().count("sessions");
         shared.lock().clerks.insert(number, Arc::clone(&clerk));
         let used = work(&world, &clerk, &mut rng, &shared).await;

@@ -69,7 +69,7 @@ impl Tasks for HostTasks {
 
 struct HostRng(Mutex<Rng>);
 
-impl world::Dice for HostRng {
+impl world::Rng for HostRng {
     fn fill(&self, bytes: &mut [u8]) {
         self.0.lock().fill(bytes);
     }

@@ -23,7 +23,7 @@ pub(super) fn violation(claims: &[Claim]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use blockstore::place::ChainVersion;
+    use blockstore::ids::ChainVersion;
 
     use super::{Claim, violation};
 

@@ -1,6 +1,6 @@
 //! B3: no server acts on a chain without a valid lease and the chain's version.
 
-use blockstore::place::{Incarnation, ServerId};
+use blockstore::ids::{Incarnation, ServerId};
 
 use super::{Claim, Incarnations};
 
@@ -28,7 +28,7 @@ pub(super) fn violation(
 
 #[cfg(test)]
 mod tests {
-    use blockstore::place::{ChainVersion, Incarnation, ServerId};
+    use blockstore::ids::{ChainVersion, Incarnation, ServerId};
 
     use super::{Claim, violation};
 

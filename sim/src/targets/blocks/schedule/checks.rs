@@ -2,8 +2,8 @@
 
 use blockstore::{
     CHUNK,
+    ids::chunk_hash,
     map::MAIN,
-    place::chunk_hash,
     store::{Store, StoreError},
 };
 
@@ -66,7 +66,8 @@ impl Schedule {
         for (op, _) in acknowledged {
             let hash = chunk_hash(MAIN, op.sector() / CHUNK);
             for (id, one) in &running {
-                let serves = one.server.serves().iter().any(|(hashes, ..)| hashes.contains(hash));
+                let serves =
+                    one.server.serving_groups().iter().any(|(hashes, ..)| hashes.contains(hash));
                 let Some(found) = value(one, op.sector()).filter(|_| serves) else { continue };
                 let mut shared = self.shared.lock();
                 shared.count_check(history::ACKNOWLEDGED);

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
     Fence, VirtualDisk,
+    ids::{GroupBits, ServerId},
     map::Change,
-    place::{GroupBits, ServerId},
 };
 
 use super::{Deferred, Schedule, now};

@@ -4,7 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use blockstore::{
-    BLOCK, CHUNK, Durability, Error, Offset, PAGE, VirtualDisk, client::Client, message::Freshness,
+    BLOCK, CHUNK, Durability, Error, Offset, PAGE, VirtualDisk, client::Client,
+    protocol::message::Freshness,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use blockstore::{PAGE, SECTOR, message::checksum};
+use blockstore::{PAGE, SECTOR, protocol::message::checksum};
 
 use super::{CheckResults, disk_read, fenced, write_once};
 

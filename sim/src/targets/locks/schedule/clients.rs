@@ -102,14 +102,20 @@ impl Schedule {
         let tasks = world.clone();
         tasks.spawn("client", async move {
             let renewal_service = move |_: &World| -> Arc<dyn Service> { renewals };
-            let clerk =
-                match Clerk::open_apart(world.clone(), router, config, renewal_service).await {
-                    Ok(clerk) => clerk,
-                    Err(error) => {
-                        reported.lock().ended = Some(error);
-                        return;
-                    }
-                };
+            let clerk = match Clerk::open_with_renewal_service(
+                world.clone(),
+                router,
+                config,
+                renewal_service,
+            )
+            .await
+            {
+                Ok(clerk) => clerk,
+                Err(error) => {
+                    reported.lock().ended = Some(error);
+                    return;
+                }
+            };
             let session = clerk.session();
             let cache = Arc::new(Mutex::new(Cache::default()));
             let mount = Arc::new(Mount {
