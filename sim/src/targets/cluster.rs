@@ -7,6 +7,9 @@
 //! everything can lose power at once. After healing, every operation must complete and a new mount
 //! must find every file.
 //!
+//! Mounts connect through the `client` crate. One that loses its lease with nothing unsaved
+//! reconnects and continues; one that loses more is killed and replaced.
+//!
 //! The `check` module has the invariants of the file system and the virtual disk. Those of Raft,
 //! the lock table and the chains come from their own targets. Three coordinators run the lock
 //! service on a Raft group and the volume map on a simplified substitute. Fault points

@@ -23,6 +23,7 @@ fn cluster_schedules_pass_with_full_coverage() {
         // budget.
         assert!(n >= 45, "{invariant} was checked only {n} times");
     }
+    assert!(total.of("reconnections") > 0, "no mount reconnected after losing its lease");
     for fault in Fault::ALL {
         let n = total.faults.get(fault.name()).copied().unwrap_or_default();
         assert!(n >= 1, "{} was never injected", fault.name());

@@ -17,7 +17,7 @@ use blockstore::{
     map::{Change, MapError, MapServer, MapService, MapView, ServerInfo},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
-        identity::{Call, Checked, Claim},
+        identity::{Call, Checked, Claim, MapStatus},
         link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
         message::{Dial, Reply, Request, Service, Unanswered},
     },
@@ -370,6 +370,14 @@ impl MapService for MapConnection {
 
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
         self.relay(deadline, |map, until| async move { map.servers(until).await }).await
+    }
+
+    async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
+        self.relay(deadline, |map, until| async move { map.status(until).await }).await
+    }
+
+    async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
+        self.relay(deadline, |map, until| async move { map.mark_formatted(until).await }).await
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {

@@ -3,8 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::protocol::link::FenceWatermark;
-use lockservice::{Server, Service, Table, server};
+use lockservice::{Server, Service, server};
 use parking_lot::Mutex;
 use world::Time;
 
@@ -29,12 +28,6 @@ use crate::{
 
 /// The session lease.
 const LEASE: Duration = Duration::from_secs(2);
-
-/// The sessions that are over for good: all that there were, but those that the lock table still knows.
-fn bygone(table: &Table) -> FenceWatermark {
-    let (newest, known) = table.known_sessions();
-    FenceWatermark::up_to_except(newest.0, known.map(|session| session.0))
-}
 
 /// A coordinator as seen by clients: its member id, address and lock service.
 pub(super) type Member = (u64, NodeAddr, ServiceSlot<dyn Service>);
@@ -91,9 +84,9 @@ impl Coordinators {
             };
             servers.map_group.restart(member_index, process.as_ref().map(|(world, _)| world));
             let replica = Arc::clone(&self.quorum.replicas[member_index]);
-            servers
-                .map_group
-                .watch_ended_sessions(member_index, move || bygone(&replica.lock().table));
+            servers.map_group.watch_ended_sessions(member_index, move || {
+                client::fence_watermark(&replica.lock().table)
+            });
             let started = process.map(|(world, engine)| {
                 let settings = server::Config { lease: LEASE };
                 let server = Server::start(world.clone(), Arc::new(engine), settings);

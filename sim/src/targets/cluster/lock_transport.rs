@@ -129,12 +129,12 @@ impl Service for LockConnection {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[LockOp],
+        ops: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        let asks = asks.to_vec();
+        let ops = ops.to_vec();
         self.relay(deadline, move |service_slot, until| async move {
-            service_slot.request(session, seq, &asks, until).await
+            service_slot.request(session, seq, &ops, until).await
         })
         .await
     }

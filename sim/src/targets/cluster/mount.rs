@@ -1,20 +1,20 @@
-//! A file-system client as a process: a session, the virtual disk, the file system on both, and what is above it.
+//! A simulated mount process. It connects and reconnects through the production `client` crate.
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{
-    Fence, VirtualDisk,
-    client::{Client, ClientConfig},
-};
-use fs::{Config, Fs, Recovery};
-use lockservice::{Clerk, Locks, Router, Service, clerk, message::Kind};
+use async_trait::async_trait;
+use client::{Connection, Connector, Frontend};
+use fs::{Fs, mkfs};
+use futures_util::FutureExt as _;
+use lockservice::{Clerk, Router, Service, clerk, message::Kind};
 use parking_lot::Mutex;
-use world::World;
+use world::{Task, World};
 
 use super::{
     coordinators::Coordinators,
     lock_transport::LockConnection,
-    observers::{ObservedDisk, ObservedHolder, ObservedRecoverer, Observers},
+    observers::{ObserverHooks, Observers},
+    recorder::Recorder,
     view::View,
 };
 use crate::{
@@ -25,120 +25,161 @@ use crate::{
     },
 };
 
-/// A file system that is mounted.
+/// The time limit of one connection attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two attempts to mount.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The current session of a mount.
 #[derive(Clone)]
 pub(super) struct Running {
     pub(super) view: View,
     pub(super) clerk: Arc<Clerk>,
+    /// Whether the mount has failed for good or was closed, so that no other session follows.
+    pub(super) is_final: bool,
 }
 
-/// A process that mounts, and what came of it.
+/// Holds a mount's current session; `None` before it is mounted and after it is unmounted.
+pub(super) type SessionSlot = Arc<Mutex<Option<Running>>>;
+
+/// A mount process on its own machine.
 pub(super) struct Mount {
     pub(super) addr: NodeAddr,
     pub(super) machine: MachineId,
     pub(super) world: World,
-    pub(super) running: Arc<Mutex<Option<Running>>>,
+    pub(super) running: SessionSlot,
+    /// Mounts the file system, and then reconnects whenever the lease is lost.
+    connect_task: Task,
 }
 
-/// What a mount needs to reach the cluster.
-pub(super) struct Ways<'a> {
+/// The cluster that a new mount connects to, and the mount's settings.
+pub(super) struct MountParams<'a> {
     pub(super) servers: &'a mut Servers,
     pub(super) coordinators: &'a Coordinators,
-    pub(super) config: Config,
-    /// Whether a kernel keeps what it was told.
+    /// The client's number in the history.
+    pub(super) client: u64,
+    pub(super) config: fs::Config,
+    /// Whether a caching kernel sits above the file system.
     pub(super) kernel_caches: bool,
     pub(super) observers: Observers,
+    pub(super) recorder: Arc<Mutex<Recorder>>,
 }
 
 impl Mount {
-    /// Begins a process that mounts, and tries again while that fails.
-    pub(super) fn begin(addr: NodeAddr, skew: ClockSkew, ways: Ways<'_>) -> Self {
-        let Ways { servers, coordinators, config, kernel_caches, observers } = ways;
-        let (machine, world) = servers.executor.machine(skew);
-        let net = servers.net.clone();
-        let members = coordinators.members().iter().map(|(number, remote, service_slot)| {
-            let line = LockConnection {
-                net: net.clone(),
-                local: addr,
-                world: world.clone(),
-                remote: *remote,
-                service_slot: Arc::clone(service_slot),
-            };
-            (*number, Arc::new(line) as Arc<dyn Service>)
-        });
-        let locks = Router::new(world.clone(), members.collect());
-        let map = servers.map_client(addr, &world);
-        let dial = Arc::new(Dialer { net, local: addr, world: world.clone() });
-        let own = world.clone();
-        let running = Arc::new(Mutex::new(None));
-        let slot = Arc::clone(&running);
-        world.spawn("mount", async move {
-            loop {
-                let disk = |fence| {
-                    let settings = ClientConfig::new(fence);
-                    Client::open(&own, map.clone(), dial.clone(), settings)
-                };
-                if let Ok(ready) =
-                    start(&own, &locks, disk, (config.clone(), kernel_caches, observers.clone()))
-                        .await
-                {
-                    *slot.lock() = Some(ready);
-                    return;
-                }
-                own.clock.sleep(Duration::from_millis(200)).await;
+    /// Starts a process that mounts the file system, retrying until it succeeds.
+    pub(super) fn start(addr: NodeAddr, skew: ClockSkew, params: MountParams<'_>) -> Self {
+        let (machine, world) = params.servers.executor.machine(skew);
+        let connector = connector(&world, addr, &params);
+        let MountParams { client, kernel_caches, observers, recorder, .. } = params;
+        let running = SessionSlot::default();
+        let (slot, task_world) = (Arc::clone(&running), world.clone());
+        let connect_task = world.spawn("mount", async move {
+            let (connection, view) = mount(&task_world, &connector, kernel_caches).await;
+            let clerk = Arc::clone(connection.clerk());
+            *slot.lock() = Some(Running { view: view.clone(), clerk, is_final: false });
+            let (view, connection) = (Mutex::new(view), Mutex::new(connection));
+            let frontend = SimFrontend { client, view, connection, slot, observers, recorder };
+            client::keep_connected(&connector, &frontend).await;
+            if let Some(running) = &mut *frontend.slot.lock() {
+                running.is_final = true;
             }
         });
-        Self { addr, machine, world, running }
+        Self { addr, machine, world, running, connect_task }
+    }
+
+    /// Returns whether the mount is connecting, or is about to reconnect.
+    pub(super) fn is_connecting(&self) -> bool {
+        self.running.lock().as_ref().is_none_or(|running| {
+            !running.is_final && running.view.fs.wait_until_failed().now_or_never().is_some()
+        })
+    }
+
+    /// Prevents any further reconnection.
+    pub(super) fn stop_reconnecting(&self) {
+        self.connect_task.abort();
     }
 }
 
-/// A clerk and its file system keep each other. Dropped with the tasks of their machine, this parts them, as the end of a real
-/// process would.
-struct Parting(Arc<Clerk>);
-
-impl Drop for Parting {
-    fn drop(&mut self) {
-        self.0.attach(Arc::new(clerk::NoopHolder), None);
-    }
-}
-
-/// One try to mount.
-async fn start<F>(
-    world: &World,
-    locks: &Arc<Router>,
-    disk: impl Fn(Fence) -> F + Send,
-    (config, kernel_caches, observers): (Config, bool, Observers),
-) -> Result<Running, Box<dyn std::error::Error + Send + Sync>>
-where
-    F: Future<Output = Result<Arc<Client>, blockstore::Error>> + Send,
-{
-    let settings = clerk::Config {
-        owner: "mount".to_owned(),
-        host: "simulated".to_owned(),
-        kind: Kind::Mount,
-        replace: false,
-        patience: None,
-    };
-    let clerk = Clerk::open(world.clone(), Arc::clone(locks) as _, settings).await?;
-    let by = clerk.session();
-    observers.checker.lock().record_mount(by);
-    let disk = ObservedDisk {
-        disk: disk(Fence(by.0)).await?,
-        session: by.0,
-        observers: observers.clone(),
-    };
-    let disk: Arc<dyn VirtualDisk> = Arc::new(disk);
-    let fs = Fs::new(world.clone(), Arc::clone(&disk), Arc::clone(&clerk) as _, config);
-    let holder = ObservedHolder { fs: Arc::clone(&fs), observers: observers.clone() };
-    let replay = ObservedRecoverer { recovery: Recovery::new(world.clone(), disk), by, observers };
-    clerk.attach(Arc::new(holder), Some(Arc::new(replay)));
-    let parting = Parting(Arc::clone(&clerk));
-    world.spawn("parting", async move {
-        let _parting = parting;
-        std::future::pending::<()>().await;
+/// Returns a connector that reaches the cluster over the simulated network from `addr`.
+fn connector(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Connector {
+    let net = &params.servers.net;
+    let members = params.coordinators.members().iter().map(|(number, remote, service_slot)| {
+        let connection = LockConnection {
+            net: net.clone(),
+            local: addr,
+            world: world.clone(),
+            remote: *remote,
+            service_slot: Arc::clone(service_slot),
+        };
+        (*number, Arc::new(connection) as Arc<dyn Service>)
     });
-    let view = View::new(world, Arc::clone(&fs), kernel_caches);
-    fs.start().await?;
-    view.walk().await?;
-    Ok(Running { view, clerk })
+    let cluster = client::Cluster::new(
+        Router::new(world.clone(), members.collect()),
+        params.servers.map_client(addr, world),
+        Arc::new(Dialer { net: net.clone(), local: addr, world: world.clone() }),
+    );
+    let config = client::Config {
+        session: clerk::Config {
+            owner: "mount".to_owned(),
+            host: "simulated".to_owned(),
+            kind: Kind::Mount,
+            replace: false,
+            patience: None,
+        },
+        local_host: None,
+        fs: params.config.clone(),
+        format_owner: "format".to_owned(),
+        root: mkfs::Root { uid: 0, gid: 0, mode: 0o777 },
+        timeout: CONNECT_TIMEOUT,
+    };
+    let hooks = ObserverHooks { world: world.clone(), observers: params.observers.clone() };
+    Connector::new(world.clone(), cluster, config).with_hooks(Arc::new(hooks))
+}
+
+/// Makes the first connection, retrying until it succeeds.
+async fn mount(world: &World, connector: &Connector, kernel_caches: bool) -> (Connection, View) {
+    loop {
+        match connector.connect().await {
+            Ok(connection) => {
+                let view = View::new(world, Arc::clone(connection.fs()), kernel_caches);
+                if view.walk().await.is_ok() {
+                    return (connection, view);
+                }
+                connection.abandon();
+            }
+            Err(error) => tracing::info!(?error, "cannot mount yet; retrying"),
+        }
+        world.clock.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Switches the simulated kernel and the workers to a new session.
+struct SimFrontend {
+    client: u64,
+    view: Mutex<View>,
+    connection: Mutex<Connection>,
+    /// The workers' copy of the current session.
+    slot: SessionSlot,
+    observers: Observers,
+    recorder: Arc<Mutex<Recorder>>,
+}
+
+#[async_trait]
+impl Frontend for SimFrontend {
+    fn fs(&self) -> Arc<Fs> {
+        Arc::clone(&self.view.lock().fs)
+    }
+
+    async fn switch_to(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
+        let failed = self.view.lock().clone();
+        *self.view.lock() = failed.switch_to(next).await?;
+        Ok(())
+    }
+
+    fn replace_connection(&self, next: Connection) -> Option<Connection> {
+        let (view, clerk) = (self.view.lock().clone(), Arc::clone(next.clerk()));
+        *self.slot.lock() = Some(Running { view, clerk, is_final: false });
+        self.recorder.lock().reconnected(self.client, self.observers.clock.now().0);
+        Some(std::mem::replace(&mut self.connection.lock(), next))
+    }
 }

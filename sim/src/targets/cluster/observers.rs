@@ -1,6 +1,13 @@
 //! Wrappers around a mount's disk, lock holder and recoverer that report each call to the checkers.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use client::Hooks;
+use lockservice::{Clerk, Locks as _, clerk};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use world::World;
 
 use async_trait::async_trait;
 use blockstore::{Durability, Error, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk};
@@ -26,6 +33,50 @@ pub(super) struct Observers {
 impl Observers {
     fn now(&self) -> Duration {
         self.clock.now().as_duration()
+    }
+}
+
+/// Installs the wrappers below in each session that a mount opens.
+pub(super) struct ObserverHooks {
+    /// The mount's machine.
+    pub(super) world: World,
+    pub(super) observers: Observers,
+}
+
+impl Hooks for ObserverHooks {
+    fn session_opened(&self, clerk: &Arc<Clerk>) {
+        self.observers.checker.lock().record_mount(clerk.session());
+        let guard = DetachOnDrop(Arc::downgrade(clerk));
+        self.world.spawn("detach on kill", async move {
+            let _guard = guard;
+            std::future::pending::<()>().await;
+        });
+    }
+
+    fn wrap_disk(&self, session: SessionId, disk: Arc<dyn VirtualDisk>) -> Arc<dyn VirtualDisk> {
+        Arc::new(ObservedDisk { disk, session: session.0, observers: self.observers.clone() })
+    }
+
+    fn wrap_holder(&self, fs: Arc<Fs>) -> Arc<dyn Holder> {
+        Arc::new(ObservedHolder { fs, observers: self.observers.clone() })
+    }
+
+    fn wrap_recoverer(&self, by: SessionId, recovery: Arc<Recovery>) -> Arc<dyn Recoverer> {
+        Arc::new(ObservedRecoverer { recovery, by, observers: self.observers.clone() })
+    }
+}
+
+/// Breaks the reference cycle between a clerk and its file system when their machine is killed.
+///
+/// The reference is weak, so that the clerk of a failed connection attempt is dropped and stops
+/// renewing its lease, as in production.
+struct DetachOnDrop(Weak<Clerk>);
+
+impl Drop for DetachOnDrop {
+    fn drop(&mut self) {
+        if let Some(clerk) = self.0.upgrade() {
+            clerk.attach(Arc::new(clerk::NoopHolder), None);
+        }
     }
 }
 
@@ -97,9 +148,9 @@ impl VirtualDisk for ObservedDisk {
 }
 
 /// A file system as a lock holder, with L3 checked after each revocation.
-pub(super) struct ObservedHolder {
-    pub(super) fs: Arc<Fs>,
-    pub(super) observers: Observers,
+struct ObservedHolder {
+    fs: Arc<Fs>,
+    observers: Observers,
 }
 
 #[async_trait]
@@ -115,10 +166,10 @@ impl Holder for ObservedHolder {
 }
 
 /// A session's recoverer, with each replay recorded for L4 and L5.
-pub(super) struct ObservedRecoverer {
-    pub(super) recovery: Arc<Recovery>,
-    pub(super) by: SessionId,
-    pub(super) observers: Observers,
+struct ObservedRecoverer {
+    recovery: Arc<Recovery>,
+    by: SessionId,
+    observers: Observers,
 }
 
 #[async_trait]

@@ -74,7 +74,9 @@ pub(super) struct Recorder {
     syncs: Vec<Synced>,
     /// By client: the earliest time at which it may have died.
     deaths: BTreeMap<u64, u64>,
-    /// Clients that lost their lease and have not been replaced yet.
+    /// How often a mount reconnected after losing its lease.
+    pub(super) reconnections: u64,
+    /// Clients that have failed for good and have not been replaced yet.
     pub(super) lost: BTreeSet<u64>,
     /// By client: the start of its latest operation that completed under its lease.
     last: BTreeMap<u64, u64>,
@@ -129,10 +131,11 @@ impl Recorder {
         self.record_completed(client, accesses, (called.max(since), at));
     }
 
-    /// Records a failed operation. Its intended accesses have an unknown outcome.
-    pub(super) fn fail(&mut self, operation: u64) {
+    /// Records a failed operation. Its intended accesses have an unknown outcome, and
+    /// cannot take effect after `until`.
+    pub(super) fn fail(&mut self, operation: u64, until: Option<u64>) {
         if let Some(in_flight) = self.in_flight.remove(&operation) {
-            self.record_unknown(in_flight, None);
+            self.record_unknown(in_flight, until);
         }
     }
 
@@ -182,7 +185,17 @@ impl Recorder {
         self.syncs.push(Synced { client, scope, when });
     }
 
-    /// Records that a client lost its lease and must be replaced.
+    /// Records that a client reconnected after losing its lease.
+    ///
+    /// A mount may reconnect only if it had nothing unsaved. So this counts as a sync of everything
+    /// and not as a death: the checks fail if any earlier change of the client is missing.
+    pub(super) fn reconnected(&mut self, client: u64, now: u64) {
+        self.reconnections += 1;
+        self.synced(client, SyncScope::All, (now, now));
+        self.log(Duration::from_nanos(now), || format!("client {client} reconnected"));
+    }
+
+    /// Records that a client has failed for good and must be replaced.
     pub(super) fn lost(&mut self, client: u64) {
         if self.session_ended(client) {
             self.lost.insert(client);
@@ -279,11 +292,17 @@ fn death<I>(input: I, (client, called): (u64, u64)) -> Operation<I, ()> {
 #[cfg(test)]
 mod tests {
     use super::{Recorder, Register, SyncScope};
-    use crate::targets::cluster::model::{Access, File, Value};
+    use crate::{
+        linearizability::Verdict,
+        targets::cluster::{
+            check::synced,
+            model::{Access, File, Value},
+        },
+    };
 
     #[test]
     fn death_may_precede_the_kill() {
-        // Seed 207 of `fs`: the session was recovered while frozen, before the client was killed.
+        // The session was recovered while frozen, before the client was killed.
         let mut recorder = Recorder::new(None);
         let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);
         let operation = recorder.begin(1, 10);
@@ -295,8 +314,29 @@ mod tests {
     }
 
     #[test]
+    fn reconnection_may_not_lose_a_write() {
+        let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);
+        let passes = |value_read, killed_later| {
+            let mut recorder = Recorder::new(None);
+            let write = recorder.begin(1, 10);
+            recorder.end(write, vec![(sector, Access::Write(Value::Number(5)))], (10, 12));
+            recorder.reconnected(1, 50);
+            if killed_later {
+                recorder.died(1, 60);
+            }
+            let read = recorder.begin(2, 70);
+            recorder.end(read, vec![(sector, Access::Read(Value::Number(value_read)))], (70, 72));
+            matches!(synced::check(&recorder.history()), Verdict::Linearizable { .. })
+        };
+        for killed_later in [false, true] {
+            assert!(passes(5, killed_later));
+            assert!(!passes(0, killed_later));
+        }
+    }
+
+    #[test]
     fn empty_sync_does_not_prove_liveness() {
-        // Seed 6221 of `cluster`: resumed after its lease, the client synced a directory with no
+        // Resumed after its lease, the client synced a directory with no
         // changes.
         let mut recorder = Recorder::new(None);
         let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);

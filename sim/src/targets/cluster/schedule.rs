@@ -18,7 +18,7 @@ use super::{
     coordinators::Coordinators,
     faults::{Fault, choose},
     log_capture::LogCapture,
-    mount::{Mount, Ways},
+    mount::{Mount, MountParams},
     observers::Observers,
     recorder::Recorder,
     workload::Worker,
@@ -40,8 +40,6 @@ use crate::{
     },
 };
 
-/// The address of the client that formats and checks the volume.
-const ADMIN: NodeAddr = 900;
 /// The first client address.
 const CLIENTS: NodeAddr = 1000;
 /// The time limit for each step that runs without faults.
@@ -190,6 +188,7 @@ impl Schedule {
             ("events", self.steps),
             ("simulated milliseconds", u64::try_from(self.now().as_millis()).unwrap_or(u64::MAX)),
             ("operations judged", recorder.count()),
+            ("reconnections", recorder.reconnections),
             ("file-system clients", self.started),
         ] {
             report.count(what, n);
@@ -342,7 +341,7 @@ impl Schedule {
             self.kill_server(id, None, Duration::from_millis(300));
         }
         for client in lost {
-            self.log(|| format!("client {client} lost its lease"));
+            self.log(|| format!("client {client} has failed and cannot reconnect"));
             self.kill_client(client, Duration::ZERO);
         }
         any
@@ -384,19 +383,18 @@ impl Schedule {
         exclusion::conflict(held).map_or(Ok(()), |what| Err(self.violated(exclusion::NAME, what)))
     }
 
-    fn start_mount(&mut self, addr: NodeAddr) -> Mount {
+    fn start_mount(&mut self, client: u64) -> Mount {
         let skew = skew(&mut self.rng, self.drift);
-        let config = self.config.clone();
-        let kernel_caches = self.kernel_caches;
-        let (servers, coordinators) = (&mut self.servers, &self.coordinators);
-        let ways = Ways {
-            servers,
-            coordinators,
-            config,
-            kernel_caches,
+        let params = MountParams {
+            servers: &mut self.servers,
+            coordinators: &self.coordinators,
+            client,
+            config: self.config.clone(),
+            kernel_caches: self.kernel_caches,
             observers: self.observers.clone(),
+            recorder: Arc::clone(&self.recorder),
         };
-        Mount::begin(addr, skew, ways)
+        Mount::start(CLIENTS + client, skew, params)
     }
 
     /// Starts a new client and its workers.
@@ -412,7 +410,7 @@ impl Schedule {
     fn start_client(&mut self) -> NumberedMount {
         self.started += 1;
         let client = self.started;
-        let mount = self.start_mount(CLIENTS + client);
+        let mount = self.start_mount(client);
         let machine = mount.machine;
         self.log(|| format!("client {client} starts on machine {machine}"));
         (client, mount)
@@ -431,6 +429,7 @@ impl Schedule {
             stride: self.stride,
             max_pause_millis: [30, 300, 1500][self.rng.pick(3)],
             operation: 0,
+            open_file: None,
         }
     }
 

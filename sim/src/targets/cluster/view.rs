@@ -87,6 +87,20 @@ impl View {
         Self { fs, kernel }
     }
 
+    /// Moves the kernel's references and open files from this failed file system to `next`, in the
+    /// same steps as a real mount.
+    pub(super) async fn switch_to(&self, next: Arc<Fs>) -> Result<Self, Error> {
+        if let Some(kernel) = &self.kernel {
+            next.attach_kernel(Arc::clone(kernel) as _);
+        }
+        next.reopen(&self.fs).await?;
+        if let Some(kernel) = &self.kernel {
+            kernel.drop_all().await;
+        }
+        next.inherit(&self.fs);
+        Ok(Self { fs: next, kernel: self.kernel.clone() })
+    }
+
     /// Looks up the workload's directories. A kernel gets no invalidations for inodes that it never
     /// looked up.
     pub(super) async fn walk(&self) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::{
     check::lock_held,
     model::{Access, Accesses, File, Register, Value},
-    mount::Running,
+    mount::{Running, SessionSlot},
     observers::Observers,
     recorder::{Recorder, SyncScope},
     view::View,
@@ -23,17 +23,19 @@ use world::{Clock, World};
 pub(super) const NAMES: u64 = 3;
 /// The number of sectors per file that writes choose from.
 pub(super) const SECTORS: u64 = 6;
+/// How often a worker checks whether its mount has connected.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SECTOR: usize = 512;
 const CALLER: Caller = Caller { uid: 1000, gid: 1000, umask: 0o022 };
 
 /// One of a mount's concurrent users.
 pub(super) struct Worker {
-    /// The client's number in the history. A remounted client gets a new number.
+    /// The client's number in the history. It stays the same when the mount reconnects.
     pub(super) client: u64,
     pub(super) world: World,
     /// A clock that shows the true time.
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) running: Arc<Mutex<Option<Running>>>,
+    pub(super) running: SessionSlot,
     pub(super) recorder: Arc<Mutex<Recorder>>,
     pub(super) observers: Observers,
     pub(super) rng: Rng,
@@ -44,11 +46,17 @@ pub(super) struct Worker {
     pub(super) max_pause_millis: u64,
     /// The recorder's id of the current operation.
     pub(super) operation: u64,
+    /// A file that was open when the lease was lost. It stays open through the reconnection.
+    pub(super) open_file: Option<InodeNo>,
 }
 
 /// The accesses of a completed operation. After an error, the intended accesses have an unknown
 /// outcome.
 type OpResult = Result<Accesses, Error>;
+
+fn is_lease_loss(error: &Error) -> bool {
+    matches!(error, Error::Expired | Error::Lock(lockservice::Error::Expired))
+}
 
 fn file(attributes: &Attributes) -> File {
     File { ino: attributes.ino.0, generation: attributes.generation }
@@ -72,35 +80,72 @@ impl Dirent {
 }
 
 impl Worker {
-    /// Runs until the schedule stops the workload or the mount fails.
+    /// Runs until the schedule stops the workload or the mount fails for good.
     pub(super) async fn work(mut self) {
-        let Some(running) = self.mounted(|recorder| recorder.stop).await else { return };
+        if self.mounted(|recorder| recorder.stop).await.is_none() {
+            return;
+        }
         loop {
             let pause = self.rng.millis(0, self.max_pause_millis);
             self.world.clock.sleep(pause).await;
             if self.recorder.lock().stop {
                 return;
             }
-            let called = self.now();
-            self.operation = self.recorder.lock().begin(self.client, called);
-            let result = self.run_checked(&running).await;
-            let ended = (called, self.now());
-            let mut recorder = self.recorder.lock();
-            match result {
-                Ok(accesses) => recorder.end(self.operation, accesses, ended),
-                Err(error) => {
-                    recorder.fail(self.operation);
-                    let client = self.client;
-                    recorder.check_for_stall(client, called, &error);
-                    recorder.log(self.clock.now().as_duration(), || {
-                        format!("client {client}: {error}")
-                    });
-                    if matches!(error, Error::Expired | Error::Closed | Error::Lock(_)) {
-                        recorder.lost(self.client);
-                        return;
-                    }
+            let Some(running) = self.running.lock().clone() else { return };
+            match self.run_recorded(&running).await {
+                Err(error) if is_lease_loss(&error) => self.wait_for_reconnection(&running).await,
+                Err(Error::Closed | Error::Lock(_)) => {
+                    return self.recorder.lock().lost(self.client);
                 }
+                Ok(()) | Err(_) => {}
             }
+        }
+    }
+
+    /// Runs a random operation and records its outcome.
+    async fn run_recorded(&mut self, running: &Running) -> Result<(), Error> {
+        let (client, called) = (self.client, self.now());
+        self.operation = self.recorder.lock().begin(client, called);
+        let result = self.run_checked(running).await;
+        let (mut recorder, now) = (self.recorder.lock(), self.clock.now());
+        match result {
+            Ok(accesses) => {
+                recorder.end(self.operation, accesses, (called, now.0));
+                Ok(())
+            }
+            Err(error) => {
+                // An expired file system changes nothing more.
+                recorder.fail(self.operation, is_lease_loss(&error).then_some(now.0));
+                recorder.check_for_stall(client, called, &error);
+                recorder.log(now.as_duration(), || format!("client {client}: {error}"));
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits until the mount has replaced the session `failed` or the workload stops. Reports a
+    /// mount that cannot reconnect, which the schedule then kills.
+    async fn wait_for_reconnection(&mut self, failed: &Running) {
+        while !self.recorder.lock().stop {
+            let Some(current) = self.running.lock().clone() else { break };
+            if !Arc::ptr_eq(&current.clerk, &failed.clerk) {
+                break;
+            }
+            if current.is_final {
+                self.recorder.lock().lost(self.client);
+            }
+            self.world.clock.sleep(POLL_INTERVAL).await;
+        }
+        if let Some(ino) = self.open_file.take() {
+            self.release(ino);
+        }
+    }
+
+    /// Closes a file on the current file system, which inherits the open files of failed ones.
+    fn release(&self, ino: InodeNo) {
+        let running = self.running.lock().clone();
+        if let Some(running) = running {
+            running.view.fs.release(ino);
         }
     }
 
@@ -128,7 +173,7 @@ impl Worker {
             if cancelled(&self.recorder.lock()) {
                 return None;
             }
-            self.world.clock.sleep(Duration::from_millis(20)).await;
+            self.world.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -260,7 +305,11 @@ impl Worker {
             Err(error) => return Err(error),
         }
         let done = self.use_open_file(view, file_id).await;
-        view.fs.release(ino);
+        if done.as_ref().is_err_and(is_lease_loss) {
+            self.open_file = Some(ino);
+        } else {
+            self.release(ino);
+        }
         done
     }
 

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn newer_grant_is_not_part_of_release() {
-        // Seed 1590: while releasing a shared lock, the holder is granted the same name exclusively
+        // While releasing a shared lock, the holder is granted the same name exclusively
         // and writes it. The older lock, which the table has dropped, is released afterwards.
         let (name, mut cache) = (Name(1), Cache::default());
         cache.write(name, 7, Grant(291));

@@ -163,14 +163,14 @@ impl LockChecker {
         shard: usize,
         session: SessionId,
         seq: Seq,
-        asks: &[LockOp],
+        ops: &[LockOp],
     ) {
         if self.batches.insert((shard, session), seq).is_some_and(|before| before >= seq) {
             return;
         }
         let cache = self.clients.get(&session).map(|client| Arc::clone(&client.cache));
-        for ask in asks {
-            let (held, keep) = match ask {
+        for op in ops {
+            let (held, keep) = match op {
                 LockOp::Release(held) => (held, None),
                 LockOp::Downgrade(held) => (held, Some(Mode::Shared)),
                 _ => continue,
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn fenced_recoverer_is_not_counted() {
-        // Seed 2789: a recoverer is frozen, expires and is recovered. It resumes while its
+        // A recoverer is frozen, expires and is recovered. It resumes while its
         // successor is replaying.
         let (dead, late, next, other) = (SessionId(5), SessionId(3), SessionId(6), SessionId(7));
         let mut checker = LockChecker::default();

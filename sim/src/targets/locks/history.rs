@@ -17,7 +17,7 @@ pub(super) const CHECKED_NAMES: std::ops::Range<u64> = 20..23;
 
 /// An operation on one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LockOp {
+pub(super) enum LockEvent {
     Acquire(Mode),
     /// Releases the lock, or downgrades it to the given mode.
     Release(Option<Mode>),
@@ -33,7 +33,7 @@ type Hold = (Mode, Option<Grant>);
 impl Model for Lock {
     type Key = u64;
     type State = (BTreeMap<SessionId, Hold>, Grant);
-    type Input = (u64, SessionId, LockOp);
+    type Input = (u64, SessionId, LockEvent);
     type Output = Grant;
 
     fn key(&self, input: &Self::Input) -> u64 {
@@ -56,18 +56,18 @@ impl Model for Lock {
     ) -> Option<Self::State> {
         let (mut holds, mut newest) = (holds.clone(), *newest);
         match op {
-            LockOp::End => {
+            LockEvent::End => {
                 holds.remove(&session);
             }
-            LockOp::Release(None) => {
+            LockEvent::Release(None) => {
                 holds.remove(&session);
             }
-            LockOp::Release(Some(mode)) => {
+            LockEvent::Release(Some(mode)) => {
                 if let Some(hold) = holds.get_mut(&session) {
                     *hold = (mode, None);
                 }
             }
-            LockOp::Acquire(mode) => {
+            LockEvent::Acquire(mode) => {
                 let own = holds.get(&session).copied();
                 let enough = own.filter(|(held, _)| *held >= mode);
                 if let Some((Mode::Exclusive, Some(known))) = enough {
@@ -167,7 +167,7 @@ impl Model for Node {
 /// The operations recorded so far.
 #[derive(Default)]
 pub(super) struct Histories {
-    pub(super) locks: Vec<Operation<(u64, SessionId, LockOp), Grant>>,
+    pub(super) locks: Vec<Operation<(u64, SessionId, LockEvent), Grant>>,
     pub(super) nodes: Vec<Operation<(u64, NodeOp), NodeReply>>,
     clock: u64,
     /// The sessions that ever requested a checked lock.
@@ -193,7 +193,7 @@ impl Histories {
         // A grant that the client never learned of blocks nobody in this model. If the client uses
         // it later, that is recorded as a new acquisition.
         let Some(output) = grant else { return };
-        let input = (u64::from(name.index()), session, LockOp::Acquire(mode));
+        let input = (u64::from(name.index()), session, LockEvent::Acquire(mode));
         let outcome = Outcome::Returned { at, output };
         self.locks.push(Operation { client: session.0, called, input, outcome });
     }
@@ -204,15 +204,15 @@ impl Histories {
     pub(super) fn released(&mut self, session: SessionId, span: Span, keep: Option<Mode>) {
         let gone =
             |number| [false, true].iter().any(|sharded| span.contains(name(*sharded, number)));
-        self.record_for_names(session, gone, LockOp::Release(keep));
+        self.record_for_names(session, gone, LockEvent::Release(keep));
     }
 
     /// Records that the table removed a session.
     pub(super) fn ended(&mut self, session: SessionId) {
-        self.record_for_names(session, |_| true, LockOp::End);
+        self.record_for_names(session, |_| true, LockEvent::End);
     }
 
-    fn record_for_names(&mut self, session: SessionId, which: impl Fn(u64) -> bool, op: LockOp) {
+    fn record_for_names(&mut self, session: SessionId, which: impl Fn(u64) -> bool, op: LockEvent) {
         if !self.clients.contains(&session) {
             return;
         }

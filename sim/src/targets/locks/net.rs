@@ -355,14 +355,14 @@ impl Service for Connection {
         &self,
         session: SessionId,
         seq: Seq,
-        asks: &[LockOp],
+        ops: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        self.checker.lock().check_releases(self.shard, session, seq, asks);
-        let asks: Arc<[LockOp]> = asks.into();
+        self.checker.lock().check_releases(self.shard, session, seq, ops);
+        let ops: Arc<[LockOp]> = ops.into();
         let request = handler(move |server, until| {
-            let asks = Arc::clone(&asks);
-            async move { server.request(session, seq, &asks, until).await }
+            let ops = Arc::clone(&ops);
+            async move { server.request(session, seq, &ops, until).await }
         });
         self.call(deadline, request).await
     }

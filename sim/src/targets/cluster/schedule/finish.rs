@@ -2,18 +2,33 @@
 
 use std::sync::Arc;
 
-use blockstore::PAGE;
+use blockstore::{
+    Fence, PAGE,
+    client::{Client, ClientConfig},
+};
 use parking_lot::Mutex;
+use std::time::Duration;
 
 use super::Schedule;
 use crate::{
     Error,
     linearizability::Verdict,
     targets::{
-        blocks::replicas,
-        cluster::check::{atomic, fsck, latest, synced},
+        blocks::{
+            net::{Dialer, NodeAddr},
+            replicas,
+        },
+        cluster::{
+            check::{atomic, fsck, latest, synced},
+            observers::ObservedDisk,
+        },
     },
 };
+
+/// The network address of fsck.
+const FSCK_ADDR: NodeAddr = 900;
+/// A fence id that no session has.
+const NO_SESSION: Fence = Fence(u64::MAX - 1);
 
 impl Schedule {
     /// Reads everything from a new client, unmounts, and runs the final checks.
@@ -28,7 +43,7 @@ impl Schedule {
         if let Some(Err(error)) = seen {
             return Err(self.stuck(format!("the final client failed: {error}")));
         }
-        // An unreplayed journal would look like damage to fsck (seed 73372).
+        // An unreplayed journal would look like damage to fsck.
         self.until("every dead session is recovered", |schedule| {
             schedule.coordinators.are_all_recovered()
         })?;
@@ -71,14 +86,15 @@ impl Schedule {
         }
     }
 
-    /// Unmounts all clients. Waits for those that are still mounting, which would otherwise write
+    /// Unmounts all clients. Waits for those that are still connecting, which would otherwise write
     /// during the final checks.
     fn close_all(&mut self) -> Result<(), Error> {
         self.until("every client is mounted", |schedule| {
-            schedule.mounts.iter().all(|(_, mount)| mount.running.lock().is_some())
+            schedule.mounts.iter().all(|(_, mount)| !mount.is_connecting())
         })?;
         let left = Arc::new(Mutex::new(self.mounts.len()));
         for (client, mount) in &self.mounts {
+            mount.stop_reconnecting();
             let (left, slot) = (Arc::clone(&left), Arc::clone(&mount.running));
             let (recorder, clock, client) =
                 (Arc::clone(&self.recorder), Arc::clone(&self.clock), *client);
@@ -111,7 +127,20 @@ impl Schedule {
     fn check_volume(&mut self) -> Result<(), Error> {
         let found = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&found);
-        self.with_disk(|_, disk| async move {
+        let world = self.servers.helper_machine();
+        let map = self.servers.map_client(FSCK_ADDR, &world);
+        let net = self.servers.net.clone();
+        let dialer = Arc::new(Dialer { net, local: FSCK_ADDR, world: world.clone() });
+        let observers = self.observers.clone();
+        world.clone().spawn("fsck", async move {
+            let disk = loop {
+                let config = ClientConfig::new(NO_SESSION);
+                if let Ok(disk) = Client::open(&world, map.clone(), dialer.clone(), config).await {
+                    break disk;
+                }
+                world.clock.sleep(Duration::from_millis(50)).await;
+            };
+            let disk = Arc::new(ObservedDisk { disk, session: NO_SESSION.0, observers });
             *slot.lock() = Some(fsck::damage(disk).await);
         });
         self.until("the volume is checked", |_| found.lock().is_some())?;

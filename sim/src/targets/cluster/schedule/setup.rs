@@ -2,71 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{
-    Fence, VirtualDisk,
-    client::{Client, ClientConfig},
-};
-use fs::{Caller, Fs, InodeNo, Node, mkfs};
+use fs::{Caller, Fs, InodeNo, Node};
 use parking_lot::Mutex;
-use world::World;
 
-use super::{ADMIN, CLIENTS, Schedule};
-use crate::{
-    Error,
-    targets::{
-        blocks::net::Dialer,
-        cluster::{observers::ObservedDisk, view::DIRECTORIES},
-    },
-};
-
-/// A fence id that no session has.
-const NO_SESSION: Fence = Fence(u64::MAX - 1);
+use super::Schedule;
+use crate::{Error, targets::cluster::view::DIRECTORIES};
 
 impl Schedule {
     pub(super) fn set_up(&mut self) -> Result<(), Error> {
         for id in self.servers.servers() {
             self.servers.start(id);
         }
-        let made = Arc::new(Mutex::new(false));
-        let done = Arc::clone(&made);
-        self.with_disk(|world, disk| async move {
-            let root = mkfs::Root { uid: 0, gid: 0, mode: 0o777 };
-            let formatted = mkfs::format(&world, &disk, root).await.is_ok();
-            *done.lock() = formatted && disk.flush().await.is_ok();
-        });
-        self.until("the volume is formatted", |_| *made.lock())?;
         self.make_directories()
     }
 
-    /// Runs `work` on a new machine, with a virtual disk that belongs to no session.
-    pub(super) fn with_disk<F>(
-        &mut self,
-        work: impl FnOnce(World, Arc<dyn VirtualDisk>) -> F + Send + 'static,
-    ) where
-        F: Future<Output = ()> + Send,
-    {
-        let world = self.servers.helper_machine();
-        let map = self.servers.map_client(ADMIN, &world);
-        let net = self.servers.net.clone();
-        let dial = Arc::new(Dialer { net, local: ADMIN, world: world.clone() });
-        let (task_world, observers) = (world.clone(), self.observers.clone());
-        world.spawn("with disk", async move {
-            let disk = loop {
-                let settings = ClientConfig::new(NO_SESSION);
-                if let Ok(disk) =
-                    Client::open(&task_world, map.clone(), dial.clone(), settings).await
-                {
-                    break disk;
-                }
-                task_world.clock.sleep(Duration::from_millis(50)).await;
-            };
-            work(task_world, Arc::new(ObservedDisk { disk, session: NO_SESSION.0, observers }))
-                .await;
-        });
-    }
-
+    /// Starts client 0, which formats the new volume as it connects, and creates the directories.
     fn make_directories(&mut self) -> Result<(), Error> {
-        let mount = self.start_mount(CLIENTS);
+        let mount = self.start_mount(0);
         let made = Arc::new(Mutex::new(None));
         let (slot, running) = (Arc::clone(&made), Arc::clone(&mount.running));
         let world = mount.world.clone();

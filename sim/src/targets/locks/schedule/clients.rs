@@ -85,13 +85,7 @@ impl Schedule {
         let (machine, world) = self.executor.machine(skew);
         let router = self.router(slot, &world);
         let (renewals, service) = (Arc::clone(&router), Arc::clone(&router));
-        let config = clerk::Config {
-            owner: format!("client {slot}"),
-            host: String::new(),
-            kind: Kind::Mount,
-            replace: false,
-            patience: None,
-        };
+        let config = clerk_config(slot);
         let status = Arc::new(Mutex::new(ClientStatus::default()));
         let completed: Vec<Arc<SharedStage>> = (0..WORKERS).map(|_| Arc::default()).collect();
         let (mut worker_rng, mount_rng) = (self.rng.fork(), self.rng.fork());
@@ -199,5 +193,15 @@ impl Schedule {
             self.links.lock().count_fault("client frozen");
             self.quorum.group.at(self.quorum.group.now + duration, Actor::Thaw(slot, machine));
         }
+    }
+}
+
+fn clerk_config(slot: usize) -> clerk::Config {
+    clerk::Config {
+        owner: format!("client {slot}"),
+        host: String::new(),
+        kind: Kind::Mount,
+        replace: false,
+        patience: None,
     }
 }
