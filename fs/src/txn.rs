@@ -318,7 +318,7 @@ impl<'a> Tx<'a> {
     /// The bitmap at `at`, which `lock` protects.
     pub(crate) fn bitmap(&mut self, at: Offset, lock: Name) -> Result<&Bitmap, Stop> {
         match self.page(at, lock, PageKind::Bitmap)? {
-            Content::Bitmap(map) => Ok(map),
+            Content::Bitmap(bitmap) => Ok(bitmap),
             _ => Err(Error::Damaged("expected a bitmap page".into()).into()),
         }
     }
@@ -326,7 +326,7 @@ impl<'a> Tx<'a> {
     /// A staged copy of the bitmap at `at`.
     pub(crate) fn bitmap_mut(&mut self, at: Offset, lock: Name) -> Result<&mut Bitmap, Stop> {
         match self.page_mut(at, lock, PageKind::Bitmap)? {
-            Content::Bitmap(map) => Ok(map),
+            Content::Bitmap(bitmap) => Ok(bitmap),
             _ => Err(Error::Damaged("expected a bitmap page".into()).into()),
         }
     }

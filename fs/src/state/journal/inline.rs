@@ -234,7 +234,7 @@ mod tests {
         let mut pages = InlinePages::default();
         put(&mut pages, ONE, b"old");
         assert_eq!(take_entries(&mut pages, 10), [(ONE, Some(Bytes::from_static(b"old")))]);
-        put(&mut pages, TWO, b"never logged");
+        put(&mut pages, TWO, b"never journaled");
         pages.supersede(ONE, END);
         assert_eq!(pages.get(ONE), None);
         assert_eq!(take_entries(&mut pages, 20), [(ONE, None)]);
