@@ -1,7 +1,7 @@
 //! The background tasks of a mount, and the conditions that start them early.
 //!
-//! A call that needs something to be durable signals a task or spawns one, and then waits. It never
-//! does the I/O itself, so a timeout or a cancellation cannot interrupt a write halfway.
+//! A call that needs a write-back, commit or checkpoint signals a task or spawns one, and then
+//! waits. A timeout or a cancellation of the call therefore cannot interrupt those writes.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
