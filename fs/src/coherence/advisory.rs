@@ -234,7 +234,7 @@ impl Fs {
                     self.world.clock.sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                tracing::error!(%ino, ?request, ?outcome, "advisory lock is lost: publishing failed");
+                tracing::error!(%ino, ?request, ?outcome, "advisory lock lost in a conflict");
             }
             self.state.lock().advisory.on_published(&request);
         }
