@@ -123,7 +123,7 @@ usage: plumeria mr streaming [generic options] -input PATH -output DIR -mapper C
   -reducedebug CMD      like -mapdebug, for reduces
   -verbose              print more details
 generic options
-  -D NAME=VALUE         set a property; see docs/mapreduce.md for the supported ones
+  -D NAME=VALUE         set a property; see docs/guide/hadoop-streaming.md
   -files A,B#NAME       like -file, for a comma-separated list
   -archives A,B#NAME    ship tar, zip or jar archives and unpack them into directories
 Plumeria options
