@@ -336,8 +336,7 @@ mod tests {
 
     #[test]
     fn empty_sync_does_not_prove_liveness() {
-        // Resumed after its lease, the client synced a directory with no
-        // changes.
+        // Resumed after its lease, the client synced a directory with no changes.
         let mut recorder = Recorder::new(None);
         let sector = Register::Sector(File { ino: 7, generation: 1 }, 0);
         let operation = recorder.begin(1, 10);
