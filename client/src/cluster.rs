@@ -73,9 +73,22 @@ impl Cluster {
         local_host: Option<String>,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
         let config = ClientConfig { near: local_host, ..ClientConfig::new(Fence(session.0)) };
-        let disk = Client::open(world, self.map.clone(), Arc::clone(&self.block_servers), config)
-            .await
-            .or_unreachable("cannot open the virtual disk")?;
-        Ok(disk)
+        Ok(open_volume(world, &self.map, &self.block_servers, config).await?)
     }
+}
+
+/// Opens any volume as a raw disk, without the lock service. The caller must give each writer its
+/// own fence.
+///
+/// # Errors
+/// [`Error::Unreachable`] if the volume map cannot be read.
+pub async fn open_volume(
+    world: &World,
+    map: &MapClient,
+    block_servers: &Arc<dyn Dial>,
+    config: ClientConfig,
+) -> Result<Arc<Client>, Error> {
+    Client::open(world, map.clone(), Arc::clone(block_servers), config)
+        .await
+        .or_unreachable("cannot open the virtual disk")
 }

@@ -16,7 +16,7 @@ mod reconnect;
 mod status;
 mod volume;
 
-pub use cluster::{Cluster, LockServiceFactory};
+pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use connect::{Config, Connection, Connector};
 pub use error::Error;
 pub use fences::fence_watermark;

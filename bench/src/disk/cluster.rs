@@ -44,8 +44,7 @@ impl Connector {
     /// Opens the disk for a session.
     pub(super) async fn open(&self, session: u64) -> Result<Arc<Client>> {
         let config = ClientConfig { volume: VOLUME, ..ClientConfig::new(Fence(session)) };
-        let dialer = Arc::clone(&self.dialer);
-        Ok(Client::open(&self.world, self.map.clone(), dialer, config).await?)
+        Ok(client::open_volume(&self.world, &self.map, &self.dialer, config).await?)
     }
 
     /// Waits until every server is up and has all its replicas.
