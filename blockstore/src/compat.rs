@@ -34,10 +34,6 @@ pub(crate) mod root {
         pub type Lines = ConnectionPool;
     }
 
-    pub mod identity {
-        pub use crate::protocol::identity::*;
-    }
-
     pub mod link {
         pub use crate::protocol::link::*;
 
