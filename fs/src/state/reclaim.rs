@@ -76,9 +76,11 @@ impl Reclaim {
         self.has_orphans() || !self.truncated.is_empty()
     }
 
-    /// Up to `max` queued inodes, orphans first. They stay queued.
+    /// Up to `max` queued inodes, orphans first. They stay queued. An inode in both queues is
+    /// listed once: a second free could hit an inode or extent that was reused after the first.
     pub(crate) fn batch(&self, max: usize) -> Vec<InodeNo> {
-        self.orphans.iter().chain(&self.truncated).take(max).copied().collect()
+        let truncated = self.truncated.iter().filter(|ino| !self.is_orphan(**ino));
+        self.orphans.iter().chain(truncated).take(max).copied().collect()
     }
 
     pub(crate) fn dequeue(&mut self, ino: InodeNo) {
@@ -109,5 +111,19 @@ impl Reclaim {
     /// Whether the running batch will change a bitmap whose lock is in `span`.
     pub(crate) fn is_freeing(&self, span: Span) -> bool {
         self.freeing.range(span.start()..span.end()).next().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_lists_a_truncated_orphan_once() {
+        let mut reclaim = Reclaim::default();
+        reclaim.add_truncated(InodeNo(7));
+        reclaim.add_truncated(InodeNo(8));
+        reclaim.add_unlinked(InodeNo(8), false);
+        assert_eq!(reclaim.batch(10), [InodeNo(8), InodeNo(7)]);
     }
 }
