@@ -108,6 +108,30 @@ async fn unjournaled_bitmap_never_leaks_data() {
     volume.check().await;
 }
 
+/// The map changes from pages `[4, 10]` to `[4, 2, 10..12]`. The old inode counts two entries and
+/// two pages, so it would accept the new map without page 10.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bitmap_record_omits_allocation_maps() {
+    let volume = Volume::new().await;
+    let m = volume.mount_with(no_periodic_commit(Duration::from_millis(1))).await;
+    let page = Bytes::from(vec![7; PAGE as usize]);
+    let ino = sparse(&m, "synced", 10 * PAGE).await;
+    m.fs.write(ino, 4 * PAGE, page.clone()).await.unwrap();
+    m.fs.sync().await.unwrap();
+    // Background write-back changes the map and the inode, and commits neither.
+    m.fs.write(ino, 2 * PAGE, page.clone()).await.unwrap();
+    m.fs.write(ino, 11 * PAGE, page.clone()).await.unwrap();
+    eventually(|| m.fs.stats().dirty_bytes == 0).await;
+    // The first extent of another class needs a bitmap record.
+    sparse(&m, "other", FAR).await;
+    eventually(|| m.fs.stats().dirty_bytes == 0).await;
+    let next = crash_and_recover(&volume, [&m]).await;
+    let found = fs::path::read_range(&next.fs, ino, 10 * PAGE, PAGE).await.unwrap();
+    assert!(found == page, "synced data reads as a hole");
+    next.fs.close().await.unwrap();
+    volume.check().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_does_not_refill_punched_hole() {
     let volume = Volume::new().await;

@@ -45,7 +45,8 @@ impl JournalState {
         let pages = std::mem::take(&mut self.changed_pages);
         self.overestimated_pages.clear();
         self.uncommitted_bytes = 0;
-        self.build_record(cache, inodes, pages, lsn, grants)
+        let changes = self.take_changes(cache, inodes, pages, lsn, grants);
+        Record { changes, inline: self.inline.take_entries(lsn, |lock| grants.of(lock)) }
     }
 
     /// The bitmaps among `addresses` that are still blank and await their first record.
@@ -56,7 +57,8 @@ impl JournalState {
         addresses.iter().copied().filter(is_new).collect()
     }
 
-    /// As [`Self::take_record`], but takes no metadata block other than the changed `bitmaps`.
+    /// As [`Self::take_record`], but takes only the changed `bitmaps`. Inline pages stay pending,
+    /// because an allocation map must be in the same record as its inode.
     pub(crate) fn take_bitmap_record(
         &mut self,
         cache: &mut Cache,
@@ -67,18 +69,19 @@ impl JournalState {
         self.changed_pages.retain(|at| !bitmaps.contains(at));
         let pages = bitmaps.iter().filter_map(|at| cache.page(*at));
         self.uncommitted_bytes -= pages.map(|page| page.record_bytes).sum::<u64>();
-        self.build_record(cache, Vec::new(), bitmaps, lsn, grants)
+        let changes = self.take_changes(cache, Vec::new(), bitmaps, lsn, grants);
+        Record { changes, inline: Vec::new() }
     }
 
     /// Gives each block a new version, and keeps its image for the next checkpoint.
-    fn build_record(
+    fn take_changes(
         &mut self,
         cache: &mut Cache,
         inodes: Vec<InodeNo>,
         pages: Vec<Offset>,
         lsn: Lsn,
         grants: &Grants,
-    ) -> Record {
+    ) -> Vec<Change> {
         let mut changes = Vec::new();
         for ino in inodes {
             let Some(cached) = cache.inode_mut(ino) else { continue };
@@ -119,7 +122,7 @@ impl JournalState {
             let image = Bytes::copy_from_slice(bytes);
             self.journaled.put(at, JournaledBlock { lsn, lock, image });
         }
-        Record { changes, inline: self.inline.take_entries(lsn, |lock| grants.of(lock)) }
+        changes
     }
 
     const fn next_version(&mut self, grants: &Grants) -> Version {
