@@ -3,6 +3,7 @@
 
 use blockstore::Offset;
 use lockservice::{Mode, Name, Pin, Span};
+use tokio::sync::oneshot;
 
 use crate::{
     error::Error,
@@ -216,8 +217,24 @@ impl Fs {
     }
 
     /// Switches to the next unused space segment after the current one.
+    ///
+    /// The work runs in a separate task, so that the segment stays pinned after the caller's
+    /// timeout. A discard in flight could otherwise clear data of the segment's next owner.
     pub(crate) async fn take_space_segment(&self) -> Result<(), Error> {
-        let _guard = self.mutexes.space_segment.lock().await;
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let (sender, receiver) = oneshot::channel();
+        self.world.spawn("take a space segment", async move {
+            let _guard = fs.mutexes.space_segment.lock().await;
+            // Callers that timed out in the queue must not each use up a segment.
+            if !sender.is_closed() {
+                let _ = sender.send(fs.switch_space_segment().await);
+            }
+        });
+        receiver.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Must run under the `space_segment` mutex, and must not be cancelled.
+    async fn switch_space_segment(&self) -> Result<(), Error> {
         let _no_check = self.exclude_check(LOCK_NEW_SPACE_SEGMENT).await?;
         let current = self.state.lock().allocator.space_segment();
         // The current segment is full, or was lost to a mount that freed an extent in it.

@@ -23,3 +23,4 @@ mod prefetch;
 mod reconnect;
 mod recovery;
 mod slow_commit;
+mod timeouts;

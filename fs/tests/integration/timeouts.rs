@@ -1,0 +1,59 @@
+//! Calls on a disk that does not respond: they must end, and must not release a lock that a request
+//! in flight still needs.
+
+use std::{sync::Arc, time::Duration};
+
+use blockstore::Fence;
+use fs::{Config, Error};
+use lockservice::{Locks, Mode, Span};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+use crate::common::{FaultyDisk, Mount, ROOT, Volume};
+
+/// The operation timeout of the mount under test.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a test waits for a call that must end.
+const LIMIT: Duration = Duration::from_secs(8);
+
+async fn mount_with_short_timeout(volume: &Volume) -> (Mount, Arc<FaultyDisk>) {
+    volume.mount_faulty_with(Config { patience: TIMEOUT, ..Config::default() }).await
+}
+
+/// Ends the session of `mount` as a lease expiry would, so that another mount recovers it.
+async fn expire(volume: &Volume, mount: &Mount) {
+    volume.disk.fence(Fence(mount.clerk.session().0));
+    volume.locks.kill(mount.clerk.session()).await.unwrap();
+}
+
+/// The segment's next owner would write to extents that a late discard then clears.
+#[tokio::test]
+async fn segment_stays_locked_during_discards() {
+    let volume = Volume::new().await;
+    let (dead, other) = (volume.mount().await, volume.mount().await);
+    dead.file(ROOT, "old", &[1; 100_000]).await;
+    dead.fs.sync().await.unwrap();
+    dead.clerk.abandon();
+    expire(&volume, &dead).await;
+    let segment = Span::one(fs::layout::geometry::SegmentNo::default().space_lock());
+    // This waits for the recovery, which marks the segment's free extents as stale.
+    drop(other.clerk.acquire(segment, segment, Mode::Exclusive).await.unwrap());
+    other.clerk.give_up(segment).await.unwrap();
+
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    disk.discard_permits.forget_permits(usize::MAX);
+    let ino = mount.file(ROOT, "new", &[2; 10_000]).await;
+    assert!(matches!(mount.fs.fsync(ino).await, Err(Error::Late(_))));
+    assert!(*disk.discards_started.borrow() > 0);
+    let acquire = || other.clerk.acquire(segment, segment, Mode::Exclusive);
+    assert!(timeout(TIMEOUT, acquire()).await.is_err(), "lock moved with discards in flight");
+
+    disk.discard_permits.add_permits(Semaphore::MAX_PERMITS);
+    drop(timeout(LIMIT, acquire()).await.unwrap().unwrap());
+    mount.fs.close().await.unwrap();
+    assert!(other.content(ino).await == [2; 10_000]);
+    other.fs.close().await.unwrap();
+    volume.check().await;
+}
