@@ -176,6 +176,8 @@ impl Fs {
         loop {
             {
                 let mut state = self.state.lock();
+                // A stopped mount may never cache the page.
+                state.status.check()?;
                 let mut tx = Tx::new(self, &mut state, Access::Plan);
                 match tx.bitmap(at, lock) {
                     Ok(bitmap) => return Ok(bitmap.clone()),

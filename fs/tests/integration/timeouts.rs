@@ -57,3 +57,21 @@ async fn segment_stays_locked_during_discards() {
     other.fs.close().await.unwrap();
     volume.check().await;
 }
+
+/// An expired mount caches nothing, so it would repeat the read until the disk fences the session.
+#[tokio::test]
+async fn bitmap_load_ends_when_the_mount_fails() {
+    let volume = Volume::new().await;
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    let ino = mount.file(ROOT, "f", b"").await;
+    mount.clerk.give_up(Span::one(ino.segment().inode_map_lock())).await.unwrap();
+    disk.reads.forget_permits(usize::MAX);
+    let fs = Arc::clone(&mount.fs);
+    let scan = tokio::spawn(async move { fs.adopt_orphans().await });
+    sleep(Duration::from_millis(200)).await;
+    assert!(!scan.is_finished());
+    volume.locks.kill(mount.clerk.session()).await.unwrap();
+    mount.fs.wait_until_failed().await;
+    disk.reads.add_permits(100);
+    assert!(timeout(LIMIT, scan).await.expect("the scan keeps reading").unwrap().is_err());
+}
