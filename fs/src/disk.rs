@@ -93,7 +93,9 @@ impl Fs {
     pub(crate) async fn discard_all(&self, ranges: &[(Offset, u64)]) -> Result<(), Error> {
         stream::iter(ranges.iter().map(Ok))
             .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |(at, length)| async move {
-                self.retry_io(|| self.disk.discard(*at, *length)).await
+                self.retry_io(|| self.disk.discard(*at, *length))
+                    .await
+                    .map(|()| self.note_progress())
             })
             .await?;
         self.retry_io(|| self.disk.flush()).await

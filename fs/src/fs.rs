@@ -127,7 +127,9 @@ impl Fs {
     /// Later operations fail.
     ///
     /// # Errors
-    /// If something could not be written.
+    /// If something could not be written. After [`Config::patience`] without progress, the error is
+    /// [`Error::Late`] and the session keeps its locks. The caller must then abandon the session or
+    /// exit, so that another mount replays the journal.
     pub async fn close(&self) -> Result<(), Error> {
         {
             let mut state = self.state.lock();
@@ -138,15 +140,20 @@ impl Fs {
             state.open_files.close_all();
             state.reclaim.on_close_all();
         }
-        if let Err(error) = self.reclaim().await {
+        let (started, timeout) = (self.world.clock.now(), self.config.patience);
+        // Reclaim may be waiting for another mount, so half of the timeout is kept for the flush.
+        let reclaim = async { self.spawn_reclaim()?.await.unwrap_or(Err(Error::Closed)) };
+        if let Err(error) = self.until_stalled(started, timeout / 2, "reclaim", reclaim).await {
             tracing::warn!(%error, "cannot free deleted files; the next mount will free them");
         }
-        {
-            // A running reclaim may need to acquire locks, which fails once the mount is closing.
-            let _idle = self.mutexes.reclaim.lock().await;
-            self.state.lock().status.begin_close();
+        self.state.lock().status.begin_close();
+        let flushed =
+            self.until_stalled(started, timeout, "the virtual disk", self.flush_all()).await;
+        if matches!(flushed, Err(Error::Late(_))) {
+            // The mount must not stop: a stopped mount releases revoked locks without a checkpoint,
+            // and recovery skips the journaled changes under released locks.
+            return flushed;
         }
-        let flushed = self.flush_all().await;
         if flushed.is_ok() && self.state.lock().credit.has_grant() {
             // If this times out, the volume map expires the grant because it is not renewed.
             let returned = self.disk.reserve(SpaceRequest::default());
@@ -160,6 +167,9 @@ impl Fs {
     }
 
     async fn flush_all(&self) -> Result<(), Error> {
+        // A running batch may still acquire locks and change bitmaps. A closing mount starts no
+        // further batch.
+        self.wait_until(|state| !state.reclaim.has_running_batch()).await?;
         self.sync().await?;
         self.checkpoint(Trim::Now).await
     }

@@ -100,6 +100,7 @@ impl Fs {
             .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |(at, data)| async move {
                 self.retry_io_with(WhenFull::Wait, || self.write_in_place(at, &data, durability))
                     .await
+                    .map(|()| self.note_progress())
             })
             .await
     }
@@ -119,7 +120,7 @@ impl Fs {
                 self.state.lock().journal.inline_write_finished(at, end, !no_space);
                 self.signals.state_changed.notify_waiters();
                 is_full.fetch_or(no_space, Ordering::Relaxed);
-                if no_space { Ok(()) } else { result }
+                if no_space { Ok(()) } else { result.map(|()| self.note_progress()) }
             })
             .await?;
         if is_full.load(Ordering::Relaxed) {

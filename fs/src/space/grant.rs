@@ -7,8 +7,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::oneshot;
-
 use crate::{
     error::Error,
     fs::Fs,
@@ -119,16 +117,6 @@ impl Fs {
         let _ = self.spawn_reclaim()?.await;
         let dirty: Vec<InodeNo> = writable(&self.state.lock()).collect();
         self.write_back(dirty).await
-    }
-
-    /// Frees files in a task of its own, because freeing must not be cancelled halfway.
-    fn spawn_reclaim(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
-        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
-        let (sender, receiver) = oneshot::channel();
-        self.world.spawn("reclaim for a write", async move {
-            let _ = sender.send(fs.reclaim().await);
-        });
-        Ok(receiver)
     }
 }
 

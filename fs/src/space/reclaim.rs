@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use blockstore::Offset;
 use lockservice::{Mode, Name};
+use tokio::sync::oneshot;
 
 use crate::{
     bug::{self, Bug},
@@ -43,6 +44,16 @@ struct Victim {
 }
 
 impl Fs {
+    /// Runs [`Fs::reclaim`] in a separate task, so that the caller may stop waiting.
+    pub(crate) fn spawn_reclaim(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+        let fs = self.weak_self.upgrade().ok_or(Error::Closed)?;
+        let (sender, receiver) = oneshot::channel();
+        self.world.spawn("reclaim for a caller", async move {
+            let _ = sender.send(fs.reclaim().await);
+        });
+        Ok(receiver)
+    }
+
     /// Frees all queued orphans and the extents past the end of truncated files, in batches. Must
     /// not be cancelled.
     pub(crate) async fn reclaim(&self) -> Result<(), Error> {
@@ -69,6 +80,7 @@ impl Fs {
                 // All remaining inodes are busy. The next tick tries again.
                 return Ok(());
             }
+            self.note_progress();
         }
     }
 

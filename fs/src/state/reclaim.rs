@@ -108,6 +108,11 @@ impl Reclaim {
         self.freeing.clear();
     }
 
+    /// Whether a batch has claimed inodes and has not finished.
+    pub(crate) fn has_running_batch(&self) -> bool {
+        !self.freeing.is_empty()
+    }
+
     /// Whether the running batch will change a bitmap whose lock is in `span`.
     pub(crate) fn is_freeing(&self, span: Span) -> bool {
         self.freeing.range(span.start()..span.end()).next().is_some()

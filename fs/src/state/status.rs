@@ -1,5 +1,7 @@
 //! Whether a mount is running, closing or has failed.
 
+use world::Time;
+
 use crate::error::Error;
 
 /// The life cycle of a mount. The first error is final.
@@ -11,11 +13,13 @@ pub(crate) struct Status {
     can_reconnect: bool,
     /// New operations are refused, while flushing continues.
     closing: bool,
+    /// When a checkpoint or reclaim last completed a step. Extends the deadline of a close.
+    last_progress: Option<Time>,
 }
 
 impl Status {
     pub(super) const fn failed(error: Error, can_reconnect: bool) -> Self {
-        Self { error: Some(error), can_reconnect, closing: false }
+        Self { error: Some(error), can_reconnect, closing: false, last_progress: None }
     }
 
     /// Returns the mount's error if it has failed or is closed.
@@ -34,6 +38,14 @@ impl Status {
 
     pub(crate) const fn can_reconnect(&self) -> bool {
         self.can_reconnect
+    }
+
+    pub(crate) const fn last_progress(&self) -> Option<Time> {
+        self.last_progress
+    }
+
+    pub(crate) const fn record_progress(&mut self, now: Time) {
+        self.last_progress = Some(now);
     }
 
     pub(crate) const fn begin_close(&mut self) {

@@ -1,7 +1,7 @@
 //! The ways in which a call waits: for a condition on the state, under a fixed deadline, or under a
-//! deadline that write-back progress extends.
+//! deadline that progress extends.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use world::Time;
 
@@ -92,6 +92,37 @@ impl Fs {
                 Ok(result) => return result,
                 Err(world::Elapsed) if extended.is_none() => return Err(Error::Late(waiting_for)),
                 Err(world::Elapsed) => {}
+            }
+        }
+    }
+
+    /// Records that a checkpoint or reclaim has completed a step. See [`Fs::until_stalled`].
+    pub(crate) fn note_progress(&self) {
+        let now = self.world.clock.now();
+        self.state.lock().status.record_progress(now);
+    }
+
+    /// Runs `work` until write-back, checkpoints and reclaim have all made no progress for
+    /// `timeout`, counted from `started` at the earliest.
+    pub(crate) async fn until_stalled(
+        &self,
+        started: Time,
+        timeout: Duration,
+        waiting_for: &'static str,
+        work: impl Future<Output = Result<(), Error>> + Send,
+    ) -> Result<(), Error> {
+        let current_deadline = || {
+            let state = self.state.lock();
+            let progress = state.throttle.last_progress().max(state.status.last_progress());
+            progress.map_or(started, |at| at.max(started)) + timeout
+        };
+        let mut work = pin!(work);
+        loop {
+            let deadline = current_deadline();
+            match self.world.until(deadline, &mut work).await {
+                Ok(result) => return result,
+                Err(world::Elapsed) if current_deadline() > deadline => {}
+                Err(world::Elapsed) => return Err(Error::Late(waiting_for)),
             }
         }
     }

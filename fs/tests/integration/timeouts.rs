@@ -58,6 +58,69 @@ async fn segment_stays_locked_during_discards() {
     volume.check().await;
 }
 
+/// Closes `mount`, whose disk is blocked, and checks that recovery restores the file `kept`.
+async fn assert_close_times_out(volume: &Volume, mount: Mount) {
+    let closed = timeout(LIMIT, mount.fs.close()).await.expect("close hangs");
+    assert!(matches!(closed, Err(Error::Late(_))), "{closed:?}");
+    let next = volume.mount().await;
+    // The journal is not checkpointed, so only recovery may release the locks.
+    let early = timeout(TIMEOUT, next.names(ROOT)).await;
+    assert!(early.is_err(), "locks were released before recovery: {early:?}");
+    expire(volume, &mount).await;
+    let kept = next.find(ROOT, "kept").await.unwrap().attributes.ino;
+    assert_eq!(next.content(kept).await, b"synced");
+    next.fs.close().await.unwrap();
+    volume.check().await;
+}
+
+#[tokio::test]
+async fn close_times_out_in_checkpoint() {
+    let volume = Volume::new().await;
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    mount.file(ROOT, "kept", b"synced").await;
+    mount.fs.sync().await.unwrap();
+    disk.writes.forget_permits(usize::MAX);
+    assert_close_times_out(&volume, mount).await;
+}
+
+#[tokio::test]
+async fn close_times_out_in_reclaim() {
+    let volume = Volume::new().await;
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    mount.file(ROOT, "kept", b"synced").await;
+    mount.file(ROOT, "deleted", &[1; 100_000]).await;
+    mount.fs.sync().await.unwrap();
+    disk.writes.forget_permits(usize::MAX);
+    mount.fs.unlink(ROOT, b"deleted").await.unwrap();
+    assert_close_times_out(&volume, mount).await;
+}
+
+#[tokio::test]
+async fn close_waits_for_slow_reclaim() {
+    let volume = Volume::new().await;
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    for number in 0..20 {
+        mount.file(ROOT, &number.to_string(), &[1; 10_000]).await;
+    }
+    mount.fs.sync().await.unwrap();
+    disk.discard_permits.forget_permits(usize::MAX);
+    // The extents are not adjacent, so each needs a separate discard.
+    for number in (0..20).step_by(2) {
+        mount.fs.unlink(ROOT, number.to_string().as_bytes()).await.unwrap();
+    }
+    let slow_disk = tokio::spawn(async move {
+        loop {
+            sleep(TIMEOUT / 5).await;
+            disk.discard_permits.add_permits(1);
+        }
+    });
+    let started = volume.world.clock.now();
+    mount.fs.close().await.unwrap();
+    assert!(volume.world.clock.now().since(started) > TIMEOUT);
+    slow_disk.abort();
+    volume.check().await;
+}
+
 /// An expired mount caches nothing, so it would repeat the read until the disk fences the session.
 #[tokio::test]
 async fn bitmap_load_ends_when_the_mount_fails() {
