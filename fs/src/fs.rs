@@ -150,16 +150,20 @@ impl Fs {
         let flushed =
             self.until_stalled(started, timeout, "the virtual disk", self.flush_all()).await;
         if matches!(flushed, Err(Error::Late(_))) {
-            // The mount must not stop: a stopped mount releases revoked locks without a checkpoint,
-            // and recovery skips the journaled changes under released locks.
+            // The locks stay, so that recovery replays the journal.
             return flushed;
         }
+        self.state.lock().status.check()?;
         if flushed.is_ok() && self.state.lock().credit.has_grant() {
             // If this times out, the volume map expires the grant because it is not renewed.
             let returned = self.disk.reserve(SpaceRequest::default());
             let _ = self.world.until(self.world.clock.now() + RETURN_GRANT_TIMEOUT, returned).await;
         }
         let closed = self.locks.close().await;
+        if closed.is_err() {
+            // Revocations that are still running must not release unflushed locks.
+            self.locks.abandon();
+        }
         self.state.lock().status.finish_close();
         self.signals.state_changed.notify_waiters();
         flushed?;
@@ -177,6 +181,11 @@ impl Fs {
     /// Makes every call fail with `error` from now on, and drops the caches of the mount and the
     /// kernel. Only the first failure has an effect.
     pub(crate) fn fail(&self, error: Error) {
+        if error != Error::Expired {
+            // A stopped mount cannot checkpoint, and recovery skips the journaled changes under a
+            // released lock. The locks must therefore stay until the session is recovered.
+            self.locks.abandon();
+        }
         {
             let mut state = self.state.lock();
             if state.status.is_stopped() {

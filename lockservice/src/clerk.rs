@@ -436,6 +436,10 @@ impl Shared {
 
 #[async_trait]
 impl Locks for Clerk {
+    fn abandon(&self) {
+        Self::abandon(self);
+    }
+
     fn session(&self) -> SessionId {
         self.shared.session
     }

@@ -1,7 +1,10 @@
-//! Calls on a disk that does not respond: they must end, and must not release a lock that a request
-//! in flight still needs.
+//! Calls on a disk that fails or does not respond: they must end, and must not release a lock that
+//! recovery or a request in flight still needs.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use blockstore::Fence;
 use fs::{Config, Error};
@@ -137,4 +140,26 @@ async fn bitmap_load_ends_when_the_mount_fails() {
     mount.fs.wait_until_failed().await;
     disk.reads.add_permits(100);
     assert!(timeout(LIMIT, scan).await.expect("the scan keeps reading").unwrap().is_err());
+}
+
+/// Recovery skips the journaled changes under a lock that was released.
+#[tokio::test]
+async fn failed_mount_keeps_its_locks() {
+    let volume = Volume::new().await;
+    let (mount, disk) = mount_with_short_timeout(&volume).await;
+    let kept = mount.file(ROOT, "kept", b"synced").await;
+    mount.fs.fsync(kept).await.unwrap();
+    disk.broken.store(true, Ordering::SeqCst);
+
+    // The revocation's checkpoint fails, which stops the mount while its lease is valid.
+    let next = volume.mount().await;
+    let early = timeout(TIMEOUT, next.names(ROOT)).await;
+    assert!(early.is_err(), "locks were released before recovery: {early:?}");
+    assert!(mount.fs.getattr(kept).await.is_err());
+
+    expire(&volume, &mount).await;
+    assert_eq!(next.names(ROOT).await, ["kept"]);
+    assert_eq!(next.content(kept).await, b"synced");
+    next.fs.close().await.unwrap();
+    volume.check().await;
 }

@@ -100,6 +100,10 @@ pub trait Locks: Send + Sync {
     /// The number of calls that this clerk has made, excluding renewals.
     fn messages(&self) -> u64;
 
+    /// Stops renewing the lease and releases no further lock, so that the session expires and
+    /// another client recovers it. A holder calls this when it cannot flush.
+    fn abandon(&self) {}
+
     /// Releases all locks through [`Holder::revoke`] and closes the session.
     async fn close(&self) -> Result<(), Error>;
 }

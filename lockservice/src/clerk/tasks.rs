@@ -177,6 +177,9 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
         shared.run(effects);
     }
     attached.holder.revoke(span, keep).await;
+    if shared.abandoned.load(Ordering::Acquire) {
+        return;
+    }
     shared.world.fault_point("clerk: a flushed lock goes").await;
     let effects = shared.state.lock().machine.revoked(id);
     shared.run(effects);

@@ -117,6 +117,7 @@ impl Volume {
             reserve,
             rejects_data: false.into(),
             full: false.into(),
+            broken: false.into(),
         })
     }
 
@@ -238,6 +239,8 @@ pub(crate) struct FaultyDisk {
     /// While set, the disk acts like full servers: only durable writes, which use the reserve,
     /// succeed.
     pub full: AtomicBool,
+    /// While set, all writes fail with an error that is not retried.
+    pub broken: AtomicBool,
 }
 
 #[async_trait]
@@ -250,6 +253,9 @@ impl VirtualDisk for FaultyDisk {
     }
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), DiskError> {
         self.writes.acquire().await.unwrap().forget();
+        if self.broken.load(Ordering::SeqCst) {
+            return Err(DiskError::Invalid("injected"));
+        }
         if self.rejects_data.load(Ordering::SeqCst) && (32..64).contains(&(at.0 >> 57)) {
             return Err(DiskError::NoSpace);
         }
