@@ -65,7 +65,7 @@ fn synced_data_survives_a_kill() {
     assert_intact(&cluster.path("mnt/b/file"));
 
     assert_rejected(&["sync", &cluster.text("mnt3")], 1, "died");
-    assert_rejected(&["sync", &cluster.text("data")], 2, "not inside a mount");
+    assert_rejected(&["sync", &cluster.text("data")], 2, "not inside a Plumeria mount");
     assert_rejected(&["sync", &cluster.text("mnt/missing")], 2, "missing");
 }
 
