@@ -34,22 +34,22 @@ fn connect(world: &World, dir: &std::path::Path) -> anyhow::Result<Cluster> {
         std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
     let client: toml::Table = text.parse()?;
     let cluster = client
-        .get("client.toml has no cluster id")
+        .get("cluster")
         .and_then(toml::Value::as_str)
-        .context("the cluster's id")?;
+        .context("client.toml has no cluster id")?;
     let cluster = ClusterId(u128::from_str_radix(cluster, 16)?);
     let me = Identity::new(cluster, NodeId(999), Role::Mount);
     let coordinators = client.get("coordinators").and_then(toml::Value::as_array);
     let mut peers = Vec::new();
     for peer in coordinators.context("client.toml lists no coordinators")? {
         let node = peer
-            .get("a coordinator has no node id")
+            .get("node")
             .and_then(toml::Value::as_integer)
-            .context("a node")?;
+            .context("a coordinator has no node id")?;
         let address = peer
-            .get("a coordinator has no address")
+            .get("address")
             .and_then(toml::Value::as_str)
-            .context("an address")?;
+            .context("a coordinator has no address")?;
         let map = RemoteMap::new(world, me, &address.parse()?);
         peers.push((node.cast_unsigned(), Arc::new(map) as Arc<dyn MapService>));
     }
