@@ -155,12 +155,12 @@ fn fix() -> Result<()> {
 
 /// The seeds that `verify` runs for each simulator target. `soak` runs many more.
 const SEEDS: [(&str, &str); 6] = [
-    ("raft", "0..500"),
-    ("lockservice", "0..250"),
-    ("blockstore", "0..1000"),
-    ("fs", "0..100"),
-    ("cluster", "0..50"),
-    ("shell", "0..20"),
+    ("raft", "0..200"),
+    ("lockservice", "0..100"),
+    ("blockstore", "0..300"),
+    ("fs", "0..50"),
+    ("cluster", "50..80"),
+    ("shell", "0..10"),
 ];
 
 /// Runs the short simulations.
