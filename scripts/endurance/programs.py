@@ -2,6 +2,7 @@
 
 import json
 import random
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -100,13 +101,20 @@ def fio(local: Path, remote: Path, size: int, latency: Latency, rng: random.Rand
         *("fio", "--name=endurance", f"--size={size}", "--rw=randwrite"),
         *("--bs=32k", "--ioengine=psync", "--fsync=512", f"--randseed={rng.getrandbits(31)}"),
         *("--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0", "--output-format=json"),
+        "--clocksource=clock_gettime",
     )
     for mount, mode in ((local, "--do_verify=1"), (remote, "--verify_only=1")):
+        started = time.monotonic()
         output = run(*job, f"--filename={mount}/fio.data", mode)
+        elapsed = time.monotonic() - started
         result = json.loads(output[output.index("{") :])["jobs"][0]
         expect_equal("bytes that fio verified", result["read"]["io_bytes"], size)
         for call in ("read", "write", "sync"):
-            latency.record(f"{call} of fio", result[call]["lat_ns"]["max"] / 1e9)
+            slowest = result[call]["lat_ns"]["max"] / 1e9
+            # fio 3.33 sometimes reports the machine's uptime as the latency of a sync. The sampling
+            # of threads still finds a long wait in such a run.
+            if slowest <= elapsed:
+                latency.record(f"{call} of fio", slowest)
 
 
 def word_count(local: Path, remote: Path, source: SourceTree, program: Path) -> None:

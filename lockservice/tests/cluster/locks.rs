@@ -116,14 +116,15 @@ async fn locks_work_over_a_socket() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// One thread polls all acquires before the sender runs, so the count does not depend on speed.
+#[tokio::test]
 async fn concurrent_acquires_share_batches() {
     let cluster = Cluster::start(3, Duration::from_secs(30)).await;
     let (a, _) = cluster.join(cluster.router(), "a").await;
     let sent = a.messages();
     let began = Instant::now();
     let all = (0..2000).map(|index| get(&a, index));
-    let pins = futures_util::future::join_all(all).await;
+    let pins = tokio::task::unconstrained(futures_util::future::join_all(all)).await;
     let messages = a.messages() - sent;
     eprintln!("2000 acquires at once: {:?} in {messages} messages", began.elapsed());
     assert_eq!(pins.len(), 2000);
