@@ -7,7 +7,10 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::identity::Identity;
+use crate::{
+    auth::{Denied, Principal},
+    identity::Identity,
+};
 
 mod client;
 mod connection;
@@ -24,6 +27,20 @@ pub trait Service: Send + Sync {
     /// Handles a request from `peer`. Failures are encoded in the reply. The first poll runs on the
     /// connection's reader task, so blocking or long-running work must move to a thread.
     async fn call(&self, peer: Identity, request: Message) -> Message;
+
+    /// Handles a request that arrived over TLS, in place of [`Service::call`]. `principal` has a
+    /// certificate and covers `peer`. The default denies every request.
+    ///
+    /// # Errors
+    /// [`Denied`], which the client gets as [`crate::Error::Refused`].
+    async fn call_as(
+        &self,
+        _peer: Identity,
+        principal: &Principal,
+        _request: Message,
+    ) -> Result<Message, Denied> {
+        Err(Denied(format!("{principal} may not use this service: no role allows that")))
+    }
 
     /// Returns an upper bound on the reply's size, or 0 if unknown. The server reserves that many
     /// credits before it starts the request, so that unread replies cannot pile up.

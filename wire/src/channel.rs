@@ -10,12 +10,13 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::Endpoint,
 };
-use world::{Address, Stream, Time, World};
+use world::{Address, Time, World};
 
 use crate::{
     error::{ConnectError, Error},
-    identity::Identity,
+    identity::{Identity, Role},
     routes::PEER_HEADER,
+    tls,
 };
 
 /// The maximum gRPC message size in either direction. Set it on every generated client and server
@@ -53,19 +54,23 @@ impl Interceptor for IdentityInterceptor {
     }
 }
 
-/// Creates a channel to `address`. It connects at the first call and reconnects as needed.
-/// Keepalive pings detect a dead peer within twenty seconds.
+/// Creates a channel to the coordinator at `address`. It connects at the first call and reconnects
+/// as needed. Keepalive pings detect a dead peer within twenty seconds.
 #[must_use]
 pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
-    let (net, target) = (world.net.clone(), address.clone());
+    channel_to(world, me, address, Role::Coordinator)
+}
+
+/// Like [`channel()`], for a server of any role. With TLS, the server's certificate must have
+/// `role`.
+#[must_use]
+pub fn channel_to(world: &World, me: Identity, address: &Address, role: Role) -> Channel {
+    let (world, target) = (world.clone(), address.clone());
     let connector = tower::service_fn(move |_: http::Uri| {
-        let (net, target) = (net.clone(), target.clone());
+        let (world, target) = (world.clone(), target.clone());
         async move {
-            let stream: Result<Box<dyn Stream>, _> = net.connect(&target).await;
-            stream.map(TokioIo::new).map_err(|error| ConnectError {
-                address: target.to_string(),
-                reason: error.to_string(),
-            })
+            let connected = tls::connect(&world, &target, me.cluster, role).await;
+            connected.map(|(stream, _)| TokioIo::new(stream)).map_err(ConnectError)
         }
     });
     // The URI only supplies the `:authority` header; the connector has the real address.

@@ -2,7 +2,10 @@
 
 use std::error::Error as _;
 
-use tonic::{Code, Status};
+use tonic::{
+    Code, Status,
+    metadata::{MetadataMap, MetadataValue},
+};
 use world::{Address, Elapsed};
 
 /// Whether the server may have executed a failed call.
@@ -33,7 +36,8 @@ pub enum Error {
         /// The cause, if known.
         reason: String,
     },
-    /// The peer rejected this process's cluster id or protocol versions.
+    /// The peer rejected this process's cluster id, protocol versions or certificate, or denied
+    /// the call. A retry would fail in the same way.
     #[error("{address} refuses this process: {reason}")]
     Refused {
         /// The peer's address, or its role and node number.
@@ -71,7 +75,7 @@ pub enum Error {
     /// The address can be reached from other machines.
     #[error(
         "{address} can be reached from other machines and the connections are not encrypted: use \
-         a loopback address or a Unix socket, or allow it with the word `insecure`"
+         TLS, a loopback address or a Unix socket, or pass `--exposure insecure`"
     )]
     Exposed {
         /// The address.
@@ -102,6 +106,12 @@ impl Error {
         }
     }
 
+    /// Returns whether the caller's certificate is valid but lacks the grant for the call.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason.starts_with(DENIED_PREFIX))
+    }
+
     pub(crate) fn unreachable(address: &Address, reason: &(impl ToString + ?Sized)) -> Self {
         Self::Unreachable { address: address.to_string(), reason: reason.to_string() }
     }
@@ -118,22 +128,30 @@ impl From<Elapsed> for Error {
 }
 
 /// The metadata key that marks a status as a refusal of the caller's identity.
-pub(crate) const REFUSED_KEY: &str = "plumeria-refused";
+const REFUSED_KEY: &str = "plumeria-refused";
+/// The start of the reason for a call that lacks a grant.
+pub(crate) const DENIED_PREFIX: &str = "permission denied: ";
+
+/// Returns a status that clients convert to [`Error::Refused`].
+pub(crate) fn refusal_status(code: Code, server: &str, reason: String) -> Status {
+    let mut metadata = MetadataMap::new();
+    if let Ok(server) = MetadataValue::try_from(server) {
+        metadata.insert(REFUSED_KEY, server);
+    }
+    Status::with_metadata(code, reason, metadata)
+}
 
 /// A connection failure of [`crate::channel()`], recovered from the source chain of a status.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot reach {address}: {reason}")]
-pub(crate) struct ConnectError {
-    pub(crate) address: String,
-    pub(crate) reason: String,
-}
+#[error("{0}")]
+pub(crate) struct ConnectError(pub(crate) Error);
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         let mut source = status.source();
         while let Some(error) = source {
-            if let Some(ConnectError { address, reason }) = error.downcast_ref() {
-                return Self::Unreachable { address: address.clone(), reason: reason.clone() };
+            if let Some(ConnectError(error)) = error.downcast_ref() {
+                return error.clone();
             }
             source = error.source();
         }

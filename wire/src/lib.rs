@@ -6,26 +6,32 @@
 //!
 //! On both, a peer first presents its [`Identity`], and a cluster or version mismatch is refused
 //! with an explanation. Every call has a deadline, and every [`Error`] says whether the call may
-//! have been executed. [`check_exposure`] restricts where a listener may be bound.
+//! have been executed.
+//!
+//! [`tls`] secures the TCP connections of both with certificates from [`pki`], and [`auth`] says
+//! what their holders may do. [`check_exposure`] restricts where a plain listener may be bound.
 //!
 //! This crate treats the contents of messages as opaque.
 
 mod accept;
+pub mod auth;
 pub mod bulk;
 mod channel;
 mod compat;
 mod error;
 mod identity;
+pub mod pki;
 mod routes;
 mod server;
 mod shutdown;
+pub mod tls;
 mod version;
 
 pub use accept::{Acceptor, Handshake};
-pub use channel::{Channel, MESSAGE_LIMIT, channel, unary};
+pub use channel::{Channel, MESSAGE_LIMIT, channel, channel_to, unary};
 pub use error::{Error, Happened};
 pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role};
-pub use routes::{ServiceError, peer};
+pub use routes::{ServiceError, peer, principal};
 pub use server::{Server, ServerHandle, check_exposure, listen};
 pub use version::{VERSIONS, Version, Versions};
 

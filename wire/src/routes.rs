@@ -1,5 +1,5 @@
-//! Routes gRPC calls on one listener: checks the caller's identity, then dispatches by service
-//! name.
+//! Routes gRPC calls on one listener: checks the caller's identity and rights, then dispatches by
+//! service name.
 
 use std::{
     collections::BTreeMap,
@@ -10,15 +10,15 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use tonic::{
-    Status,
-    body::Body,
-    metadata::{MetadataMap, MetadataValue},
-    server::NamedService,
-};
+use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
-use crate::{accept::Handshake, error::REFUSED_KEY, identity::Identity};
+use crate::{
+    auth::{Principal, Rules},
+    error::refusal_status,
+    identity::Identity,
+    shutdown::ConnectionInfo,
+};
 
 /// The header that carries the caller's identity.
 pub(crate) const PEER_HEADER: &str = "plumeria-peer";
@@ -35,11 +35,19 @@ pub fn peer<T>(request: &tonic::Request<T>) -> Option<Identity> {
     request.extensions().get::<Identity>().copied()
 }
 
+/// Returns the holder of the caller's certificate, or [`Principal::anonymous`] for a TLS caller
+/// without one. `None` means a Unix socket, plain TCP or a direct call, which have all rights.
+#[must_use]
+pub fn principal<T>(request: &tonic::Request<T>) -> Option<Arc<Principal>> {
+    request.extensions().get::<Arc<Principal>>().cloned()
+}
+
 /// The services of one listener.
 #[derive(Clone)]
 pub(crate) struct Routes {
     me: Identity,
     services: Arc<BTreeMap<&'static str, Route>>,
+    rules: Arc<Rules>,
 }
 
 /// Collects the services of [`Routes`].
@@ -64,28 +72,49 @@ impl RoutesBuilder {
         assert!(before.is_none(), "service {} was added twice", S::NAME);
     }
 
-    pub(crate) fn build(self, me: Identity) -> Routes {
-        Routes { me, services: Arc::new(self.0) }
+    pub(crate) fn build(self, me: Identity, rules: Rules) -> Routes {
+        Routes { me, services: Arc::new(self.0), rules: Arc::new(rules) }
     }
 }
 
 impl Routes {
-    /// Returns the caller's identity if it is compatible.
-    fn check(&self, request: &Request<Body>) -> Result<Identity, Status> {
+    /// Checks the caller's identity and rights, and attaches both to `request`.
+    fn admit(&self, request: &mut Request<Body>) -> Result<(), Status> {
+        let refuse = |reason: String| {
+            let server = format!("{} {}", self.me.role, self.me.node);
+            refusal_status(Code::FailedPrecondition, &server, reason)
+        };
         let header = request.headers().get(PEER_HEADER).and_then(|value| value.to_str().ok());
         let peer = match header {
             Some(text) => self.me.read_header(text),
             None => Err(format!("a call to {} needs the identity header {PEER_HEADER}", self.me)),
         };
-        peer.map_err(|reason| {
-            let mut metadata = MetadataMap::new();
-            if let Ok(name) = MetadataValue::try_from(format!("{} {}", self.me.role, self.me.node))
-            {
-                metadata.insert(REFUSED_KEY, name);
+        let peer = peer.map_err(refuse)?;
+        let Some(Some(connection)) = request.extensions().get::<Option<ConnectionInfo>>() else {
+            return Err(Status::internal("the request belongs to no connection"));
+        };
+        let principal = connection.caller.admit(peer).map_err(refuse)?;
+        // The first call with a valid identity is the handshake of a gRPC connection. A connection
+        // without a certificate stays pending, so that it times out and cannot evict a client.
+        if principal.as_ref().is_none_or(|principal| !principal.is_anonymous()) {
+            connection.handshake.complete();
+        }
+        if let Some(principal) = principal {
+            let (service, method) = service_and_method(request);
+            if self.services.contains_key(service) {
+                self.rules.check(&principal, service, method)?;
             }
-            Status::with_metadata(tonic::Code::FailedPrecondition, reason, metadata)
-        })
+            request.extensions_mut().insert(principal);
+        }
+        request.extensions_mut().insert(peer);
+        Ok(())
     }
+}
+
+fn service_and_method(request: &Request<Body>) -> (&str, &str) {
+    let path = request.uri().path();
+    let path = path.strip_prefix('/').unwrap_or(path);
+    path.split_once('/').unwrap_or((path, ""))
 }
 
 impl Service<Request<Body>> for Routes {
@@ -98,15 +127,10 @@ impl Service<Request<Body>> for Routes {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match self.check(&request) {
-            Ok(peer) => request.extensions_mut().insert(peer),
-            Err(status) => return error_response(&status),
-        };
-        // The first call with a valid identity is the handshake of a gRPC connection.
-        if let Some(Some(handshake)) = request.extensions().get::<Option<Handshake>>() {
-            handshake.complete();
+        if let Err(status) = self.admit(&mut request) {
+            return error_response(&status);
         }
-        let name = request.uri().path().split('/').nth(1).unwrap_or_default();
+        let (name, _) = service_and_method(&request);
         match self.services.get(name) {
             Some(service) => Box::pin(service.clone().oneshot(request)),
             None => {

@@ -2,21 +2,26 @@
 
 use std::{io, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use http::{Request, Response};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{body::Body, server::NamedService};
 use tower::Service;
 use world::{Address, Listener, Time, World};
 
 use crate::{
     accept::Acceptor,
+    auth::Rules,
     error::Error,
     identity::Identity,
     routes::{Routes, RoutesBuilder, ServiceError},
-    shutdown::{AbortableStream, Shutdown},
+    shutdown::{AbortableStream, ConnectionInfo, Shutdown},
+    tls::{self, Caller},
 };
 
-/// Rejects addresses that other machines can reach, unless `insecure` is set.
+/// Rejects addresses that other machines can reach, unless `insecure` is set. A server needs no
+/// such check if [`tls::is_required`].
 ///
 /// # Errors
 /// [`Error::Exposed`] names the address and the remedy.
@@ -49,13 +54,14 @@ pub struct Server {
     world: World,
     me: Identity,
     routes: RoutesBuilder,
+    rules: Rules,
 }
 
 impl Server {
     /// Creates a server with no services.
     #[must_use]
     pub fn new(world: &World, me: Identity) -> Self {
-        Self { world: world.clone(), me, routes: RoutesBuilder::new() }
+        Self { world: world.clone(), me, routes: RoutesBuilder::new(), rules: Rules::new() }
     }
 
     /// Adds a generated server (`wire::limits!(LocksServer::new(...))`).
@@ -77,6 +83,12 @@ impl Server {
         self
     }
 
+    /// Adds rules for TLS callers, who are denied every method that has none.
+    #[must_use]
+    pub fn rules(self, rules: Rules) -> Self {
+        Self { rules: self.rules.merge(rules), ..self }
+    }
+
     /// Listens on `address` and serves.
     ///
     /// # Errors
@@ -89,7 +101,7 @@ impl Server {
     /// Serves on an already bound listener.
     pub fn serve_on(self, listener: Box<dyn Listener>) -> ServerHandle {
         let (handle, stopping, done) = ServerHandle::new(&self.world, listener.address());
-        let routes = self.routes.build(self.me);
+        let routes = self.routes.build(self.me, self.rules);
         let world = self.world.clone();
         self.world.spawn("grpc server", async move {
             accept_all(world, routes, listener, stopping).await;
@@ -99,6 +111,37 @@ impl Server {
     }
 }
 
+/// Returns the listener's connections. Each TLS handshake runs in its own task.
+fn incoming(
+    world: World,
+    listener: Box<dyn Listener>,
+    stopping: watch::Receiver<Shutdown>,
+) -> impl futures_util::Stream<Item = io::Result<AbortableStream>> {
+    let address = listener.address();
+    let accepted = stream::unfold(Acceptor::new(&world, listener), |acceptor| async {
+        Some((acceptor.accept().await, acceptor))
+    });
+    let (sender, secured) = mpsc::channel(16);
+    let plain = accepted.filter_map(move |(stream, handshake)| {
+        let stopping = stopping.clone();
+        let finish = move |stream, caller| {
+            AbortableStream::new(stream, stopping).with_info(ConnectionInfo { handshake, caller })
+        };
+        let Some(credentials) = tls::server_credentials(&world, &address) else {
+            return std::future::ready(Some(finish(stream, Caller::Trusted)));
+        };
+        let (context, sender) = (world.clone(), sender.clone());
+        world.spawn("tls handshake", async move {
+            if let Some((stream, caller)) = tls::accept(&context, &credentials, stream).await {
+                // Sending fails only if the server has stopped.
+                let _ = sender.send(finish(stream, caller)).await;
+            }
+        });
+        std::future::ready(None)
+    });
+    stream::select(plain, ReceiverStream::new(secured)).map(Ok)
+}
+
 async fn accept_all(
     world: World,
     routes: Routes,
@@ -106,15 +149,7 @@ async fn accept_all(
     stopping: watch::Receiver<Shutdown>,
 ) {
     let address = listener.address();
-    let streams = stopping.clone();
-    let incoming = futures_util::stream::unfold(Acceptor::new(&world, listener), move |acceptor| {
-        let streams = streams.clone();
-        async move {
-            let (stream, handshake) = acceptor.accept().await;
-            let stream = AbortableStream::new(stream, streams).with_handshake(handshake);
-            Some((Ok::<_, io::Error>(stream), acceptor))
-        }
-    });
+    let incoming = incoming(world, listener, stopping.clone());
     let mut signal = stopping;
     let stopped = async move {
         // An error means that the handle was dropped, which also stops the server.

@@ -14,7 +14,7 @@ use tokio::{
 use tonic::transport::server::Connected;
 use world::Stream;
 
-use crate::accept::Handshake;
+use crate::{accept::Handshake, tls::Caller};
 
 /// The shutdown state of a server or connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,12 +26,19 @@ pub(crate) enum Shutdown {
     Now,
 }
 
+/// What tonic attaches to every request of an accepted connection.
+#[derive(Clone)]
+pub(crate) struct ConnectionInfo {
+    pub(crate) handshake: Handshake,
+    pub(crate) caller: Caller,
+}
+
 /// A stream whose reads and writes fail once the shutdown state is [`Shutdown::Now`].
 pub(crate) struct AbortableStream {
     stream: Box<dyn Stream>,
     abort_signal: BoxFuture<'static, ()>,
     aborted: bool,
-    handshake: Option<Handshake>,
+    info: Option<ConnectionInfo>,
 }
 
 impl AbortableStream {
@@ -40,12 +47,12 @@ impl AbortableStream {
             // An error means that the handle was dropped, which also aborts the connection.
             let _ = stopping.wait_for(|stop| *stop == Shutdown::Now).await;
         };
-        Self { stream, abort_signal: abort_signal.boxed(), aborted: false, handshake: None }
+        Self { stream, abort_signal: abort_signal.boxed(), aborted: false, info: None }
     }
 
-    /// Makes tonic attach `handshake` to every request that arrives on this stream.
-    pub(crate) fn with_handshake(self, handshake: Handshake) -> Self {
-        Self { handshake: Some(handshake), ..self }
+    /// Makes tonic attach `info` to every request that arrives on this stream.
+    pub(crate) fn with_info(self, info: ConnectionInfo) -> Self {
+        Self { info: Some(info), ..self }
     }
 
     fn aborted_error() -> io::Error {
@@ -62,9 +69,9 @@ impl AbortableStream {
 }
 
 impl Connected for AbortableStream {
-    type ConnectInfo = Option<Handshake>;
+    type ConnectInfo = Option<ConnectionInfo>;
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.handshake.clone()
+        self.info.clone()
     }
 }
 

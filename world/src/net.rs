@@ -86,4 +86,9 @@ pub trait Net: Send + Sync {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>>;
     /// Connects to `address`. TCP streams have Nagle's algorithm disabled.
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>>;
+    /// Returns the settings that a higher layer attached to this network, such as its TLS
+    /// credentials. A network that wraps another one must forward this call.
+    fn extension(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
 }

@@ -33,7 +33,8 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(world: &World, identity: wire::Identity, address: &Address) -> Self {
-        let stub = wire::limits!(WorkersClient::new(wire::channel(world, identity, address)));
+        let channel = wire::channel_to(world, identity, address, wire::Role::Worker);
+        let stub = wire::limits!(WorkersClient::new(channel));
         Self { world: world.clone(), place: address.to_string(), stub }
     }
 

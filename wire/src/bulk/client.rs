@@ -20,9 +20,11 @@ use super::{
     serve::{PERMIT_BYTES, permits_for},
 };
 use crate::{
+    auth::Principal,
     error::{Error, Happened},
-    identity::Identity,
+    identity::{Identity, Role},
     shutdown::{AbortableStream, Shutdown},
+    tls,
     version::Version,
 };
 
@@ -194,7 +196,8 @@ impl Client {
 impl Shared {
     async fn handshake(&self) -> Result<Arc<Connection>, Error> {
         let failed = |error: std::io::Error| Error::unreachable(&self.address, &error);
-        let stream = self.world.net.connect(&self.address).await.map_err(failed)?;
+        let (stream, server) =
+            tls::connect(&self.world, &self.address, self.me.cluster, Role::Block).await?;
         let (shutdown, shutdown_signal) = watch::channel(Shutdown::No);
         let (reading, writing) = tokio::io::split(AbortableStream::new(stream, shutdown_signal));
         let writer = Writer::start(&self.world, writing);
@@ -208,7 +211,7 @@ impl Shared {
         let reply = reader.handshake_frame().await;
         let negotiated = reply
             .map_err(failed)
-            .and_then(|(header, message)| self.read_welcome(&header, &message));
+            .and_then(|(header, message)| self.read_welcome(&header, &message, server.as_deref()));
         let window = match negotiated {
             Ok((version, window)) => {
                 writer.set_version(version);
@@ -237,8 +240,14 @@ impl Shared {
         Ok(connection)
     }
 
-    /// Returns the negotiated version and the server's window in bytes.
-    fn read_welcome(&self, header: &Header, message: &Message) -> Result<(Version, u32), Error> {
+    /// Returns the negotiated version and the server's window in bytes. `server` is the holder of
+    /// the server's certificate.
+    fn read_welcome(
+        &self,
+        header: &Header,
+        message: &Message,
+        server: Option<&Principal>,
+    ) -> Result<(Version, u32), Error> {
         let refused = |reason| Error::Refused { address: self.address.to_string(), reason };
         match header.frame {
             FrameType::Welcome => {
@@ -246,6 +255,13 @@ impl Shared {
                 let version =
                     self.me.negotiate_version(hello.identity.versions).map_err(refused)?;
                 self.me.check_cluster(hello.identity).map_err(refused)?;
+                if let Some(server) = server.filter(|server| !server.covers(hello.identity)) {
+                    let reason = format!(
+                        "the server claims to be {}, but its certificate is that of {server}",
+                        hello.identity
+                    );
+                    return Err(Error::unreachable(&self.address, &reason));
+                }
                 Ok((version, hello.window))
             }
             FrameType::Refuse => Err(refused(String::from_utf8_lossy(&message.head).into_owned())),
@@ -295,6 +311,10 @@ impl Connection {
         let result = match header.frame {
             FrameType::Reply => Ok(message),
             FrameType::Expired => Err(Error::Deadline { happened: Happened::No }),
+            FrameType::Refuse => Err(Error::Refused {
+                address: self.address.to_string(),
+                reason: String::from_utf8_lossy(&message.head).into_owned(),
+            }),
             FrameType::Pong => return Ok(true),
             _ => return Err(std::io::Error::other("unexpected frame type from the server")),
         };

@@ -45,7 +45,7 @@ pub(crate) enum FrameType {
     Hello = 1,
     /// The server accepts, with its identity and window.
     Welcome = 2,
-    /// The server refuses, with the reason as text.
+    /// The server refuses the connection or, over TLS, one request. The head is the reason as text.
     Refuse = 3,
     Request = 4,
     Reply = 5,

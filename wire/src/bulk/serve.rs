@@ -14,9 +14,11 @@ use super::{
 };
 use crate::{
     accept::{Acceptor, Handshake},
+    auth::{Denied, Principal},
     identity::{Identity, Role},
     server::ServerHandle,
     shutdown::{AbortableStream, Shutdown},
+    tls::{self, Caller, Credentials},
 };
 
 /// The limit on request bytes in flight per connection.
@@ -59,6 +61,7 @@ pub fn serve(
     world.spawn("bulk server", async move {
         let (alive, mut all_gone) = mpsc::channel::<()>(1);
         let mut signal = stopping.clone();
+        let address = listener.address();
         let acceptor = Acceptor::new(&context, listener);
         loop {
             let connected = pin!(acceptor.accept());
@@ -74,9 +77,9 @@ pub fn serve(
                 clients: clients.clone(),
                 stopping: stopping.clone(),
             };
-            let alive = alive.clone();
+            let (alive, credentials) = (alive.clone(), tls::server_credentials(&context, &address));
             context.spawn("bulk connection", async move {
-                connection.run(stream, &handshake).await;
+                connection.run(stream, credentials, &handshake).await;
                 drop(alive);
             });
         }
@@ -94,6 +97,14 @@ struct Connection {
     /// The request and reply credits that all clients share.
     clients: [Arc<Semaphore>; 2],
     stopping: watch::Receiver<Shutdown>,
+}
+
+/// The client of an established connection.
+#[derive(Clone)]
+struct Peer {
+    identity: Identity,
+    /// The holder of the client's certificate; `None` without TLS.
+    principal: Option<Arc<Principal>>,
 }
 
 /// Creates a semaphore with permits for this many bytes.
@@ -151,13 +162,34 @@ async fn acquire(
 }
 
 impl Connection {
-    async fn run(self, stream: Box<dyn Stream>, handshake: &Handshake) {
+    /// Runs the TLS handshake if the listener has credentials, unless the server stops first.
+    async fn secure(
+        &self,
+        stream: Box<dyn Stream>,
+        credentials: Option<Credentials>,
+    ) -> Option<(Box<dyn Stream>, Caller)> {
+        let Some(credentials) = credentials else { return Some((stream, Caller::Trusted)) };
+        let mut stopping = self.stopping.clone();
+        let stopped = pin!(stopping.wait_for(|stop| *stop != Shutdown::No));
+        match select(pin!(tls::accept(&self.world, &credentials, stream)), stopped).await {
+            Either::Left((accepted, _)) => accepted,
+            Either::Right(_) => None,
+        }
+    }
+
+    async fn run(
+        self,
+        stream: Box<dyn Stream>,
+        credentials: Option<Credentials>,
+        handshake: &Handshake,
+    ) {
+        let Some((stream, caller)) = self.secure(stream, credentials).await else { return };
         let stream = AbortableStream::new(stream, self.stopping.clone());
         let (reading, writing) = tokio::io::split(stream);
         let writer = Writer::start(&self.world, writing);
         let mut reader = Reader::new(reading);
         let deadline = self.world.clock.now() + Duration::from_secs(5);
-        match self.world.until(deadline, self.accept_hello(&mut reader, &writer)).await {
+        match self.world.until(deadline, self.accept_hello(&caller, &mut reader, &writer)).await {
             Ok(Ok(peer)) => {
                 handshake.complete();
                 self.serve_requests(peer, reader, &writer).await;
@@ -172,14 +204,24 @@ impl Connection {
         writer.close();
     }
 
-    async fn accept_hello(&self, reader: &mut Reader, writer: &Writer) -> Result<Identity, String> {
+    async fn accept_hello(
+        &self,
+        caller: &Caller,
+        reader: &mut Reader,
+        writer: &Writer,
+    ) -> Result<Peer, String> {
         let (header, message) =
             reader.handshake_frame().await.map_err(|error| error.to_string())?;
         let checked = if header.frame == FrameType::Hello {
             Hello::decode(&message.head).map_err(|error| error.to_string()).and_then(|hello| {
                 let version = self.me.negotiate_version(hello.identity.versions)?;
                 self.me.check_cluster(hello.identity)?;
-                Ok((hello.identity, version))
+                let principal = caller.admit(hello.identity)?;
+                if principal.as_ref().is_some_and(|principal| principal.is_anonymous()) {
+                    let reason = "bulk connections need a certificate: join the cluster first";
+                    return Err(Denied(reason.to_owned()).to_string());
+                }
+                Ok((Peer { identity: hello.identity, principal }, version))
             })
         } else {
             Err("a bulk connection must begin with a hello".to_owned())
@@ -206,8 +248,8 @@ impl Connection {
 
     /// Serves requests until the peer disconnects or the server stops, then waits for those in
     /// flight.
-    async fn serve_requests(&self, peer: Identity, mut reader: Reader, writer: &Arc<Writer>) {
-        let credits = Credits::new(peer, &self.clients);
+    async fn serve_requests(&self, peer: Peer, mut reader: Reader, writer: &Arc<Writer>) {
+        let credits = Credits::new(peer.identity, &self.clients);
         let mut stopping = self.stopping.clone();
         let stopped = pin!(stopping.wait_for(|stop| *stop != Shutdown::No));
         let stalled = pin!(until_stalled(&self.world, writer));
@@ -221,7 +263,7 @@ impl Connection {
                 Either::Left((Ok(None), _)) => break,
                 Either::Left((Err(error), _)) => {
                     tracing::debug!(
-                        %peer,
+                        peer = %peer.identity,
                         %error,
                         "cannot read a bulk request; closing the connection"
                     );
@@ -231,13 +273,13 @@ impl Connection {
                 // The peer would otherwise hold shared permits indefinitely.
                 Either::Right((Either::Right(_), _)) => {
                     tracing::warn!(
-                        %peer,
+                        peer = %peer.identity,
                         "peer is not reading replies; closing the bulk connection"
                     );
                     return;
                 }
             };
-            self.handle_request(peer, request, writer, &credits).await;
+            self.handle_request(peer.clone(), request, writer, &credits).await;
         }
         // All permits return once the last reply is written or dropped with the connection.
         let mut aborted = self.stopping.clone();
@@ -303,7 +345,7 @@ impl Connection {
 
     async fn handle_request(
         &self,
-        peer: Identity,
+        Peer { identity, principal }: Peer,
         request: Request,
         writer: &Arc<Writer>,
         credits: &Credits,
@@ -314,16 +356,25 @@ impl Connection {
             return;
         }
         let service = self.service.clone();
-        let mut call: BoxFuture<'static, Message> =
-            Box::pin(async move { service.call(peer, message).await });
+        let mut call: BoxFuture<'static, (FrameType, Message)> = Box::pin(async move {
+            let result = match principal {
+                Some(principal) => service.call_as(identity, &principal, message).await,
+                None => Ok(service.call(identity, message).await),
+            };
+            match result {
+                Ok(message) => (FrameType::Reply, message),
+                Err(denied) => (FrameType::Refuse, Message::new(0, denied.to_string(), Vec::new())),
+            }
+        });
         // Most calls are ready at the first poll and need no task switch.
         let first = poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await;
         match first {
-            Poll::Ready(message) => reply(writer, FrameType::Reply, id, message, permits),
+            Poll::Ready((frame, message)) => reply(writer, frame, id, message, permits),
             Poll::Pending => {
                 let (writer, calls) = (writer.clone(), credits.calls.clone());
                 self.world.spawn("bulk call", async move {
-                    reply(&writer, FrameType::Reply, id, call.await, permits);
+                    let (frame, message) = call.await;
+                    reply(&writer, frame, id, message, permits);
                     writer.dispatch(MAX_CONCURRENT_CALLS as usize - calls.available_permits());
                 });
             }

@@ -22,11 +22,12 @@ struct Text {
     text: String,
 }
 
-/// Replies with the caller's identity. The request `wait` blocks until released, and `fail` fails.
+/// Replies with the caller's identity. The request `wait` blocks until released, `fail` fails,
+/// and `principal` returns the holder of the caller's certificate.
 #[derive(Clone, Default)]
-struct Echo {
-    begun: Arc<Notify>,
-    release: Arc<Notify>,
+pub(crate) struct Echo {
+    pub(crate) begun: Arc<Notify>,
+    pub(crate) release: Arc<Notify>,
 }
 
 impl NamedService for Echo {
@@ -61,7 +62,9 @@ impl tonic::server::UnaryService<Text> for Say {
         let echo = self.0.clone();
         Box::pin(async move {
             let peer = wire::peer(&request).unwrap();
+            let principal = wire::principal(&request).map_or("plain".into(), |p| p.to_string());
             match request.into_inner().text.as_str() {
+                "principal" => return Ok(tonic::Response::new(Text { text: principal })),
                 "fail" => return Err(Status::failed_precondition("not today")),
                 "wait" => {
                     let released = echo.release.notified();
@@ -121,15 +124,25 @@ impl Fixture {
         text: &str,
         deadline: Time,
     ) -> Result<String, Error> {
-        let mut grpc = tonic::client::Grpc::new(channel.clone());
-        let message = Text { text: text.to_owned() };
-        let reply: Text = wire::unary(&self.world, deadline, message, |request| async move {
-            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await
-        })
-        .await?;
-        Ok(reply.text)
+        call(&self.world, channel, path, text, deadline).await
     }
+}
+
+pub(crate) async fn call(
+    world: &World,
+    channel: &wire::Channel,
+    path: &'static str,
+    text: &str,
+    deadline: Time,
+) -> Result<String, Error> {
+    let mut grpc = tonic::client::Grpc::new(channel.clone());
+    let message = Text { text: text.to_owned() };
+    let reply: Text = wire::unary(world, deadline, message, |request| async move {
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await
+    })
+    .await?;
+    Ok(reply.text)
 }
 
 #[tokio::test]

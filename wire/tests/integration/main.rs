@@ -9,3 +9,4 @@
 mod bulk;
 mod grpc;
 mod idle;
+mod tls;

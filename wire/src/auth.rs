@@ -1,0 +1,12 @@
+//! Authorization: the holder of a certificate, its grants, and the rule of each gRPC method.
+//!
+//! Only TLS connections have a [`Principal`]. Unix sockets, in-process calls and plain TCP have
+//! none, and keep all rights.
+
+mod grant;
+mod principal;
+mod rules;
+
+pub use grant::{Grant, GrantError, GrantKind, JobUser};
+pub use principal::{Denied, Principal};
+pub use rules::{Rule, Rules};

@@ -1,0 +1,116 @@
+//! Private keys, signing requests and fingerprints.
+
+use std::{fmt, str::FromStr};
+
+use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PublicKeyData as _};
+use ring::digest;
+
+use super::Error;
+
+/// The SHA-256 hash of a certificate or public key. Its text form is 64 hexadecimal digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    pub(crate) fn of(der: &[u8]) -> Self {
+        let mut bytes = [0; 32];
+        bytes.copy_from_slice(digest::digest(&digest::SHA256, der).as_ref());
+        Self(bytes)
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = Error;
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
+        let digits = digits.filter(|digits| digits.len() == 64).ok_or_else(|| {
+            Error::new(format!("{text:?} is not a fingerprint: expected 64 hexadecimal digits"))
+        })?;
+        Ok(Self(std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8)))
+    }
+}
+
+/// A private key.
+pub struct NodeKey(pub(super) KeyPair);
+
+impl NodeKey {
+    /// Generates an ECDSA P-256 key from the operating system's randomness.
+    ///
+    /// # Errors
+    /// If the operating system supplies no randomness.
+    pub fn generate() -> Result<Self, Error> {
+        KeyPair::generate().map(Self).map_err(Error::context("cannot generate a key"))
+    }
+
+    /// Parses an unencrypted PKCS #8 key: ECDSA, Ed25519 or RSA.
+    ///
+    /// # Errors
+    /// If the text holds no such key.
+    pub fn from_pem(pem: &str) -> Result<Self, Error> {
+        KeyPair::from_pem(pem).map(Self).map_err(|_| {
+            Error::new(
+                "the private key is not an unencrypted PKCS #8 key (ECDSA P-256 or P-384, \
+                 Ed25519 or RSA); `openssl pkcs8 -topk8 -nocrypt` converts other formats",
+            )
+        })
+    }
+
+    /// Returns the key as PKCS #8 text.
+    #[must_use]
+    pub fn to_pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// Returns the fingerprint of the public key.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.0.subject_public_key_info())
+    }
+
+    /// Returns a signing request for this key, as PEM text.
+    ///
+    /// # Errors
+    /// If signing fails.
+    pub fn signing_request(&self) -> Result<String, Error> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "Plumeria node");
+        params
+            .serialize_request(&self.0)
+            .and_then(|request| request.pem())
+            .map_err(Error::context("cannot create a signing request"))
+    }
+}
+
+/// A public key whose owner asks for a certificate. The names in the request are ignored.
+#[derive(Clone, Debug)]
+pub struct SigningRequest(pub(super) rcgen::PublicKey);
+
+impl SigningRequest {
+    /// Parses a PKCS #10 request and verifies its signature.
+    ///
+    /// # Errors
+    /// If the request is malformed or its signature is wrong.
+    pub fn from_pem(pem: &str) -> Result<Self, Error> {
+        CertificateSigningRequestParams::from_pem(pem)
+            .map(|request| Self(request.public_key))
+            .map_err(Error::context("invalid signing request"))
+    }
+
+    /// Returns the fingerprint of the public key.
+    #[must_use]
+    pub fn key_fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.0.subject_public_key_info())
+    }
+}

@@ -1,0 +1,103 @@
+//! The network decorator that carries a process's TLS settings to the transports.
+
+use std::{
+    any::Any,
+    io,
+    sync::{Arc, OnceLock},
+};
+
+use async_trait::async_trait;
+use world::{Address, Listener, Net, Stream, World};
+
+use super::credentials::{Credentials, Mode};
+use crate::pki::{Error, Fingerprint};
+
+/// How a process authenticates itself and its peers.
+#[derive(Clone)]
+pub(super) enum Security {
+    Node(Credentials),
+    /// No certificate. Servers are verified against the CA with this fingerprint.
+    Bootstrap(Fingerprint),
+}
+
+/// Passes sockets through unchanged. The transports run the handshake themselves, so that it
+/// happens outside the accept loop and under the limits of [`crate::Acceptor`].
+struct SecureNet {
+    inner: Arc<dyn Net>,
+    security: OnceLock<Security>,
+}
+
+#[async_trait]
+impl Net for SecureNet {
+    async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
+        self.inner.listen(address).await
+    }
+
+    async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
+        self.inner.connect(address).await
+    }
+
+    fn extension(&self) -> Option<&dyn Any> {
+        Some(&self.security)
+    }
+}
+
+fn decorate(world: &World, security: OnceLock<Security>) -> World {
+    World { net: Arc::new(SecureNet { inner: world.net.clone(), security }), ..world.clone() }
+}
+
+fn slot(world: &World) -> Option<&OnceLock<Security>> {
+    world.net.extension()?.downcast_ref()
+}
+
+/// Returns the settings for connections to or at `address`. A Unix socket has none.
+pub(super) fn security(world: &World, address: &Address) -> Option<Security> {
+    if matches!(address, Address::Unix(_)) {
+        return None;
+    }
+    slot(world)?.get().cloned()
+}
+
+/// Returns a world whose gRPC and bulk connections use `credentials`.
+#[must_use]
+pub fn secure(world: &World, credentials: Credentials) -> World {
+    decorate(world, Security::Node(credentials).into())
+}
+
+/// Returns a client's world that has no certificate and trusts only the CA with this fingerprint.
+/// Such a client can call only the methods whose rule is [`Rule::Open`](crate::auth::Rule::Open).
+#[must_use]
+pub fn bootstrap(world: &World, ca: Fingerprint) -> World {
+    decorate(world, Security::Bootstrap(ca).into())
+}
+
+/// Returns a world that is plain until [`install`] secures it and all its clones.
+#[must_use]
+pub fn deferred(world: &World) -> World {
+    decorate(world, OnceLock::new())
+}
+
+/// Secures a world from [`deferred`]. Connections that are already open stay plain.
+///
+/// # Errors
+/// If the world is not from [`deferred`] or is already secured.
+pub fn install(world: &World, credentials: Credentials) -> Result<(), Error> {
+    slot(world)
+        .and_then(|slot| slot.set(Security::Node(credentials)).ok())
+        .ok_or_else(|| Error::new("the network does not accept new TLS credentials"))
+}
+
+/// Returns the credentials of a secured world.
+#[must_use]
+pub fn credentials(world: &World) -> Option<Credentials> {
+    match slot(world)?.get()? {
+        Security::Node(credentials) => Some(credentials.clone()),
+        Security::Bootstrap(_) => None,
+    }
+}
+
+/// Returns whether the world's servers refuse plain TCP. Such servers may listen on any address.
+#[must_use]
+pub fn is_required(world: &World) -> bool {
+    credentials(world).is_some_and(|credentials| credentials.mode() == Mode::Require)
+}
