@@ -9,6 +9,10 @@ use world::Address;
 
 use crate::failure::{Failure, Kind, OrFail as _, Outcome};
 
+mod tls;
+
+pub(crate) use tls::Tls;
+
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -45,6 +49,9 @@ pub(crate) struct Client {
     /// The cache of a mount or worker. Default: see [`Cache`].
     #[serde(default, skip_serializing_if = "Cache::is_default")]
     pub(crate) cache: Cache,
+    /// The TLS settings. Default: none, which means plain TCP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tls: Option<Tls>,
 }
 
 /// The minimum cache size in MiB: enough for several of the kernel's largest write requests.

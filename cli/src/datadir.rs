@@ -121,6 +121,7 @@ impl DataDir {
             nodes.map(|node| Peer { node, address: self.socket(role, node) }).collect()
         };
         Client {
+            tls: None,
             cluster: self.layout.cluster,
             lease: self.layout.lease,
             coordinators: peers("c", &mut (1..=u64::from(self.layout.coordinators))),

@@ -106,7 +106,7 @@ pub fn main(programs: JobRegistry) -> ExitCode {
 
 async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -> Outcome {
     let GlobalFlags { timeout, exposure, .. } = arguments.global;
-    let world = World::real();
+    let world = wire::tls::deferred(&World::real());
     match arguments.command {
         Command::Worker(role) => {
             let settings = (exposure.is_some(), timeout);

@@ -26,6 +26,7 @@ mod mountpoint;
 mod output;
 mod role;
 mod signals;
+mod tls;
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -100,7 +101,7 @@ fn start<F: Future<Output = Outcome>>(
 
 async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
     let GlobalFlags { timeout, exposure, .. } = arguments.global;
-    let world = World::real();
+    let world = wire::tls::deferred(&World::real());
     let exposed = exposure.is_some();
     match arguments.command {
         Command::Dev(dev) if dev.detach => command::dev::detach(&world, &dev, timeout, output),

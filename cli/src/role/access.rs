@@ -48,6 +48,7 @@ pub(crate) struct Remote {
 impl Remote {
     /// The cluster that `client` describes, contacted as `role`. A `node` of 0 picks a random ID.
     pub(crate) fn new(world: &World, client: &Client, role: Role, node: u64) -> Outcome<Self> {
+        crate::tls::enable_as(world, client, role, node)?;
         let node = NodeId(if node == 0 { world.rng().next_u64() >> 1 } else { node });
         Ok(Self { me: super::identity(client, node, role), client: client.clone() })
     }

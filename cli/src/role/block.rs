@@ -39,7 +39,7 @@ impl BlockServer {
         block_pool: &ConnectionPool,
         exposed: bool,
     ) -> Outcome<Self> {
-        wire::check_exposure(&config.listen, exposed)
+        wire::check_exposure(&config.listen, exposed || wire::tls::is_required(world))
             .or_fail(Kind::Usage, || "invalid block server address".into())?;
         let cannot = || format!("block server {} cannot start", config.node);
         let id = ServerId(config.node);

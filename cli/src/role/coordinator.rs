@@ -71,7 +71,8 @@ impl Coordinator {
             )));
         };
         check_replicas(config)?;
-        wire::check_exposure(&listen.address, exposed)
+        crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
+        wire::check_exposure(&listen.address, exposed || wire::tls::is_required(world))
             .or_fail(Kind::Usage, || "invalid coordinator address".into())?;
         world::raise_descriptor_limit();
         let world = &world.with_private_files();

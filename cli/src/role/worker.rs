@@ -117,7 +117,7 @@ async fn serve(
             config.node
         )));
     };
-    wire::check_exposure(&listen.address, exposed)
+    wire::check_exposure(&listen.address, exposed || wire::tls::is_required(world))
         .or_fail(Kind::Usage, || "invalid worker address".into())?;
     world::raise_descriptor_limit();
     let world = &world.with_private_files();

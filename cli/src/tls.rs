@@ -1,0 +1,64 @@
+//! Applies the `[tls]` table of the client configuration to this process.
+
+use parking_lot::Mutex;
+use wire::{ClusterId, Identity, NodeId, Role, tls::Credentials};
+use world::World;
+
+use crate::{
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+};
+
+pub(crate) use crate::config::Tls as Config;
+
+/// Secures `world` and all its clones if `client` has a `[tls]` table. Later calls only check the
+/// cluster. `world` must come from [`wire::tls::deferred`].
+pub(crate) fn enable(world: &World, client: &Client) -> Outcome {
+    static ENABLING: Mutex<()> = Mutex::new(());
+    let Some(config) = &client.tls else { return Ok(()) };
+    let _enabling = ENABLING.lock();
+    if let Some(credentials) = wire::tls::credentials(world) {
+        return check_cluster(&credentials, config, client);
+    }
+    let cannot = || format!("cannot load the TLS credentials in {}", config.dir.display());
+    // A daemon may change its working directory before it reloads the files.
+    let dir = std::path::absolute(&config.dir).or_fail(Kind::Usage, cannot)?;
+    let credentials = Credentials::load(world, &dir, config.mode).or_fail(Kind::Usage, cannot)?;
+    check_cluster(&credentials, config, client)?;
+    wire::tls::install(world, credentials.clone()).or_fail(Kind::Failed, cannot)?;
+    credentials.watch_files(world);
+    Ok(())
+}
+
+/// Calls [`enable`], and checks that the certificate allows this process to be `node` of `role`.
+pub(crate) fn enable_as(world: &World, client: &Client, role: Role, node: u64) -> Outcome {
+    enable(world, client)?;
+    let (Some(config), Some(credentials)) = (&client.tls, wire::tls::credentials(world)) else {
+        return Ok(());
+    };
+    let principal = credentials.principal();
+    if principal.covers(Identity::new(ClusterId(client.cluster), NodeId(node), role)) {
+        return Ok(());
+    }
+    let needed = match role {
+        Role::Mount => "mount or mount-ro".to_owned(),
+        _ => format!("{role}:{node}"),
+    };
+    Err(Failure::usage(format!(
+        "the certificate in {} is that of {principal}: this command needs one with the role \
+         {needed}",
+        config.dir.display()
+    )))
+}
+
+fn check_cluster(credentials: &Credentials, config: &Config, client: &Client) -> Outcome {
+    let (certified, configured) = (credentials.principal().cluster, ClusterId(client.cluster));
+    if certified == configured {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "the certificate in {} is for cluster {certified}, but the configuration is for cluster \
+         {configured}: check `tls.dir` and `cluster`",
+        config.dir.display()
+    )))
+}
