@@ -23,9 +23,8 @@ use fuse::Ino;
 use parking_lot::Mutex;
 use world::Time;
 
-pub(crate) const PAGE: u64 = 4096;
-/// How many pages before the end of a file a size hint may use: 1 MiB.
-const SIZE_HINT_PAGES: u64 = 256;
+/// How far before the end of a file a size hint may start.
+const SIZE_HINT_BYTES: u64 = 1 << 20;
 
 /// A half-open byte range of a file.
 pub(crate) type Range = (u64, u64);
@@ -54,8 +53,8 @@ struct PendingIo {
 }
 
 /// The READs and WRITEs in flight on a mount.
-#[derive(Default)]
 pub(crate) struct InFlightIo {
+    page_size: u64,
     requests: Mutex<BTreeMap<(Ino, u64), PendingIo>>,
     next_id: AtomicU64,
 }
@@ -81,6 +80,10 @@ impl Drop for IoGuard {
 }
 
 impl InFlightIo {
+    pub(crate) fn new(page_size: u64) -> Self {
+        Self { page_size, requests: Mutex::default(), next_id: AtomicU64::new(0) }
+    }
+
     pub(crate) fn begin(
         self: &Arc<Self>,
         now: Time,
@@ -90,8 +93,9 @@ impl InFlightIo {
         kind: IoKind,
     ) -> IoGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let page = self.page_size;
         let range =
-            (from / PAGE * PAGE, from.saturating_add(length).div_ceil(PAGE).saturating_mul(PAGE));
+            (from / page * page, from.saturating_add(length).div_ceil(page).saturating_mul(page));
         let io = PendingIo { id, range, kind, started: now, deferred: false };
         self.requests.lock().insert((ino, id), io);
         IoGuard { in_flight: self.clone(), key: (ino, id) }
@@ -139,9 +143,10 @@ impl InFlightIo {
 }
 
 /// The offset of a page near the end of a file of `size` bytes that is outside all `locked` ranges.
-pub(crate) fn unlocked_page(size: u64, locked: &[(u64, Range)]) -> Option<u64> {
-    let last = size.checked_sub(1)? / PAGE;
-    let pages = (last.saturating_sub(SIZE_HINT_PAGES - 1)..=last).rev().map(|page| page * PAGE);
+pub(crate) fn unlocked_page(size: u64, locked: &[(u64, Range)], page_size: u64) -> Option<u64> {
+    let last = size.checked_sub(1)? / page_size;
+    let first = (last + 1).saturating_sub(SIZE_HINT_BYTES / page_size);
+    let pages = (first..=last).rev().map(|page| page * page_size);
     pages.into_iter().find(|at| !locked.iter().any(|(_, (from, to))| (*from..*to).contains(at)))
 }
 
@@ -176,7 +181,7 @@ mod tests {
 
     #[test]
     fn locked_ranges_are_skipped_by_page() {
-        let in_flight = Arc::new(InFlightIo::default());
+        let in_flight = Arc::new(InFlightIo::new(4096));
         let write = in_flight.begin(Time::ZERO, Ino(7), 5000, 10, IoKind::Write);
         let _read = in_flight.begin(Time::ZERO, Ino(7), 16384, 4096, IoKind::Read);
         let _other = in_flight.begin(Time::ZERO, Ino(8), 0, 1, IoKind::Read);
@@ -189,6 +194,7 @@ mod tests {
 
     #[test]
     fn finds_unlocked_page_near_eof() {
+        let unlocked_page = |size, locked: &[_]| unlocked_page(size, locked, 4096);
         assert_eq!(unlocked_page(0, &[]), None);
         assert_eq!(unlocked_page(1, &[]), Some(0));
         assert_eq!(unlocked_page(8193, &[]), Some(8192));
@@ -198,8 +204,18 @@ mod tests {
     }
 
     #[test]
+    fn large_pages_are_skipped_whole() {
+        let in_flight = Arc::new(InFlightIo::new(65_536));
+        let _write = in_flight.begin(Time::ZERO, Ino(7), 70_000, 10, IoKind::Write);
+        let locked = in_flight.overlapping(Ino(7), ALL);
+        assert_eq!(subtract(ALL, &locked), [(0, 65_536), (131_072, u64::MAX)]);
+        assert_eq!(unlocked_page(100_000, &locked, 65_536), Some(0));
+        assert_eq!(unlocked_page(10 << 20, &[(1, (9 << 20, u64::MAX))], 65_536), None);
+    }
+
+    #[test]
     fn only_skipped_writes_invalidate_later() {
-        let in_flight = Arc::new(InFlightIo::default());
+        let in_flight = Arc::new(InFlightIo::new(4096));
         let write = in_flight.begin(Time(5), Ino(7), 0, 10, IoKind::Write);
         let read = in_flight.begin(Time(5), Ino(7), 0, 10, IoKind::Read);
         assert!(!in_flight.defer_older_than(Ino(7), Time(4)));

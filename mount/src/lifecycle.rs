@@ -57,7 +57,7 @@ pub async fn serve_with(
         fs.allow_write_upgrade();
     }
     let lookups = Arc::new(LookupCounts::default());
-    let in_flight = Arc::new(InFlightIo::default());
+    let in_flight = Arc::new(InFlightIo::new(fuse::page_size()));
     let mounted = Arc::new(MountedFs {
         world: world.clone(),
         fs: Arc::new(RwLock::new(fs.clone())),

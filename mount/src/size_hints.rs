@@ -28,7 +28,7 @@ impl SizeHints {
     ) {
         let _in_flight = self.0.read().await;
         if let Some(bytes) = size()
-            && let Some(free_page) = unlocked_page(bytes, locked)
+            && let Some(free_page) = unlocked_page(bytes, locked, fuse::page_size())
         {
             notifier.send_size_hint(ino, SizeHint { bytes, free_page }, SEND_TIMEOUT).await;
         }

@@ -7,7 +7,7 @@ import fcntl, os, struct, sys
 fd = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
 for i in range(3):
     os.setxattr(fd, f"user.{i}", bytes([i]) * 65536)
-FS_IOC_SETFLAGS, FS_IMMUTABLE_FL = 0x40086602, 0x10
+FS_IMMUTABLE_FL = 0x10
 fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("l", FS_IMMUTABLE_FL if os.getuid() == 0 else 0))
 os.fsync(fd)
 "#;
@@ -30,7 +30,8 @@ fn features_enabled_by_a_killed_mount_work() {
     let cluster = Cluster::new();
     cluster.start(&["--lease", "3s"]);
     let second = cluster.mount_second();
-    python(SET, &[cluster.path("mnt2/f")]);
+    let opcode = rustix::ioctl::opcode::write::<std::ffi::c_long>(b'f', 2);
+    python(&format!("FS_IOC_SETFLAGS = {opcode}{SET}"), &[cluster.path("mnt2/f")]);
     kill(second);
     python(CHECK, &[cluster.path("mnt/f")]);
     assert_eq!(cluster.json(&["fsck", &cluster.text("data")])[0]["clean"], true);

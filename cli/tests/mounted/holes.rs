@@ -53,12 +53,13 @@ fn holes_and_block_counts_are_exact() {
 
 const STORED: &str = "
 file = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)
-os.ftruncate(file, 100 * 4096)
+size, blocks = mmap.PAGESIZE, mmap.PAGESIZE // 4096
+os.ftruncate(file, 100 * size)
 view = mmap.mmap(file, 0)
-for page in 10, 11, 40: view[page * 4096] = 1
-check(sys.argv[1], {10, 11, 40})
-for page in 12, 13: view[page * 4096] = 1
-assert os.lseek(file, 10 * 4096, os.SEEK_HOLE) == 14 * 4096
+for page in 10, 11, 40: view[page * size] = 1
+check(sys.argv[1], {page * blocks + block for page in (10, 11, 40) for block in range(blocks)})
+for page in 12, 13: view[page * size] = 1
+assert os.lseek(file, 10 * size, os.SEEK_HOLE) == 14 * size
 ";
 
 #[test]

@@ -14,7 +14,7 @@ const COUNTER: &str = "
 import fcntl, mmap, os, sys, time
 file, places = os.open(sys.argv[1], os.O_RDWR), list(map(int, sys.argv[4:]))
 before, after = (compile(statement, 'statement', 'exec') for statement in sys.argv[2:4])
-numbers = memoryview(mmap.mmap(file, 64 * 4096)).cast('Q')
+numbers = memoryview(mmap.mmap(file, 64 * mmap.PAGESIZE)).cast('Q')
 counted, end = 0, time.monotonic() + 2
 while time.monotonic() < end:
     exec(before)
@@ -23,8 +23,11 @@ while time.monotonic() < end:
     counted += 1
 print(counted)
 ";
-/// The number of counters in a page.
-const COUNTERS_PER_PAGE: usize = 512;
+
+/// The index of the first counter in a page.
+fn page(number: usize) -> usize {
+    number * fuse::page_size() as usize / size_of::<u64>()
+}
 
 /// Runs [`COUNTER`] on each mount with that mount's counter indexes, and checks that the file has
 /// lost no increment.
@@ -33,7 +36,7 @@ fn run_counters(statements: [&str; 2], indexes: [&[usize]; 2]) {
     cluster.start(&[]);
     cluster.mount_second();
     let paths = [cluster.path("mnt/f"), cluster.path("mnt2/f")];
-    let mut expected = vec![0_u64; 64 * COUNTERS_PER_PAGE];
+    let mut expected = vec![0_u64; page(64)];
     fs::write(&paths[0], vec![0; size_of_val(&expected[..])]).unwrap();
     let counters = [0, 1].map(|which| {
         let mut python = Command::new("python3");
@@ -71,13 +74,7 @@ fn stores_to_one_page_are_not_lost() {
 
 #[test]
 fn stores_in_opposite_page_order_not_lost() {
-    run_counters(
-        ["", ""],
-        [
-            &[0, 20 * COUNTERS_PER_PAGE, 63 * COUNTERS_PER_PAGE],
-            &[63 * COUNTERS_PER_PAGE + 1, 20 * COUNTERS_PER_PAGE + 1, 1],
-        ],
-    );
+    run_counters(["", ""], [&[0, page(20), page(63)], &[page(63) + 1, page(20) + 1, 1]]);
 }
 
 #[test]
@@ -87,7 +84,7 @@ fn pwrite_does_not_keep_a_revoked_page() {
 
 #[test]
 fn truncate_and_revocation_do_not_deadlock() {
-    run_counters(["", "os.ftruncate(file, (64 + counted % 2) * 4096)"], [&[0], &[1]]);
+    run_counters(["", "os.ftruncate(file, (64 + counted % 2) * mmap.PAGESIZE)"], [&[0], &[1]]);
 }
 
 /// Writes through a descriptor that bypasses the page cache, and reads through a mapping that

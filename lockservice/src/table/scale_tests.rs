@@ -48,8 +48,9 @@ impl Fixture {
 
 /// Resident bytes of this process.
 fn resident() -> usize {
-    let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-    pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let mut words = status.split_whitespace().skip_while(|word| *word != "VmRSS:");
+    words.nth(1).unwrap().parse::<usize>().unwrap() * 1024
 }
 
 #[test]

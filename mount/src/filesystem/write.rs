@@ -11,7 +11,7 @@ use fuse::{Allocate, Ino, Invalidation, Process, Result, SetAttributes, Whence, 
 use super::MountedFs;
 use crate::{
     convert::{allocate_in, error_out, ino_in},
-    in_flight::{ALL, IoKind, PAGE, Range},
+    in_flight::{ALL, IoKind, Range},
 };
 
 /// The timeout for invalidating pages that a write made stale.
@@ -28,8 +28,8 @@ impl MountedFs {
         process: Process,
     ) -> Result<u64> {
         let length = bytes.len() as u64;
-        let is_non_blocking =
-            (options.mapped || length < PAGE) && self.fs().may_have_dirty_mappings(ino_in(ino));
+        let is_non_blocking = (options.mapped || length < fuse::page_size())
+            && self.fs().may_have_dirty_mappings(ino_in(ino));
         let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
         let io = self.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
         if options.strip && self.clear_set_id(ino, process).await? {

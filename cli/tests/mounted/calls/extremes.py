@@ -13,12 +13,25 @@ import stat
 import struct
 import sys
 
-from support import AT_FDCWD, checked, flock_struct, libc, read, write
+from support import (
+    AT_FDCWD,
+    FIEMAP,
+    FSGETXATTR,
+    FSSETXATTR,
+    GETFLAGS,
+    GETFLAGS32,
+    GETVERSION,
+    SETFLAGS,
+    SETFLAGS32,
+    checked,
+    flock_struct,
+    libc,
+    read,
+    write,
+)
 
 FAILURES = (errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ETIMEDOUT)
-# FS_IOC_GETFLAGS, SETFLAGS, their 32-bit forms, FSGETXATTR, FSSETXATTR, FIEMAP and GETVERSION.
-IOCTLS = (0x80086601, 0x40086602, 0x80046601, 0x40046602, 0x801C581F, 0x401C5820)
-IOCTLS += (0xC020660B, 0x80087601)
+IOCTLS = (GETFLAGS, SETFLAGS, GETFLAGS32, SETFLAGS32, FSGETXATTR, FSSETXATTR, FIEMAP, GETVERSION)
 XATTR_PREFIXES = (b"user.", b"trusted.", b"security.", b"system.", b"")
 XATTR_NAMES = (b"system.posix_acl_access", b"system.posix_acl_default", b"security.capability")
 NODE_TYPES = (stat.S_IFREG, stat.S_IFCHR, stat.S_IFBLK, stat.S_IFIFO, stat.S_IFSOCK, 0o170000)

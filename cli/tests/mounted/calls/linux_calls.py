@@ -9,11 +9,23 @@ import subprocess
 import tempfile
 import time
 
-from support import AT_FDCWD, checked, equal, error_of, libc, main, read, write
+from support import (
+    AT_FDCWD,
+    FSGETXATTR,
+    FSSETXATTR,
+    GETFLAGS,
+    SETFLAGS,
+    SETFLAGS32,
+    checked,
+    equal,
+    error_of,
+    libc,
+    main,
+    read,
+    write,
+)
 
 AT_SYMLINK_FOLLOW, RENAME_WHITEOUT, STATX_BTIME = 0x400, 4, 0x800
-GETFLAGS, SETFLAGS, SETFLAGS32 = 0x80086601, 0x40086602, 0x40046602
-FSGETXATTR, FSSETXATTR = 0x801C581F, 0x401C5820
 IMMUTABLE, APPEND, COMPRESS = 0x10, 0x20, 0x04
 XFLAG_IMMUTABLE, XFLAG_APPEND = 0x08, 0x10
 

@@ -6,12 +6,28 @@ import os
 import signal
 import struct
 import sys
+import termios
 import time
 import traceback
 
 libc = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 TIMEOUT = 20
+# Architectures differ in the direction bits of an ioctl number. Those that use the generic terminal
+# ioctls also use the generic bits.
+IOC_READ, IOC_WRITE = (2 << 30, 1 << 30) if termios.FIONREAD == 0x541B else (1 << 30, 2 << 30)
+LONG = struct.calcsize("l")
+
+
+def ioctl_number(direction, group, number, size):
+    return direction | size << 16 | ord(group) << 8 | number
+
+
+GETFLAGS, GETFLAGS32 = (ioctl_number(IOC_READ, "f", 1, size) for size in (LONG, 4))
+SETFLAGS, SETFLAGS32 = (ioctl_number(IOC_WRITE, "f", 2, size) for size in (LONG, 4))
+FSGETXATTR, FSSETXATTR = ioctl_number(IOC_READ, "X", 31, 28), ioctl_number(IOC_WRITE, "X", 32, 28)
+FIEMAP = ioctl_number(IOC_READ | IOC_WRITE, "f", 11, 32)
+GETVERSION = ioctl_number(IOC_READ, "v", 1, LONG)
 
 
 def main(cases):

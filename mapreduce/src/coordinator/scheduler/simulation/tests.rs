@@ -110,9 +110,10 @@ fn losing_one_of_twenty_workers_is_cheap() {
 /// Resident memory of this process in KiB.
 fn resident() -> u64 {
     #[expect(clippy::disallowed_methods, reason = "the test measures its own process")]
-    let bytes = std::fs::read("/proc/self/statm").unwrap_or_default();
+    let bytes = std::fs::read("/proc/self/status").unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4
+    let mut words = text.split_whitespace().skip_while(|word| *word != "VmRSS:");
+    words.nth(1).and_then(|kib| kib.parse().ok()).unwrap_or(0)
 }
 
 #[test]
