@@ -24,7 +24,7 @@ pub enum Error {
     #[error("no space left on the block servers")]
     NoSpace,
     /// No coordinator could answer before the deadline.
-    #[error("no coordinator answered before the deadline; are the coordinators up?")]
+    #[error("no coordinator answered before the deadline")]
     Unreachable,
     /// A conditional write was rejected. The value is the block's current version.
     #[error("the block was changed concurrently and now has version {0}; read it again")]

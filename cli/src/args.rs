@@ -1,27 +1,32 @@
 //! The commands and flags of `plumeria`. The doc comments in this module are the `--help` text.
 
+mod legend;
+mod manual;
 mod mount;
 mod mr;
+mod parse;
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgGroup, Args, Parser, Subcommand};
 
+pub(crate) use self::manual::{Completions, Manpages};
 use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
 pub(crate) use self::mr::{Job, JobName, JobOptions, Mr};
+pub(crate) use self::parse::{Invocation, command, has_flag, parse};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///
 /// To get started, run `plumeria dev DIR MOUNTPOINT`, which runs a whole cluster in one process on
 /// one data directory. Commands that take CLUSTER accept such a data directory, a client
-/// configuration file, or a path inside a mount; most also read the environment variable
-/// PLUMERIA_CLUSTER. PLUMERIA_LOG sets the log level (default: warn).
+/// configuration file, or a path inside a mount. CLUSTER can also be given as `--cluster CLUSTER`,
+/// or omitted if PLUMERIA_CLUSTER is set. PLUMERIA_LOG sets the log level (default: warn).
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage error, 3 cluster unreachable, 4 damage found, 130
 /// interrupted.
 #[derive(Parser, Debug)]
-#[command(name = "plumeria", version, disable_help_subcommand = true)]
+#[command(name = "plumeria", version)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -74,6 +79,7 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Watchdog(Watchdog),
     /// Show coordinators, block servers, mounts and workers.
+    #[command(after_long_help = legend::STATUS)]
     Status(Status),
     /// List, add, configure, drain and remove block servers.
     #[command(subcommand)]
@@ -92,9 +98,20 @@ pub(crate) enum Command {
     Raft(Raft),
     /// Show held and awaited locks, or manage lock groups.
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    #[command(after_long_help = legend::LOCKS)]
     Locks(Locks),
     /// Show the lock service's sessions: mounts, workers and tools.
+    #[command(after_long_help = legend::SESSIONS)]
     Sessions(Cluster),
+    /// Print the program's version.
+    #[command(display_order = 1000)]
+    Version,
+    /// Print a shell's completion script.
+    #[command(display_order = 1000)]
+    Completions(Completions),
+    /// Write the manual pages to a directory.
+    #[command(display_order = 1000)]
+    Manpages(Manpages),
     /// Read, change and watch nodes of the registry.
     #[command(subcommand)]
     Registry(Registry),
@@ -144,6 +161,7 @@ pub(crate) struct Locks {
 #[derive(Subcommand, Debug)]
 pub(crate) enum LockGroups {
     /// Show the shard and the load of each lock group.
+    #[command(after_long_help = legend::LOCK_GROUPS)]
     Groups(Cluster),
     /// Move a lock group to another shard without interrupting clients.
     Move(MoveGroup),
@@ -162,6 +180,7 @@ pub(crate) struct MoveGroup {
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
     /// Data directory of the cluster.
+    #[arg(env = "PLUMERIA_CLUSTER")]
     pub(crate) dir: PathBuf,
     /// Stop even if the cluster has other mounts. Their unwritten changes are lost.
     #[arg(long)]
@@ -278,6 +297,7 @@ impl Registry {
 #[derive(Subcommand, Debug)]
 pub(crate) enum Raft {
     /// Show the members of each Raft group with their state and log position.
+    #[command(after_long_help = legend::RAFT_STATUS)]
     Status(RaftGroup),
     /// Transfer leadership to another coordinator.
     Transfer(RaftNode),
@@ -320,6 +340,7 @@ pub(crate) struct RaftAdd {
 #[derive(Subcommand, Debug)]
 pub(crate) enum ServerCommand {
     /// List the block servers with their replicas, pending backfill and space.
+    #[command(after_long_help = legend::SERVER_LS)]
     Ls(Cluster),
     /// Allow a new block server to join the cluster.
     Add(ServerAdd),
@@ -328,6 +349,7 @@ pub(crate) enum ServerCommand {
     /// Move all replicas off a block server and wait until it is empty.
     Drain(ServerTarget),
     /// Remove a block server that is empty or permanently lost.
+    #[command(mut_arg("no_wait", |flag| flag.hide(true)))]
     Remove(ServerTarget),
 }
 
@@ -348,7 +370,7 @@ pub(crate) struct ServerAdd {
 }
 
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true, args = ["weight", "domain"])]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["weight", "domain"]))]
 pub(crate) struct ServerSet {
     /// A data directory of `plumeria dev` or a client configuration file.
     #[arg(env = "PLUMERIA_CLUSTER")]
@@ -373,7 +395,7 @@ pub(crate) struct ServerTarget {
     /// Node ID of the block server.
     #[arg(value_name = "ID")]
     pub(crate) server: u64,
-    /// For `drain`: return without waiting for the replicas to move.
+    /// Return without waiting for the replicas to move.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -381,6 +403,7 @@ pub(crate) struct ServerTarget {
 #[derive(Subcommand, Debug)]
 pub(crate) enum VolumeCommand {
     /// Show the volume's number of replicas and its free space.
+    #[command(after_long_help = legend::VOLUME_LS)]
     Ls(Cluster),
     /// Set the number of replicas, and wait until every block has that many.
     Replicas(VolumeReplicas),

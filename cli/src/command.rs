@@ -4,6 +4,7 @@ pub(crate) mod dev;
 pub(crate) mod fsck;
 pub(crate) mod lock_groups;
 pub(crate) mod locks;
+pub(crate) mod manual;
 pub(crate) mod mount;
 pub(crate) mod mr;
 pub(crate) mod raft;

@@ -2,6 +2,12 @@
 //! for other clusters the operator writes them. Unknown keys are rejected. A field is required
 //! unless it states a default.
 
+mod check;
+mod paths;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
 use std::{io::ErrorKind, path::Path, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -63,6 +69,7 @@ const MIN_CACHE_MIB: u64 = 16;
 pub(crate) struct Cache {
     /// The memory limit for clean and dirty data and metadata, in MiB. Values below 16 are raised
     /// to 16. Default: 512.
+    #[serde(deserialize_with = "crate::units::mib")]
     pub(crate) mib: u64,
     /// The delay after which changed metadata is committed to the journal. Default: `"5s"`.
     #[serde(with = "duration")]
@@ -129,7 +136,7 @@ pub(crate) struct Coordinator {
     pub(crate) servers: Vec<u64>,
     /// The limit on each block server's outgoing backfill traffic, in bytes per second. Default: 0,
     /// which means unlimited.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, deserialize_with = "crate::units::rate", skip_serializing_if = "is_zero")]
     pub(crate) repair_rate: u64,
     /// Wait for `plumeria raft add` instead of bootstrapping a new cluster. Ignored once the
     /// coordinator has stored Raft state. Default: false.
@@ -170,7 +177,7 @@ pub(crate) struct Worker {
     pub(crate) slots: u32,
     /// The memory for the records of one task, in MiB. The excess spills to `scratch`. Default:
     /// 256.
-    #[serde(default = "task_mib")]
+    #[serde(default = "task_mib", deserialize_with = "crate::units::mib")]
     pub(crate) task_mib: u64,
     /// The description of the cluster.
     pub(crate) client: Client,
@@ -180,13 +187,23 @@ pub(crate) const fn task_mib() -> u64 {
     256
 }
 
-/// Reads a configuration file.
+/// Reads a configuration file, resolves its relative paths, and checks its values.
+pub(crate) fn load<T: check::Check>(path: &Path) -> Outcome<T> {
+    let mut value: T = read(path)?;
+    value.check(&paths::Paths::of_file(path)).map_err(|reason| invalid(path, &reason))?;
+    Ok(value)
+}
+
+fn invalid(path: &Path, reason: &str) -> Failure {
+    Failure::usage(format!("{} is not a valid configuration: {reason}", path.display()))
+}
+
+/// Reads a configuration file, and leaves its values as they are written.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
-    let text = std::fs::read_to_string(path).or_fail(Kind::Usage, || {
+    let bytes = syntax::read_bytes(path).or_fail(Kind::Usage, || {
         format!("cannot read the configuration file {}", path.display())
     })?;
-    toml::from_str(&text)
-        .or_fail(Kind::Usage, || format!("{} is not a valid configuration", path.display()))
+    syntax::parse(&bytes).map_err(|reason| invalid(path, &reason))
 }
 
 /// Writes a configuration file.
@@ -200,7 +217,7 @@ impl Client {
     /// Reads the configuration of the cluster that `name` refers to: a data directory, a
     /// configuration file, or a path inside a mount.
     pub(crate) fn find(name: impl AsRef<Path>) -> Outcome<Self> {
-        read(&Self::locate(name.as_ref())?)
+        load(&Self::locate(name.as_ref())?)
     }
 
     /// The file that [`Client::find`] reads.
@@ -210,7 +227,9 @@ impl Client {
         if generated.is_file() {
             return Ok(generated);
         }
-        if path.is_file() && path.extension().is_some_and(|extension| extension == "toml") {
+        // Any other file inside a mount stands for the cluster of that mount.
+        let is_toml = path.extension().is_some_and(|extension| extension == "toml");
+        if path.is_file() && (is_toml || read::<Self>(path).is_ok()) {
             return Ok(path.to_owned());
         }
         if let Ok(path) = path.canonicalize()
@@ -232,8 +251,9 @@ impl Client {
             );
             return Err(Failure::new(Kind::Unreachable, message));
         }
+        let problem = if path.exists() { "is not a cluster" } else { "does not exist" };
         let message = format!(
-            "{path:?} is not a cluster: pass a data directory of `plumeria dev`, a client \
+            "{path:?} {problem}: pass a data directory of `plumeria dev`, a client \
              configuration file, or a path inside a mount"
         );
         Err(Failure::usage(message))
@@ -265,7 +285,10 @@ pub(crate) mod duration {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        humantime::parse_duration(&String::deserialize(from)?).map_err(D::Error::custom)
+        const EXPECTED: &str = "a duration needs quotes and a unit, as in \"500ms\" or \"30s\"";
+        let text = String::deserialize(from).map_err(|_| D::Error::custom(EXPECTED))?;
+        humantime::parse_duration(text.trim())
+            .map_err(|error| D::Error::custom(format!("{EXPECTED} ({error})")))
     }
 }
 
@@ -278,6 +301,10 @@ pub(crate) mod hex {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
-        u128::from_str_radix(&String::deserialize(from)?, 16).map_err(D::Error::custom)
+        const EXPECTED: &str = "a cluster ID is 32 hexadecimal digits or a UUID, in quotes; copy it \
+                                from another node, or make a new one with `uuidgen`";
+        let text = String::deserialize(from).map_err(|_| D::Error::custom(EXPECTED))?;
+        let digits = text.trim().replace('-', "");
+        u128::from_str_radix(&digits, 16).map_err(|_| D::Error::custom(EXPECTED))
     }
 }

@@ -63,6 +63,20 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
+impl From<&clap::Error> for Failure {
+    /// Keeps the parser's message and tips, without the usage summary.
+    fn from(error: &clap::Error) -> Self {
+        if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+            return Self::usage("a subcommand or an argument is required: see --help");
+        }
+        let text = error.to_string();
+        let is_message = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more");
+        let one_line = |part: &str| part.split_whitespace().collect::<Vec<_>>().join(" ");
+        let parts = text.trim_start_matches("error: ").split("\n\n").take_while(is_message);
+        Self::usage(parts.map(one_line).collect::<Vec<_>>().join("; "))
+    }
+}
+
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         let kind = match error {

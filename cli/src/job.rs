@@ -98,7 +98,11 @@ macro_rules! main {
 /// Parses the command line and runs one of `programs`. Called by [`main!`].
 #[must_use]
 pub fn main(programs: JobRegistry) -> ExitCode {
-    let arguments = Arguments::parse();
+    let words: Vec<_> = std::env::args_os().collect();
+    let arguments = match Arguments::try_parse_from(&words) {
+        Ok(arguments) => arguments,
+        Err(error) => return crate::finish_parsing(&error, &words),
+    };
     let output = Output::new(arguments.global.json);
     let runtime = tokio::runtime::Builder::new_multi_thread();
     crate::finish(crate::start(runtime, || dispatch(arguments, programs, output)), output)

@@ -77,7 +77,9 @@ pub(crate) fn start(
             let _ = child.kill();
             let _ = child.wait();
             let _ = fs::remove_file(&pid_file);
-            failure.error = failure.error.context(format!("see {shown}"));
+            if log.metadata().is_ok_and(|found| found.len() > 0) {
+                failure.error = anyhow::anyhow!("{:#} (see {shown})", failure.error);
+            }
             Err(failure)
         }
     }
@@ -119,7 +121,7 @@ pub(crate) fn own_command() -> std::io::Result<Command> {
     if mount_helper::has_helper_name(&program) {
         command.arg0("plumeria");
     }
-    command.env_remove(REPORT_ENV).env_remove(TIED_ENV);
+    command.env_remove(REPORT_ENV).env_remove(TIED_ENV).env_remove("NOTIFY_SOCKET");
     Ok(command)
 }
 
@@ -223,8 +225,11 @@ pub(crate) fn exit_with_parent() {
     });
 }
 
-/// Reports readiness to the parent, if this process was started by [`start`].
+/// Reports readiness to systemd, or to the parent if this process was started by [`start`].
 pub(crate) fn report_ready() {
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot report readiness to the service manager");
+    }
     if is_background() {
         // Leaves the caller's terminal. Fails, harmlessly, in a child that leads a process group.
         let _ = rustix::process::setsid();

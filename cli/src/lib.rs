@@ -15,6 +15,7 @@ mod compat;
 mod config;
 mod control;
 mod datadir;
+mod diagnose;
 mod failure;
 mod job;
 mod launch;
@@ -27,19 +28,20 @@ mod output;
 mod role;
 mod signals;
 mod tls;
+mod units;
 
 use std::{
+    ffi::OsString,
     io::{IsTerminal as _, Write as _},
     process::ExitCode,
 };
 
-use clap::Parser as _;
 use tokio::runtime::Builder;
 use world::World;
 
 use crate::{
-    args::{Arguments, Command, GlobalFlags},
-    failure::{Kind, OrFail as _, Outcome},
+    args::{Arguments, Command, GlobalFlags, Invocation, Mr},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     output::Output,
 };
 
@@ -51,7 +53,11 @@ pub use mapreduce;
 /// Runs the `plumeria` command with this process's arguments.
 #[must_use]
 pub fn plumeria() -> ExitCode {
-    let arguments = Arguments::parse_from(mount_helper::arguments(std::env::args_os().collect()));
+    let words = mount_helper::arguments(std::env::args_os().collect());
+    let Invocation { arguments, cluster } = match args::parse(&words) {
+        Ok(invocation) => invocation,
+        Err(error) => return finish_parsing(&error, &words),
+    };
     let output = Output::new(arguments.global.json);
     let mut runtime = Builder::new_multi_thread();
     if matches!(arguments.command, Command::Block(_)) {
@@ -60,7 +66,15 @@ pub fn plumeria() -> ExitCode {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         runtime.worker_threads(processors.div_ceil(2));
     }
-    finish(start(runtime, || dispatch(arguments, output)), output)
+    finish(start(runtime, || run(arguments, cluster, output)), output)
+}
+
+/// Prints help, the version or a usage error, and returns the exit code.
+fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
+    if !error.use_stderr() || !args::has_flag(words, "--json") {
+        error.exit();
+    }
+    finish(Err(Failure::from(error)), Output::new(true))
 }
 
 /// Reports the result of a command and returns its exit code.
@@ -99,9 +113,22 @@ fn start<F: Future<Output = Outcome>>(
     result
 }
 
-async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
-    let GlobalFlags { timeout, exposure, .. } = arguments.global;
+/// Runs a command, and explains its failure if it cannot reach `cluster`.
+async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: Output) -> Outcome {
     let world = wire::tls::deferred(&World::real());
+    let explains_itself = match &arguments.command {
+        Command::Mount(mount) => mount.detach,
+        other => matches!(other, Command::Mr(Mr::Run(_))),
+    };
+    let command = Box::pin(dispatch(world.clone(), arguments, output));
+    match cluster.filter(|_| !explains_itself) {
+        Some(cluster) => diagnose::explain_failure_of(&world, &cluster, command).await,
+        None => command.await,
+    }
+}
+
+async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome {
+    let GlobalFlags { timeout, exposure, .. } = arguments.global;
     let exposed = exposure.is_some();
     match arguments.command {
         Command::Dev(dev) if dev.detach => command::dev::detach(&world, &dev, timeout, output),
@@ -128,6 +155,9 @@ async fn dispatch(arguments: Arguments, output: Output) -> Outcome {
         Command::Sessions(cluster) => {
             command::locks::sessions(&world, &cluster, timeout, output).await
         }
+        Command::Version => command::manual::version(output),
+        Command::Completions(request) => command::manual::completions(&request, output),
+        Command::Manpages(request) => command::manual::manpages(&request, output),
         Command::Registry(subcommand) => {
             command::registry::run(&world, &subcommand, timeout, output).await
         }

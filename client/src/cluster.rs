@@ -1,6 +1,6 @@
 //! Handles to the services of a cluster, and the sessions and virtual disks opened through them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use blockstore::{
     Fence, VirtualDisk,
@@ -9,9 +9,12 @@ use blockstore::{
     protocol::message::Dial,
 };
 use lockservice::{Clerk, Service, SessionId, clerk};
-use world::World;
+use world::{Time, World};
 
 use crate::error::{Context as _, Error};
+
+/// The pause between two attempts to open a session.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates a lock-service client whose connections are driven by the given world's tasks.
 pub type LockServiceFactory = Arc<dyn Fn(&World) -> Arc<dyn Service> + Send + Sync>;
@@ -59,6 +62,30 @@ impl Cluster {
         )
         .await
         .or_unreachable("cannot open a session with the lock service")
+    }
+
+    /// Like [`open_session`](Self::open_session), but keeps trying until `deadline` and no longer.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if the lock service refuses the session or has no reachable leader.
+    pub async fn open_session_until(
+        &self,
+        world: &World,
+        config: clerk::Config,
+        deadline: Time,
+    ) -> Result<Arc<Clerk>, Error> {
+        let attempts = async {
+            loop {
+                match self.open_session(world, config.clone()).await {
+                    Err(Error::Unreachable { source, .. })
+                        if source.downcast_ref() == Some(&lockservice::Error::Unreachable) => {}
+                    result => return result,
+                }
+                world.clock.sleep(RETRY_INTERVAL).await;
+            }
+        };
+        let opened = world.until(deadline, attempts).await;
+        opened.or_unreachable("cannot open a session with the lock service")?
     }
 
     /// Opens the virtual disk. Writes carry the fence of `session`, and reads prefer replicas on

@@ -35,8 +35,8 @@ pub struct Config {
     pub format_owner: String,
     /// The owner and mode of the root directory, if this client formats the volume.
     pub root: Root,
-    /// The limit for formatting the volume and starting the file system. Opening the session and
-    /// the virtual disk comes first and has its own timeouts.
+    /// The limit for each step of connecting: opening the session, opening the virtual disk, and
+    /// formatting the volume and starting the file system.
     pub timeout: Duration,
 }
 
@@ -104,7 +104,8 @@ impl Connector {
     }
 
     async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
-        let clerk = self.cluster.open_session(&self.world, config).await?;
+        let deadline = self.world.clock.now() + self.config.timeout;
+        let clerk = self.cluster.open_session_until(&self.world, config, deadline).await?;
         self.hooks.session_opened(&clerk);
         Ok(clerk)
     }
@@ -114,7 +115,9 @@ impl Connector {
         clerk: &Clerk,
         local_host: Option<String>,
     ) -> Result<Arc<dyn VirtualDisk>, Error> {
-        let disk = self.cluster.open_disk(&self.world, clerk.session(), local_host).await?;
+        let open = self.cluster.open_disk(&self.world, clerk.session(), local_host);
+        let disk = self.world.until(self.world.clock.now() + self.config.timeout, open).await;
+        let disk = disk.or_unreachable("cannot open the virtual disk")??;
         Ok(self.hooks.wrap_disk(clerk.session(), disk))
     }
 

@@ -58,8 +58,8 @@ pub enum Error {
     /// A timeout. The text names what the call was waiting for.
     #[error("input/output error: timed out waiting for {0}")]
     Late(&'static str),
-    /// The session's lease has expired. Every call fails until the file system is mounted again.
-    #[error("the lease has expired: unmount and mount again")]
+    /// The session's lease has expired. Every call fails until the mount has a new session.
+    #[error("the lease has expired")]
     Expired,
     /// The file system was closed.
     #[error("the file system is closed")]

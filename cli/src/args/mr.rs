@@ -30,11 +30,10 @@ pub(crate) enum Mr {
 
 #[derive(Args, Debug)]
 pub(crate) struct JobName {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    pub(crate) cluster: String,
     /// Job ID from `plumeria mr ls`, or a prefix of it.
     pub(crate) job: String,
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(long, env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: String,
 }
 
 #[derive(Args, Debug)]
@@ -59,11 +58,11 @@ pub(crate) enum Job {
     Index(JobOptions),
     /// Sort records. The output parts, concatenated by name, are totally ordered.
     Sort {
-        /// Read fixed-size records of this many bytes instead of lines.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+        /// Read fixed-size records of this size, such as 100 or 4KiB, instead of lines.
+        #[arg(long, value_name = "N", value_parser = crate::units::parse_record_bytes)]
         record_bytes: Option<u64>,
         /// Sort by the first N bytes of each record instead of the whole record.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+        #[arg(long, value_name = "N", value_parser = crate::units::parse_record_bytes)]
         key_bytes: Option<u64>,
         #[command(flatten)]
         native: JobOptions,

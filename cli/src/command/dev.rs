@@ -132,7 +132,8 @@ fn print_summary(
     ));
     output.line(&format!("data:    {dir}"));
     output.line(&format!(
-        "roles:   {coordinators} coordinator(s), 3 block servers, 1 mount, 2 workers"
+        "roles:   {}, 3 block servers, 1 mount, 2 workers",
+        output::count(coordinators, "coordinator")
     ));
     output.line(&format!("mount again:     plumeria mount {dir} OTHER_MOUNTPOINT"));
     output.line(&format!("show status:     plumeria status {dir}"));

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use blockstore::{Fence, VirtualDisk, client::ClientConfig};
 use fs::check::{Counts, Report};
 use lockservice::{Holder, Locks as _, Mode, Span};
 use world::World;
@@ -14,7 +15,7 @@ use crate::{
     args::Cluster,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    output::{self, Output},
+    output::{self, Output, count},
     role::{Access, ClientIdentity, Remote},
 };
 
@@ -44,16 +45,16 @@ pub(crate) async fn run(
     }
     Err(Failure::new(
         Kind::Damage,
-        format!("the check found {} damaged item(s); nothing was repaired", report.damage),
+        format!("the check found {}; nothing was repaired", count(report.damage, "damaged item")),
     ))
 }
 
 async fn check(world: &World, access: &Access, timeout: Duration) -> Outcome<Report> {
-    let open = access.services.open_session(world, ClientIdentity::tool("fsck").session());
-    let clerk = world.until(world.clock.now() + timeout, open);
-    let unreachable = || "the cluster is unreachable: is it running?".into();
-    let clerk = clerk.await.or_fail(Kind::Unreachable, unreachable)??;
-    let disk = access.services.open_disk(world, clerk.session(), None).await?;
+    let (services, session) = (&access.services, ClientIdentity::tool("fsck").session());
+    let clerk = services.open_session_until(world, session, world.clock.now() + timeout).await?;
+    let config = ClientConfig { deadline: timeout, ..ClientConfig::new(Fence(clerk.session().0)) };
+    let disk: Arc<dyn VirtualDisk> =
+        client::open_volume(world, &services.map, &services.block_servers, config).await?;
     clerk.attach(Arc::new(Reader), Some(fs::Recovery::new(world.clone(), disk.clone())));
     let checked = fs::check::check(disk, Some(&*clerk)).await;
     let closed = world.until(world.clock.now() + timeout, clerk.close()).await;
@@ -93,9 +94,15 @@ fn print_report(report: &Report, output: Output) {
     }
     let size = output::bytes(bytes);
     output.line(&format!(
-        "{files} files ({size}), {directories} directories, {symlinks} symlinks, {others} \
-         special files, {entries} directory entries, {orphans} orphans"
+        "{} ({size}), {}, {}, {}, {}, {}",
+        count(files, "file"),
+        count(directories, "directory"),
+        count(symlinks, "symlink"),
+        count(others, "special file"),
+        count(entries, "directory entry"),
+        count(orphans, "orphan"),
     ));
+    output.line("checked the metadata; the contents of files were not read");
     if report.is_clean() {
         output.line("clean");
     }

@@ -15,7 +15,7 @@ use super::locks::{self, UNREACHABLE, service};
 use crate::{
     args::{Cluster, LockGroups, Locks, MoveGroup},
     failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
+    output::{self, Output},
 };
 
 /// How often a move in progress is polled.
@@ -39,8 +39,8 @@ async fn show(world: &World, cluster: &Cluster, timeout: Duration, output: Outpu
         .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     let groups: Vec<Value> = rows.iter().map(row_json).collect();
     output.json(&json!({ "shards": count, "groups": groups }));
-    output.heading(&format!("{} lock groups on {count} shard(s)", rows.len()));
-    let header = ["group", "shard", "last move", "spans held", "waiters", "requests", "moving to"];
+    output.heading(&format!("{} lock groups on {}", rows.len(), output::count(count, "shard")));
+    let header = ["group", "shard", "last move", "ranges held", "waiters", "requests", "moving to"];
     output.table(&header, rows.iter().map(cells).collect());
     Ok(())
 }
@@ -67,11 +67,12 @@ async fn start_move(
         return Err(Failure::new(
             Kind::Failed,
             format!(
-                "cannot move group {} to shard {}: the cluster has {count} shard(s) (0 to \
+                "cannot move group {} to shard {}: the cluster has {} (0 to \
                  {}), and an earlier move of the group must finish first (see `plumeria locks \
                  groups`)",
                 request.group,
                 request.shard,
+                output::count(count, "shard"),
                 count.saturating_sub(1)
             ),
         ));

@@ -18,8 +18,7 @@ use crate::{
     role,
 };
 
-pub(super) const UNREACHABLE: &str =
-    "the lock service is unreachable: is a majority of the coordinators running?";
+pub(super) const UNREACHABLE: &str = "the lock service is unreachable";
 
 /// Prints the held locks, their waiters, and the advisory locks.
 pub(crate) async fn locks(
@@ -77,8 +76,8 @@ pub(crate) async fn sessions(
             "kind",
             "state",
             "lease left",
-            "spans",
-            "names",
+            "lock ranges",
+            "locks",
             "waiting",
             "revoking",
             "owner",

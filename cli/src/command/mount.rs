@@ -12,7 +12,7 @@ use world::World;
 
 use crate::{
     args::Mount,
-    config::{self, Client},
+    config::Client,
     control,
     failure::{Failure, Kind, OrFail as _, Outcome},
     launch::{self, Lifetime},
@@ -22,6 +22,9 @@ use crate::{
     output::Output,
     role::{ClientIdentity, Mounted, Remote},
 };
+
+/// After `--timeout`, a background mount gets this long to find and report the cause.
+const DIAGNOSIS_GRACE: Duration = Duration::from_secs(8);
 
 /// A validated request for a new mount.
 struct Plan {
@@ -47,7 +50,7 @@ pub(crate) async fn run(
     let source = source
         .canonicalize()
         .or_fail(Kind::Usage, || format!("cannot find {}", source.display()))?;
-    let client = config::read(&source)?;
+    let client = Client::find(&source)?;
     let mountpoint = mountpoint::check(&mount.mountpoint, &source)?;
     if !options.nonempty && !mount.quiet {
         mountpoint::warn_if_not_empty(&mountpoint);
@@ -76,7 +79,8 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
     let log = logs::for_mount(&plan.source, &plan.mountpoint)?;
-    let pid = launch::start(&arguments, &log, Lifetime::Independent, timeout)?.detach();
+    let limit = timeout.saturating_add(DIAGNOSIS_GRACE);
+    let pid = launch::start(&arguments, &log, Lifetime::Independent, limit)?.detach();
     let shown = plan.mountpoint.to_string_lossy();
     output.line(&format!(
         "mounted on {shown} (process {pid}); unmount with: plumeria umount {shown}"

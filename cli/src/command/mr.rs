@@ -14,7 +14,7 @@ pub(crate) use run::{NativeJob, run_custom};
 
 use crate::{
     args::Mr,
-    failure::{Kind, Outcome},
+    failure::{Kind, OrFail as _, Outcome},
     output::Output,
 };
 
@@ -24,7 +24,10 @@ pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: 
         Mr::Streaming(arguments) => {
             streaming::run(world, &arguments.arguments, timeout, output).await
         }
-        others => jobs::run(world, others, output).await,
+        others => {
+            let query = world.until(world.clock.now() + timeout, jobs::run(world, others, output));
+            query.await.or_fail(Kind::Unreachable, || "the workers did not answer".into())?
+        }
     }
 }
 

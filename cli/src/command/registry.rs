@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lockservice::{
-    Clerk, Error, Locks as _, Registry,
+    Error, Locks as _, Registry, clerk,
     registry::{ChangeKind, CreateOptions, Node, NodePath, Scope, Stat},
 };
 use serde_json::{Value, json};
@@ -26,15 +26,20 @@ pub(crate) async fn run(
 ) -> Outcome {
     let client = Client::find(command.cluster())?;
     let access = role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let open = access.services.open_session(world, ClientIdentity::tool("registry").session());
-    let clerk: Arc<Clerk> = world
-        .until(world.clock.now() + timeout, open)
-        .await
-        .or_fail(Kind::Unreachable, || "the lock service is unreachable".into())??;
-    clerk.attach(Arc::new(lockservice::clerk::NoopHolder), None);
-    let result = execute(world, &clerk.registry(), command, timeout, output).await;
+    let session = ClientIdentity::tool("registry").session();
+    let deadline = world.clock.now() + timeout;
+    let clerk = access.services.open_session_until(world, session, deadline).await?;
+    clerk.attach(Arc::new(clerk::NoopHolder), None);
+    let registry = clerk.registry();
+    let request = execute(world, &registry, command, timeout, output);
+    // A watch applies the timeout to each change.
+    let result = match command {
+        args::Registry::Watch { .. } => request.await,
+        _ => (world.until(world.clock.now() + timeout, request).await)
+            .unwrap_or_else(|_| Err(to_failure(Error::Unreachable))),
+    };
     // If closing fails, the session expires with its lease.
-    let _ = clerk.close().await;
+    let _ = world.until(world.clock.now() + timeout, clerk.close()).await;
     result
 }
 

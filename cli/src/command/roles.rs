@@ -7,7 +7,7 @@ use world::World;
 
 use crate::{
     args::Role,
-    config,
+    config, diagnose,
     failure::Outcome,
     launch,
     role::{BlockServer, Coordinator, Remote, Worker},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Outcome {
-    let config: config::Coordinator = config::read(&role.config)?;
+    let config: config::Coordinator = config::load(&role.config)?;
     let coordinator = Coordinator::start_serving(world, &config, exposed).await?;
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
@@ -29,7 +29,7 @@ pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Ou
 }
 
 pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome {
-    let config: config::Block = config::read(&role.config)?;
+    let config: config::Block = config::load(&role.config)?;
     let remote = Remote::new(world, &config.client, wire::Role::Block, config.node)?;
     let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
     let server =
@@ -50,10 +50,11 @@ pub(crate) async fn worker(
     programs: mapreduce::JobRegistry,
     (exposed, timeout): (bool, Duration),
 ) -> Outcome {
-    let config: config::Worker = config::read(&role.config)?;
+    let config: config::Worker = config::load(&role.config)?;
     let remote = Remote::new(world, &config.client, wire::Role::Worker, config.node)?;
     let access = remote.access(world);
-    let worker = Worker::start(world, &config, &access, programs, (exposed, timeout)).await?;
+    let start = Worker::start(world, &config, &access, programs, (exposed, timeout));
+    let worker = diagnose::explain_failure(world, &config.client, start).await?;
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
     tokio::select! {

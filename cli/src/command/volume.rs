@@ -74,22 +74,22 @@ async fn replicas(
         let view = role::map_view(world, &client, timeout).await?;
         Ok((count_incomplete(&view), backlog_bytes(&role::servers(world, &client, timeout).await?)))
     };
-    let stall_message = |left| {
+    let replicas = output::count(request.copies, "replica");
+    let stall_message = |left: u32| {
         format!(
-            "no progress for {timeout:?}: {left} groups do not have {} replicas yet, and the \
-             change continues in the background; `plumeria server ls` shows which servers are \
-             down or full",
-            request.copies
+            "no progress for {timeout:?}: the change to {replicas} continues in the background, \
+             with {} left; `plumeria server ls` shows which servers are down or full",
+            output::count(left, "chunk group")
         )
     };
     let stall_timeout = (!request.no_wait).then_some(timeout);
     let left = wait_for_backfill(world, stall_timeout, output, poll, stall_message).await?;
     output.json(&serde_json::json!({"copies": request.copies, "groups_that_lack_copies": left}));
     output.line(&match left {
-        0 => format!("all groups have {} replicas", request.copies),
+        0 => format!("every chunk group has {replicas}"),
         left => format!(
-            "{left} groups do not have {} replicas yet; the change continues in the background",
-            request.copies
+            "the change to {replicas} continues in the background, with {} left",
+            output::count(left, "chunk group")
         ),
     });
     Ok(())

@@ -16,8 +16,7 @@ use crate::{
     },
 };
 
-const UNREACHABLE: &str =
-    "the cluster is unreachable: is it running? (`plumeria dev DIR MOUNTPOINT` starts it)";
+const UNREACHABLE: &str = "the cluster is unreachable";
 
 /// Lists the sessions of the lock service with their latest stats.
 pub(crate) async fn sessions(

@@ -10,10 +10,10 @@ use crate::protocol::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The lease expired, or the service ended the session.
-    #[error("the session's lease is lost; unmount and mount again")]
+    #[error("the session's lease is lost")]
     Expired,
     /// No coordinator replied before the deadline.
-    #[error("no coordinator answered before the deadline; are the coordinators up?")]
+    #[error("no coordinator answered before the deadline")]
     Unreachable,
     /// The deadline passed while waiting for other holders.
     #[error("timed out waiting for another holder to release the lock")]

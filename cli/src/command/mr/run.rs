@@ -270,7 +270,8 @@ async fn on_cluster(
     }
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
-    let connection = connector.connect().await?;
+    let connect = async { Ok(connector.connect().await?) };
+    let connection = crate::diagnose::explain_failure(world, &client, connect).await?;
     let job_cluster = access.cluster(connection.fs().clone(), connection.clerk().registry());
     let scratch = Scratch::new(world);
     let mut workers = Vec::new();

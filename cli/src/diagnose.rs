@@ -1,0 +1,155 @@
+//! Explains why a cluster is unreachable.
+//!
+//! The clients of the services retry until a deadline, and then know only that it has passed. This
+//! module asks each coordinator directly, and reports what happened.
+
+mod verdict;
+
+use std::{collections::BTreeMap, io::ErrorKind, path::Path, time::Duration};
+
+use futures_util::future::join_all;
+use replica::GroupReport;
+use tracing::subscriber::NoSubscriber;
+use wire::{Identity, Role};
+use world::{Address, Time, World};
+
+use self::verdict::{Cause, Probe, Vote};
+use crate::{
+    config::Client,
+    datadir,
+    failure::{Failure, Kind, Outcome},
+    role::Remote,
+};
+
+/// The time that one coordinator has to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for the second connection, which finds out why the first has failed.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command waits before it reports that no coordinator accepts it.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
+
+/// Runs a command on the cluster that `name` refers to, as [`explain_failure`] does.
+pub(crate) async fn explain_failure_of(
+    world: &World,
+    name: &Path,
+    command: impl Future<Output = Outcome>,
+) -> Outcome {
+    // The command itself reports the errors and warnings of its configuration.
+    let found = tracing::subscriber::with_default(NoSubscriber::default(), || Client::find(name));
+    let Ok(client) = found else { return command.await };
+    explain_failure(world, &client, command).await.map_err(|failure| {
+        let is_dev = failure.kind == Kind::Unreachable && name.join("plumeria.toml").is_file();
+        if !is_dev || datadir::in_use(world, name) {
+            return failure;
+        }
+        let start = format!("`plumeria dev {} MOUNTPOINT` starts this cluster", name.display());
+        Failure::new(failure.kind, format!("{:#}; {start}", failure.error))
+    })
+}
+
+/// Runs a command. If it fails because the cluster is unreachable, replaces its error with the
+/// cause.
+pub(crate) async fn explain_failure<T>(
+    world: &World,
+    client: &Client,
+    command: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
+    let warn = async {
+        world.clock.sleep(WARNING_DELAY).await;
+        let probes = probe_cluster(world, client).await;
+        if verdict::is_rejected(&probes)
+            && let Some(cause) = verdict::explain(&probes)
+        {
+            tracing::warn!("waiting until --timeout: {cause}");
+        }
+        std::future::pending().await
+    };
+    let result = tokio::select! {
+        biased;
+        result = Box::pin(command) => result,
+        result = Box::pin(warn) => result,
+    };
+    let Err(failure @ Failure { kind: Kind::Unreachable, .. }) = result else { return result };
+    match verdict::explain(&probe_cluster(world, client).await) {
+        Some(cause) => {
+            Err(Failure::new(Kind::Unreachable, format!("the cluster is unreachable: {cause}")))
+        }
+        None => Err(failure),
+    }
+}
+
+/// Probes the configured coordinators, and then the other members that they report.
+async fn probe_cluster(world: &World, client: &Client) -> Vec<Probe> {
+    let Ok(Remote { me, .. }) = Remote::new(world, client, Role::Tool, 0) else {
+        return Vec::new();
+    };
+    let seeds = client.coordinators.iter().map(|peer| (peer.node, peer.address.clone()));
+    let (mut probes, mut members) = probe_all(world, me, seeds.collect()).await;
+    members
+        .retain(|node, _| !probes.iter().any(|probe| probe.node == *node && probe.reply.is_ok()));
+    members.retain(|_, address| !probes.iter().any(|probe| probe.address == address.to_string()));
+    probes.extend(probe_all(world, me, members).await.0);
+    probes
+}
+
+/// Also returns the addresses of the members that the coordinators report.
+async fn probe_all(
+    world: &World,
+    me: Identity,
+    nodes: BTreeMap<u64, Address>,
+) -> (Vec<Probe>, BTreeMap<u64, Address>) {
+    let deadline = world.clock.now() + PROBE_TIMEOUT;
+    let replies = join_all(nodes.values().map(|address| ask(world, me, address, deadline))).await;
+    let book = replies.iter().flatten().flatten().flat_map(|report| &report.book);
+    let members =
+        book.filter_map(|(node, address)| Some((node.0, address.parse().ok()?))).collect();
+    let probe = |((node, address), reply): ((u64, Address), Result<Vec<GroupReport>, Cause>)| {
+        let first = reply.iter().flatten().next();
+        Probe {
+            node: first.map_or(node, |report| report.status.me.0),
+            address: address.to_string(),
+            reply: reply.map(|reports| reports.iter().map(vote).collect()),
+        }
+    };
+    (nodes.into_iter().zip(replies).map(probe).collect(), members)
+}
+
+fn vote(GroupReport { status, .. }: &GroupReport) -> Vote {
+    Vote {
+        group: status.group.0,
+        is_leader: matches!(status.role, replica::Role::Leader { .. }),
+        voters: status.voters.iter().map(|node| node.0).collect(),
+        rebuilding: status.rebuilding,
+        stopped: status.stopped.clone(),
+    }
+}
+
+async fn ask(
+    world: &World,
+    me: Identity,
+    address: &Address,
+    deadline: Time,
+) -> Result<Vec<GroupReport>, Cause> {
+    let status = replica::fetch_status(world, me, address, deadline).await;
+    let cause = match status {
+        Ok(reports) => return Ok(reports),
+        Err(wire::Error::Refused { reason, .. }) => return Err(Cause::Rejected(reason)),
+        Err(wire::Error::Unreachable { reason, .. }) => Cause::Handshake(reason),
+        Err(wire::Error::Deadline { .. }) => Cause::NoReply,
+        Err(other) => Cause::Protocol(other.to_string()),
+    };
+    Err(connect(world, address).await.err().unwrap_or(cause))
+}
+
+/// Connects without a protocol, which yields the operating system's error code.
+async fn connect(world: &World, address: &Address) -> Result<(), Cause> {
+    let connected = world.until(world.clock.now() + CONNECT_TIMEOUT, world.net.connect(address));
+    let Err(error) = connected.await.map_err(|_| Cause::ConnectTimeout)? else { return Ok(()) };
+    Err(match error.kind() {
+        ErrorKind::ConnectionRefused => Cause::ConnectionRefused,
+        ErrorKind::NotFound if matches!(address, Address::Unix(_)) => Cause::NoSocket,
+        ErrorKind::PermissionDenied if matches!(address, Address::Unix(_)) => Cause::SocketDenied,
+        ErrorKind::TimedOut => Cause::ConnectTimeout,
+        _ => Cause::Network(error.to_string()),
+    })
+}
