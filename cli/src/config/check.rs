@@ -72,6 +72,9 @@ fn check_client(client: &mut Client, table: &str, paths: &Paths) -> Result<(), S
     }
     check_peers(&key("coordinators"), &mut client.coordinators, paths)?;
     check_peers(&key("workers"), &mut client.workers, paths)?;
+    if let Some(tls) = &mut client.tls {
+        paths.resolve(&key("tls.dir"), &mut tls.dir)?;
+    }
     check_range(&key("lock_shards"), client.lock_shards, 1..=lockservice::Shard::MAX_COUNT)?;
     check_range(&key("cache.mib"), client.cache.mib, 0..=MAX_MIB)?;
     check_duration(&key("cache.log_after"), client.cache.log_after, Duration::ZERO)?;

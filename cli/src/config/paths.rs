@@ -31,6 +31,12 @@ impl Paths {
         Self { base, working_dir, home: std::env::home_dir() }
     }
 
+    /// Resolves a path whose key release 0.1.0 did not have.
+    pub(super) fn resolve(&self, key: &str, path: &mut PathBuf) -> Result<(), String> {
+        *path = self.expand(key, path)?;
+        Ok(())
+    }
+
     /// Resolves the directory of a server.
     pub(super) fn resolve_dir(&self, key: &str, path: &mut PathBuf) -> Result<(), String> {
         // Every server creates this file in its directory.
