@@ -1,8 +1,12 @@
 //! Path-based helpers for library users, who have no kernel to resolve paths. Paths are absolute
-//! within the volume, and symbolic links are not followed.
+//! within the volume, and symbolic links are not followed. A name that is not UTF-8 is written with
+//! [`escape`].
+
+mod escape;
 
 use bytes::Bytes;
 
+pub use self::escape::{display, escape, unescape};
 use crate::{
     error::Error,
     fs::Fs,
@@ -26,7 +30,7 @@ fn split(path: &str) -> Result<(&str, &str), Error> {
 }
 
 async fn child(fs: &Fs, parent: InodeNo, name: &str) -> Result<Option<Entry>, Error> {
-    let found = fs.lookup(parent, name.as_bytes()).await?;
+    let found = fs.lookup(parent, &unescape(name)).await?;
     Ok(match found {
         Lookup::Found(entry) => {
             fs.forget(entry.attributes.ino, 1);
@@ -79,7 +83,7 @@ pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<Ino
             Some(entry) => entry,
             None => {
                 let node = Node::directory(0o755);
-                match fs.make(at, component.as_bytes(), node, caller).await {
+                match fs.make(at, &unescape(component), node, caller).await {
                     Ok(entry) => {
                         fs.forget(entry.attributes.ino, 1);
                         entry
@@ -138,7 +142,7 @@ pub async fn write_file(
 ) -> Result<InodeNo, Error> {
     let (parent, name) = split(path)?;
     let parent = resolve(fs, parent).await?;
-    let ino = match fs.create(parent, name.as_bytes(), 0o644, caller).await {
+    let ino = match fs.create(parent, &unescape(name), 0o644, caller).await {
         Ok(entry) => {
             fs.forget(entry.attributes.ino, 1);
             entry.attributes.ino
@@ -191,7 +195,7 @@ pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
     let (new_parent, new_name) = split(to)?;
     let parent = resolve(fs, parent).await?;
     let new_parent = resolve(fs, new_parent).await?;
-    fs.rename(parent, name.as_bytes(), new_parent, new_name.as_bytes(), RenameMode::Replace).await
+    fs.rename(parent, &unescape(name), new_parent, &unescape(new_name), RenameMode::Replace).await
 }
 
 /// Removes `path` recursively.
@@ -203,12 +207,11 @@ pub async fn remove_all(fs: &Fs, path: &str) -> Result<(), Error> {
     let (parent, name) = split(path)?;
     let parent = resolve(fs, parent).await?;
     if attributes.kind != Kind::Directory {
-        return fs.unlink(parent, name.as_bytes()).await;
+        return fs.unlink(parent, &unescape(name)).await;
     }
     for entry in list(fs, path).await? {
-        let child_path =
-            format!("{}/{}", path.trim_end_matches('/'), String::from_utf8_lossy(&entry.name));
+        let child_path = format!("{}/{}", path.trim_end_matches('/'), escape(&entry.name));
         Box::pin(remove_all(fs, &child_path)).await?;
     }
-    fs.rmdir(parent, name.as_bytes()).await
+    fs.rmdir(parent, &unescape(name)).await
 }
