@@ -1,10 +1,12 @@
 //! The crate's error type. The messages are written for the user who submitted the job.
 
+use fs::path::display;
+
 /// An error in submitting or running a job.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The output directory already exists.
-    #[error("the output directory {0} already exists; choose another or remove it first")]
+    #[error("the output directory {} already exists; choose another or remove it first", display(.0))]
     OutputExists(String),
     /// The output directory disappeared while the job was running.
     #[error(
@@ -17,13 +19,13 @@ pub enum Error {
         reason: String,
     },
     /// An input is missing.
-    #[error("the input {0} does not exist")]
+    #[error("the input {} does not exist", display(.0))]
     NoInput(String),
     /// An input pattern matches no file.
-    #[error("no input matches {0}")]
+    #[error("no input matches {} (0 files)", display(.0))]
     NoMatch(String),
     /// An input is unreadable or malformed.
-    #[error("cannot read the input {path}: {reason}")]
+    #[error("cannot read the input {}: {reason}", display(path))]
     Input {
         /// Path of the input.
         path: String,
@@ -82,7 +84,7 @@ pub enum Error {
         error: std::io::Error,
     },
     /// A function or program failed on a record.
-    #[error("record {number} of the split, at byte {offset} of {path}: {reason}")]
+    #[error("record {number} of the split, at byte {offset} of {}: {reason}", display(path))]
     Record {
         /// Path of the input file.
         path: String,
@@ -104,7 +106,7 @@ pub enum Error {
         reason: String,
     },
     /// A program failed on a split.
-    #[error("the split of {length} bytes at byte {offset} of {path}{}: {reason}", number.map_or(String::new(), |number| format!(", record {number}")))]
+    #[error("the split of {length} bytes at byte {offset} of {}{}: {reason}", display(path), number.map_or(String::new(), |number| format!(", record {number}")))]
     Split {
         /// Path of the input file.
         path: String,
@@ -222,7 +224,7 @@ impl Error {
     }
 
     pub(crate) fn files(what: impl Into<String>, error: fs::Error) -> Self {
-        Self::Files { what: what.into(), error }
+        Self::Files { what: display(&what.into()), error }
     }
 
     pub(crate) fn disk(what: impl Into<String>, error: std::io::Error) -> Self {

@@ -59,6 +59,7 @@ pub use coordinator::{
     output::Upload,
 };
 pub use data::{
+    codec::Codec,
     counters::Counters,
     files::{DirEntry, Files, Stat, User, local::LocalFiles},
     input::record::RecordFormat,

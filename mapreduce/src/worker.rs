@@ -34,7 +34,7 @@ use crate::{
         peers::WorkerAddress,
         query::JobInfo,
         service::Service,
-        spec::{JobSpec, Program},
+        spec::{JobSpec, Program, encoding::SPEC_VERSION},
         task::Task,
     },
     worker::{
@@ -295,7 +295,7 @@ impl Worker {
 impl Service for Worker {
     async fn hello(&self) -> Result<HelloReply, Error> {
         let slots = if *self.leaving.borrow() { 0 } else { self.config.slots.max(1) };
-        Ok(HelloReply { slots, incarnation: self.incarnation })
+        Ok(HelloReply { slots, incarnation: self.incarnation, spec_version: SPEC_VERSION })
     }
 
     async fn map(&self, request: MapRequest) -> Result<MapReply, Error> {
@@ -308,6 +308,10 @@ impl Service for Worker {
         Ok(done.unwrap_or_else(|error| MapReply {
             failed: error.to_string(),
             record: error.record().map_or(0, |record| record + 1),
+            bad_input: match error {
+                Error::Input { path, reason } => Some(proto::BadInput { path, reason }),
+                _ => None,
+            },
             ..MapReply::default()
         }))
     }

@@ -2,7 +2,11 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
+use mapreduce::Codec;
 
 use super::Cluster;
 
@@ -83,7 +87,8 @@ pub(crate) enum Job {
 
 #[derive(Args, Debug)]
 pub(crate) struct JobOptions {
-    /// Input files, directories and glob patterns inside a mount.
+    /// Input files, directories and glob patterns inside a mount, as paths or file:// URIs.
+    /// Compressed and UTF-16 files are decoded.
     #[arg(required = true)]
     pub(crate) inputs: Vec<PathBuf>,
     /// Output directory in the same cluster. It must not exist.
@@ -98,8 +103,14 @@ pub(crate) struct JobOptions {
     /// Also read files whose names start with `.` or `_`.
     #[arg(long)]
     pub(crate) all_files: bool,
-    /// Compress the output with gzip (part-00000.gz).
+    /// Read the bytes of input files as they are: do not decompress, transcode or refuse any file.
     #[arg(long)]
+    pub(crate) raw: bool,
+    /// Compress the output. The parts get the codec's extension, such as part-00000.zst.
+    #[arg(long, value_name = "CODEC", value_parser = codec_parser())]
+    pub(crate) compress: Option<Codec>,
+    /// The same as --compress gzip.
+    #[arg(long, conflicts_with = "compress")]
     pub(crate) gzip: bool,
     /// Skip up to N bad records per split. A record is bad after two attempts have failed on it.
     /// Skipped records are reported.
@@ -122,4 +133,9 @@ pub(crate) struct JobOptions {
     /// Run on local files, without a cluster.
     #[arg(long)]
     pub(crate) local: bool,
+}
+
+fn codec_parser() -> impl TypedValueParser<Value = Codec> {
+    PossibleValuesParser::new(Codec::ALL.iter().map(|codec| codec.name()))
+        .try_map(|name| Codec::from_name(&name).ok_or("unknown codec"))
 }

@@ -15,6 +15,8 @@ const MAX_SEEN_BYTES: usize = 16 << 20;
 #[derive(Clone, Default)]
 struct Map {
     file: String,
+    /// The name of `file` in the output.
+    name: Vec<u8>,
     seen: CountTable,
 }
 
@@ -30,9 +32,10 @@ impl Mapper for Map {
     ) -> Result<(), Error> {
         if record.path != self.file || self.seen.bytes() > MAX_SEEN_BYTES {
             self.file.replace_range(.., record.path);
+            self.name = fs::path::unescape(record.name()).into_owned();
             self.seen = CountTable::default();
         }
-        let name = record.name().as_bytes();
+        let name = self.name.as_slice();
         words(
             record.data,
             |word| {

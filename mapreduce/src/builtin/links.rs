@@ -1,5 +1,6 @@
 //! Reverse web-link graph (MapReduce, OSDI'04, section 2.3): for each link target, the pages that
-//! link to it. Pages are HTML files. A link is a quoted `href` value on a single line.
+//! link to it. Pages are HTML files. A link is a quoted `href` value on a single line; other
+//! `href` attributes are counted as `unparsed links`.
 
 use memchr::memmem::Finder;
 
@@ -11,17 +12,26 @@ use crate::{
 
 #[derive(Clone)]
 struct Map {
-    finder: Finder<'static>,
+    finders: [Finder<'static>; 2],
     links: u64,
+    unparsed: u64,
 }
 
 /// Parses the text after `href` and returns the quoted target without its fragment.
 fn target(text: &[u8]) -> Option<&[u8]> {
-    let text = text.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start();
-    let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
-    let link = &rest[..memchr::memchr(*quote, rest)?];
+    let link = quoted(value(text)?)?;
     let link = &link[..memchr::memchr(b'#', link).unwrap_or(link.len())];
     Some(link.trim_ascii()).filter(|link| !link.is_empty())
+}
+
+/// The text after the equals sign of an attribute.
+fn value(text: &[u8]) -> Option<&[u8]> {
+    Some(text.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start())
+}
+
+fn quoted(text: &[u8]) -> Option<&[u8]> {
+    let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
+    Some(&rest[..memchr::memchr(*quote, rest)?])
 }
 
 impl Mapper for Map {
@@ -34,10 +44,15 @@ impl Mapper for Map {
         record: &Record<'_, Lines>,
         out: &mut Emitter<'_, Raw, Raw>,
     ) -> Result<(), Error> {
-        for at in self.finder.find_iter(record.data) {
-            if let Some(target) = target(&record.data[at + self.finder.needle().len()..]) {
-                self.links += 1;
-                out.emit(target, record.path.as_bytes())?;
+        for finder in &self.finders {
+            for at in finder.find_iter(record.data) {
+                let text = &record.data[at + finder.needle().len()..];
+                if let Some(target) = target(text) {
+                    self.links += 1;
+                    out.emit(target, &fs::path::unescape(record.path))?;
+                } else if value(text).is_some_and(|value| quoted(value).is_none()) {
+                    self.unparsed += 1;
+                }
             }
         }
         Ok(())
@@ -45,13 +60,16 @@ impl Mapper for Map {
 
     fn finish(&mut self, out: &mut Emitter<'_, Raw, Raw>) -> Result<(), Error> {
         out.count("links", "links", self.links);
+        out.count("links", "unparsed links", self.unparsed);
         Ok(())
     }
 }
 
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
-    let finder = Finder::new("href").into_owned();
-    Ok(Job::builder(Map { finder, links: 0 }, Distinct::Listed).combine(Distinct::Once).into())
+    let finders = ["href", "HREF"].map(Finder::new);
+    Ok(Job::builder(Map { finders, links: 0, unparsed: 0 }, Distinct::Listed)
+        .combine(Distinct::Once)
+        .into())
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Term vectors (MapReduce, OSDI'04, section 2.3): the most frequent words of each host's
-//! documents, with counts. A document is a line of the form URL, tab, text.
+//! documents, with counts. A document is a line of the form URL, tab, text. Lines
+//! without text are counted as `other lines`.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -19,6 +20,7 @@ type HostWord = (Raw, Raw);
 #[derive(Clone, Default)]
 struct Map {
     documents: u64,
+    without_text: u64,
 }
 
 /// The host of `scheme://host[:port]/...`; without a scheme, up to the first slash.
@@ -41,11 +43,13 @@ impl Mapper for Map {
     ) -> Result<(), Error> {
         let (url, text) = record.data;
         self.documents += 1;
+        self.without_text += u64::from(text.is_empty());
         words(text, |word| out.emit((host(url), word), 1))
     }
 
     fn finish(&mut self, out: &mut Emitter<'_, HostWord, u64>) -> Result<(), Error> {
         out.count("vectors", "documents", self.documents);
+        out.count("vectors", "other lines", self.without_text);
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ mod attempt;
 mod cleanup;
 mod driver;
 mod feed;
+mod planning;
 mod standbys;
 mod status;
 
@@ -18,33 +19,25 @@ use world::World;
 
 use super::{
     journal::{Begin, Entry, Journal},
-    locality::HostList,
     machine::StateMachine,
     output::{self, Upload},
-    sample,
     scheduler::Event,
 };
 use crate::{
     api::JobRegistry,
-    data::{
-        counters::Counters,
-        files::{
-            Files,
-            user::{self, READ},
-        },
-        input::plan::{self, InputOptions, Split, SplitOptions},
-    },
+    data::{counters::Counters, files::user},
     error::Error,
     protocol::{
         cluster::Cluster,
         election::{Candidacy, Term},
         peers::{Peers, WorkerAddress},
         progress::{JobStatus, Phase, Progress, Skip},
-        spec::{JobSpec, Program},
+        spec::JobSpec,
     },
 };
 pub(crate) use cleanup::notify_workers_of_end;
 use driver::JobDriver;
+use planning::Planner;
 
 /// Everything needed to submit a job.
 #[derive(Clone, Debug)]
@@ -130,8 +123,9 @@ pub async fn run(
     if files.stat(&spec.output).await.map_err(failed)?.is_some() {
         return Err(Error::OutputExists(spec.output));
     }
-    let mut splits = plan(files.as_ref(), &mut spec, (&programs, workers.len())).await?;
-    HostList::of(workers).find(files.as_ref(), &mut splits).await?;
+    let planner =
+        Planner { world, files: &files, peers: &cluster.peers, workers, programs: &programs };
+    let splits = planner.plan(&mut spec).await?;
     let id = world.rng().next_u64();
     output::rewrite_upload_paths(&mut spec, id);
     let crew = WorkerSet { job: id, peers: cluster.peers.clone(), workers: workers.to_vec() };
@@ -265,35 +259,4 @@ async fn run_to_completion(
         journal.close().await;
     }
     finished
-}
-
-/// Plans the splits, and adds sampled key ranges to `spec` if the job needs a total order.
-async fn plan(
-    files: &dyn Files,
-    spec: &mut JobSpec,
-    (programs, workers): (&JobRegistry, usize),
-) -> Result<Vec<Split>, Error> {
-    let options =
-        InputOptions { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
-    let input = plan::input_files(files, &spec.inputs, options).await?;
-    for file in &input {
-        let failed = |error| Error::files(format!("checking the input {}", file.path), error);
-        if !files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
-            let reason = format!("user {} does not have read permission", spec.user.uid);
-            return Err(Error::Input { path: file.path.clone(), reason });
-        }
-    }
-    spec.named_from = plan::named_from(&spec.inputs, &input);
-    let target = match spec.together {
-        true => plan::choose_split_size(&input, workers, spec.split_bytes),
-        false => spec.split_bytes,
-    };
-    let split_options =
-        SplitOptions { target, record_format: spec.records.clone(), together: spec.together };
-    let splits = plan::splits(&input, &split_options);
-    if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
-        let job = programs.build(name, arguments)?;
-        spec.shuffle = sample::ranges(files, &job, spec, &splits).await?;
-    }
-    Ok(splits)
 }

@@ -20,11 +20,14 @@ use crate::{
     bug::{self, Bug},
     data::{counters::Counters, files::Files, input::plan::Split},
     error::Error,
-    protocol::election::Term,
+    protocol::{election::Term, spec::encoding::is_enveloped},
 };
 
 /// The journal version. Increase it when the entry format or the state machine's behaviour changes.
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
+/// The version written for a job that version 4 workers may run, so that they can be its standbys.
+/// The two versions differ only in the encoding of the spec.
+const BARE_SPEC_VERSION: u32 = 5;
 /// The oldest readable version. Such a job is resumed only if its replay matches the digests.
 const MIN_VERSION: u32 = 3;
 const HEADER_BYTES: usize = 8;
@@ -49,7 +52,8 @@ pub(crate) struct Begin {
 
 impl Begin {
     pub(crate) fn new(job: u64, spec: Vec<u8>, splits: Vec<Split>, workers: Vec<String>) -> Self {
-        Self { version: VERSION, job, spec, splits, workers }
+        let version = if is_enveloped(&spec) { VERSION } else { BARE_SPEC_VERSION };
+        Self { version, job, spec, splits, workers }
     }
 
     /// Rejects a journal whose version this release cannot read.
@@ -63,7 +67,7 @@ impl Begin {
 
     /// Whether the journal has the current version, in which case replay must match exactly.
     pub(crate) fn is_current_version(&self) -> bool {
-        self.version == VERSION
+        (BARE_SPEC_VERSION..=VERSION).contains(&self.version)
     }
 }
 

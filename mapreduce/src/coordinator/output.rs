@@ -86,7 +86,7 @@ pub(super) fn temporary(spec: &JobSpec, job: u64, task: Task, attempt: u32) -> S
 
 /// The final path of a task's output.
 pub(super) fn part(spec: &JobSpec, task: Task) -> String {
-    let extension = if spec.gzip { ".gz" } else { "" };
+    let extension = spec.output_codec().map_or("", |codec| codec.extension());
     format!("{}/part-{:05}{extension}", spec.output, number(task))
 }
 

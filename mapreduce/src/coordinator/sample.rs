@@ -2,14 +2,13 @@
 //! input and divided into ranges of equal count, one per partition.
 
 use std::{
-    io::Write as _,
     panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
 };
 
-use bytes::Bytes;
-use flate2::write::MultiGzDecoder;
 use fs::InodeNo;
 use futures_util::{StreamExt as _, stream};
+use world::World;
 
 use crate::{
     api::{
@@ -19,9 +18,11 @@ use crate::{
     data::{
         files::Files,
         input::{
-            bzip2::Blocks,
-            plan::{Compression, Split},
-            record::{RecordFormat, RecordParser},
+            detect::Content,
+            options::ReadOptions,
+            plan::Split,
+            record::{ParsedRecord, RecordFormat, RecordParser},
+            scan::scan,
         },
     },
     error::Error,
@@ -33,8 +34,8 @@ use crate::{
 const MAX_SAMPLED_SPLITS: usize = 100;
 /// Bytes read from each sampled split.
 const SAMPLE_BYTES: u64 = 64 << 10;
-/// Bytes read from a bzip2 split: enough to contain a whole block.
-const BZIP2_SAMPLE_BYTES: u64 = 2 << 20;
+/// Decoded bytes read from a compressed or UTF-16 split.
+const DECODED_SAMPLE_BYTES: u64 = 256 << 10;
 /// Number of splits sampled concurrently.
 const MAX_CONCURRENT_READS: usize = 8;
 
@@ -50,33 +51,38 @@ impl RawOutput for Keys {
     fn count(&mut self, _: &str, _: &str, _: u64) {}
 }
 
-/// Reads and decompresses the start of a piece.
-async fn read_prefix(files: &dyn Files, piece: &Piece) -> Result<Vec<Bytes>, Error> {
-    let kind = Compression::of(&piece.path);
-    let length = if kind == Compression::Bzip2 { BZIP2_SAMPLE_BYTES } else { SAMPLE_BYTES };
-    let failed = |error| Error::files(format!("sampling {}", piece.path), error);
-    let read = files.read(InodeNo(piece.ino), piece.offset, length.min(piece.length));
-    let parts = read.await.map_err(failed)?;
-    let plain = match kind {
-        Compression::No => return Ok(parts),
-        // Errors are ignored here and reported by the attempt that reads the piece.
-        Compression::Gzip => {
-            let mut decoder = MultiGzDecoder::new(Vec::new());
-            let _ = parts.iter().try_for_each(|part| decoder.write_all(part));
-            std::mem::take(decoder.get_mut())
-        }
-        Compression::Bzip2 => {
-            let mut blocks = Blocks::new(piece.offset);
-            let found = parts.iter().find_map(|part| blocks.feed(part).ok()?.into_iter().next());
-            found.and_then(|block| block.unpack().ok()).unwrap_or_default()
-        }
+/// Returns the offsets and bytes of the first records of a piece.
+async fn first_records(
+    (world, files): (&World, &Arc<dyn Files>),
+    options: &ReadOptions,
+    piece: &Piece,
+) -> Result<Vec<(u64, Vec<u8>)>, Error> {
+    let mut records = Vec::new();
+    let mut collect = |record: ParsedRecord<'_>| {
+        records.push((record.offset, record.bytes.to_vec()));
+        Ok(())
     };
-    Ok(vec![plain.into()])
+    // A plain piece needs one small read, without the read-ahead of a scan.
+    if !options.line_ranges && !options.is_bzip2_range(piece) {
+        let failed = |error| Error::files(format!("sampling {}", piece.path), error);
+        let length = SAMPLE_BYTES.min(piece.length);
+        let parts = files.read(InodeNo(piece.ino), piece.offset, length).await.map_err(failed)?;
+        if piece.offset > 0 || options.detect(&parts, &piece.path) == Content::Plain {
+            let end = piece.offset + length;
+            let mut parser = RecordParser::new(&options.record_format, piece.offset, end);
+            for part in parts {
+                parser.feed(&part, &mut collect)?;
+            }
+            return Ok(records);
+        }
+    }
+    scan((world, files), options, (piece, DECODED_SAMPLE_BYTES), collect).await?;
+    Ok(records)
 }
 
 /// The range partitioning for `job`, or `None` if the job does not need one.
 pub(crate) async fn ranges(
-    files: &dyn Files,
+    (world, files): (&World, &Arc<dyn Files>),
     job: &Job,
     spec: &JobSpec,
     splits: &[Split],
@@ -87,31 +93,22 @@ pub(crate) async fn ranges(
     let mut keys = Keys(Vec::new());
     let step = splits.len().div_ceil(MAX_SAMPLED_SPLITS).max(1);
     let pieces = splits.iter().step_by(step).filter_map(|split| split.pieces.first());
-    let texts = pieces.map(|piece| async move { (piece, read_prefix(files, piece).await) });
-    let mut texts = stream::iter(texts).buffered(MAX_CONCURRENT_READS);
-    while let Some((piece, parts)) = texts.next().await {
-        let parts = parts?;
-        let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
-        let mut parser = match (&spec.records, Compression::of(&piece.path)) {
-            (RecordFormat::Whole, _) => RecordParser::new(&RecordFormat::Whole, 0, 0),
-            (record_format, Compression::No) => {
-                RecordParser::new(record_format, piece.offset, piece.offset + length)
-            }
-            (record_format, _) => RecordParser::new(record_format, piece.offset.min(1), u64::MAX),
-        };
+    // A whole file is too large for a sample.
+    let pieces = pieces.filter(|_| spec.records != RecordFormat::Whole);
+    let options = &spec.read_options();
+    let samples: Vec<_> = pieces
+        .map(|piece| async move { (piece, first_records((world, files), options, piece).await) })
+        .collect();
+    let mut samples = stream::iter(samples).buffered(MAX_CONCURRENT_READS);
+    while let Some((piece, records)) = samples.next().await {
         let mut mapper = (job.mapper)(false);
-        for part in parts {
-            parser.feed(&part, &mut |parsed| {
-                let (path, named_from) = (piece.path.as_str(), spec.named_from);
-                let record =
-                    RawRecord { path, named_from, offset: parsed.offset, bytes: parsed.bytes };
-                // A bad record is ignored here and reported by the attempt that maps it.
-                let mapped = catch_unwind(AssertUnwindSafe(|| mapper.map(&record, &mut keys)));
-                if mapped.is_err() {
-                    mapper = (job.mapper)(false);
-                }
-                Ok(())
-            })?;
+        for (offset, bytes) in records? {
+            let (path, named_from) = (piece.path.as_str(), spec.named_from);
+            let record = RawRecord { path, named_from, offset, bytes: &bytes };
+            // A bad record is ignored here and reported by the attempt that maps it.
+            if catch_unwind(AssertUnwindSafe(|| mapper.map(&record, &mut keys))).is_err() {
+                mapper = (job.mapper)(false);
+            }
         }
     }
     let Keys(mut keys) = keys;

@@ -32,7 +32,8 @@ pub struct DirEntry {
     pub stat: Stat,
 }
 
-/// The file system as a job sees it. Paths are absolute in the volume.
+/// The file system as a job sees it. Paths are absolute in the volume, and bytes that are not UTF-8
+/// are escaped with [`path::escape`].
 #[async_trait]
 pub trait Files: Send + Sync {
     /// Returns the attributes of `path`, or `None` if it does not exist.
@@ -162,7 +163,7 @@ impl Files for Fs {
         let (parent, name) =
             path.trim_end_matches('/').rsplit_once('/').ok_or(fs::Error::Invalid)?;
         let parent = path::resolve(self, parent).await?;
-        match Fs::create(self, parent, name.as_bytes(), 0o644, caller(user)).await {
+        match Fs::create(self, parent, &path::unescape(name), 0o644, caller(user)).await {
             Ok(entry) => {
                 self.forget(entry.attributes.ino, 1);
                 Ok(entry.attributes.ino)

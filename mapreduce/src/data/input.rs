@@ -1,8 +1,16 @@
-//! Job input: finding files, planning splits, reading them, and parsing records.
+//! Job input: finding files, planning splits, decoding them, and parsing records.
 
-pub(crate) mod bzip2;
+mod bzip2;
+mod decode;
+pub(crate) mod detect;
+pub(crate) mod find;
 pub(crate) mod glob;
 mod links;
+pub(crate) mod nline;
+pub(crate) mod options;
 pub(crate) mod plan;
+pub(crate) mod probe;
 pub(crate) mod read;
 pub(crate) mod record;
+pub(crate) mod scan;
+mod utf16;

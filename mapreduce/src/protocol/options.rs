@@ -1,6 +1,7 @@
 //! Parses a Hadoop Streaming command line (`-input`, `-output`, `-mapper`, `-D`, `-files` and so
 //! on) into a job spec. Paths stay as typed; the caller maps them into the file system.
 
+mod formats;
 mod words;
 
 use std::{
@@ -309,6 +310,7 @@ impl RawOptions {
                 })?;
                 Ok((RecordFormat::Fixed(length), None))
             }
+            "NLineInputFormat" => Ok((RecordFormat::Lines, None)),
             "WholeFileInputFormat" => Ok((RecordFormat::Whole, None)),
             _ => Err(usage(format_args!("unsupported input format {format}"))),
         }
@@ -426,22 +428,6 @@ impl RawOptions {
         }
     }
 
-    fn gzip(&self) -> Result<bool, Error> {
-        let names = ["mapreduce.output.fileoutputformat.compress", "mapred.output.compress"];
-        let on = self.flag(&names, false);
-        let codec = self.get(&[
-            "mapreduce.output.fileoutputformat.compress.codec",
-            "mapred.output.compression.codec",
-        ]);
-        match codec.map(|codec| codec.rsplit('.').next().unwrap_or(codec)) {
-            None | Some("GzipCodec" | "DefaultCodec") => Ok(on),
-            Some(other) if on => {
-                Err(usage(format_args!("unsupported codec {other}; use GzipCodec")))
-            }
-            Some(_) => Ok(false),
-        }
-    }
-
     /// The debug script for tasks of `kind` (`map` or `reduce`).
     fn debug(&self, raw: Option<&str>, kind: &str) -> Result<Option<Vec<String>>, Error> {
         let new = format!("mapreduce.{kind}.debug.script");
@@ -462,7 +448,7 @@ impl RawOptions {
         let of = |kind: &str| {
             let new = format!("mapreduce.{kind}.maxattempts");
             let old = format!("mapred.{kind}.max.attempts");
-            Ok(self.number::<u32>(&[&new, &old])?.unwrap_or(4).max(1))
+            Ok::<_, Error>(self.number::<u32>(&[&new, &old])?.unwrap_or(4).max(1))
         };
         Ok((of("map")?, of("reduce")?))
     }
@@ -535,7 +521,6 @@ impl RawOptions {
             together: false,
             hidden: false,
             nested: self.flag(&nested, false),
-            gzip: self.gzip()?,
             attempts: self.attempts()?,
             skip,
             skip_groups,
@@ -547,6 +532,7 @@ impl RawOptions {
             properties: self.properties.clone(),
             ..JobSpec::default()
         };
+        let spec = self.apply_formats(spec)?;
         let page = self.page.as_deref().map(str::parse).transpose();
         let page = page.map_err(|_| usage("--page needs a port number"))?;
         let ignored = self.ignored();

@@ -1,5 +1,8 @@
 //! The job spec, which is submitted by the user, sent to workers and stored in the journal as JSON.
 
+pub(crate) mod encoding;
+mod formats;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
@@ -72,7 +75,8 @@ pub struct JobSpec {
     pub name: String,
     /// The code to run.
     pub program: Program,
-    /// Input files, directories and glob patterns, as absolute paths in the file system.
+    /// Input files, directories and glob patterns, as absolute paths in the file system. In all
+    /// paths, bytes that are not UTF-8 are escaped with [`fs::path::escape`].
     pub inputs: Vec<String>,
     /// Mount point that absolute link targets start with. If empty, the targets are relative to the
     /// root of the file system.
@@ -93,7 +97,8 @@ pub struct JobSpec {
     pub hidden: bool,
     /// Whether to read subdirectories of input directories.
     pub nested: bool,
-    /// Whether the parts are compressed (`part-00000.gz`).
+    /// Whether the parts are compressed (`part-00000.gz`). [`Self::with_output_codec`] selects
+    /// other codecs.
     pub gzip: bool,
     /// Whether to omit empty output parts.
     pub lazy: bool,
@@ -203,17 +208,7 @@ impl JobSpec {
             RecordFormat::Delimited(delimiter) if delimiter.is_empty() => {
                 bad("the record delimiter is empty")
             }
-            _ => Ok(()),
+            _ => self.check_formats(),
         }
-    }
-
-    /// Encodes the spec for RPCs and the journal.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        serde_json::from_slice(bytes)
-            .map_err(|error| Error::Spec(format!("cannot decode the job spec: {error}")))
     }
 }

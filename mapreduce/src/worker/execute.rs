@@ -38,14 +38,14 @@ pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone,
     let reader = Reader {
         world: ctx.world.clone(),
         files: ctx.files.clone(),
-        record_format: ctx.spec.records.clone(),
+        options: ctx.spec.read_options(),
         pieces: work.pieces.clone(),
         to,
         read: ctx.monitor.read.clone(),
     };
     let (part, writer) = match ctx.spec.reduces {
         0 => {
-            let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
+            let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec)?;
             (Some(sink), Some(file))
         }
         _ => (None, None),
@@ -112,7 +112,7 @@ pub(crate) async fn run_reduce(
     };
     let (merge, spill_files) = ctx.world.blocking(merging).await?;
     let merge = SkipGroups::new(merge, &order, work.skip.clone());
-    let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec);
+    let (sink, file) = sink::part(&ctx.files, &work.temporary, &ctx.spec)?;
     let reducing = async {
         match ctx.streaming() {
             None => reduce::native(ctx, &work, merge, order, sink).await,

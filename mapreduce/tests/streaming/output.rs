@@ -47,9 +47,10 @@ fn output_can_be_compressed() {
 
 #[test]
 fn unsupported_codec_is_rejected() {
-    let codec = "mapreduce.output.fileoutputformat.compress.codec=org.apache.hadoop.io.compress.SnappyCodec";
+    let codec =
+        "mapreduce.output.fileoutputformat.compress.codec=com.hadoop.compression.lzo.LzopCodec";
     let on = "mapreduce.output.fileoutputformat.compress=true";
-    assert!(Sandbox::with("a\n").error_of(&["-D", on, "-D", codec]).contains("SnappyCodec"));
+    assert!(Sandbox::with("a\n").error_of(&["-D", on, "-D", codec]).contains("LzopCodec"));
 }
 
 #[test]

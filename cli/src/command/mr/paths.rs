@@ -1,17 +1,20 @@
 //! Resolves the input and output paths of a job: to paths within the file system if they are inside
-//! a mount, or to absolute local paths.
+//! a mount, or to absolute local paths. A path may be given as a `file:` URI.
 
 use std::{
+    ffi::OsStr,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
 
-/// The paths of a job.
+/// The paths of a job. Bytes that are not UTF-8 are escaped with [`fs::path::escape`].
 pub(super) struct JobPaths {
     /// The cluster's client configuration file; `None` for a local job.
     pub(super) source: Option<PathBuf>,
@@ -37,7 +40,7 @@ impl JobPaths {
             }
             found.push(location.inside);
         }
-        let mountpoint = output_location.mount.mountpoint.to_string_lossy().into_owned();
+        let mountpoint = escape(&output_location.mount.mountpoint);
         let source = Some(output_location.mount.source);
         Ok(Self { source, mountpoint, inputs: found, output: output_location.inside })
     }
@@ -45,8 +48,8 @@ impl JobPaths {
     /// Resolves local paths.
     pub(super) fn local(inputs: &[PathBuf], output: &Path) -> Outcome<Self> {
         let inputs =
-            inputs.iter().map(|input| to_utf8(&resolved(input)?)).collect::<Outcome<_>>()?;
-        let output = to_utf8(&resolved(output)?)?;
+            inputs.iter().map(|input| Ok(escape(&resolved(input)?))).collect::<Outcome<_>>()?;
+        let output = escape(&resolved(output)?);
         Ok(Self { source: None, mountpoint: String::new(), inputs, output })
     }
 
@@ -70,17 +73,22 @@ fn locate(path: &Path) -> Outcome<Located> {
         )));
     };
     let inside = resolved.strip_prefix(&mount.mountpoint).unwrap_or(&resolved);
-    let inside = format!("/{}", to_utf8(inside)?);
+    let inside = format!("/{}", escape(inside));
     Ok(Located { inside, mount })
 }
 
 /// Makes `path` absolute and resolves symbolic links. The last component need not exist. Components
-/// from the first glob pattern onwards are left unchanged.
+/// from the first glob pattern onwards are left unchanged. An existing name is not a pattern.
 fn resolved(path: &Path) -> Outcome<PathBuf> {
+    let path = &from_uri(path)?;
     let shown = path.display();
-    let is_pattern = |part: &&std::ffi::OsStr| part.as_bytes().iter().any(|c| b"*?[{".contains(c));
     let absolute = std::path::absolute(path)
         .or_fail(Kind::Usage, || format!("{shown} is not a valid path"))?;
+    let mut ancestor = PathBuf::new();
+    let mut is_pattern = |part: &&OsStr| {
+        ancestor.push(part);
+        part.as_bytes().iter().any(|c| b"*?[{".contains(c)) && !exists(&ancestor)
+    };
     let prefix: PathBuf = absolute.iter().take_while(|part| !is_pattern(part)).collect();
     if prefix != absolute {
         let rest = absolute.strip_prefix(&prefix).unwrap_or(&absolute).to_owned();
@@ -101,8 +109,56 @@ fn resolved(path: &Path) -> Outcome<PathBuf> {
     Ok(parent.join(name))
 }
 
-fn to_utf8(path: &Path) -> Outcome<String> {
-    std::str::from_utf8(path.as_os_str().as_bytes())
-        .map(str::to_owned)
-        .or_fail(Kind::Usage, || format!("{} is not UTF-8", path.display()))
+/// Converts a `file:` URI to a path. Returns other paths unchanged, and refuses other URIs.
+fn from_uri(path: &Path) -> Outcome<PathBuf> {
+    let (text, shown) = (escape(path), path.display());
+    let is_scheme = |scheme: &str| !scheme.is_empty() && scheme.chars().all(char::is_alphanumeric);
+    let Some((scheme, rest)) = text.split_once(':') else { return Ok(path.to_owned()) };
+    let is_file = scheme.eq_ignore_ascii_case("file");
+    let is_uri = is_scheme(scheme) && rest.starts_with(if is_file { "/" } else { "//" });
+    if !is_uri || exists(path) {
+        return Ok(path.to_owned());
+    }
+    let local = match rest.strip_prefix("//") {
+        Some(rest) => rest.strip_prefix("localhost").unwrap_or(rest),
+        None => rest,
+    };
+    if !is_file || !local.starts_with('/') {
+        return Err(Failure::usage(format!(
+            "{shown} is not on this machine: use a path inside a mount, or a URI of the form \
+             file:///PATH"
+        )));
+    }
+    // Hadoop does not decode percent signs, so its users write them literally.
+    let literal = to_path(local);
+    let decoded: Vec<u8> = percent_decode(literal.as_os_str().as_bytes()).collect();
+    let decoded = PathBuf::from(OsStr::from_bytes(&decoded));
+    Ok(if exists(&literal) && !exists(&decoded) { literal } else { decoded })
+}
+
+/// Keeps a value of `-input` from being split at commas if it is the name of an existing file.
+pub(super) fn protect_commas(word: &str) -> String {
+    let path = from_uri(&to_path(word)).ok().filter(|path| word.contains(',') && exists(path));
+    match path.and_then(|path| std::path::absolute(path).ok()) {
+        Some(path) => {
+            format!(
+                "file:///{}",
+                percent_encode(&path.as_os_str().as_bytes()[1..], NON_ALPHANUMERIC)
+            )
+        }
+        None => word.to_owned(),
+    }
+}
+
+/// Converts a path from the escaped form of job specs.
+pub(super) fn to_path(escaped: &str) -> PathBuf {
+    OsStr::from_bytes(&fs::path::unescape(escaped)).into()
+}
+
+fn escape(path: &Path) -> String {
+    fs::path::escape(path.as_os_str().as_bytes()).into_owned()
+}
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
 }

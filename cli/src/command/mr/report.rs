@@ -9,6 +9,15 @@ use tokio::sync::watch;
 
 use crate::output::{self, Output};
 
+/// The group and name of each counter of skipped input, and what the counter counts.
+const SKIP_COUNTERS: [(&str, &str, &str); 5] = [
+    ("urls", "other lines", "line(s) without a request of the form \"METHOD URL ...\""),
+    ("vectors", "other lines", "line(s) not of the form URL, tab, text"),
+    ("links", "unparsed links", "link(s) whose href value is not quoted on one line"),
+    ("Map-Reduce Framework", "Map skipped records", "record(s) on which the mapper failed"),
+    ("Map-Reduce Framework", "Reduce skipped groups", "key(s) on which the reducer failed"),
+];
+
 /// The display name of a phase.
 pub(super) fn phase(phase: Phase) -> &'static str {
     match phase {
@@ -97,6 +106,7 @@ pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: 
     for skip in &summary.skips {
         output.line(&format!("{} skipped {}: {}", skip.task, skip.describe(), skip.reason));
     }
+    warn_of_skipped_records(summary);
     let mut groups = Map::new();
     for (group, name, value) in counters.iter() {
         let group = groups.entry(group).or_insert_with(|| Value::Object(Map::new()));
@@ -116,6 +126,16 @@ pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: 
         "skipped": summary.skips,
         "counters": groups,
     }));
+}
+
+/// Reports on standard error how many records did not contribute to the result.
+fn warn_of_skipped_records(summary: &Summary) {
+    for (group, name, what) in SKIP_COUNTERS {
+        let count = summary.counters.get(group, name);
+        if count > 0 {
+            tracing::warn!("skipped {count} {what}");
+        }
+    }
 }
 
 /// Prints all counters in Hadoop's format.

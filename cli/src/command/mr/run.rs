@@ -103,7 +103,7 @@ async fn run_native(
         ..
     } = native;
     let paths = JobPaths::resolve(inputs, output_dir, *local)?;
-    let spec = JobSpec {
+    let mut spec = JobSpec {
         name: name.clone(),
         program: Program::Native { name: name.clone(), arguments },
         inputs: paths.inputs,
@@ -119,6 +119,12 @@ async fn run_native(
         weight: mapreduce::weight(&native.priority).unwrap_or(4),
         ..JobSpec::default()
     };
+    if native.raw {
+        spec = spec.with_raw_input();
+    }
+    if let Some(codec) = native.compress {
+        spec = spec.with_output_codec(codec);
+    }
     let cluster = cluster.as_ref().map(PathBuf::from).or(paths.source);
     let submission = Submission { spec, uploads: Vec::new(), programs };
     let target = if *local {

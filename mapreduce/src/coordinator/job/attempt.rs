@@ -31,6 +31,8 @@ pub(super) enum Outcome {
     },
     /// The worker shut down before the attempt finished.
     Left,
+    /// An input file cannot be read, so the job fails without a retry.
+    BadInput(Error),
 }
 
 impl AttemptRequest {
@@ -71,6 +73,9 @@ impl AttemptRequest {
                 let reply = service.map(request).await?;
                 if reply.left {
                     return Ok(Outcome::Left);
+                }
+                if let Some(proto::BadInput { path, reason }) = reply.bad_input {
+                    return Ok(Outcome::BadInput(Error::Input { path, reason }));
                 }
                 let record = reply.record.checked_sub(1);
                 let output = (Sizes::new(&reply.sizes), reply.counters);

@@ -53,6 +53,8 @@ const MAX_UNCOMMITTED_BYTES: usize = 64 << 10;
 pub(super) enum Message {
     Event(Event, Option<Counters>),
     Pinged(WorkerNo, PingReply),
+    /// Fails the job. The message is not journaled: a successor would get the same error again.
+    Abort(Error),
     /// The result of sending map output locations to a reduce.
     Fed {
         target: WaitingReduce,
@@ -325,6 +327,7 @@ impl JobDriver {
             Message::Event(Event::Left { worker }, _)
                 if !self.machine.scheduler.is_live(worker) => {}
             Message::Event(event, counters) => events.push((event, counters)),
+            Message::Abort(error) => return Err(error),
             Message::Fed { target, taken, complete } => {
                 self.state.feeds.on_reply(target, taken, complete);
             }
@@ -421,7 +424,7 @@ impl JobDriver {
             (self.world.clone(), self.sender.clone(), self.id, self.term.0);
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
         let (output, recent) = (self.spec.output.clone(), self.state.recent.clone());
-        let service = self.service(worker);
+        let (service, required_version) = (self.service(worker), self.spec.required_version());
         let node = self.hosts.at(&self.workers[worker.0 as usize]);
         self.spawn("job-watch", async move {
             let service = match service {
@@ -437,6 +440,7 @@ impl JobDriver {
                 if let Ok(hello) = service.hello().await {
                     let presence = match (hello.slots, hello.incarnation) {
                         (0, _) => Event::Left { worker },
+                        _ if hello.spec_version < required_version => Event::Left { worker },
                         (slots, incarnation) => Event::Joined { worker, incarnation, slots, node },
                     };
                     if sender.send(Message::Event(presence, None)).await.is_err() {
@@ -504,6 +508,10 @@ impl JobDriver {
                 Ok(Outcome::Failed { reason, lost, record }) => {
                     let reason = format!("on {place}: {reason}");
                     (Event::Failed { worker, task, attempt, reason, lost, record }, None)
+                }
+                Ok(Outcome::BadInput(error)) => {
+                    let _ = sender.send(Message::Abort(error)).await;
+                    return;
                 }
                 Ok(Outcome::Left) => (Event::Left { worker }, None),
                 Err(error) => {

@@ -2,7 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsStr,
     io,
+    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -65,6 +67,10 @@ impl LocalFiles {
     }
 }
 
+fn host_path(path: &str) -> PathBuf {
+    OsStr::from_bytes(&fs::path::unescape(path)).into()
+}
+
 fn error(error: &io::Error) -> fs::Error {
     match error.kind() {
         io::ErrorKind::NotFound => fs::Error::NotFound,
@@ -89,7 +95,7 @@ fn stat(names: &Mutex<InodeTable>, path: &Path, metadata: Metadata) -> Stat {
 #[async_trait]
 impl Files for LocalFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
-        let path = PathBuf::from(path);
+        let path = host_path(path);
         self.on_disk(move |disk, names| match disk.stat(&path) {
             Ok(metadata) => Ok(Some(stat(names, &path, metadata))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -100,7 +106,6 @@ impl Files for LocalFiles {
 
     async fn list(&self, directory: InodeNo) -> Result<Vec<DirEntry>, fs::Error> {
         self.on_disk(move |disk, names| {
-            use std::os::unix::ffi::OsStrExt as _;
             let directory = names.lock().path(directory)?;
             let mut entries = Vec::new();
             for path in disk.list(&directory)? {
@@ -132,12 +137,12 @@ impl Files for LocalFiles {
     }
 
     async fn make_directories(&self, path: &str) -> Result<(), fs::Error> {
-        let path = PathBuf::from(path);
+        let path = host_path(path);
         self.on_disk(move |disk, _| disk.create_dir_all(&path)).await
     }
 
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
-        let path = PathBuf::from(path);
+        let path = host_path(path);
         self.on_disk(move |disk, names| {
             let file = disk.open(&path, OpenMode::Create)?;
             file.set_size(0)?;
@@ -174,12 +179,12 @@ impl Files for LocalFiles {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), fs::Error> {
-        let (from, to) = (PathBuf::from(from), PathBuf::from(to));
+        let (from, to) = (host_path(from), host_path(to));
         self.on_disk(move |disk, _| disk.rename(&from, &to)).await
     }
 
     async fn remove(&self, path: &str) -> Result<(), fs::Error> {
-        let path = PathBuf::from(path);
+        let path = host_path(path);
         self.on_disk(move |disk, _| disk.remove_all(&path)).await
     }
 

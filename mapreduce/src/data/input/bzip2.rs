@@ -43,12 +43,14 @@ pub(crate) struct Blocks {
     seen: u64,
     /// The incomplete block: its bit offset in the file, and its bytes so far.
     open: Option<(u64, Vec<u8>)>,
+    /// File offset at which the last stream ends, until the next stream is found.
+    stream_end: Option<u64>,
 }
 
 impl Blocks {
     /// Creates a scanner for input that starts at file offset `position`.
     pub(crate) fn new(position: u64) -> Self {
-        Self { window: 0, position, seen: 0, open: None }
+        Self { window: 0, position, seen: 0, open: None, stream_end: None }
     }
 
     /// Scans the next bytes and returns the blocks that end in them.
@@ -65,6 +67,10 @@ impl Blocks {
                     continue;
                 }
                 let begin = (self.position + at as u64 + 1) * 8 - shift - 48;
+                // Another stream must follow directly, with its first magic after a 4-byte header.
+                if self.stream_end.take().is_some_and(|end| begin != (end + 4) * 8) {
+                    return Err(corrupt("invalid data between two streams"));
+                }
                 if let Some((from, mut block)) = self.open.take() {
                     block.extend_from_slice(&bytes[rest..=at]);
                     blocks.push(Block {
@@ -77,6 +83,8 @@ impl Blocks {
                     // The magic ends in this byte, so the window contains all of it.
                     let length = (begin % 8 + 48).div_ceil(8) as usize;
                     self.open = Some((begin, self.window.to_be_bytes()[8 - length..].to_vec()));
+                } else {
+                    self.stream_end = Some((begin + 48 + 32).div_ceil(8));
                 }
             }
         }
@@ -90,9 +98,12 @@ impl Blocks {
         Ok(blocks)
     }
 
-    /// Checks that the file does not end inside a block.
+    /// Checks that the file ends with a complete stream.
     pub(crate) fn finish(&self) -> io::Result<()> {
-        if self.open.is_some() { Err(corrupt("file ends inside a block")) } else { Ok(()) }
+        if self.open.is_some() || self.stream_end.is_some_and(|end| end != self.position) {
+            return Err(corrupt("the file does not end with a complete stream"));
+        }
+        Ok(())
     }
 }
 
@@ -183,6 +194,12 @@ mod tests {
         let mut blocks = Blocks::new(0);
         blocks.feed(&file[..file.len() - 20]).unwrap();
         assert!(blocks.finish().is_err());
+        let mut blocks = Blocks::new(0);
+        blocks.feed(&[&file[..], &file[..7]].concat()).unwrap();
+        assert!(blocks.finish().is_err());
+        let mut two_streams = file.repeat(2);
+        two_streams[file.len() + 5] ^= 1;
+        assert!(Blocks::new(0).feed(&two_streams).is_err());
         for at in (20..file.len() - 20).step_by(4001) {
             let mut flipped = file.clone();
             flipped[at] ^= 4;

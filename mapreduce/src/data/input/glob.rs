@@ -1,15 +1,15 @@
 //! Glob patterns in input paths, with Hadoop's syntax: `*`, `?`, `[a-z]`, `[^a]` and `{one,two}`.
 
 /// Limit on the number of paths that brace expansion produces.
-const MAX_ALTERNATIVES: usize = 1000;
+pub(crate) const MAX_ALTERNATIVES: usize = 1000;
 
 /// Whether `path` contains glob syntax.
 pub(crate) fn is_pattern(path: &str) -> bool {
     path.contains(['*', '?', '[', '{'])
 }
 
-/// Expands braces into one path per alternative. Stops early at about [`MAX_ALTERNATIVES`].
-pub(crate) fn alternatives(path: &str) -> Vec<String> {
+/// Expands braces into one path per alternative. `None` if they exceed [`MAX_ALTERNATIVES`].
+pub(crate) fn alternatives(path: &str) -> Option<Vec<String>> {
     let mut done = Vec::new();
     let mut open = vec![path.to_owned()];
     while let Some(path) = open.pop() {
@@ -19,14 +19,14 @@ pub(crate) fn alternatives(path: &str) -> Vec<String> {
             continue;
         };
         if open.len() + done.len() > MAX_ALTERNATIVES {
-            break;
+            return None;
         }
         let inside = split_outside_braces(&path[begin + 1..end]);
         for one in inside.iter().rev() {
             open.push(format!("{}{one}{}", &path[..begin], &path[end + 1..]));
         }
     }
-    done
+    Some(done)
 }
 
 fn closing_brace(path: &str, begin: usize) -> Option<usize> {
@@ -137,8 +137,9 @@ mod tests {
 
     #[test]
     fn braces_expand() {
-        assert_eq!(alternatives("/a/{b,c{d,e}}/f"), ["/a/b/f", "/a/cd/f", "/a/ce/f"]);
-        assert_eq!(alternatives("/plain"), ["/plain"]);
-        assert_eq!(alternatives("/{open"), ["/{open"]);
+        assert_eq!(alternatives("/a/{b,c{d,e}}/f").unwrap(), ["/a/b/f", "/a/cd/f", "/a/ce/f"]);
+        assert_eq!(alternatives("/plain").unwrap(), ["/plain"]);
+        assert_eq!(alternatives("/{open").unwrap(), ["/{open"]);
+        assert_eq!(alternatives(&"{a,b}".repeat(11)), None);
     }
 }

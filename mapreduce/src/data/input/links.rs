@@ -46,7 +46,7 @@ pub(super) async fn follow(
         }
         let failed = |error| Error::files(format!("reading the link {next}"), error);
         let target = files.read_link(stat.ino).await.map_err(failed)?;
-        let target = String::from_utf8_lossy(&target);
+        let target = fs::path::escape(&target);
         if target.starts_with('/') {
             at.clear();
             rest.extend(parts(strip_mountpoint(mountpoint, &target).ok_or_else(|| {

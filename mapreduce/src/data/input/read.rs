@@ -1,19 +1,26 @@
-//! Reads the pieces of a split into a bounded queue. Plain files use concurrent read-ahead, and
-//! compressed files go through a decompressor.
+//! Reads the pieces of a split into a bounded queue, with concurrent read-ahead. Compressed and
+//! UTF-16 files are decoded on a blocking thread.
 
-use std::{io::Write as _, sync::Arc, sync::atomic::AtomicU64, sync::atomic::Ordering};
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
-use flate2::write::MultiGzDecoder;
 use fs::InodeNo;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::mpsc;
 use world::World;
 
 use super::{
     bzip2::Blocks,
-    plan::Compression,
-    record::{RecordFormat, TailScanner},
+    decode::{self, Decoded},
+    detect::{Content, HEAD_BYTES},
+    options::{ReadOptions, is_whole_file},
+    record::{RecordFormat, RecordParser, TailScanner},
 };
 use crate::{data::files::Files, error::Error, proto::Piece};
 
@@ -22,13 +29,15 @@ const READ_BYTES: u64 = 1 << 20;
 /// Maximum concurrent reads. The reads overlap across small files and act as read-ahead in large
 /// ones.
 const MAX_CONCURRENT_READS: usize = 8;
-/// Compressed bytes decompressed per step. The output can be a thousand times larger.
-const DECOMPRESS_STEP_BYTES: usize = 64 << 10;
+/// Decoded bytes per queue item.
+const DECODED_BYTES: usize = 256 << 10;
+/// The range of a whole decoded file.
+const EVERYTHING: Range<u64> = 0..u64::MAX;
 
 /// The queue items, produced for each piece in order.
 pub(crate) enum ReadEvent {
-    /// Start of the piece with this index.
-    Open(usize),
+    /// Start of the piece with this index, and the parser for its bytes.
+    Open(usize, Box<RecordParser>),
     /// End of a compressed piece's own data. The following bytes belong to the next piece.
     End,
     /// More data, including bytes past the end of the piece that complete the last record. The
@@ -45,7 +54,7 @@ pub(crate) const QUEUE_CAPACITY: usize = 8;
 pub(crate) struct Reader {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
-    pub(crate) record_format: RecordFormat,
+    pub(crate) options: ReadOptions,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) to: mpsc::Sender<Result<ReadEvent, Error>>,
     /// Bytes of the split read so far, for progress reports.
@@ -78,8 +87,8 @@ struct Chunk {
     piece: usize,
     offset: u64,
     length: u64,
-    first: bool,
-    last: bool,
+    /// Number of further chunks in the piece.
+    following: usize,
 }
 
 impl Reader {
@@ -93,29 +102,32 @@ impl Reader {
     async fn read_all(&self) -> Result<(), Stop> {
         let mut chunks = Vec::new();
         for (at, piece) in self.pieces.iter().enumerate() {
-            let compressed = Compression::of(&piece.path);
-            // An empty file is not a corrupt archive.
-            if compressed == Compression::No || piece.length == 0 {
+            if self.options.is_bzip2_range(piece) {
+                self.read_chunks(std::mem::take(&mut chunks)).await?;
+                self.read_bzip2(at, piece).await?;
+            } else if self.options.line_ranges && !self.is_plain(piece).await? {
+                self.read_chunks(std::mem::take(&mut chunks)).await?;
+                self.read_decoded_range(at, piece).await?;
+            } else {
                 chunks.extend(self.chunks(at, piece));
-                continue;
-            }
-            self.read_plain(std::mem::take(&mut chunks)).await?;
-            match compressed {
-                Compression::Bzip2 => self.read_bzip2(at, piece).await?,
-                _ => self.read_gzip(at, piece).await?,
             }
         }
-        self.read_plain(chunks).await
+        self.read_chunks(chunks).await
+    }
+
+    async fn is_plain(&self, piece: &Piece) -> Result<bool, Error> {
+        let head = self.read(piece, 0, HEAD_BYTES as u64).await?;
+        Ok(self.options.detect(&head, &piece.path) == Content::Plain)
     }
 
     fn chunks(&self, at: usize, piece: &Piece) -> impl Iterator<Item = Chunk> + use<> {
-        let begin = self.record_format.read_start(piece.offset);
+        let begin = self.options.record_format.read_start(piece.offset);
         let end = piece.offset + piece.length;
         let count = (end - begin).div_ceil(READ_BYTES).max(1);
         (0..count).map(move |number| {
             let offset = begin + number * READ_BYTES;
             let length = READ_BYTES.min(end - offset);
-            Chunk { piece: at, offset, length, first: number == 0, last: number + 1 == count }
+            Chunk { piece: at, offset, length, following: (count - 1 - number) as usize }
         })
     }
 
@@ -123,43 +135,62 @@ impl Reader {
         self.to.send(Ok(feed)).await.map_err(|_| ConsumerGone)
     }
 
-    async fn read_plain(&self, chunks: Vec<Chunk>) -> Result<(), Stop> {
-        let reads = stream::iter(chunks).map(|chunk| async move {
-            (chunk, self.read(&self.pieces[chunk.piece], chunk.offset, chunk.length).await)
-        });
+    async fn open(&self, at: usize) -> Result<(), ConsumerGone> {
+        self.send(ReadEvent::Open(at, Box::new(self.options.parser(&self.pieces[at])))).await
+    }
+
+    /// Reads the pieces that `chunks` cover. The first chunk of a file reveals its format, so
+    /// detection needs no read of its own.
+    async fn read_chunks(&self, chunks: Vec<Chunk>) -> Result<(), Stop> {
+        let reads =
+            stream::iter(chunks).map(|chunk| async move { (chunk, self.read_chunk(chunk).await) });
         let mut reads = reads.buffered(MAX_CONCURRENT_READS);
-        while let Some((chunk, parts)) = reads.next().await {
-            if chunk.first {
-                self.send(ReadEvent::Open(chunk.piece)).await?;
-            }
-            let parts = parts?;
-            let got: u64 = parts.iter().map(|part| part.len() as u64).sum();
-            self.read.fetch_add(got, Ordering::Relaxed);
-            self.send(ReadEvent::Bytes(parts)).await?;
-            let piece = &self.pieces[chunk.piece];
-            if got < chunk.length {
-                return Err(Stop::Failed(Error::Input {
-                    path: piece.path.clone(),
-                    reason: format!(
-                        "the file ends at byte {}; it was truncated while the job was running",
-                        chunk.offset + got
-                    ),
-                }));
-            }
-            if chunk.last {
-                if !piece.last {
+        while let Some((chunk, first)) = reads.next().await {
+            let (piece, first) = (&self.pieces[chunk.piece], first?);
+            let is_plain = piece.offset > 0
+                || self.options.line_ranges
+                || self.options.detect(&first, &piece.path) == Content::Plain;
+            let rest = reads.by_ref().take(chunk.following).map(|(_, parts)| parts);
+            let mut data = stream::iter([Ok(first)]).chain(rest).inspect(|parts| {
+                self.read.fetch_add(parts.as_deref().map_or(0, total_length), Ordering::Relaxed);
+            });
+            self.open(chunk.piece).await?;
+            if is_plain {
+                while let Some(parts) = data.next().await {
+                    self.send(ReadEvent::Bytes(parts?)).await?;
+                }
+                if !piece.last && !self.options.line_ranges {
                     self.read_tail(piece).await?;
                 }
-                self.send(ReadEvent::Close).await?;
+            } else if is_whole_file(piece) {
+                self.decode(piece, data, EVERYTHING).await?;
+            } else {
+                let reason = "the file is not plain text, but was split as such; submit the job \
+                              again with a current release";
+                return Err(Error::Input { path: piece.path.clone(), reason: reason.into() }.into());
             }
+            self.send(ReadEvent::Close).await?;
         }
         Ok(())
     }
 
+    async fn read_chunk(&self, chunk: Chunk) -> Result<Vec<Bytes>, Error> {
+        let piece = &self.pieces[chunk.piece];
+        let parts = self.read(piece, chunk.offset, chunk.length).await?;
+        let got = total_length(&parts);
+        if got < chunk.length {
+            let end = chunk.offset + got;
+            let reason =
+                format!("the file ends at byte {end}; it was truncated while the job was running");
+            return Err(Error::Input { path: piece.path.clone(), reason });
+        }
+        Ok(parts)
+    }
+
     /// Reads past the end of a piece until its last record is complete.
     async fn read_tail(&self, piece: &Piece) -> Result<(), Stop> {
-        let mut tail = TailScanner::new(&self.record_format);
-        if matches!(self.record_format, RecordFormat::Fixed(_)) {
+        let mut tail = TailScanner::new(&self.options.record_format);
+        if matches!(self.options.record_format, RecordFormat::Fixed(_)) {
             return Ok(());
         }
         let mut offset = piece.offset + piece.length;
@@ -191,56 +222,79 @@ impl Reader {
         self.files.read(InodeNo(piece.ino), offset, length).await.map_err(failed)
     }
 
-    async fn read_gzip(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
-        self.send(ReadEvent::Open(at)).await?;
-        let mut decoder = MultiGzDecoder::new(Vec::new());
-        let mut offset = 0;
-        while offset < piece.length {
-            let parts = self.read(piece, offset, READ_BYTES.min(piece.length - offset)).await?;
-            let got: u64 = parts.iter().map(|part| part.len() as u64).sum();
-            if got == 0 {
-                break;
-            }
-            offset += got;
-            for part in parts {
-                self.read.fetch_add(part.len() as u64, Ordering::Relaxed);
-                for begin in (0..part.len()).step_by(DECOMPRESS_STEP_BYTES) {
-                    let slice = part.slice(begin..part.len().min(begin + DECOMPRESS_STEP_BYTES));
-                    let (back, plain) = self.decompress(decoder, slice, piece).await?;
-                    decoder = back;
-                    self.send(ReadEvent::Bytes(vec![plain])).await?;
+    /// Reads a piece that is a range of a decoded file. Decoding starts at the start of the file.
+    async fn read_decoded_range(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
+        let data = stream::try_unfold(0, |offset| async move {
+            let parts = self.read(piece, offset, READ_BYTES).await?;
+            let got = total_length(&parts);
+            Ok((got > 0).then_some((parts, offset + got)))
+        });
+        self.open(at).await?;
+        self.decode(piece, Box::pin(data), piece.offset..piece.offset + piece.length).await?;
+        self.read.fetch_add(piece.length, Ordering::Relaxed);
+        Ok(self.send(ReadEvent::Close).await?)
+    }
+
+    /// Decodes the file whose bytes are `data`, and sends the decoded bytes in `range`.
+    ///
+    /// The decoding thread uses queues of its own, which close when this future is dropped. The
+    /// consumer's queue would stay open, and block the thread, if a map function hung.
+    async fn decode(
+        &self,
+        piece: &Piece,
+        mut data: impl Stream<Item = Result<Vec<Bytes>, Error>> + Unpin,
+        range: Range<u64>,
+    ) -> Result<(), Stop> {
+        let (to_decoder, mut encoded) = mpsc::channel(1);
+        let (from_decoder, mut decoded) = mpsc::channel(1);
+        let (path, records) = (piece.path.clone(), self.options.record_format.clone());
+        let decoding = self.world.blocking(move || {
+            let parts = std::iter::from_fn(move || encoded.blocking_recv()).flatten();
+            send_range(Decoded::open(parts, &path, &records)?, range, &from_decoder)
+        });
+        let feeding = async move {
+            while let Some(parts) = data.next().await {
+                // The decoder has failed or reached the end of the range.
+                if to_decoder.send(parts?).await.is_err() {
+                    break;
                 }
             }
-        }
-        decoder.try_finish().map_err(|error| corrupt(piece, &error))?;
-        let rest = std::mem::take(decoder.get_mut());
-        self.send(ReadEvent::Bytes(vec![rest.into()])).await?;
-        self.send(ReadEvent::Close).await?;
-        Ok(())
+            Ok::<_, Stop>(())
+        };
+        let forwarding = async move {
+            while let Some(bytes) = decoded.recv().await {
+                self.send(ReadEvent::Bytes(vec![bytes])).await?;
+            }
+            Ok(())
+        };
+        // A read error takes precedence, because the decoder sees it as a truncated file.
+        let ((), (), decoded) =
+            tokio::try_join!(feeding, forwarding, async { Ok(decoding.await) })?;
+        Ok(decoded?)
     }
 
     /// Decompresses the bzip2 blocks that start in a piece, and further blocks until the last line
     /// is complete.
     async fn read_bzip2(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
-        self.send(ReadEvent::Open(at)).await?;
+        self.open(at).await?;
         let end = piece.offset + piece.length;
         let (mut blocks, mut offset) = (Blocks::new(piece.offset), piece.offset);
         let (mut is_first, mut overrun) = (true, None);
         loop {
             let parts = self.read(piece, offset, READ_BYTES).await?;
             if parts.iter().all(Bytes::is_empty) {
-                blocks.finish().map_err(|error| corrupt(piece, &error))?;
+                blocks.finish().map_err(|error| corrupt_bzip2(piece, &error))?;
                 return Ok(self.send(ReadEvent::Close).await?);
             }
             if offset == 0 && !parts[0].starts_with(b"BZh") {
                 let error = std::io::Error::other("not a bzip2 file");
-                return Err(Stop::Failed(corrupt(piece, &error)));
+                return Err(Stop::Failed(corrupt_bzip2(piece, &error)));
             }
             for part in parts {
                 let own = end.saturating_sub(offset).min(part.len() as u64);
                 self.read.fetch_add(own, Ordering::Relaxed);
                 offset += part.len() as u64;
-                for block in blocks.feed(&part).map_err(|error| corrupt(piece, &error))? {
+                for block in blocks.feed(&part).map_err(|error| corrupt_bzip2(piece, &error))? {
                     if block.at >= end && overrun.is_none() {
                         // A piece in which no block starts has no records, unless it is first in
                         // the file.
@@ -248,11 +302,12 @@ impl Reader {
                             return Ok(self.send(ReadEvent::Close).await?);
                         }
                         self.send(ReadEvent::End).await?;
-                        overrun = Some(TailScanner::new(&self.record_format));
+                        overrun = Some(TailScanner::new(&self.options.record_format));
                     }
                     is_first = false;
                     let unpacked = self.world.blocking(move || block.unpack()).await;
-                    let plain = Bytes::from(unpacked.map_err(|error| corrupt(piece, &error))?);
+                    let plain =
+                        Bytes::from(unpacked.map_err(|error| corrupt_bzip2(piece, &error))?);
                     let enough = overrun.as_mut().is_some_and(|tail| tail.is_enough(&plain));
                     self.send(ReadEvent::Bytes(vec![plain])).await?;
                     if enough {
@@ -262,22 +317,27 @@ impl Reader {
             }
         }
     }
-
-    async fn decompress(
-        &self,
-        mut decoder: MultiGzDecoder<Vec<u8>>,
-        slice: Bytes,
-        piece: &Piece,
-    ) -> Result<(MultiGzDecoder<Vec<u8>>, Bytes), Error> {
-        let work = move || {
-            let written = decoder.write_all(&slice);
-            let plain = std::mem::take(decoder.get_mut());
-            written.map(|()| (decoder, Bytes::from(plain)))
-        };
-        self.world.blocking(work).await.map_err(|error| corrupt(piece, &error))
-    }
 }
 
-fn corrupt(piece: &Piece, error: &std::io::Error) -> Error {
-    Error::Input { path: piece.path.clone(), reason: format!("corrupt compressed data: {error}") }
+/// Sends the bytes of `file` that are in `range`, until the receiver is dropped.
+fn send_range(mut file: Decoded, range: Range<u64>, to: &mpsc::Sender<Bytes>) -> Result<(), Error> {
+    let mut offset = 0;
+    while offset < range.end && !to.is_closed() {
+        let boundary = if offset < range.start { range.start } else { range.end };
+        let bytes = file.read((boundary - offset).min(DECODED_BYTES as u64) as usize)?;
+        let is_in_range = offset >= range.start;
+        offset += bytes.len() as u64;
+        if bytes.is_empty() || (is_in_range && to.blocking_send(bytes.into()).is_err()) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn total_length(parts: &[Bytes]) -> u64 {
+    parts.iter().map(|part| part.len() as u64).sum()
+}
+
+fn corrupt_bzip2(piece: &Piece, error: &std::io::Error) -> Error {
+    decode::corrupt(&piece.path, "bzip2", error)
 }

@@ -81,6 +81,8 @@ pub(crate) struct RecordParser {
     carry: Vec<u8>,
     /// The last chunk ended with CR. The line is complete, but an LF may follow in the next chunk.
     after_cr: bool,
+    /// Whether a UTF-8 byte order mark at the start of a text file is removed.
+    skip_bom: bool,
     done: bool,
 }
 
@@ -101,8 +103,19 @@ impl RecordParser {
             start: position,
             carry: Vec::new(),
             after_cr: false,
+            skip_bom: matches!(record_format, RecordFormat::Lines | RecordFormat::Delimited(_)),
             done: begin >= end,
         }
+    }
+
+    /// Creates a parser for all bytes that will be fed. The first record starts at `offset`.
+    pub(crate) fn from_record_start(record_format: &RecordFormat, offset: u64) -> Self {
+        Self { position: offset, start: offset, ..Self::new(record_format, 0, u64::MAX) }
+    }
+
+    /// Makes a byte order mark part of the first record.
+    pub(crate) fn keep_byte_order_mark(self) -> Self {
+        Self { skip_bom: false, ..self }
     }
 
     /// Ends the piece at the current position. Only the line that spans or starts at this position
@@ -114,11 +127,19 @@ impl RecordParser {
     /// Parses the next bytes. Returns whether more input is needed.
     pub(crate) fn feed(
         &mut self,
-        bytes: &[u8],
+        mut bytes: &[u8],
         emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         if self.done {
             return Ok(false);
+        }
+        if self.skip_bom
+            && self.position == 0
+            && self.begin == 0
+            && let Some(rest) = bytes.strip_prefix(UTF8_BOM)
+        {
+            (bytes, self.position, self.start) =
+                (rest, UTF8_BOM.len() as u64, UTF8_BOM.len() as u64);
         }
         match self.record_format {
             RecordFormat::Lines => self.lines(bytes, emit)?,
@@ -193,9 +214,6 @@ impl RecordParser {
     ) -> Result<(), Error> {
         let base = self.position;
         let mut at = 0;
-        if base == 0 && bytes.starts_with(UTF8_BOM) {
-            (at, self.start) = (UTF8_BOM.len(), UTF8_BOM.len() as u64);
-        }
         if self.after_cr
             && let Some(first) = bytes.first()
         {

@@ -133,8 +133,8 @@ async fn feed(
         };
         let parsed = match feed {
             Err(error) => Err(error),
-            Ok(ReadEvent::Open(piece)) => {
-                parser = Some(map::parser(&ctx.spec.records, &work.pieces[piece]));
+            Ok(ReadEvent::Open(_, opened)) => {
+                parser = Some(*opened);
                 Ok(())
             }
             Ok(ReadEvent::Bytes(parts)) => match &mut parser {

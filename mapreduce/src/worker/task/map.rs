@@ -20,11 +20,7 @@ use crate::{
     },
     data::{
         counters::{Counters, name},
-        input::{
-            plan::Compression,
-            read::ReadEvent,
-            record::{RecordFormat, RecordParser},
-        },
+        input::{read::ReadEvent, record::RecordParser},
     },
     error::Error,
     proto::Piece,
@@ -95,7 +91,6 @@ pub(crate) async fn native(
     let mapping = NativeMap {
         mapper: (job.mapper)(is_output),
         out: MapperOutput { out, counters: Counters::default(), monitor: ctx.monitor.clone() },
-        record_format: ctx.spec.records.clone(),
         pieces: work.pieces.clone(),
         skip: work.skip.clone(),
         named_from: ctx.spec.named_from,
@@ -136,7 +131,6 @@ impl RawOutput for MapperOutput {
 struct NativeMap {
     mapper: Box<dyn RawMapper>,
     out: MapperOutput,
-    record_format: RecordFormat,
     pieces: Vec<Piece>,
     skip: Vec<u64>,
     named_from: usize,
@@ -156,9 +150,7 @@ impl NativeMap {
         while let Some(feed) = inbox.blocking_recv() {
             self.monitor.check()?;
             match feed? {
-                ReadEvent::Open(piece) => {
-                    open = Some((piece, parser(&self.record_format, &self.pieces[piece])));
-                }
+                ReadEvent::Open(piece, parser) => open = Some((piece, *parser)),
                 ReadEvent::Bytes(parts) => {
                     if let Some((piece, parser)) = &mut open {
                         self.guarded(|this| {
@@ -237,16 +229,4 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     format!("the function panicked: {}", text.unwrap_or_default())
-}
-
-/// Creates the record parser for a piece. The end of a compressed piece is only known when
-/// [`ReadEvent::End`] arrives.
-pub(crate) fn parser(record_format: &RecordFormat, piece: &Piece) -> RecordParser {
-    match Compression::of(&piece.path) {
-        Compression::No => {
-            RecordParser::new(record_format, piece.offset, (piece.offset + piece.length).max(1))
-        }
-        // Except at the start of the file, the first line belongs to the previous piece.
-        _ => RecordParser::new(record_format, piece.offset.min(1), u64::MAX),
-    }
 }

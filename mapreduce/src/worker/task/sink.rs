@@ -1,13 +1,16 @@
 //! The output file of a task. The record thread formats the data, and an async task writes it to
 //! the file system. A bounded queue connects the two.
 
-use std::{io::Write as _, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use flate2::{Compression, write::GzEncoder};
 use tokio::sync::mpsc;
 
-use crate::{data::files::Files, error::Error, protocol::spec::JobSpec};
+use crate::{
+    data::{codec::encode::Encoder, files::Files},
+    error::Error,
+    protocol::spec::JobSpec,
+};
 
 /// Size of one write.
 const WRITE_BYTES: usize = 1 << 20;
@@ -17,8 +20,8 @@ const QUEUE_CAPACITY: usize = 4;
 /// The producer side. Its calls block, so it must run on its own thread.
 pub(crate) struct Sink {
     buffer: Vec<u8>,
-    gzip: Option<GzEncoder<Vec<u8>>>,
-    /// Write nothing, not even a gzip header, if there are no records.
+    encoder: Option<Encoder>,
+    /// Write nothing, not even the header of a compressed file, if there are no records.
     lazy: bool,
     to: mpsc::Sender<Bytes>,
     /// Records written.
@@ -33,11 +36,19 @@ pub(crate) struct PartFile {
 }
 
 /// Creates both sides for the output file at `path`.
-pub(crate) fn part(files: &Arc<dyn Files>, path: &str, spec: &JobSpec) -> (Sink, PartFile) {
+pub(crate) fn part(
+    files: &Arc<dyn Files>,
+    path: &str,
+    spec: &JobSpec,
+) -> Result<(Sink, PartFile), Error> {
     let (to, from) = mpsc::channel(QUEUE_CAPACITY);
-    let gzip = spec.gzip.then(|| GzEncoder::new(Vec::new(), Compression::default()));
-    let sink = Sink { buffer: Vec::new(), gzip, lazy: spec.lazy, to, records: 0 };
-    (sink, PartFile { files: files.clone(), path: path.to_owned(), from })
+    let encoder = spec.output_codec().map(Encoder::new).transpose().map_err(compression_error)?;
+    let sink = Sink { buffer: Vec::new(), encoder, lazy: spec.lazy, to, records: 0 };
+    Ok((sink, PartFile { files: files.clone(), path: path.to_owned(), from }))
+}
+
+fn compression_error(error: std::io::Error) -> Error {
+    Error::disk("compressing the output", error)
 }
 
 impl Sink {
@@ -51,14 +62,12 @@ impl Sink {
     }
 
     fn flush(&mut self) -> Result<(), Error> {
-        let chunk = match &mut self.gzip {
+        let chunk = match &mut self.encoder {
             None => std::mem::take(&mut self.buffer),
             Some(encoder) => {
-                encoder
-                    .write_all(&self.buffer)
-                    .map_err(|error| Error::disk("compressing the output", error))?;
+                let compressed = encoder.compress(&self.buffer).map_err(compression_error)?;
                 self.buffer.clear();
-                std::mem::take(encoder.get_mut())
+                compressed
             }
         };
         self.send(chunk)
@@ -78,10 +87,8 @@ impl Sink {
             return Ok(0);
         }
         self.flush()?;
-        if let Some(encoder) = self.gzip.take() {
-            let rest =
-                encoder.finish().map_err(|error| Error::disk("compressing the output", error))?;
-            self.send(rest)?;
+        if let Some(encoder) = self.encoder.take() {
+            self.send(encoder.finish().map_err(compression_error)?)?;
         }
         Ok(self.records)
     }

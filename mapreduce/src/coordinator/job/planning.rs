@@ -1,0 +1,174 @@
+//! Plans a job: finds its input, divides the input into splits, and decides whether version 4
+//! workers may take part.
+//!
+//! A version 4 worker reads unknown formats as text. If the job has such workers, the planner
+//! probes every file to learn whether they can help. Otherwise it probes only the files that are
+//! large enough to split, and requires current workers.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::FuturesUnordered};
+use world::World;
+
+use crate::{
+    api::JobRegistry,
+    coordinator::{locality::HostList, sample},
+    data::{
+        codec::Codec,
+        files::{Files, user::READ},
+        input::{
+            find::{self, InputFile, InputOptions},
+            nline,
+            plan::{self, Split, SplitOptions},
+            probe::{Decoding, probe},
+        },
+    },
+    error::Error,
+    protocol::{
+        peers::{Peers, WorkerAddress},
+        spec::{JobSpec, Program, encoding::SPEC_VERSION},
+    },
+};
+
+/// Number of files probed concurrently.
+const MAX_CONCURRENT_PROBES: usize = 16;
+/// How long to wait for the first worker to report its version.
+const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the other workers after that.
+const OTHER_VERSIONS_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// What planning needs besides the spec.
+pub(super) struct Planner<'a> {
+    pub(super) world: &'a World,
+    /// The file system, with the permissions of the job's user.
+    pub(super) files: &'a Arc<dyn Files>,
+    pub(super) peers: &'a Peers,
+    pub(super) workers: &'a [WorkerAddress],
+    pub(super) programs: &'a JobRegistry,
+}
+
+/// The releases of the workers that replied.
+#[derive(Default)]
+struct WorkerVersions {
+    any_current: bool,
+    outdated: Vec<String>,
+}
+
+impl Planner<'_> {
+    /// Returns the splits. Adds sampled key ranges to `spec` if the job needs a total order.
+    pub(super) async fn plan(&self, spec: &mut JobSpec) -> Result<Vec<Split>, Error> {
+        let (input, versions) = tokio::join!(self.readable_input(spec), self.worker_versions());
+        let input = input?;
+        spec.named_from = find::named_from(&spec.inputs, &input);
+        if versions.any_current && versions.outdated.is_empty() {
+            spec.require_current_workers();
+        }
+        let mut cause = "the job's options".to_owned();
+        let splits = if let Some(lines) = spec.lines_per_map() {
+            nline::splits((self.world, self.files), &input, &spec.read_options(), lines.get())
+                .await?
+        } else {
+            let (mut splits, unreadable) = self.split_by_size(spec, &input).await?;
+            if let Some(file) = unreadable.filter(|_| spec.required_version() == 0) {
+                cause = format!("the input {}", fs::path::display(&file.path));
+                spec.require_current_workers();
+            }
+            HostList::of(self.workers).find(self.files.as_ref(), &mut splits).await?;
+            splits
+        };
+        if spec.required_version() > 0 && !versions.outdated.is_empty() {
+            let workers = versions.outdated.join(", ");
+            let problem = format!("these workers need an upgrade to handle {cause}: {workers}");
+            if !versions.any_current {
+                return Err(Error::Spec(problem));
+            }
+            tracing::warn!("{problem}; the job runs without them");
+        }
+        if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
+            let job = self.programs.build(name, arguments)?;
+            spec.shuffle = sample::ranges((self.world, self.files), &job, spec, &splits).await?;
+        }
+        Ok(splits)
+    }
+
+    /// Lists the input files, and checks that the job's user may read them.
+    async fn readable_input(&self, spec: &JobSpec) -> Result<Vec<InputFile>, Error> {
+        let options =
+            InputOptions { hidden: spec.hidden, nested: spec.nested, mountpoint: &spec.mountpoint };
+        let input = find::input_files(self.files.as_ref(), &spec.inputs, options).await?;
+        for file in &input {
+            let failed = |error| Error::files(format!("checking the input {}", file.path), error);
+            if !self.files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
+                let reason = format!("user {} does not have read permission", spec.user.uid);
+                return Err(Error::Input { path: file.path.clone(), reason });
+            }
+        }
+        Ok(input)
+    }
+
+    /// Returns the splits, and the first probed file that a version 4 worker would misread.
+    async fn split_by_size<'i>(
+        &self,
+        spec: &JobSpec,
+        input: &'i [InputFile],
+    ) -> Result<(Vec<Split>, Option<&'i InputFile>), Error> {
+        let target = match spec.together {
+            true => plan::choose_split_size(input, self.workers.len(), spec.split_bytes),
+            false => spec.split_bytes,
+        };
+        let (options, probe_all) = (spec.read_options(), spec.required_version() == 0);
+        let probed: Vec<_> = input.iter().filter(|file| probe_all || file.size > target).collect();
+        let probes: Vec<_> = probed
+            .iter()
+            .map(|file| probe(self.world, self.files.as_ref(), file, &options))
+            .collect();
+        let decodings: Vec<_> =
+            stream::iter(probes).buffered(MAX_CONCURRENT_PROBES).try_collect().await?;
+        let probed = || probed.iter().copied().zip(decodings.iter().copied());
+        let splittable = probed().filter(|(_, decoding)| decoding.is_splittable(&spec.records));
+        let split_options = SplitOptions {
+            target,
+            record_format: spec.records.clone(),
+            together: spec.together,
+            splittable: splittable.map(|(file, _)| file.path.as_str()).collect(),
+        };
+        let unreadable = probed().find(|(file, decoding)| !version_4_reads(file, *decoding));
+        Ok((plan::splits(input, &split_options), unreadable.map(|(file, _)| file)))
+    }
+
+    /// Asks the workers for their versions. A late reply is harmless, because the coordinator checks
+    /// the version again when a worker joins the job.
+    async fn worker_versions(&self) -> WorkerVersions {
+        let mut replies = FuturesUnordered::new();
+        for worker in self.workers {
+            let service = self.peers.get(worker);
+            replies.push(async move { Some((worker, service.ok()?.hello().await.ok()?)) });
+        }
+        let mut versions = WorkerVersions::default();
+        let mut deadline = self.world.clock.now() + FIRST_VERSION_TIMEOUT;
+        while let Ok(Some(reply)) = self.world.until(deadline, replies.next()).await {
+            let Some((worker, hello)) = reply else { continue };
+            deadline = deadline.min(self.world.clock.now() + OTHER_VERSIONS_TIMEOUT);
+            if hello.spec_version >= SPEC_VERSION {
+                versions.any_current = true;
+            } else {
+                versions.outdated.push(worker.to_string());
+            }
+        }
+        versions.outdated.sort();
+        versions
+    }
+}
+
+/// Whether a version 4 worker reads `file` correctly. Such a worker knows only the extensions `.gz`
+/// and `.bz2`, in lower case, and only UTF-8 names.
+fn version_4_reads(file: &InputFile, decoding: Decoding) -> bool {
+    let is_decoded = match decoding {
+        Decoding::None => true,
+        Decoding::ByExtension(codec @ (Codec::Gzip | Codec::Bzip2)) => {
+            file.path.ends_with(codec.extension())
+        }
+        Decoding::ByExtension(_) | Decoding::Other => false,
+    };
+    is_decoded && *fs::path::unescape(&file.path) == *file.path.as_bytes()
+}

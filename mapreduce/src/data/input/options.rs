@@ -1,0 +1,60 @@
+//! How the pieces of a job's input are decoded and parsed.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::{
+    detect::{Content, HEAD_BYTES, detect},
+    record::{RecordFormat, RecordParser},
+};
+use crate::{data::codec::Codec, proto::Piece};
+
+/// The settings of a job that affect reading.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadOptions {
+    pub(crate) record_format: RecordFormat,
+    /// Files are neither decoded nor refused for their format.
+    pub(crate) raw: bool,
+    /// Pieces are ranges of the decoded file that start and end at line boundaries.
+    pub(crate) line_ranges: bool,
+}
+
+impl ReadOptions {
+    /// Classifies the file at `path`, which starts with the concatenation of `parts`.
+    pub(crate) fn detect(&self, parts: &[Bytes], path: &str) -> Content {
+        if self.raw {
+            return Content::Plain;
+        }
+        let head: Cow<'_, [u8]> = match parts {
+            [first, rest @ ..] if first.len() >= HEAD_BYTES || rest.is_empty() => first[..].into(),
+            _ => parts.iter().flatten().copied().take(HEAD_BYTES).collect(),
+        };
+        detect(&head, path, &self.record_format)
+    }
+
+    /// Whether `piece` is a part of a bzip2 file. Other compressed files are not split.
+    pub(crate) fn is_bzip2_range(&self, piece: &Piece) -> bool {
+        !(self.raw || self.line_ranges || is_whole_file(piece))
+            && Codec::from_path(&piece.path) == Some(Codec::Bzip2)
+    }
+
+    /// Creates the parser for the decoded bytes of `piece`.
+    pub(crate) fn parser(&self, piece: &Piece) -> RecordParser {
+        let format = &self.record_format;
+        let parser = if self.line_ranges || is_whole_file(piece) {
+            RecordParser::from_record_start(format, piece.offset)
+        } else if self.is_bzip2_range(piece) {
+            // The decoded offsets are unknown. Except at the start of the file, the first line
+            // belongs to the previous piece, and the reader announces the end of this one.
+            RecordParser::new(format, piece.offset.min(1), u64::MAX)
+        } else {
+            RecordParser::new(format, piece.offset, piece.offset + piece.length)
+        };
+        if self.raw { parser.keep_byte_order_mark() } else { parser }
+    }
+}
+
+pub(crate) fn is_whole_file(piece: &Piece) -> bool {
+    piece.offset == 0 && piece.last
+}

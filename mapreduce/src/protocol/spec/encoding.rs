@@ -1,0 +1,97 @@
+//! The encoding of a job spec in RPCs and the journal.
+//!
+//! Version 4 workers ignore unknown fields and properties, and read unknown input formats as text.
+//! A job that such a worker could get wrong is therefore encoded in an envelope that the worker
+//! fails to decode. The error message of that worker quotes [`UPGRADE_MESSAGE`].
+
+use serde::{Deserialize, Serialize};
+
+use super::JobSpec;
+use crate::error::Error;
+
+/// The newest spec version that workers of this release run. Version 4 workers report 0.
+pub(crate) const SPEC_VERSION: u32 = 5;
+/// The property that holds the spec version that a job requires.
+const REQUIRED_VERSION: &str = "plumeria.job.version";
+/// The start of an encoded [`Envelope`]. A bare spec starts with its name.
+const ENVELOPE_PREFIX: &[u8] = br#"{"program":"#;
+const UPGRADE_MESSAGE: &str = "this job needs a newer release of Plumeria: upgrade this worker";
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<S> {
+    /// Takes the place of [`JobSpec::program`], where version 4 expects the name of a variant.
+    program: String,
+    version: u32,
+    spec: S,
+}
+
+/// Whether version 4 workers fail to decode the encoded spec.
+pub(crate) fn is_enveloped(encoded: &[u8]) -> bool {
+    encoded.starts_with(ENVELOPE_PREFIX)
+}
+
+impl JobSpec {
+    /// Keeps version 4 workers from running or coordinating the job.
+    pub(crate) fn require_current_workers(&mut self) {
+        self.properties.insert(REQUIRED_VERSION.to_owned(), SPEC_VERSION.to_string());
+    }
+
+    /// The spec version that a worker must report to take part in the job.
+    pub(crate) fn required_version(&self) -> u32 {
+        let has_escapes = |path: &String| *fs::path::unescape(path) != *path.as_bytes();
+        let is_required = self.properties.contains_key(REQUIRED_VERSION)
+            || self.has_format_settings()
+            || has_escapes(&self.output);
+        if is_required { SPEC_VERSION } else { 0 }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let encoded = match self.required_version() {
+            0 => serde_json::to_vec(self),
+            version => serde_json::to_vec(&Envelope {
+                program: UPGRADE_MESSAGE.into(),
+                version,
+                spec: self,
+            }),
+        };
+        encoded.unwrap_or_default()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
+        let invalid = |error| Error::Spec(format!("cannot decode the job spec: {error}"));
+        if !is_enveloped(bytes) {
+            return serde_json::from_slice(bytes).map_err(invalid);
+        }
+        let envelope: Envelope<Self> = serde_json::from_slice(bytes).map_err(invalid)?;
+        if envelope.version > SPEC_VERSION {
+            return Err(Error::Spec(UPGRADE_MESSAGE.to_owned()));
+        }
+        Ok(envelope.spec)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{JobSpec, UPGRADE_MESSAGE};
+    use crate::data::codec::Codec;
+
+    /// Decodes a spec as version 4 does.
+    fn decode_as_version_4(spec: &JobSpec) -> Result<JobSpec, String> {
+        serde_json::from_slice(&spec.encode()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn version_4_decodes_only_what_it_implements() {
+        let gzip = JobSpec::default().with_output_codec(Codec::Gzip);
+        assert_eq!(decode_as_version_4(&gzip), Ok(gzip));
+        for spec in [
+            JobSpec::default().with_output_codec(Codec::Zstd),
+            JobSpec::default().with_raw_input(),
+            JobSpec::default().with_lines_per_map(1.try_into().unwrap()),
+            JobSpec { output: fs::path::escape(b"/caf\xe9").into(), ..JobSpec::default() },
+        ] {
+            assert!(decode_as_version_4(&spec).unwrap_err().contains(UPGRADE_MESSAGE));
+            assert_eq!(JobSpec::decode(&spec.encode()).unwrap(), spec);
+        }
+    }
+}

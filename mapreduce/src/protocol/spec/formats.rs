@@ -1,0 +1,96 @@
+//! The settings of a job spec that select input and output formats.
+//!
+//! [`JobSpec`] cannot get new fields without breaking its users, so the settings are stored among
+//! the job's properties.
+
+use std::num::NonZeroU64;
+
+use super::JobSpec;
+use crate::{
+    data::{
+        codec::Codec,
+        input::{options::ReadOptions, record::RecordFormat},
+    },
+    error::Error,
+};
+
+/// The [`Codec::name`] of the output. Overrides [`JobSpec::gzip`].
+const OUTPUT_CODEC: &str = "plumeria.output.codec";
+/// `true` if input files are not decoded.
+const RAW_INPUT: &str = "plumeria.input.raw";
+/// The number of lines in each split.
+const LINES_PER_MAP: &str = "plumeria.input.linespermap";
+
+impl JobSpec {
+    /// Compresses the output parts with `codec`, and gives them its extension.
+    #[must_use]
+    pub fn with_output_codec(mut self, codec: Codec) -> Self {
+        // All releases implement `gzip`.
+        self.gzip = codec == Codec::Gzip;
+        if self.gzip {
+            self.properties.remove(OUTPUT_CODEC);
+        } else {
+            self.properties.insert(OUTPUT_CODEC.to_owned(), codec.name().to_owned());
+        }
+        self
+    }
+
+    /// Parses the bytes of input files as they are: no file is decompressed, transcoded or refused
+    /// for its format.
+    #[must_use]
+    pub fn with_raw_input(mut self) -> Self {
+        self.properties.insert(RAW_INPUT.to_owned(), true.to_string());
+        self
+    }
+
+    /// Gives each map task `lines` lines of one file, like Hadoop's `NLineInputFormat`. The
+    /// submitter reads all input to find the lines.
+    #[must_use]
+    pub fn with_lines_per_map(mut self, lines: NonZeroU64) -> Self {
+        self.properties.insert(LINES_PER_MAP.to_owned(), lines.to_string());
+        self
+    }
+
+    pub(crate) fn output_codec(&self) -> Option<Codec> {
+        let named = self.properties.get(OUTPUT_CODEC).and_then(|name| Codec::from_name(name));
+        named.or(self.gzip.then_some(Codec::Gzip))
+    }
+
+    pub(crate) fn lines_per_map(&self) -> Option<NonZeroU64> {
+        self.properties.get(LINES_PER_MAP)?.parse().ok()
+    }
+
+    pub(crate) fn read_options(&self) -> ReadOptions {
+        ReadOptions {
+            record_format: self.records.clone(),
+            raw: self.properties.get(RAW_INPUT).is_some_and(|value| value == "true"),
+            line_ranges: self.lines_per_map().is_some(),
+        }
+    }
+
+    /// Whether the job has any of these settings, which version 4 workers would ignore.
+    pub(super) fn has_format_settings(&self) -> bool {
+        [OUTPUT_CODEC, RAW_INPUT, LINES_PER_MAP]
+            .iter()
+            .any(|key| self.properties.contains_key(*key))
+    }
+
+    /// Validates the settings, which users can also set directly as properties.
+    pub(super) fn check_formats(&self) -> Result<(), Error> {
+        let check = |key: &str, is_valid: &dyn Fn(&str) -> bool, expected: &str| match self
+            .properties
+            .get(key)
+        {
+            Some(value) if !is_valid(value) => {
+                Err(Error::Spec(format!("{key}={value}: expected {expected}")))
+            }
+            _ => Ok(()),
+        };
+        let names: Vec<_> = Codec::ALL.iter().map(|codec| codec.name()).collect();
+        let codecs = format!("one of {}", names.join(", "));
+        check(OUTPUT_CODEC, &|name| Codec::from_name(name).is_some(), &codecs)?;
+        check(RAW_INPUT, &|value| value.parse::<bool>().is_ok(), "true or false")?;
+        let is_valid = self.lines_per_map().is_some() && self.records == RecordFormat::Lines;
+        check(LINES_PER_MAP, &|_| is_valid, "a positive number, and lines as records")
+    }
+}
