@@ -15,6 +15,13 @@ mod released_examples {
     mod visits;
 }
 
+#[path = "jobs/formats.rs"]
+mod formats;
+#[path = "jobs/selection.rs"]
+mod selection;
+#[path = "jobs/shell.rs"]
+mod shell;
+
 use std::{
     path::Path,
     process::{Child, Command, Stdio},
