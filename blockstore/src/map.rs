@@ -19,7 +19,7 @@ pub use api::{Change, MapError, MapService, MapView, ServerInfo, ServerState};
 pub use client::MapClient;
 pub use log::Log;
 pub use machine::{MAIN, Map};
-pub use rpc::{MapRpc, RemoteMap};
+pub use rpc::{MapRpc, RecoveringNode, RemoteMap, rules};
 pub use service::{MapConfig, MapServer};
 
 #[doc(hidden)]

@@ -344,6 +344,14 @@ impl Service for Server {
         let answer = self.core.handle(request, deadline).await;
         Ok(answer.unwrap_or_else(Reply::Refused))
     }
+
+    fn chain_members(&self, group: Group, chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
+        let replica = self.core.replica(group)?;
+        let machine = replica.machine.lock();
+        machine.check_version(chain)?;
+        let members = machine.chain().into_iter().flat_map(|chain| &chain.members);
+        Ok(members.map(|member| member.server).collect())
+    }
 }
 
 impl ServerCore {

@@ -46,7 +46,8 @@ impl Cluster {
     /// [`Clerk::attach`].
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if the lock service has no reachable leader.
+    /// [`Error::Unreachable`] if the lock service has no reachable leader; [`Error::Refused`] if
+    /// this node's certificate allows no session.
     pub async fn open_session(
         &self,
         world: &World,
@@ -54,14 +55,17 @@ impl Cluster {
     ) -> Result<Arc<Clerk>, Error> {
         let factory = Arc::clone(&self.renewal_locks);
         let renewal_locks = move |world: &World| factory(world);
-        Clerk::open_with_renewal_service(
+        let opened = Clerk::open_with_renewal_service(
             world.clone(),
             Arc::clone(&self.locks),
             config,
             renewal_locks,
         )
-        .await
-        .or_unreachable("cannot open a session with the lock service")
+        .await;
+        match opened {
+            Err(error @ lockservice::Error::Denied(_)) => Err(Error::Refused(error.to_string())),
+            opened => opened.or_unreachable("cannot open a session with the lock service"),
+        }
     }
 
     /// Like [`open_session`](Self::open_session), but keeps trying until `deadline` and no longer.

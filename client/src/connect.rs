@@ -22,6 +22,11 @@ use crate::{
 /// An inode lock that has not been used for this long is released.
 const IDLE_LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
+const READ_ONLY_CERTIFICATE: &str = "this node's certificate allows only reading: mount with \
+    `-o ro`, or join with a token for the role `mount`";
+const READ_ONLY_AND_UNFORMATTED: &str = "the volume has no file system yet, and this node's \
+    certificate allows only reading: first mount it on a node that may write";
+
 /// The settings of a client.
 #[derive(Clone)]
 pub struct Config {
@@ -65,8 +70,8 @@ impl Connector {
     /// Opens a session and starts a file system under it. Formats the volume if it is new.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the volume map is suspended or the volume has lost its superblock;
-    /// otherwise the step that failed or timed out.
+    /// [`Error::Refused`] if the volume map is suspended, the volume has lost its superblock, or
+    /// this node's certificate does not allow the access; otherwise the step that failed or timed out.
     pub async fn connect(&self) -> Result<Connection, Error> {
         let (world, map) = (&self.world, &self.cluster.map);
         let (clerk, disk, deadline) = abort_if_suspended(world, map, self.open_volume()).await?;
@@ -92,8 +97,21 @@ impl Connector {
     /// connection attempt.
     async fn open_volume(&self) -> Result<(Arc<Clerk>, Arc<dyn VirtualDisk>, Time), Error> {
         let clerk = self.open_session(self.config.session.clone()).await?;
+        let is_read_only = clerk.session().is_read_only();
+        if is_read_only && !self.config.fs.read_only {
+            // If closing fails, the session expires with its lease.
+            let _ = clerk.close().await;
+            return Err(Error::Refused(READ_ONLY_CERTIFICATE.to_owned()));
+        }
         let disk = self.open_disk(&clerk, self.config.local_host.clone()).await?;
         let deadline = self.world.clock.now() + self.config.timeout;
+        if is_read_only {
+            if volume::is_blank(&disk).await? {
+                let _ = clerk.close().await;
+                return Err(Error::Refused(READ_ONLY_AND_UNFORMATTED.to_owned()));
+            }
+            return Ok((clerk, disk, deadline));
+        }
         match self.world.until(deadline, self.ensure_formatted(&disk, deadline)).await {
             Ok(formatted) => formatted.map(|()| (clerk, disk, deadline)),
             Err(timeout) => {

@@ -7,6 +7,7 @@
 //! All I/O and time go through [`world`], and the kernel is behind the [`Frontend`] trait, so the
 //! simulator runs the same code as the `plumeria` binary.
 
+mod access;
 mod cluster;
 mod connect;
 mod error;
@@ -16,6 +17,7 @@ mod reconnect;
 mod status;
 mod volume;
 
+pub use access::{READ_ONLY_LOCKS, recovering_node};
 pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use connect::{Config, Connection, Connector};
 pub use error::Error;

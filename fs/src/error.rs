@@ -116,7 +116,7 @@ impl Error {
             Self::Invalid => 22,
             Self::TooLarge => 27,
             Self::NoSpace | Self::Disk(blockstore::Error::NoSpace) => 28,
-            Self::ReadOnly => 30,
+            Self::ReadOnly | Self::Lock(lockservice::Error::Denied(_)) => 30,
             Self::TooManyLinks => 31,
             Self::NameTooLong => 36,
             Self::NotEmpty => 39,

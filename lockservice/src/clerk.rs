@@ -210,7 +210,7 @@ impl Clerk {
                         renewal_service,
                     ));
                 }
-                Ok(Err(error @ Error::Protocol(_))) => return Err(error),
+                Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {
                     world.clock.sleep(tasks::RETRY_INTERVAL).await;
                 }
@@ -258,9 +258,10 @@ impl Clerk {
 
     /// Attaches the holder and an optional recoverer. Call this once.
     ///
-    /// The service assigns recoveries to the session only after a recoverer is attached.
+    /// The service assigns recoveries to the session only after a recoverer is attached, and
+    /// never to a [read-only](SessionId::is_read_only) session.
     pub fn attach(&self, holder: Arc<dyn Holder>, recoverer: Option<Arc<dyn Recoverer>>) {
-        let able = recoverer.is_some();
+        let able = recoverer.is_some() && !self.shared.session.is_read_only();
         self.shared.attached.send_replace(Some(Attached { holder, recoverer }));
         if able {
             let effects = self.shared.state.lock().machine.enable_recovery();
@@ -475,6 +476,7 @@ impl Locks for Clerk {
 
     async fn hint(&self, names: &[Name], mode: Mode) -> Result<(), Error> {
         let shared = &self.shared;
+        shared.check_mode(mode)?;
         if !shared.check_lease() {
             return Err(shared.end_reason().unwrap_or(Error::Expired));
         }

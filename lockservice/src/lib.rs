@@ -32,6 +32,7 @@ pub use clerk::{
 #[doc(hidden)]
 pub use compat::*;
 pub use protocol::{
+    access::rules,
     advisory,
     error::Error,
     group::{LockGroup, MoveId, Shard},

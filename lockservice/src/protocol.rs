@@ -6,8 +6,10 @@
 //! 2. `message`, `error`: requests, events, log commands and errors.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
 //! 4. `proto`, `convert`: generated protobuf code and validating conversions.
-//! 5. `remote`, `router`, `shards`: gRPC, leader discovery and listings across shards.
+//! 5. `access`: what each grant of a secured cluster may request.
+//! 6. `remote`, `router`, `shards`: gRPC, leader discovery and listings across shards.
 
+pub(crate) mod access;
 pub mod advisory;
 pub(crate) mod convert;
 pub(crate) mod error;

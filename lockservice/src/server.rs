@@ -7,13 +7,15 @@ pub mod engine;
 mod groups;
 pub mod leases;
 mod marks;
+mod nodes;
+mod read_only;
 mod registry;
 #[cfg(test)]
 mod tests;
 mod watchers;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
@@ -26,6 +28,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use wire::rights::SessionOwner;
 use world::{Task, Time, World};
 
 use crate::{
@@ -46,6 +49,7 @@ use crate::{
 pub use groups::Peers;
 use leases::Leases;
 use marks::Marks;
+pub use read_only::ReadOnlyLocks;
 
 /// The server's configuration.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +91,8 @@ pub struct Server {
     peers: Mutex<Peers>,
     /// Request counts in the current term, indexed by lock group.
     request_counts: Vec<AtomicU64>,
+    read_only_locks: OnceLock<ReadOnlyLocks>,
+    revoked_nodes: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Default)]
@@ -133,6 +139,8 @@ impl Server {
             siblings: OnceLock::new(),
             peers: Mutex::default(),
             request_counts: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
+            read_only_locks: OnceLock::new(),
+            revoked_nodes: Mutex::default(),
         });
         let monitor = Self::monitor(Arc::downgrade(&server), server.world.clone());
         *server.monitor.lock() = Some(server.world.spawn("lock-server", monitor));
@@ -221,6 +229,7 @@ impl Server {
             return;
         }
         inner.last_holder_check = Some(now);
+        self.fence_slow_readers(inner, now);
         let since = |marks: &Marks, age: Duration| {
             let mark = marks.at(now - age)?;
             Some(self.look(|table| table.unresponsive_holders(mark, MAX_WAITERS_CHECKED)))
@@ -311,17 +320,9 @@ impl Server {
         }
     }
 
-    fn look<R>(&self, mut look: impl FnMut(&mut Table) -> R) -> R {
-        let mut result = None;
-        self.engine.look(&mut |table| result = Some(look(table)));
-        result.expect("the engine calls the closure exactly once")
-    }
-}
-
-#[async_trait]
-impl Service for Server {
-    async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        match self.propose(Command::Open { client, replace }, deadline).await? {
+    /// Commits a command that opens a session, and starts the lease.
+    async fn commit_open(&self, command: Command, deadline: Time) -> Result<Opened, Error> {
+        match self.propose(command, deadline).await? {
             Reply::Opened(session) => {
                 let until = self.world.clock.now() + self.config.lease;
                 self.inner.lock().leases.begin(session, until);
@@ -333,6 +334,29 @@ impl Service for Server {
         }
     }
 
+    fn look<R>(&self, mut look: impl FnMut(&mut Table) -> R) -> R {
+        let mut result = None;
+        self.engine.look(&mut |table| result = Some(look(table)));
+        result.expect("the engine calls the closure exactly once")
+    }
+}
+
+#[async_trait]
+impl Service for Server {
+    async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
+        self.commit_open(Command::Open { client, replace }, deadline).await
+    }
+
+    async fn open_owned(
+        &self,
+        client: Client,
+        replace: bool,
+        owner: SessionOwner,
+        deadline: Time,
+    ) -> Result<Opened, Error> {
+        self.open_for_node(client, replace, owner, deadline).await
+    }
+
     async fn request(
         &self,
         session: SessionId,
@@ -341,7 +365,7 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         self.count_requests(asks)?;
-        let command = Command::Batch { session, seq, asks: asks.to_vec() };
+        let command = Command::Batch { session, seq, asks: self.admit(session, asks)? };
         self.propose(command, deadline).await.map(|_| ())
     }
 
@@ -388,7 +412,7 @@ impl Service for Server {
         if inner.term.is_none() || inner.term != self.engine.leading() {
             return Err(Error::NotLeader { leader: None });
         }
-        if !self.look(|table| table.is_live(session)) {
+        if self.is_revoked(session) || !self.look(|table| table.is_live(session)) {
             return Err(Error::Expired);
         }
         let now = self.world.clock.now();

@@ -15,6 +15,7 @@ mod directory;
 mod groups;
 mod list;
 mod locks;
+mod owners;
 mod pieces;
 mod queue;
 mod session_index;
@@ -45,7 +46,7 @@ use crate::{
         message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
     },
-    registry::{Op, OpResults, Tree},
+    registry::{NodeError, Op, OpResults, Tree},
 };
 use advisory::Advisory;
 use directory::Directory;
@@ -130,8 +131,13 @@ impl Table {
             self.control_version += 1;
         }
         match command {
-            Command::Open { .. } if self.shard() != Shard::HOME => Reply::Refused,
-            Command::Open { client, replace } => self.open(client, replace),
+            Command::Open { .. } | Command::OpenOwned { .. } if self.shard() != Shard::HOME => {
+                Reply::Refused
+            }
+            Command::Open { client, replace } => self.open(client, replace, None),
+            Command::OpenOwned { client, replace, owner } => {
+                self.open(client, replace, Some(owner))
+            }
             Command::Batch { session, seq, asks } => self.apply_batch(session, seq, asks),
             Command::Expire(session) => self.expire(session),
             Command::Recovered { dead, by, seen } => self.recovered(dead, by, seen),
@@ -242,7 +248,13 @@ impl Table {
             let previous = row.tree_last.clone().filter(|_| seq == row.tree_seq);
             return previous.map_or(Reply::Refused, Reply::Tree);
         }
-        let results = ops.iter().map(|op| self.tree.change(session, op)).collect();
+        let apply = |op| {
+            if self.changes_foreign_node(session, op) {
+                return Err(NodeError::Forbidden);
+            }
+            self.tree.change(session, op)
+        };
+        let results = ops.iter().map(apply).collect();
         let changed = OpResults { revision: self.tree.revision(), results };
         if let Some(row) = self.sessions.get_mut(&session) {
             row.tree_seq = seq;

@@ -80,6 +80,7 @@ pub use protocol::{
 pub use ui::server::StatusPage;
 pub use worker::{
     Config, Worker,
+    rules::rules,
     server::{Server, server},
 };
 

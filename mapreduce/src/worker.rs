@@ -4,6 +4,7 @@
 mod abandoned;
 mod execute;
 mod monitor;
+pub(crate) mod rules;
 pub(crate) mod server;
 mod slots;
 mod store;

@@ -48,6 +48,7 @@ pub use membership::Change;
 pub use net::admin::{GroupReport, fetch_status, send_admin_command};
 pub use net::local::{LocalMesh, LocalTransport};
 pub use net::mesh::{Mesh, PeersService};
+pub use net::rules::rules;
 pub use net::transport::{AdminCommand, Inbox, Transport};
 pub use raft::{Index, Message, ReadMode, Term};
 pub use session::{CallNumber, Caller, ClientId};

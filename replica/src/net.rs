@@ -5,5 +5,6 @@ pub(crate) mod admin;
 pub(crate) mod local;
 pub(crate) mod mesh;
 mod proto;
+pub(crate) mod rules;
 pub(crate) mod send_queue;
 pub(crate) mod transport;

@@ -21,6 +21,7 @@ mod compat;
 mod error;
 mod identity;
 pub mod pki;
+pub mod rights;
 mod routes;
 mod server;
 mod shutdown;

@@ -1,5 +1,6 @@
 //! The volume map over gRPC: [`MapRpc`] serves a [`MapService`], and [`RemoteMap`] calls one.
 
+mod access;
 mod checked;
 
 use std::{sync::Arc, time::Duration};
@@ -28,6 +29,8 @@ use crate::{
     },
 };
 
+pub use access::{RecoveringNode, rules};
+
 /// Limit on the wait that a caller may request.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -35,13 +38,24 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 pub struct MapRpc {
     world: World,
     service: Arc<dyn MapService>,
+    recovering_node: RecoveringNode,
 }
 
 impl MapRpc {
-    /// The tonic service, for a [`wire::Server`].
+    /// The tonic service, for a [`wire::Server`]. Over TLS, only operators may fence sessions.
     #[must_use]
     pub fn serve(world: &World, service: Arc<dyn MapService>) -> Server<Self> {
-        wire::limits!(Server::new(Self { world: world.clone(), service }))
+        Self::serve_with_recovery(world, service, Arc::new(|_| None))
+    }
+
+    /// Like [`Self::serve`]. Over TLS, the node that recovers a session may also fence it.
+    #[must_use]
+    pub fn serve_with_recovery(
+        world: &World,
+        service: Arc<dyn MapService>,
+        recovering_node: RecoveringNode,
+    ) -> Server<Self> {
+        wire::limits!(Server::new(Self { world: world.clone(), service, recovering_node }))
     }
 
     /// `version_4`: the caller is too old to send a claim.
@@ -128,6 +142,10 @@ impl From<Malformed> for Failed {
 #[async_trait]
 impl Rpc for MapRpc {
     async fn call(&self, request: Request<pb::Ask>) -> Result<Response<pb::Answer>, Status> {
+        if let Some(principal) = wire::principal(&request) {
+            access::check(&self.world, &principal, request.get_ref(), &self.recovering_node)
+                .await?;
+        }
         let version_4 = wire::peer(&request).is_some_and(|peer| peer.versions.newest.0 == 4);
         let body = match self.execute(request.into_inner(), version_4).await {
             Ok(body) => body,
@@ -174,7 +192,10 @@ impl RemoteMap {
                 ask,
                 |request| async move { stub.call(request).await },
             );
-        call.await.map_err(|error| MapError::Stopped(error.to_string()))
+        call.await.map_err(|error| {
+            let reason = error.to_string();
+            if error.is_denied() { MapError::Refused(reason) } else { MapError::Stopped(reason) }
+        })
     }
 }
 

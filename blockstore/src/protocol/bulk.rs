@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use wire::{
     Identity, Role,
+    auth::{Denied, Principal},
     bulk::{Client, Message},
 };
 use world::{Address, Time, World};
@@ -17,6 +18,7 @@ use crate::{
     protocol::message::{Dial, MAX_BODY, Refusal, Reply, Request, Service, Unanswered},
 };
 
+mod access;
 mod codec;
 #[cfg(test)]
 mod tests;
@@ -41,33 +43,58 @@ impl BulkService {
         Self { world: world.clone(), service }
     }
 
-    async fn handle(&self, peer: Identity, request: Message) -> Result<Reply, Unanswered> {
-        let malformed = || Reply::Refused(Refusal::Invalid("malformed block message".to_owned()));
-        let Some((timeout, header)) = request.head.split_first_chunk::<TIMEOUT_BYTES>() else {
-            return Ok(malformed());
-        };
+    /// Decodes a request and its deadline.
+    fn decode(&self, message: Message) -> Result<(Request, Time), Malformed> {
+        let (timeout, header) =
+            message.head.split_first_chunk::<TIMEOUT_BYTES>().ok_or(Malformed)?;
         let timeout = std::time::Duration::from_millis(u64::from(u32::from_le_bytes(*timeout)));
-        let deadline = self.world.clock.now() + timeout;
-        match decode_request(request.kind, header, request.body.clone()) {
-            Ok(request) if request.is_internal() && peer.role != Role::Block => {
-                let reason = "only block servers may send this request";
-                Ok(Reply::Refused(Refusal::Invalid(reason.to_owned())))
-            }
-            Ok(request) => self.service.call(request, deadline).await,
-            Err(Malformed) => Ok(malformed()),
-        }
+        Ok((decode_request(message.kind, header, message.body)?, self.world.clock.now() + timeout))
     }
+
+    async fn execute(&self, peer: Identity, (request, deadline): (Request, Time)) -> Message {
+        if request.is_internal() && peer.role != Role::Block {
+            return invalid("only block servers may send this request");
+        }
+        let reply = self.service.call(request, deadline).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "block request failed without a reply");
+            Reply::Refused(Refusal::NotReady)
+        });
+        to_message(&reply)
+    }
+}
+
+fn to_message(reply: &Reply) -> Message {
+    let (kind, header, body) = encode_reply(reply);
+    Message { kind, head: header, body }
+}
+
+fn invalid(reason: &str) -> Message {
+    to_message(&Reply::Refused(Refusal::Invalid(reason.to_owned())))
 }
 
 #[async_trait]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
-        let reply = self.handle(peer, request).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "block request failed without a reply");
-            Reply::Refused(Refusal::NotReady)
-        });
-        let (kind, header, body) = encode_reply(&reply);
-        Message { kind, head: header, body }
+        match self.decode(request) {
+            Ok(decoded) => self.execute(peer, decoded).await,
+            Err(error) => invalid(&error.to_string()),
+        }
+    }
+
+    async fn call_as(
+        &self,
+        peer: Identity,
+        principal: &Principal,
+        request: Message,
+    ) -> Result<Message, Denied> {
+        let (request, deadline) = match self.decode(request) {
+            Ok(decoded) => decoded,
+            Err(error) => return Ok(invalid(&error.to_string())),
+        };
+        Ok(match access::check(principal, &request, &*self.service)? {
+            Some(refusal) => to_message(&Reply::Refused(refusal)),
+            None => self.execute(peer, (request, deadline)).await,
+        })
     }
 
     fn answer_size(&self, request: &Message) -> usize {
@@ -109,6 +136,9 @@ impl Service for Remote {
         match self.client.call(message, deadline).await {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
+            Err(error) if error.is_denied() => {
+                Ok(Reply::Refused(Refusal::Invalid(error.to_string())))
+            }
             Err(error) => Err(Unanswered(error.to_string())),
         }
     }

@@ -487,6 +487,15 @@ pub struct Unanswered(pub String);
 pub trait Service: Send + Sync {
     /// Sends a request and waits for the reply until `deadline`, on the caller's clock.
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered>;
+
+    /// The members of version `chain` of a group's chain. Over TLS, only they may send this server
+    /// replication requests. Handles of remote servers keep the default.
+    ///
+    /// # Errors
+    /// [`Refusal::Stale`] unless the server has that version.
+    fn chain_members(&self, _: Group, _chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
+        Ok(Vec::new())
+    }
 }
 
 /// Connects to block servers, in this process or remote.

@@ -115,7 +115,8 @@ impl Coordinator {
             .service(mesh.service())
             .service(lockservice::adapter(world, service))
             .service(lockservice::registry::adapter(world, locks[0].clone()))
-            .service(MapRpc::serve(world, map.clone()))
+            .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(&lock_hosts[0])))
+            .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
             .serve(&listen.address)
             .await
             .or_fail(Kind::Failed, cannot)?;
@@ -210,6 +211,7 @@ fn serve_locks(
         Server::start(world.clone(), Arc::new(Replicated::new(host.clone())), settings)
     };
     let servers: Vec<Arc<Server>> = hosts.iter().map(start).collect();
+    servers.iter().for_each(|server| server.limit_read_only_sessions(client::READ_ONLY_LOCKS));
     if servers.len() > 1 {
         let peer = |shard: usize| -> Arc<dyn Service> {
             let member = |peer: &config::Peer| -> lockservice::Member {
@@ -226,6 +228,12 @@ fn serve_locks(
         Server::join(&servers, &peers);
     }
     servers
+}
+
+/// Looks up in the home shard which node may fence a session.
+fn recoverers(home: &Host<Table>) -> blockstore::map::RecoveringNode {
+    let home = home.clone();
+    Arc::new(move |session| home.with(|table| client::recovering_node(table, session)))
 }
 
 fn map_config(config: &config::Coordinator) -> MapConfig {

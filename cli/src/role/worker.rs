@@ -135,7 +135,8 @@ async fn serve(
         .await
         .or_fail(Kind::Failed, cannot)?;
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
-    let server = wire::Server::new(world, me).service(mapreduce::server(&worker));
+    let server =
+        wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
     let serving = server.serve(&listen.address).await.or_fail(Kind::Failed, cannot)?;
     let info = json!({ "what": listen.address.to_string() });
     let node = config.node.to_string();

@@ -12,6 +12,14 @@ use crate::protocol::{
 };
 
 impl Shared {
+    /// Fails if the service would deny a lock in `mode`, and with it the rest of the batch.
+    pub(super) fn check_mode(&self, mode: Mode) -> Result<(), Error> {
+        if mode == Mode::Exclusive && self.session.is_read_only() {
+            return Err(Error::Denied("this node's certificate allows only reading".to_owned()));
+        }
+        Ok(())
+    }
+
     pub(super) async fn wait_for_delivery(
         &self,
         receiver: oneshot::Receiver<Delivery>,
@@ -31,6 +39,7 @@ impl Shared {
         wait: bool,
         deadline: Time,
     ) -> Result<Option<Pin>, Error> {
+        self.check_mode(request.2)?;
         loop {
             if !self.check_lease() {
                 return Err(self.end_reason().unwrap_or(Error::Expired));

@@ -28,6 +28,9 @@ impl Shared {
         wait_mode: WaitMode,
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<LockOutcome, Error> {
+        if wait_mode != WaitMode::Test {
+            claim.mode.map_or(Ok(()), |mode| self.check_mode(mode))?;
+        }
         if !self.check_lease() {
             return Err(self.end_reason().unwrap_or(Error::Expired));
         }

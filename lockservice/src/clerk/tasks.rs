@@ -52,6 +52,10 @@ pub(super) async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
                 shared.run(effects);
             }
             Ok(Err(Error::Expired)) => return shared.end(Error::Expired),
+            Ok(Err(Error::Denied(reason))) => {
+                tracing::error!(reason, "lock operations were denied; ending the session");
+                return shared.end(Error::Expired);
+            }
             Ok(Err(error)) => {
                 tracing::debug!(%error, "sending a batch of lock operations failed; retrying");
                 shared.world.clock.sleep(RETRY_INTERVAL).await;

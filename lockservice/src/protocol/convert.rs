@@ -10,6 +10,7 @@ pub(crate) mod registry;
 use std::time::Duration;
 
 use prost::Message;
+use wire::rights::SessionOwner;
 
 use crate::protocol::{
     convert::registry::{decode_op_results, decode_ops},
@@ -325,6 +326,11 @@ impl Command {
             Self::Open { client, replace } => {
                 P::Open(proto::Open { client: Some(client.into()), replace: *replace })
             }
+            Self::OpenOwned { client, replace, owner } => P::OpenOwned(proto::OpenOwned {
+                client: Some(client.into()),
+                replace: *replace,
+                owner: owner.number(),
+            }),
             Self::Batch { session, seq, asks } => P::Batch(proto::Batch {
                 session: session.0,
                 seq: seq.0,
@@ -360,6 +366,11 @@ impl Command {
             P::Open(open) => {
                 Self::Open { client: decode_client(required(open.client)?)?, replace: open.replace }
             }
+            P::OpenOwned(open) => Self::OpenOwned {
+                client: decode_client(required(open.client)?)?,
+                replace: open.replace,
+                owner: required(SessionOwner::from_number(open.owner))?,
+            },
             P::Batch(batch) => Self::Batch {
                 session: decode_session_id(batch.session)?,
                 seq: Seq(batch.seq),

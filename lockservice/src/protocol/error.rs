@@ -63,6 +63,9 @@ pub enum Error {
     /// The home shard has not yet announced the session to this shard.
     #[error("this lock service shard does not know the session yet; retry")]
     Unmet,
+    /// The client's certificate does not allow the call.
+    #[error("permission denied: {0}")]
+    Denied(String),
     /// A peer sent an invalid message or rejected the call.
     #[error(
         "lock service protocol error: {0}; check that client and server run compatible versions"

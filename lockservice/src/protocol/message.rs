@@ -4,6 +4,8 @@
 
 use std::{fmt, time::Duration};
 
+use wire::rights::SessionOwner;
+
 use crate::protocol::{
     advisory::{AdvisoryLockRow, LockOutcome, LockRequest, WaitMode},
     group::{LockGroup, MoveId},
@@ -234,6 +236,16 @@ pub enum Command {
     },
     /// A command about shards and lock groups.
     Group(GroupCommand),
+    /// Like [`Command::Open`], for a node of a secured cluster. The session ID names the node, and
+    /// only sessions of that node are replaced. From version 5 on.
+    OpenOwned {
+        /// The client.
+        client: Client,
+        /// Expires the client's older sessions at once.
+        replace: bool,
+        /// The node and its access.
+        owner: SessionOwner,
+    },
 }
 
 /// The result of a [`Command`].

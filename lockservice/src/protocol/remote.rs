@@ -10,6 +10,7 @@ use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 use world::{Address, Time, World};
 
 use crate::protocol::{
+    access,
     convert::{
         DecodeError, decode_client, decode_event, decode_lock_ops, decode_lock_rows,
         decode_session_id, decode_session_row,
@@ -42,6 +43,7 @@ pub(crate) const MAX_RPC_TIMEOUT: std::time::Duration = std::time::Duration::fro
 
 pub(crate) fn to_status(error: &Error) -> Status {
     let (code, tag) = match error {
+        Error::Denied(reason) => return wire::auth::Denied(reason.clone()).into(),
         Error::Expired => (Code::FailedPrecondition, "expired".to_owned()),
         Error::Closed => (Code::FailedPrecondition, "closed".to_owned()),
         Error::Recovering => (Code::FailedPrecondition, "recovering".to_owned()),
@@ -77,6 +79,9 @@ pub(crate) fn from_status(status: Status) -> Error {
         Some(("protocol", _)) => Error::Protocol(status.message().to_owned()),
         Some(_) => Error::Unreachable,
         None => match wire::Error::from(status) {
+            ref error @ wire::Error::Refused { ref reason, .. } if error.is_denied() => {
+                Error::Denied(reason.trim_start_matches("permission denied: ").to_owned())
+            }
             wire::Error::Refused { reason, .. } => Error::Protocol(reason),
             error => {
                 tracing::debug!(%error, "a call to a coordinator failed");
@@ -380,15 +385,23 @@ type RpcResult<R> = Result<Response<R>, Status>;
 #[async_trait]
 impl LockService for Adapter {
     async fn open_session(&self, request: Request<proto::Open>) -> RpcResult<proto::Opened> {
+        let principal = wire::principal(&request);
         let open = request.into_inner();
         let client = required(open.client).and_then(decode_client).map_err(invalid_request)?;
-        let opened = self.service.open(client, open.replace, self.deadline()).await;
+        let opened = match principal {
+            Some(principal) => {
+                let owner = access::session_owner(&principal)?;
+                self.service.open_owned(client, open.replace, owner, self.deadline()).await
+            }
+            None => self.service.open(client, open.replace, self.deadline()).await,
+        };
         let opened = opened.map_err(|error| to_status(&error))?;
         let lease_ms = millis(opened.lease);
         Ok(Response::new(proto::Opened { session: opened.session.0, lease_ms }))
     }
 
     async fn request(&self, request: Request<proto::Batch>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().session)?;
         let batch = request.into_inner();
         let session = decode_session_id(batch.session).map_err(invalid_request)?;
         let asks = decode_lock_ops(batch.asks).map_err(invalid_request)?;
@@ -399,6 +412,7 @@ impl LockService for Adapter {
     type ListenStream = BoxStream<'static, Result<proto::Events, Status>>;
 
     async fn listen(&self, request: Request<proto::Session>) -> RpcResult<Self::ListenStream> {
+        access::check_session(&request, request.get_ref().session)?;
         let request = request.into_inner();
         let session = decode_session_id(request.session).map_err(invalid_request)?;
         let events = self.shard(request.shard)?.listen(session, self.deadline()).await;
@@ -409,6 +423,7 @@ impl LockService for Adapter {
     }
 
     async fn renew(&self, request: Request<proto::Renewal>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().session)?;
         let renewal = request.into_inner();
         let session = decode_session_id(renewal.session).map_err(invalid_request)?;
         let renewal = Renewal { report: renewal.report, flushing: renewal.flushing };
@@ -416,11 +431,13 @@ impl LockService for Adapter {
     }
 
     async fn close_session(&self, request: Request<proto::Session>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().session)?;
         let session = decode_session_id(request.into_inner().session).map_err(invalid_request)?;
         done(self.service.close(session, self.deadline()).await)
     }
 
     async fn tell_recovered(&self, request: Request<proto::Recovered>) -> RpcResult<proto::Done> {
+        access::check_session(&request, request.get_ref().by)?;
         let recovered = request.into_inner();
         let (dead, by) = (
             decode_session_id(recovered.dead).map_err(invalid_request)?,
@@ -465,9 +482,11 @@ impl LockService for Adapter {
     }
 
     async fn direct(&self, request: Request<proto::Directed>) -> RpcResult<proto::GroupReply> {
+        let principal = wire::principal(&request);
         let request = request.into_inner();
         let command =
             required(request.command).and_then(decode_group_command).map_err(invalid_request)?;
+        access::check_group_command(principal.as_deref(), &command)?;
         let reply = self.shard(request.shard)?.direct(command, self.deadline()).await;
         Ok(Response::new(reply.map_err(|error| to_status(&error))?.into()))
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use wire::rights::SessionOwner;
 use world::Time;
 
 use crate::protocol::{
@@ -27,6 +28,18 @@ pub type Events = BoxStream<'static, Vec<Event>>;
 pub trait Service: Store {
     /// Opens a session. With `replace`, older sessions of the same owner expire at once.
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error>;
+
+    /// Like [`Service::open`], on behalf of the node whose certificate a server has verified.
+    /// Clients do not call this.
+    async fn open_owned(
+        &self,
+        _: Client,
+        _replace: bool,
+        _: SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        Err(Error::Denied("this service opens no sessions over TLS".to_owned()))
+    }
 
     /// Commits a batch of operations, once per `seq`. The results arrive as events.
     async fn request(

@@ -34,6 +34,10 @@ pub trait Engine: Send + Sync + 'static {
     fn leading(&self) -> Option<u64>;
     /// Yields whenever an entry is applied or the role changes.
     fn moves(&self) -> BoxStream<'static, ()>;
+    /// The newest version whose commands every replica can apply.
+    fn version(&self) -> wire::Version {
+        wire::VERSIONS.newest
+    }
 }
 
 /// An in-memory table that is always the leader.
@@ -125,5 +129,9 @@ impl Engine for Replicated {
         let role = WatchStream::from_changes(self.host.role()).map(|_| ());
         let applied = WatchStream::from_changes(self.host.applied()).map(|_| ());
         futures_util::stream::select(role, applied).boxed()
+    }
+
+    fn version(&self) -> wire::Version {
+        self.host.version()
     }
 }

@@ -4,6 +4,8 @@
 //! too, the work is reassigned only after the recoverer itself has been recovered, because until
 //! then it may still be writing.
 
+use wire::rights::{self, SessionOwner};
+
 use super::{Session, State, Table};
 use crate::{
     bug::{self, Bug},
@@ -14,21 +16,29 @@ use crate::{
 };
 
 impl Table {
-    pub(super) fn open(&mut self, client: Client, replace: bool) -> Reply {
-        let existing = self.sessions.iter().find(|(_, row)| {
+    pub(super) fn open(
+        &mut self,
+        mut client: Client,
+        replace: bool,
+        owner: Option<SessionOwner>,
+    ) -> Reply {
+        let existing = self.sessions.iter().find(|(id, row)| {
             row.state == State::Live
+                && SessionOwner::of_session(id.0) == owner
                 && row.client.nonce == client.nonce
                 && row.client.owner == client.owner
         });
         if let Some((&session, _)) = existing {
             return Reply::Opened(session);
         }
-        self.next_session += 1;
+        self.next_session = rights::next_session_id(self.next_session, owner);
         let session = SessionId(self.next_session);
+        client.able &= !session.is_read_only();
         let older: Vec<SessionId> = self
             .sessions
             .iter()
             .filter(|(_, row)| replace && row.client.owner == client.owner)
+            .filter(|(older, _)| owner.is_none() || older.node() == session.node())
             .map(|(&older, _)| older)
             .collect();
         self.sessions.insert(session, Session::new(client, State::Live));

@@ -130,7 +130,8 @@ pub enum NodeError {
     /// The expected version does not match this, the actual version.
     #[error("the node has version {0}; read it again")]
     Version(u64),
-    /// Ephemeral nodes cannot have children, and the root cannot be deleted.
+    /// Ephemeral nodes cannot have children, and the root cannot be deleted. In a secured cluster,
+    /// an ephemeral node is changed only from the machine that created it.
     #[error("operation not permitted on this node")]
     Forbidden,
     /// The node or the whole registry would exceed its size limit.

@@ -8,6 +8,10 @@ use tonic::{Request, Response, Status};
 use world::{Time, World};
 
 use crate::protocol::{
+    access::{
+        check_session,
+        registry::{check_change, check_read, is_visible},
+    },
     convert::{
         decode_session_id,
         registry::{
@@ -116,16 +120,25 @@ type RpcResult<R> = Result<Response<R>, Status>;
 #[async_trait]
 impl Registry for Adapter {
     async fn change(&self, request: Request<proto::ChangeTree>) -> RpcResult<proto::TreeChanged> {
+        check_session(&request, request.get_ref().session)?;
+        let principal = wire::principal(&request);
         let change = request.into_inner();
         let session = decode_session_id(change.session).map_err(invalid_request)?;
         let ops = decode_ops(change.ops).map_err(invalid_request)?;
+        if let Some(principal) = principal {
+            ops.iter().try_for_each(|op| check_change(&principal, op))?;
+        }
         let changed = self.store.change(session, Seq(change.seq), &ops, self.deadline()).await;
         changed.map(|changed| Response::new((&changed).into())).map_err(|e| to_status(&e))
     }
 
     async fn read(&self, request: Request<proto::ReadTree>) -> RpcResult<proto::TreeAnswers> {
+        let principal = wire::principal(&request);
         let read = request.into_inner();
         let queries = decode_queries(read.questions).map_err(invalid_request)?;
+        if let Some(principal) = principal {
+            queries.iter().try_for_each(|query| check_read(&principal, &query.path))?;
+        }
         let answers = self.store.read(&queries, Revision(read.seen), self.deadline()).await;
         answers.map(|answers| Response::new(answers.into())).map_err(|e| to_status(&e))
     }
@@ -139,11 +152,21 @@ impl Registry for Adapter {
     type WatchStream = BoxStream<'static, Result<proto::TreeTidings, Status>>;
 
     async fn watch(&self, request: Request<proto::WatchTree>) -> RpcResult<Self::WatchStream> {
+        let principal = wire::principal(&request);
         let watch = request.into_inner();
         let seen = Revision(watch.seen);
         let watching = decode_watch_spec(watch).map_err(invalid_request)?;
+        if let Some(principal) = &principal {
+            check_read(principal, &watching.path)?;
+        }
         let batch = self.store.watch(watching, seen, self.deadline()).await;
         let batch = batch.map_err(|error| to_status(&error))?;
-        Ok(Response::new(batch.map(|batch| Ok((&batch).into())).boxed()))
+        let visible = batch.map(move |mut batch| {
+            if let Some(principal) = &principal {
+                batch.changes.retain(|change| is_visible(principal, &change.path));
+            }
+            Ok((&batch).into())
+        });
+        Ok(Response::new(visible.boxed()))
     }
 }

@@ -1,0 +1,89 @@
+//! Which grants may send each request to the volume map of a secured cluster.
+
+use std::{sync::Arc, time::Duration};
+
+use wire::{
+    NodeId,
+    auth::{Denied, Grant, Principal, Rule, Rules},
+    rights::{self, OPERATORS, WRITERS},
+};
+use world::World;
+
+use crate::{
+    disk::Fence,
+    pb::{self, ask::What, checked_ask::Call, map_server::SERVICE_NAME},
+};
+
+/// How long a fence waits for this coordinator to learn who recovers the session.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(1);
+const ASSIGNMENT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns the node that is assigned to recover a dead session. The answer may lag.
+pub type RecoveringNode = Arc<dyn Fn(Fence) -> Option<u64> + Send + Sync>;
+
+/// The rules of [`MapRpc`](crate::map::MapRpc), for [`wire::Server::rules`]. All requests share one
+/// method, so the service checks each request itself.
+#[must_use]
+pub fn rules() -> Rules {
+    Rules::new().allow(SERVICE_NAME, &["Call"], Rule::AnyNode)
+}
+
+/// Checks that `principal` may send `ask`.
+pub(super) async fn check(
+    world: &World,
+    principal: &Principal,
+    ask: &pb::Ask,
+    recovering_node: &RecoveringNode,
+) -> Result<(), Denied> {
+    let server = match &ask.what {
+        Some(What::Register(x)) => x.server,
+        Some(What::Heartbeat(x)) => x.server,
+        Some(What::News(x)) => x.server,
+        Some(What::Confirm(x)) => x.server,
+        Some(What::Checked(pb::CheckedAsk { call: Some(call), .. })) => match call {
+            Call::Register(x) => x.server,
+            Call::Heartbeat(x) => x.server,
+            Call::News(x) => x.server,
+        },
+        Some(What::Chart(_) | What::Servers(_) | What::Status(_)) => return Ok(()),
+        Some(What::Reserve(x)) => {
+            return rights::require_writable_session(principal, x.session, "reserve space");
+        }
+        Some(What::MarkFormatted(_)) => return principal.require(WRITERS, "format the volume"),
+        Some(What::Fence(session)) => {
+            let wait = Duration::from_nanos(ask.wait).min(ASSIGNMENT_TIMEOUT);
+            return check_fence(world, principal, Fence(*session), wait, recovering_node).await;
+        }
+        _ => return principal.require(OPERATORS, "change the volume map"),
+    };
+    if principal.grants.contains(&Grant::Block(NodeId(server))) {
+        return Ok(());
+    }
+    Err(Denied(format!("{principal} may not act as block server {server}")))
+}
+
+/// A client may fence only a session that the lock service has told its node to recover. The client
+/// may learn that before this coordinator does, so the check waits.
+async fn check_fence(
+    world: &World,
+    principal: &Principal,
+    session: Fence,
+    wait: Duration,
+    recovering_node: &RecoveringNode,
+) -> Result<(), Denied> {
+    if principal.has_any(OPERATORS) {
+        return Ok(());
+    }
+    principal.require(WRITERS, "fence sessions")?;
+    let deadline = world.clock.now() + wait;
+    while recovering_node(session) != Some(principal.node) {
+        if world.clock.now() >= deadline {
+            let session = session.0;
+            return Err(Denied(format!(
+                "{principal} is not assigned to recover session {session}"
+            )));
+        }
+        world.clock.sleep(ASSIGNMENT_POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Which grants may read and change each part of the registry.
+//!
+//! | Subtree | Changed by, besides admins and coordinators |
+//! |---|---|
+//! | `/cluster` | nobody; `/cluster/tokens` is also hidden from all others |
+//! | `/mounts/SESSION` | the session's node |
+//! | `/workers/ID` | worker `ID` |
+//! | `/mapreduce` | workers and job submitters |
+//! | any other | every node that may change the volume |
+//!
+//! The lock table protects ephemeral nodes from other nodes, because their owners can change until
+//! an operation is applied.
+
+use wire::{
+    NodeId,
+    auth::{Denied, Grant, Principal},
+    rights::{self, JOB_RUNNERS, OPERATORS, READERS, WRITERS},
+};
+
+use crate::protocol::{
+    message::registry::{CreateOptions, Op},
+    path::NodePath,
+};
+
+/// The components of `path`.
+fn components(path: &NodePath) -> Vec<&str> {
+    path.as_str().split('/').skip(1).collect()
+}
+
+/// Whether `principal` may see the node at `path`.
+pub(crate) fn is_visible(principal: &Principal, path: &NodePath) -> bool {
+    principal.has_any(OPERATORS) || !components(path).starts_with(&["cluster", "tokens"])
+}
+
+/// Checks that `principal` may read or watch `path`.
+pub(crate) fn check_read(principal: &Principal, path: &NodePath) -> Result<(), Denied> {
+    if is_visible(principal, path) {
+        return Ok(());
+    }
+    principal.require(OPERATORS, &format!("read registry node {path}"))
+}
+
+/// Checks that `principal` may apply `op`.
+pub(crate) fn check_change(principal: &Principal, op: &Op) -> Result<(), Denied> {
+    if principal.has_any(OPERATORS) {
+        return Ok(());
+    }
+    let (Op::Create { path, .. } | Op::Delete { path, .. } | Op::Set { path, .. }) = op;
+    let action = format!("change registry node {path}");
+    let is_own_session =
+        |name: &str| number(name).is_some_and(|id| rights::require_session(principal, id).is_ok());
+    let is_own_worker = |name: &str| {
+        number(name).is_some_and(|id| principal.grants.contains(&Grant::Worker(NodeId(id))))
+    };
+    match components(path)[..] {
+        ["mounts" | "workers"] if creates_parent(op) => principal.require(READERS, &action),
+        ["mounts", name] if is_member_op(op) && is_own_session(name) => Ok(()),
+        ["workers", name] if is_member_op(op) && is_own_worker(name) => Ok(()),
+        ["cluster" | "mounts" | "workers", ..] => principal.require(OPERATORS, &action),
+        ["mapreduce", ..] => principal.require(JOB_RUNNERS, &action),
+        _ => principal.require(WRITERS, &action),
+    }
+}
+
+/// Parses a number that has no sign and no leading zeros.
+fn number(name: &str) -> Option<u64> {
+    name.parse().ok().filter(|number: &u64| number.to_string() == name)
+}
+
+/// Whether `op` creates an empty, permanent node.
+fn creates_parent(op: &Op) -> bool {
+    matches!(op, Op::Create { data, make, .. } if data.is_empty() && *make == CreateOptions::default())
+}
+
+/// Whether `op` leaves no node that has another name or outlives the session.
+fn is_member_op(op: &Op) -> bool {
+    match op {
+        Op::Create { make, .. } => make.ephemeral && !make.sequential,
+        Op::Delete { .. } | Op::Set { .. } => true,
+    }
+}
