@@ -26,7 +26,7 @@ pub use clock::{Clock, Elapsed, Time, Wall};
 pub use disk::{Disk, File, FileKind, Metadata, OpenMode};
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process};
-pub use real::descriptors::raise_descriptor_limit;
+pub use real::{descriptors::raise_descriptor_limit, resolve::resolve};
 pub use rng::Rng;
 pub use task::{Task, Tasks};
 pub use until::Until;

@@ -13,6 +13,7 @@ pub(crate) mod disk;
 pub(crate) mod net;
 mod private;
 pub(crate) mod process;
+pub(crate) mod resolve;
 pub(crate) mod rng;
 mod sharing;
 pub(crate) mod task;

@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::descriptors;
+use super::{descriptors, resolve};
 use crate::net::{Address, Listener, Net, Stream};
 
 pub(crate) struct RealNet;
@@ -63,6 +63,11 @@ impl Net for RealNet {
                 let listener = UnixListener::bind(path)?;
                 Ok(Box::new(Unix { listener, address: address.clone(), budget: Budget::new() }))
             }
+            Address::Name { host, port } => {
+                let listener = resolve::bind(host, *port, address.is_local()).await?;
+                let address = address.with_port(listener.local_addr()?.port());
+                Ok(Box::new(Tcp { listener, address, budget: Budget::new() }))
+            }
         }
     }
 
@@ -74,6 +79,11 @@ impl Net for RealNet {
                 Ok(Box::new(stream))
             }
             Address::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
+            Address::Name { host, port } => {
+                let stream = resolve::connect(host, *port).await?;
+                stream.set_nodelay(true)?;
+                Ok(Box::new(stream))
+            }
         }
     }
 }
