@@ -25,8 +25,7 @@ pub(crate) use tls::Tls;
 pub(crate) struct Peer {
     /// The node ID, unique among the nodes of this role.
     pub(crate) node: u64,
-    /// The address that the node listens on and that others connect to: `IP:PORT` or `unix:PATH`.
-    /// Host names are not resolved.
+    /// The address that others connect to: `NAME:PORT`, `IP:PORT` or `unix:PATH`.
     #[serde(with = "text")]
     pub(crate) address: Address,
 }
@@ -40,16 +39,16 @@ pub(crate) struct Client {
     pub(crate) cluster: u128,
     /// The session lease time, such as `"30s"`: how long an unresponsive client keeps its locks.
     /// Only the coordinators' value has an effect. Block servers get a third of it, and at least 1
-    /// s.
-    #[serde(with = "duration")]
+    /// s. Default: `"30s"`.
+    #[serde(default = "default_lease", with = "duration")]
     pub(crate) lease: Duration,
-    /// The coordinators.
+    /// The seeds: coordinators from which the current ones are learned.
     pub(crate) coordinators: Vec<Peer>,
     /// The number of lock shards, 1 to 100. Each is a Raft group. To increase it, restart all
     /// coordinators with the new value. Default: 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub(crate) lock_shards: u32,
-    /// The MapReduce workers. Default: none.
+    /// MapReduce workers in addition to those that have registered. Default: none.
     #[serde(default)]
     pub(crate) workers: Vec<Peer>,
     /// The cache of a mount or worker. Default: see [`Cache`].
@@ -58,6 +57,14 @@ pub(crate) struct Client {
     /// The TLS settings. Default: none, which means plain TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tls: Option<Tls>,
+    /// Where the last known coordinators are stored if they differ from the seeds. Default:
+    /// `members.json` in a server's directory, or `FILE.members` beside a client's file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) members_file: Option<PathBuf>,
+}
+
+const fn default_lease() -> Duration {
+    Duration::from_secs(30)
 }
 
 /// The minimum cache size in MiB: enough for several of the kernel's largest write requests.
@@ -124,8 +131,16 @@ pub(crate) const fn is_one(shards: &u32) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Coordinator {
-    /// This coordinator's node ID. It listens on the address of that node in `client.coordinators`.
+    /// This coordinator's node ID.
     pub(crate) node: u64,
+    /// The address to listen on. Default: that of this node in `client.coordinators`, or else
+    /// `advertise`.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) listen: Option<Address>,
+    /// The address that others connect to. Default: that of this node in `client.coordinators`, or
+    /// else `listen`, with a real address in place of a wildcard.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<Address>,
     /// The data directory. Created if it does not exist.
     pub(crate) dir: PathBuf,
     /// The initial number of replicas of each block, 1 to 5. `plumeria volume replicas` changes it
@@ -134,6 +149,9 @@ pub(crate) struct Coordinator {
     /// The node IDs of the initial block servers. `plumeria server` changes the set for an existing
     /// cluster.
     pub(crate) servers: Vec<u64>,
+    /// The failure domain that all of `servers` share. Default: each fails independently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) domain: Option<String>,
     /// The limit on each block server's outgoing backfill traffic, in bytes per second. Default: 0,
     /// which means unlimited.
     #[serde(default, deserialize_with = "crate::units::rate", skip_serializing_if = "is_zero")]
@@ -155,10 +173,13 @@ pub(crate) struct Block {
     pub(crate) node: u64,
     /// The data directory. Created if it does not exist. Its file system must support `fallocate`.
     pub(crate) dir: PathBuf,
-    /// The address to listen on: `IP:PORT` or `unix:PATH`. The volume map advertises it to clients
-    /// and other block servers.
+    /// The address to listen on: `NAME:PORT`, `IP:PORT` or `unix:PATH`.
     #[serde(with = "text")]
     pub(crate) listen: Address,
+    /// The address that clients and other block servers connect to. Default: `listen`, with a real
+    /// address in place of a wildcard.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<Address>,
     /// The description of the cluster.
     pub(crate) client: Client,
 }
@@ -167,8 +188,16 @@ pub(crate) struct Block {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Worker {
-    /// This worker's node ID. It listens on the address of that node in `client.workers`.
+    /// This worker's node ID.
     pub(crate) node: u64,
+    /// The address to listen on. Default: that of this node in `client.workers`, or else
+    /// `advertise`.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) listen: Option<Address>,
+    /// The address that others connect to. Default: that of this node in `client.workers`, or else
+    /// `listen`, with a real address in place of a wildcard.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) advertise: Option<Address>,
     /// The local directory for map output, which is deleted when its job ends. Created if it does
     /// not exist.
     pub(crate) scratch: PathBuf,
@@ -217,7 +246,10 @@ impl Client {
     /// Reads the configuration of the cluster that `name` refers to: a data directory, a
     /// configuration file, or a path inside a mount.
     pub(crate) fn find(name: impl AsRef<Path>) -> Outcome<Self> {
-        load(&Self::locate(name.as_ref())?)
+        let file = Self::locate(name.as_ref())?;
+        let mut client: Self = load(&file)?;
+        client.members_file.get_or_insert_with(|| file.with_added_extension("members"));
+        Ok(client)
     }
 
     /// The file that [`Client::find`] reads.
@@ -271,6 +303,26 @@ mod text {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Address, D::Error> {
         String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
+}
+
+mod optional_text {
+    //! Serializes optional addresses as text.
+    use serde::{Deserializer, Serialize as _, Serializer};
+    use world::Address;
+
+    #[expect(clippy::ref_option, reason = "serde passes a reference")]
+    pub(super) fn serialize<S: Serializer>(
+        value: &Option<Address>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        value.as_ref().map(ToString::to_string).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Address>, D::Error> {
+        super::text::deserialize(from).map(Some)
     }
 }
 

@@ -128,6 +128,7 @@ impl DataDir {
             lock_shards: self.layout.lock_shards,
             workers: peers("w", &mut (21..21 + WORKERS)),
             cache: config::Cache::default(),
+            members_file: None,
         }
     }
 
@@ -137,9 +138,12 @@ impl DataDir {
         let servers: Vec<u64> = initial_servers();
         let to_config = |peer: &Peer| config::Coordinator {
             node: peer.node,
+            listen: None,
+            advertise: None,
             dir: self.root.join(format!("coordinator-{}", peer.node)),
             replicas: self.layout.replicas,
             servers: servers.clone(),
+            domain: None,
             repair_rate: 0,
             joining: false,
             client: client.clone(),
@@ -154,6 +158,7 @@ impl DataDir {
             node,
             dir: self.root.join(format!("block-{node}")),
             listen: self.socket("b", node),
+            advertise: None,
             client: client.clone(),
         };
         servers(&self.root).into_iter().map(to_config).collect()
@@ -164,6 +169,8 @@ impl DataDir {
         let client = self.client();
         let to_config = |peer: &Peer| config::Worker {
             node: peer.node,
+            listen: None,
+            advertise: None,
             scratch: self.root.join(format!("worker-{}", peer.node)),
             slots: config::one(),
             task_mib: config::task_mib(),

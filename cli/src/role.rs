@@ -8,6 +8,7 @@ mod block;
 mod connection;
 mod coordinator;
 mod embedded;
+mod endpoint;
 mod membership;
 mod mounted;
 mod rows;

@@ -16,6 +16,7 @@ use world::World;
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
+    role::endpoint::Endpoint,
 };
 
 /// How long a shutdown waits for writes in flight.
@@ -39,8 +40,8 @@ impl BlockServer {
         block_pool: &ConnectionPool,
         exposed: bool,
     ) -> Outcome<Self> {
-        wire::check_exposure(&config.listen, exposed || wire::tls::is_required(world))
-            .or_fail(Kind::Usage, || "invalid block server address".into())?;
+        let endpoint = Endpoint::of_block_server(config).await?;
+        endpoint.check_exposure(world, "block server", exposed)?;
         let cannot = || format!("block server {} cannot start", config.node);
         let id = ServerId(config.node);
         let mut settings = EngineConfig::new(config.dir.clone(), config.client.cluster, id);
@@ -54,9 +55,9 @@ impl BlockServer {
             let reason = format!("the file system of {dir} reports a size of zero to statvfs");
             return Err(Failure::new(Kind::Failed, format!("{}: {reason}; use another", cannot())));
         }
-        // Bind before registering, because the map advertises the bound address.
-        let listener = wire::listen(world, &config.listen).await.or_fail(Kind::Failed, cannot)?;
-        let settings = ServerConfig::new(id, listener.address());
+        // Bind before registering, because the map advertises the bound port.
+        let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
+        let settings = ServerConfig::new(id, endpoint.advertised(&listener.address()));
         let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
             .await
             .or_fail(Kind::Failed, cannot)?;

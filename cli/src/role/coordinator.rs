@@ -19,6 +19,7 @@ use world::{File, OpenMode, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
+    role::endpoint::Endpoint,
 };
 
 /// The Raft group of the lock service's home shard.
@@ -64,22 +65,17 @@ impl Coordinator {
         exposed: bool,
     ) -> Outcome<Self> {
         let peers = &config.client.coordinators;
-        let Some(listen) = peers.iter().find(|peer| peer.node == config.node) else {
-            return Err(Failure::usage(format!(
-                "coordinator {} is not listed in client.coordinators of its configuration",
-                config.node
-            )));
-        };
+        let endpoint = Endpoint::of_coordinator(config).await?;
         check_replicas(config)?;
         crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
-        wire::check_exposure(&listen.address, exposed || wire::tls::is_required(world))
-            .or_fail(Kind::Usage, || "invalid coordinator address".into())?;
+        endpoint.check_exposure(world, "coordinator", exposed)?;
         world::raise_descriptor_limit();
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
         let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
-        let addresses: BTreeMap<_, _> =
+        let mut addresses: BTreeMap<_, _> =
             peers.iter().map(|peer| (NodeId(peer.node), peer.address.clone())).collect();
+        addresses.insert(me.node, endpoint.advertise.clone());
         let mesh = Mesh::new(world, me, &addresses);
         let nodes: Vec<NodeId> = addresses.keys().copied().collect();
         let dir = config.dir.join("raft");
@@ -117,7 +113,7 @@ impl Coordinator {
             .service(lockservice::registry::adapter(world, locks[0].clone()))
             .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(&lock_hosts[0])))
             .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
-            .serve(&listen.address)
+            .serve(&endpoint.listen)
             .await
             .or_fail(Kind::Failed, cannot)?;
         Ok(Self {

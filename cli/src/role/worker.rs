@@ -14,7 +14,7 @@ use world::{File, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{Access, ClientIdentity, coordinator::lock_dir, membership},
+    role::{Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership},
 };
 
 /// After user code has crashed with a signal, how long the process stays up to report the record
@@ -41,8 +41,8 @@ impl Worker {
         (exposed, timeout): (bool, Duration),
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
-        let me = config.client.workers.iter().find(|peer| peer.node == config.node);
-        let identity = ClientIdentity::worker(config.node, me.map(|peer| peer.address.host()));
+        let host = Endpoint::of_worker(config).await?.advertise.host();
+        let identity = ClientIdentity::worker(config.node, Some(host));
         let connection = identity.connector(world, access, false, timeout).connect().await?;
         let registry = connection.clerk().registry();
         let client = (connection.fs().clone(), &registry);
@@ -111,19 +111,15 @@ async fn serve(
     (fs, registry): (Arc<Fs>, &Registry),
     (programs, exposed): (JobRegistry, bool),
 ) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle)> {
-    let Some(listen) = config.client.workers.iter().find(|peer| peer.node == config.node) else {
-        return Err(Failure::usage(format!(
-            "worker {} is not listed in client.workers of its configuration",
-            config.node
-        )));
-    };
-    wire::check_exposure(&listen.address, exposed || wire::tls::is_required(world))
-        .or_fail(Kind::Usage, || "invalid worker address".into())?;
+    let endpoint = Endpoint::of_worker(config).await?;
+    endpoint.check_exposure(world, "worker", exposed)?;
     world::raise_descriptor_limit();
     let world = &world.with_private_files();
     let cannot = || format!("worker {} cannot start", config.node);
     let me = super::identity(&config.client, NodeId(config.node), Role::Worker);
-    let place = mapreduce::WorkerAddress::from(&listen.address);
+    let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
+    let address = endpoint.advertised(&listener.address());
+    let place = mapreduce::WorkerAddress::from(&address);
     let settings = mapreduce::Config {
         place,
         dir: config.scratch.join("maps"),
@@ -137,8 +133,8 @@ async fn serve(
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
     let server =
         wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
-    let serving = server.serve(&listen.address).await.or_fail(Kind::Failed, cannot)?;
-    let info = json!({ "what": listen.address.to_string() });
+    let serving = server.serve_on(listener);
+    let info = json!({ "what": address.to_string() });
     let node = config.node.to_string();
     membership::register(world, registry, (membership::WORKERS, &node), info).await;
     Ok((worker, serving))
