@@ -479,7 +479,8 @@ impl VirtualDisk for Client {
     async fn space(&self) -> Result<Space, Error> {
         let core = &self.core;
         let servers = core.map.servers(core.deadline()).await.map_err(map_error)?;
-        let copies = u64::from(core.map_cache.newest().replication.max(1));
+        let copies = u64::from(core.map_cache.newest().replication);
+        let copies = copies.min(servers.len() as u64).max(1);
         let sum = |of: fn(&Space) -> u64| servers.iter().map(|info| of(&info.space)).sum::<u64>();
         Ok(Space { total: sum(|x| x.total) / copies, free: sum(Space::grantable) / copies })
     }

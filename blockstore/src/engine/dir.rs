@@ -14,7 +14,7 @@ use crate::bug::{self, Bug};
 use crate::store::StoreError;
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 13] = [
+const ENTRIES: [&str; 14] = [
     "clean",
     "clean.new",
     "extents",
@@ -28,6 +28,7 @@ const ENTRIES: [&str; 13] = [
     "lock",
     "map",
     "map.new",
+    "members.json",
 ];
 
 /// A locked data directory.

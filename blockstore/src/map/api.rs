@@ -124,6 +124,8 @@ pub enum Change {
     Remove(ServerId),
     /// Sets the number of copies, from one to five.
     Replicate(u8),
+    /// Cancels a drain. Refused until all coordinators support version 5.
+    Undrain(ServerId),
 }
 
 /// A failed request to the volume map.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::{Either, select};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
 use super::api::{Change, MapError, MapService, MapView, ServerInfo};
@@ -41,9 +41,18 @@ enum ReplyTime {
 #[derive(Clone)]
 pub struct MapClient {
     world: World,
-    peers: Arc<Vec<(u64, Arc<dyn MapService>)>>,
-    /// The index in `peers` of the coordinator that answered last.
-    leader: Arc<watch::Sender<usize>>,
+    peers: watch::Receiver<Arc<[Peer]>>,
+    /// Notified when `peers` may be out of date.
+    refresh: Arc<Notify>,
+    /// The node number of the coordinator that answered last.
+    leader: Arc<watch::Sender<Option<u64>>>,
+}
+
+/// A coordinator's node number and service.
+type Peer = (u64, Arc<dyn MapService>);
+
+fn position(peers: &[Peer], node: Option<u64>) -> Option<usize> {
+    peers.iter().position(|(listed, _)| Some(*listed) == node)
 }
 
 impl MapClient {
@@ -51,40 +60,48 @@ impl MapClient {
     /// [`super::RemoteMap`]).
     #[must_use]
     pub fn new(world: &World, peers: Vec<(u64, Arc<dyn MapService>)>) -> Self {
-        Self {
-            world: world.clone(),
-            peers: Arc::new(peers),
-            leader: Arc::new(watch::Sender::new(0)),
-        }
+        Self::following(world, watch::channel(peers.into()).1, Arc::default())
+    }
+
+    /// Creates a client for the coordinators that `peers` currently holds. It notifies `refresh`
+    /// when it finds no leader among them.
+    #[must_use]
+    pub fn following(
+        world: &World,
+        peers: watch::Receiver<Arc<[(u64, Arc<dyn MapService>)]>>,
+        refresh: Arc<Notify>,
+    ) -> Self {
+        let first = peers.borrow().first().map(|(node, _)| *node);
+        Self { world: world.clone(), peers, refresh, leader: Arc::new(watch::Sender::new(first)) }
     }
 
     /// The timeout of one attempt. A frozen coordinator must not use up the time that a block
     /// server has to renew its lease; a new leader is elected within half a second.
-    fn attempt_timeout(&self, left: Duration, reply_time: ReplyTime, attempts: usize) -> Duration {
+    fn attempt_timeout(left: Duration, reply_time: ReplyTime, rounds: usize) -> Duration {
         if reply_time == ReplyTime::LongPoll {
             return left;
         }
         // Applies to a single coordinator too, because a reply may be lost.
-        let timeout = ATTEMPT_TIMEOUT * (1 << (attempts / self.peers.len()).min(MAX_DOUBLINGS));
+        let timeout = ATTEMPT_TIMEOUT * (1 << rounds.min(MAX_DOUBLINGS));
         timeout.min(left / 4).max(MIN_ATTEMPT_TIMEOUT).min(left)
     }
 
-    /// Completes when another request finds a new leader other than the peer at `index`.
-    async fn leader_changed(&self, index: usize) {
+    /// Completes when another request finds a new leader other than `node`.
+    async fn leader_changed(&self, node: u64) {
         let mut leader = self.leader.subscribe();
         let previous = *leader.borrow();
         // The sender lives as long as this client.
-        let _ = leader.wait_for(|leader| *leader != previous && *leader != index).await;
+        let _ = leader.wait_for(|leader| *leader != previous && *leader != Some(node)).await;
     }
 
     /// Makes one attempt. Returns `None` on a timeout or a change of leader.
     async fn attempt<R>(
         &self,
-        (index, limit): (usize, Time),
+        (node, limit): (u64, Time),
         call: impl Future<Output = Result<R, MapError>> + Send,
     ) -> Option<Result<R, MapError>> {
         let answer = self.world.until(limit, call);
-        let leader_changed = self.leader_changed(index);
+        let leader_changed = self.leader_changed(node);
         futures_util::pin_mut!(answer, leader_changed);
         match select(answer, leader_changed).await {
             Either::Left((answer, _)) => answer.ok(),
@@ -103,21 +120,20 @@ impl MapClient {
         F: Future<Output = Result<R, MapError>> + Send,
     {
         let mut last = MapError::Deadline;
-        let mut index = *self.leader.borrow();
+        let mut next = *self.leader.borrow();
         let mut timed_out = None;
         for attempts in 1.. {
-            let now = self.world.clock.now();
-            if now >= deadline || self.peers.is_empty() {
-                break;
-            }
-            let limit = now + self.attempt_timeout(deadline.since(now), reply_time, attempts - 1);
+            let (now, peers) = (self.world.clock.now(), Arc::clone(&self.peers.borrow()));
+            let index = position(&peers, next).unwrap_or(0);
+            let Some((node, peer)) = peers.get(index).filter(|_| now < deadline) else { break };
+            let rounds = (attempts - 1) / peers.len();
+            let limit = now + Self::attempt_timeout(deadline.since(now), reply_time, rounds);
             // The coordinator times out slightly earlier, so that its reply arrives in time.
             let early = limit - (limit.since(now) / 20).min(Duration::from_millis(50));
-            let future = call(Arc::clone(&self.peers[index].1), early);
-            let error = match self.attempt((index, limit), future).await {
+            let future = call(Arc::clone(peer), early);
+            let error = match self.attempt((*node, limit), future).await {
                 Some(Ok(answer)) => {
-                    self.leader
-                        .send_if_modified(|previous| std::mem::replace(previous, index) != index);
+                    self.leader.send_if_modified(|previous| previous.replace(*node) != Some(*node));
                     return Ok(answer);
                 }
                 Some(Err(
@@ -125,25 +141,24 @@ impl MapClient {
                 )) => return Err(error),
                 Some(Err(error)) => error,
                 None => {
-                    timed_out = Some(index);
+                    timed_out = Some(*node);
                     MapError::Deadline
                 }
             };
             let redirect = match error {
-                MapError::NotLeader { leader: Some(leader) } => {
-                    self.peers.iter().position(|(node, _)| *node == leader)
-                }
+                MapError::NotLeader { leader } => leader,
                 // Another request may have found the leader meanwhile.
-                MapError::Deadline => Some(*self.leader.borrow()),
+                MapError::Deadline => *self.leader.borrow(),
                 _ => None,
             };
             // Ignore redirects to a coordinator that has just timed out.
-            let redirect = redirect.filter(|redirect| Some(*redirect) != timed_out);
+            let redirect = position(&peers, redirect.filter(|_| redirect != timed_out));
             // Follow the first two redirects immediately. Otherwise try the peers in turn, and
             // pause after each round.
             let follow = redirect.is_some_and(|redirect| redirect != index) && attempts <= 2;
-            index = redirect.unwrap_or(index + 1) % self.peers.len();
-            if !follow && attempts % self.peers.len() == 0 {
+            next = Some(peers[redirect.unwrap_or(index + 1) % peers.len()].0);
+            if !follow && attempts % peers.len() == 0 {
+                self.refresh.notify_one();
                 let pause = self.world.clock.now() + ROUND_PAUSE;
                 self.world.clock.sleep_until(pause.min(deadline)).await;
             }

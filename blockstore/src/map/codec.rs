@@ -418,6 +418,7 @@ pub(crate) fn change(x: &Change) -> pb::Change {
             What::Set(pb::Set { server: server.0, weight: *weight, domain: domain.clone() })
         }
         Change::Drain(server) => What::Drain(server.0),
+        Change::Undrain(server) => What::Undrain(server.0),
         Change::Remove(server) => What::Remove(server.0),
         Change::Replicate(copies) => What::Replicate(u32::from(*copies)),
     };
@@ -434,6 +435,7 @@ pub(crate) fn from_change(x: pb::Change) -> Result<Change> {
             Change::Set { server: ServerId(x.server), weight: x.weight, domain: x.domain }
         }
         What::Drain(server) => Change::Drain(ServerId(server)),
+        What::Undrain(server) => Change::Undrain(ServerId(server)),
         What::Remove(server) => Change::Remove(ServerId(server)),
         What::Replicate(copies) => Change::Replicate(from_copies(copies)?),
     })

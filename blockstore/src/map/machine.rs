@@ -8,6 +8,7 @@ mod fences;
 mod history;
 mod placement;
 mod rows;
+mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +43,15 @@ pub(crate) enum Command {
         replication: u8,
         /// The number of groups.
         bits: GroupBits,
+    },
+    /// Like `Format`, but keeps `replication` even if there are fewer servers, and puts all servers
+    /// in one failure domain unless `domain` is empty. Needs version 5.
+    Create {
+        cluster: u128,
+        servers: BTreeSet<ServerId>,
+        replication: u8,
+        bits: GroupBits,
+        domain: String,
     },
     /// Registers a new incarnation of a server.
     Register(Registration),
@@ -116,6 +126,8 @@ pub struct Map {
     pub(crate) grants: BTreeMap<Fence, u64>,
     /// `None` until all coordinators run version 5.
     pub(crate) history: Option<History>,
+    /// The servers that had registered and were removed since the map has had a history.
+    pub(crate) removed: BTreeSet<ServerId>,
 }
 
 impl Map {
@@ -128,14 +140,14 @@ impl Map {
     /// Applies a command. The result is an incarnation, a fence version, a grant or the map's
     /// version, depending on the command.
     pub(crate) fn handle(&mut self, command: Command) -> Result<u64, MapError> {
-        if let Command::Format { cluster, servers, replication, bits } = command {
-            return self.format(cluster, &servers, replication, bits);
-        }
-        if self.cluster.is_none() {
-            return Err(MapError::NotFormatted);
-        }
         match command {
-            Command::Format { .. } => Ok(self.version),
+            Command::Format { cluster, servers, replication, bits } => {
+                self.format(cluster, &servers, (replication, bits), None)
+            }
+            Command::Create { cluster, servers, replication, bits, domain } => {
+                self.format(cluster, &servers, (replication, bits), Some(&domain))
+            }
+            _ if self.cluster.is_none() => Err(MapError::NotFormatted),
             Command::Register(registration) => self.register(registration),
             Command::Resynced { server, incarnation, groups } => {
                 self.check_incarnation(server, incarnation)?;
@@ -156,6 +168,7 @@ impl Map {
                 self.set(server, weight, domain)
             }
             Command::Change(Change::Drain(server)) => self.drain(server),
+            Command::Change(Change::Undrain(server)) => self.undrain(server),
             Command::Change(Change::Remove(server)) => self.remove(server),
             Command::Change(Change::Replicate(copies)) => self.replicate(copies),
             Command::Fence(session) => {
@@ -171,12 +184,13 @@ impl Map {
         }
     }
 
+    /// Creates the map. `domain` is `None` for [`Command::Format`].
     fn format(
         &mut self,
         cluster: u128,
         servers: &BTreeSet<ServerId>,
-        replication: u8,
-        bits: GroupBits,
+        (replication, bits): (u8, GroupBits),
+        domain: Option<&str>,
     ) -> Result<u64, MapError> {
         match self.cluster {
             Some(own) if own == cluster => return Ok(self.version),
@@ -192,12 +206,17 @@ impl Map {
                 "a cluster needs servers, one to five copies and at most 2^24 groups".to_owned(),
             ));
         }
+        servers::check_attributes(DEFAULT_WEIGHT, domain.unwrap_or_default())?;
         self.cluster = Some(cluster);
         self.bits = bits.0;
-        self.replication = replication.min(u8::try_from(servers.len()).unwrap_or(u8::MAX));
+        self.replication = match domain {
+            Some(_) => replication,
+            None => replication.min(u8::try_from(servers.len()).unwrap_or(u8::MAX)),
+        };
         self.version = 1;
-        let server = || Server { weight: DEFAULT_WEIGHT, ..Server::default() };
-        self.servers = servers.iter().map(|id| (*id, server())).collect();
+        let domain = domain.unwrap_or_default().to_owned();
+        let server = Server { weight: DEFAULT_WEIGHT, domain, ..Server::default() };
+        self.servers = servers.iter().map(|id| (*id, server.clone())).collect();
         self.rows = (0..bits.groups()).map(|_| Row::default()).collect();
         self.place_initial();
         self.volumes = BTreeMap::from([(MAIN, "main".to_owned())]);
@@ -205,6 +224,7 @@ impl Map {
     }
 
     fn register(&mut self, new: Registration) -> Result<u64, MapError> {
+        self.check_not_removed(new.server)?;
         let Some(server) = self.servers.get(&new.server) else {
             return Err(MapError::Refused(format!(
                 "block server {0} does not belong to this cluster; add it with `plumeria \
@@ -269,96 +289,6 @@ impl Map {
             ));
         }
         Ok(())
-    }
-
-    fn add(&mut self, id: ServerId, weight: u32, domain: String) -> Result<u64, MapError> {
-        if id.0 == 0 {
-            return Err(MapError::Refused("a block server's number must be above zero".to_owned()));
-        }
-        check_attributes(weight, &domain)?;
-        let server = self.servers.entry(id).or_default();
-        if server.weight != 0 && server.draining {
-            return Err(MapError::Refused(format!(
-                "block server {id} is being drained; wait until it can be removed"
-            )));
-        }
-        server.weight = weight;
-        server.domain = domain;
-        self.version += 1;
-        self.place();
-        Ok(self.version)
-    }
-
-    /// Changes a server's weight or failure domain, and moves replicas accordingly.
-    fn set(
-        &mut self,
-        id: ServerId,
-        weight: Option<u32>,
-        domain: Option<String>,
-    ) -> Result<u64, MapError> {
-        let Some(server) = self.servers.get_mut(&id) else {
-            return Err(MapError::Refused(format!(
-                "there is no block server {id}; `plumeria server ls` lists the servers"
-            )));
-        };
-        let weight = weight.unwrap_or(server.weight);
-        let domain = domain.unwrap_or_else(|| server.domain.clone());
-        check_attributes(weight, &domain)?;
-        if server.weight != weight || server.domain != domain {
-            (server.weight, server.domain) = (weight, domain);
-            self.version += 1;
-            self.place();
-        }
-        Ok(self.version)
-    }
-
-    fn drain(&mut self, id: ServerId) -> Result<u64, MapError> {
-        if !self.servers.contains_key(&id) {
-            return Err(MapError::Refused(format!("there is no block server {id}")));
-        }
-        let remaining = self
-            .servers
-            .iter()
-            .filter(|(other, row)| **other != id && row.accepts_replicas())
-            .count();
-        if remaining < usize::from(self.replication) {
-            return Err(MapError::Refused(format!(
-                "without block server {id} only {remaining} servers are up for {} copies; add one first",
-                self.replication
-            )));
-        }
-        if let Some(server) = self.servers.get_mut(&id)
-            && !server.draining
-        {
-            server.draining = true;
-            self.version += 1;
-            self.dismiss_all(id);
-            self.place();
-        }
-        Ok(self.version)
-    }
-
-    fn remove(&mut self, id: ServerId) -> Result<u64, MapError> {
-        let Some(server) = self.servers.get(&id) else { return Ok(self.version) };
-        let chains = self.rows.iter().filter(|row| row.replica(id).is_some()).count();
-        if server.up && chains > 0 {
-            return Err(MapError::Refused(format!(
-                "block server {id} is up and stores {chains} groups; drain it first: \
-                 `plumeria server drain`"
-            )));
-        }
-        let sole_copies = self.rows.iter().filter(|row| row.depends_on(id, &self.servers)).count();
-        if sole_copies > 0 {
-            return Err(MapError::Refused(format!(
-                "block server {id} has the only copy of {sole_copies} groups; start it again"
-            )));
-        }
-        self.servers.remove(&id);
-        self.version += 1;
-        self.remove_from_chains(id);
-        self.dismiss_spares(id);
-        self.place();
-        Ok(self.version)
     }
 
     /// Grants space. The total of all grants never grows beyond `available`.
@@ -450,18 +380,6 @@ impl Map {
         };
         staying.iter().map(available).min().unwrap_or(0)
     }
-}
-
-/// Validates a server's weight and failure domain.
-fn check_attributes(weight: u32, domain: &str) -> Result<(), MapError> {
-    if weight == 0 || domain.len() > 255 {
-        return Err(MapError::Refused(
-            "a block server's weight must be above zero, and its failure domain at most 255 \
-             bytes long; to empty a server, drain it: `plumeria server drain`"
-                .to_owned(),
-        ));
-    }
-    Ok(())
 }
 
 impl Server {

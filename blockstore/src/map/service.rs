@@ -4,6 +4,8 @@
 //! expires any.
 
 mod admission;
+mod duplicates;
+mod initial;
 mod leases;
 mod monitor;
 mod pending_fence;
@@ -20,7 +22,7 @@ use futures_util::{
 use parking_lot::Mutex;
 use replica::Host;
 use tokio::sync::watch;
-use world::{Time, World};
+use world::{Address, Time, World};
 
 use self::{
     leases::{LeaderState, Lease},
@@ -49,7 +51,8 @@ pub struct MapConfig {
     pub cluster: u128,
     /// The initial block servers.
     pub servers: BTreeSet<ServerId>,
-    /// Copies of each group, limited to the number of servers.
+    /// Copies of each group. Limited to the number of servers, except with
+    /// [`MapServer::open_for_growth`].
     pub replication: u8,
     /// The initial number of groups.
     pub bits: GroupBits,
@@ -90,6 +93,8 @@ pub struct MapServer {
     world: World,
     log: Arc<dyn Log>,
     config: MapConfig,
+    /// The failure domain of the initial servers, if the service was opened for growth.
+    initial_domain: Option<String>,
     leader: Mutex<LeaderState>,
     /// Incremented when a server reports something, to wake waiting requests.
     reports_changed: watch::Sender<u64>,
@@ -99,9 +104,13 @@ pub struct MapServer {
 
 impl MapServer {
     pub(crate) fn new(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Arc<Self> {
-        let reports_changed = watch::Sender::new(0);
+        Arc::new(Self::unshared(world, log, config))
+    }
+
+    fn unshared(world: &World, log: Arc<dyn Log>, config: MapConfig) -> Self {
+        let (world, reports_changed) = (world.clone(), watch::Sender::new(0));
         let (leader, pruning) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { world: world.clone(), log, config, leader, reports_changed, pruning })
+        Self { world, log, config, initial_domain: None, leader, reports_changed, pruning }
     }
 
     /// Starts the service for the map that `host` replicates. The first leader creates the map.
@@ -227,13 +236,13 @@ impl MapServer {
         if cluster == Some(self.config.cluster) && (has_id || self.log.version() < MAP_ID_VERSION) {
             return Ok(());
         }
-        let format = Command::Format {
-            cluster: self.config.cluster,
-            servers: self.config.servers.clone(),
-            replication: self.config.replication,
-            bits: self.config.bits,
-        };
-        self.propose(&format, deadline).await.map(drop)
+        self.propose(&self.initial_command(cluster.is_some())?, deadline).await.map(drop)
+    }
+
+    /// The reason why `feature` cannot be used yet, if a coordinator still runs version 4.
+    fn needs_upgrade(&self, feature: &str) -> Option<String> {
+        (self.log.version() < MAP_ID_VERSION)
+            .then(|| format!("{feature} needs all coordinators to be upgraded and running"))
     }
 
     fn with_map<R>(&self, read: impl FnOnce(&Map) -> R) -> R {
@@ -365,6 +374,12 @@ impl MapService for MapServer {
         deadline: Time,
     ) -> Result<Incarnation, MapError> {
         self.check_leader(deadline).await?;
+        if matches!(registration.address, Address::Name { .. })
+            && let Some(reason) = self.needs_upgrade("advertising a host name")
+        {
+            return Err(MapError::NotYet(reason));
+        }
+        self.check_not_running(&registration)?;
         let (server, space) = (registration.server, registration.space);
         let number = self.propose(&Command::Register(registration), deadline).await?;
         let incarnation = Incarnation(number);
@@ -492,11 +507,16 @@ impl MapService for MapServer {
 
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
+        if matches!(change, Change::Undrain(_))
+            && let Some(reason) = self.needs_upgrade("cancelling a drain")
+        {
+            return Err(MapError::Refused(reason));
+        }
         tracing::info!(?change, "applying an operator's change to the block servers");
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
         self.propose(&Command::Change(change), deadline).await?;
         if let Some(server) = removed {
-            // If the server is added again, its incarnations restart from 1.
+            // A version 4 map lets the server be added again, with incarnations from 1.
             self.leader.lock().servers.remove(&server);
         }
         Ok(())

@@ -33,7 +33,8 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let view = role::map_view(world, client, timeout).await?;
     let servers = role::servers(world, client, timeout).await?;
     let copies = u64::from(view.replication.max(1));
-    let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / copies;
+    let stored = copies.min(servers.len() as u64).max(1);
+    let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / stored;
     let (groups, incomplete) = (view.bits.groups(), count_incomplete(&view));
     output.json(&serde_json::json!({"volumes": [{
         "name": "main",

@@ -59,6 +59,7 @@ pub(crate) fn encode_map(map: &Map) -> Bytes {
         volumes: map.volumes.iter().map(volume).collect(),
         grants: map.grants.iter().map(grant).collect(),
         history: map.history.as_ref().map(identity::history),
+        removed: map.removed.iter().map(|id| id.0).collect(),
     })
 }
 
@@ -126,5 +127,6 @@ pub(crate) fn decode_map(bytes: &[u8]) -> Result<Map> {
         volumes: x.volumes.into_iter().map(|x| (Volume(x.volume), x.name)).collect(),
         grants: x.grants.into_iter().map(|x| (Fence(x.session), x.bytes)).collect(),
         history: x.history.map(identity::from_history),
+        removed: x.removed.into_iter().map(ServerId).collect(),
     })
 }

@@ -32,6 +32,15 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             replication: u32::from(*replication),
             bits: u32::from(bits.0),
         }),
+        Command::Create { cluster, servers, replication, bits, domain } => {
+            What::Create(pb::Create {
+                cluster: uuid(*cluster),
+                servers: servers.iter().map(|id| id.0).collect(),
+                replication: u32::from(*replication),
+                bits: u32::from(bits.0),
+                domain: domain.clone(),
+            })
+        }
         Command::Register(x) => What::Register(registration(x)),
         Command::Resynced { server, incarnation, groups } => What::Equal(pb::Equal {
             server: server.0,
@@ -74,6 +83,13 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
             servers: x.servers.into_iter().map(ServerId).collect(),
             replication: from_copies(x.replication)?,
             bits: from_bits(x.bits)?,
+        },
+        What::Create(x) => Command::Create {
+            cluster: from_uuid(x.cluster),
+            servers: x.servers.into_iter().map(ServerId).collect(),
+            replication: from_copies(x.replication)?,
+            bits: from_bits(x.bits)?,
+            domain: x.domain,
         },
         What::Register(x) => Command::Register(from_registration(&x)?),
         What::Equal(x) => Command::Resynced {

@@ -234,7 +234,7 @@ impl Map {
     }
 
     /// Starts one departure in each in-sync chain that has enough other members.
-    fn start_departures(&mut self) {
+    pub(super) fn start_departures(&mut self) {
         for (group, row) in self.rows.iter_mut().enumerate().filter(|(_, row)| row.in_sync) {
             if row.start_departure(self.replication) {
                 row.bump_version(group, &self.servers, self.version);

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use world::Time;
 
 use super::{
-    admission,
+    admission, duplicates,
     monitor::{Backlog, DownServers},
     space,
 };
@@ -26,6 +26,7 @@ pub(super) struct LeaderState {
     /// The random number of this leadership.
     pub(super) leadership: u128,
     pub(super) refusals: admission::Refusals,
+    pub(super) newcomers: duplicates::Newcomers,
     /// When this leadership began.
     pub(super) since: Time,
     pub(super) servers: BTreeMap<ServerId, Lease>,

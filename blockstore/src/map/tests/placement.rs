@@ -64,6 +64,47 @@ proptest! {
     }
 
     #[test]
+    fn one_machine_grows_to_three_domains(disks in [1_u64..4, 1_u64..4, 1_u64..4], waits in any::<bool>()) {
+        let (mut map, domain) = (Map::new(), "m0".to_owned());
+        let servers = (1..=disks[0]).map(ServerId).collect();
+        let bits = GroupBits(5);
+        map.handle(Command::Create { cluster: 7, servers, replication: 3, bits, domain }).unwrap();
+        for server in 1..=disks[0] {
+            map.handle(Command::Register(registration(server, 1, true))).unwrap();
+        }
+        prop_assert!(map.rows.iter().all(|row| row.in_sync && row.chain.len() as u64 == disks[0]));
+        for machine in 1..3 {
+            for disk in 0..disks[machine] {
+                add(&mut map, machine as u64 * 10 + disk, 100, &format!("m{machine}"));
+                if waits {
+                    finish(&mut map);
+                }
+            }
+        }
+        finish(&mut map);
+        for set in sets(&map) {
+            let machines: Vec<u64> = set.iter().map(|server| server.0 / 10).collect();
+            prop_assert_eq!(machines, [0, 1, 2]);
+        }
+    }
+
+    #[test]
+    fn cancelled_drain_restores_the_balance(servers in 4_u64..8, steps in 0..6) {
+        let mut map = formatted_map(servers, 3, 6);
+        let before = sets(&map);
+        map.handle(Command::Change(Change::Drain(ServerId(2)))).unwrap();
+        for _ in 0..steps {
+            (0..40).for_each(|group| advance(&mut map, group));
+        }
+        map.handle(Command::Change(Change::Undrain(ServerId(2)))).unwrap();
+        finish(&mut map);
+        prop_assert!(map.rows.iter().all(|row| row.in_sync && row.is_settled(3)));
+        let (counts, share) = (counts(&map), 64.0 * 3.0 / servers as f64);
+        prop_assert!((counts[&ServerId(2)] - share).abs() <= 2.0, "{counts:?}");
+        prop_assert!(steps > 0 || sets(&map) == before, "replicas moved needlessly");
+    }
+
+    #[test]
     fn new_server_takes_only_its_share(
         servers in 3_u64..12, weight in prop::sample::select(vec![50_u32, 100, 200])
     ) {

@@ -413,17 +413,19 @@ async fn silent_servers_expire_then_are_abandoned() {
 }
 
 #[tokio::test]
-async fn removed_server_number_can_be_reused() {
+async fn removed_server_number_is_not_reused() {
     let (_, map) = solo();
     register_three(&map).await;
     let add = || Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     map.change(add(), Time::NEVER).await.unwrap();
-    for attempt in 1..=2 {
-        map.register(registration(4, attempt, false), Time::NEVER).await.unwrap();
-    }
+    // A server that never registered has left nothing behind.
     map.change(Change::Remove(ServerId(4)), Time::NEVER).await.unwrap();
     map.change(add(), Time::NEVER).await.unwrap();
-    assert_eq!(map.register(registration(4, 3, false), Time::NEVER).await, Ok(Incarnation(1)));
+    map.register(registration(4, 1, false), Time::NEVER).await.unwrap();
+    map.change(Change::Remove(ServerId(4)), Time::NEVER).await.unwrap();
+    let refusal = map.change(add(), Time::NEVER).await.unwrap_err();
+    assert!(refusal.to_string().contains("was removed"), "{refusal}");
+    assert_eq!(map.register(registration(4, 2, false), Time::NEVER).await, Err(refusal));
 }
 
 #[tokio::test]
@@ -440,4 +442,25 @@ async fn left_groups_are_sent_until_dropped() {
     let equal = chains.iter().map(|chain| (chain.group, chain.version)).collect();
     let granted = map.heartbeat(Heartbeat { equal, ..report() }, Time::NEVER).await.unwrap();
     assert_eq!(granted.news.chains, []);
+}
+
+#[tokio::test]
+async fn copy_of_a_running_server_is_refused() {
+    let (clock, map) = solo();
+    clock.advance(LEASE);
+    register_three(&map).await;
+    let moved = |server| {
+        let address = world::Address::Unix("/elsewhere".into());
+        crate::protocol::link::Registration { address, ..registration(server, 2, true) }
+    };
+    for _ in 0..3 {
+        let waits = map.register(moved(1), Time::NEVER).await;
+        assert!(matches!(waits, Err(MapError::NotYet(_))), "{waits:?}");
+        clock.advance(LEASE * 2 / 5);
+        map.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), Time::NEVER).await.unwrap();
+    }
+    let refusal = map.register(moved(1), Time::NEVER).await.unwrap_err();
+    assert!(refusal.to_string().contains("already running at unix:/run/1"), "{refusal}");
+    // Server 2 has stopped renewing, so it has really moved.
+    assert_eq!(map.register(moved(2), Time::NEVER).await, Ok(Incarnation(2)));
 }
