@@ -55,7 +55,7 @@ pub use api::{
 };
 pub use assembly::{check_local_workers, run_local, start_local_workers};
 pub use coordinator::{
-    job::{Submission, Summary, Watch, WorkerSet, run, upload_path},
+    job::{Submission, Summary, Watch, WorkerSet, run, run_with_discovery, upload_path},
     output::Upload,
 };
 pub use data::{

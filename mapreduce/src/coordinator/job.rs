@@ -6,6 +6,7 @@
 
 mod attempt;
 mod cleanup;
+mod discovery;
 mod driver;
 mod feed;
 mod planning;
@@ -111,6 +112,31 @@ pub async fn run(
     submission: Submission,
     watch: &Watch,
 ) -> Result<Summary, Error> {
+    submit(world, cluster, (workers, false), submission, watch).await
+}
+
+/// Like [`run`], but also uses the workers that [`Cluster::ballots`] reports as registered, at any
+/// time during the job.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with_discovery(
+    world: &World,
+    cluster: &Cluster,
+    workers: &[WorkerAddress],
+    submission: Submission,
+    watch: &Watch,
+) -> Result<Summary, Error> {
+    submit(world, cluster, (workers, true), submission, watch).await
+}
+
+async fn submit(
+    world: &World,
+    cluster: &Cluster,
+    (workers, discovers): (&[WorkerAddress], bool),
+    submission: Submission,
+    watch: &Watch,
+) -> Result<Summary, Error> {
     watch.progress.send_replace(Progress::default());
     let started = world.clock.now();
     let Submission { mut spec, uploads, programs } = submission;
@@ -139,7 +165,7 @@ pub async fn run(
     let term = candidacy.as_ref().map(|candidacy| candidacy.term()).unwrap_or_default();
     let addresses = workers.iter().map(|place| place.0.clone()).collect();
     let output = spec.output.clone();
-    let begin = Begin::new(id, spec.encode(), splits, addresses);
+    let begin = Begin { discovers, ..Begin::new(id, spec.encode(), splits, addresses) };
     let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
     let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
     job.since = started;

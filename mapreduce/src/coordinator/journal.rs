@@ -47,13 +47,17 @@ pub(crate) struct Begin {
     /// The encoded job spec, as sent to workers.
     pub(crate) spec: Vec<u8>,
     pub(crate) splits: Vec<Split>,
+    /// The initial workers.
     pub(crate) workers: Vec<String>,
+    /// Whether workers that register later are added to the job.
+    #[serde(default)]
+    pub(crate) discovers: bool,
 }
 
 impl Begin {
     pub(crate) fn new(job: u64, spec: Vec<u8>, splits: Vec<Split>, workers: Vec<String>) -> Self {
         let version = if is_enveloped(&spec) { VERSION } else { BARE_SPEC_VERSION };
-        Self { version, job, spec, splits, workers }
+        Self { version, job, spec, splits, workers, discovers: false }
     }
 
     /// Rejects a journal whose version this release cannot read.
@@ -78,6 +82,8 @@ pub(crate) enum Entry {
     Begin(Box<Begin>),
     /// A new coordinator continues after the first `length` bytes of the journal of term `after`.
     Continued { after: Term, length: u64 },
+    /// A worker was added, with the next number.
+    Worker { address: String },
     /// An event was applied to the state machine.
     #[serde(rename = "Told")]
     Applied {

@@ -189,6 +189,16 @@ impl StateMachine {
         self.skips.iter().map(skip).collect()
     }
 
+    /// Gives the next worker number to `address`.
+    pub(crate) fn add_worker(&mut self, address: String) {
+        self.workers.push(address);
+    }
+
+    /// The addresses of all workers, by number.
+    pub(crate) fn workers(&self) -> &[String] {
+        &self.workers
+    }
+
     /// The address of a worker.
     pub(crate) fn worker_address(&self, worker: WorkerNo) -> String {
         self.workers.get(worker.0 as usize).cloned().unwrap_or_default()

@@ -12,14 +12,17 @@ use lockservice::{
     Registry,
     registry::{
         CreateOptions, NodeError, NodePath,
-        recipes::{self, Candidate},
+        recipes::{self, Candidate, Members},
     },
 };
 
+use super::peers::WorkerAddress;
 use crate::error::Error;
 
 /// Registry path under which each job has a node.
 const ROOT: &str = "/mapreduce";
+/// Registry path under which each worker has a node. The data is JSON, with the address in `what`.
+const WORKERS: &str = "/workers";
 
 /// The term of a job's coordinator. Terms increase, so workers can reject deposed coordinators.
 #[derive(
@@ -60,6 +63,18 @@ pub trait Election: Send + Sync {
     /// # Errors
     /// [`Error::Election`] if the registry is unreachable.
     async fn orphans(&self) -> Result<Vec<Orphan>, Error>;
+
+    /// Returns the version of the list of registered workers, and the list. Returns `None` if there
+    /// is no list, or if its version is `seen`.
+    ///
+    /// # Errors
+    /// [`Error::Election`] if the registry is unreachable.
+    async fn workers(
+        &self,
+        _seen: Option<u64>,
+    ) -> Result<Option<(u64, Vec<WorkerAddress>)>, Error> {
+        Ok(None)
+    }
 }
 
 /// A registered candidate. The candidacy ends with its session, or on `resign` or `withdraw`.
@@ -121,6 +136,22 @@ impl Election for Registry {
             orphans.extend(output.map(|output| Orphan { job, output }));
         }
         Ok(orphans)
+    }
+
+    async fn workers(&self, seen: Option<u64>) -> Result<Option<(u64, Vec<WorkerAddress>)>, Error> {
+        let root = path(WORKERS)?;
+        let stat = self.exists(&root).await.map_err(|error| failed(&error))?;
+        let version = stat.map(|stat| stat.children_version);
+        let Some(version) = version.filter(|version| Some(*version) != seen) else {
+            return Ok(None);
+        };
+        let members = Members::new(self, root).list().await.map_err(|error| failed(&error))?;
+        let addresses = members.iter().filter_map(|(_, data)| {
+            let info: serde_json::Value = serde_json::from_slice(data).ok()?;
+            let address: world::Address = info["what"].as_str()?.parse().ok()?;
+            (!address.is_wildcard()).then(|| WorkerAddress::from(&address))
+        });
+        Ok(Some((version, addresses.collect())))
     }
 }
 

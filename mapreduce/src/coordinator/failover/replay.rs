@@ -137,6 +137,7 @@ impl Replica {
                     *none = Some((*begin, machine));
                 }
                 (Entry::Continued { .. }, Some(_)) => {}
+                (Entry::Worker { address }, Some((_, machine))) => machine.add_worker(address),
                 (Entry::Applied { at, event, counters, digest }, Some((begin, machine))) => {
                     let (description, before) = (format!("{event:?}"), machine.finished_tasks());
                     machine.apply(world::Time(at), event, counters);

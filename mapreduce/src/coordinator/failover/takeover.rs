@@ -152,7 +152,7 @@ impl Takeover<'_> {
             ..JobStatus::default()
         };
         let mut workers = Vec::new();
-        if let Some((Begin { spec, splits, workers: addresses, .. }, machine)) = replica.state() {
+        if let Some((Begin { spec, splits, .. }, machine)) = replica.state() {
             let spec = JobSpec::decode(spec)?;
             let (maps, reduces) = machine.scheduler.counts();
             view.progress.maps = (maps, splits.len() as u32);
@@ -161,7 +161,7 @@ impl Takeover<'_> {
             view.counters = machine.counters();
             view.failures = machine.failures().cloned().collect();
             view.lost = machine.lost().cloned().collect();
-            workers.extend(addresses.iter().cloned().map(WorkerAddress));
+            workers.extend(machine.workers().iter().cloned().map(WorkerAddress));
         }
         let history = History::new(self.world, &self.cluster.files);
         if let Err(error) = history.save_status(self.job, history::encode_status(&view)).await {

@@ -55,6 +55,8 @@ pub(super) enum Message {
     Pinged(WorkerNo, PingReply),
     /// Fails the job. The message is not journaled: a successor would get the same error again.
     Abort(Error),
+    /// The workers that are registered now.
+    Registered(Vec<WorkerAddress>),
     /// The result of sending map output locations to a reduce.
     Fed {
         target: WaitingReduce,
@@ -85,7 +87,9 @@ pub(super) struct JobDriver {
     pub(super) world: World,
     pub(super) cluster: Cluster,
     pub(super) workers: Vec<WorkerAddress>,
+    /// The hosts of the initial workers, for which the splits were located.
     hosts: HostList,
+    pub(super) discovers: bool,
     pub(super) spec: JobSpec,
     /// `spec` as JSON, for RPCs.
     pub(super) encoded: Vec<u8>,
@@ -134,6 +138,8 @@ pub(super) struct State {
     pub(super) backlog: VecDeque<Message>,
     /// The error message if the job failed.
     pub(super) reason: String,
+    /// When the job last had a worker; `None` once the lack of one was logged.
+    pub(super) last_with_workers: Option<Time>,
 }
 
 impl State {
@@ -156,6 +162,7 @@ impl State {
             feeds: Feeds::default(),
             backlog: VecDeque::new(),
             reason: String::new(),
+            last_with_workers: Some(now),
         }
     }
 }
@@ -170,14 +177,16 @@ impl JobDriver {
     ) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let base = machine.at();
-        let workers: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
+        let initial: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
+        let workers = machine.workers().iter().cloned().map(WorkerAddress).collect();
         Self {
             machine,
             term,
             journal: None,
             world: world.clone(),
             cluster: cluster.clone(),
-            hosts: HostList::of(&workers),
+            hosts: HostList::of(&initial),
+            discovers: begin.discovers,
             workers,
             spec,
             encoded: begin.spec,
@@ -206,13 +215,16 @@ impl JobDriver {
     pub(super) fn first_entry(&self) -> Entry {
         let workers = self.workers.iter().map(|place| place.0.clone()).collect();
         let begin = Begin::new(self.id, self.encoded.clone(), self.splits.clone(), workers);
-        Entry::Begin(Box::new(begin))
+        Entry::Begin(Box::new(Begin { discovers: self.discovers, ..begin }))
     }
 
     /// Starts pinging all workers and waits for the first standby.
     pub(super) async fn connect_workers(&mut self) -> Result<(), Error> {
         for number in 0..self.workers.len() as u32 {
             self.spawn_pinger(WorkerNo(number));
+        }
+        if self.discovers {
+            self.spawn_discovery();
         }
         self.await_first_standby().await
     }
@@ -234,6 +246,7 @@ impl JobDriver {
                 tick = self.world.clock.now() + TICK_INTERVAL;
                 self.publish_status(Phase::Map, watch);
                 self.choose_standbys();
+                self.warn_if_without_workers();
                 self.feed(true);
                 events.push((Event::Tick, None));
             } else if let Some(message) = self.next(tick).await? {
@@ -317,7 +330,9 @@ impl JobDriver {
     ) -> Result<(), Error> {
         match message {
             Message::Event(Event::Joined { worker, incarnation, slots, node }, _) => {
-                if !self.machine.scheduler.has_joined(worker, incarnation) {
+                if !self.machine.scheduler.has_joined(worker, incarnation)
+                    && !self.is_alias(incarnation)
+                {
                     tracing::debug!(place = %self.workers[worker.0 as usize], incarnation, "worker joined the job");
                     let joined = Event::Joined { worker, incarnation, slots, node };
                     events.push((joined, None));
@@ -328,6 +343,7 @@ impl JobDriver {
                 if !self.machine.scheduler.is_live(worker) => {}
             Message::Event(event, counters) => events.push((event, counters)),
             Message::Abort(error) => return Err(error),
+            Message::Registered(workers) => self.add_workers(workers)?,
             Message::Fed { target, taken, complete } => {
                 self.state.feeds.on_reply(target, taken, complete);
             }
@@ -413,13 +429,17 @@ impl JobDriver {
         self.cluster.peers.get(&self.workers[worker.0 as usize])
     }
 
-    fn spawn(&mut self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(
+        &mut self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         let task = self.world.spawn(name, work);
         self.state.tasks.0.push(task);
     }
 
     /// Starts a task that pings `worker`, sending the job status and any standby request.
-    fn spawn_pinger(&mut self, worker: WorkerNo) {
+    pub(super) fn spawn_pinger(&mut self, worker: WorkerNo) {
         let (world, sender, job, term) =
             (self.world.clone(), self.sender.clone(), self.id, self.term.0);
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
