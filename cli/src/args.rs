@@ -348,6 +348,8 @@ pub(crate) enum ServerCommand {
     Set(ServerSet),
     /// Move all replicas off a block server and wait until it is empty.
     Drain(ServerTarget),
+    /// Cancel a drain. The block server gets its share of the replicas back in the background.
+    Undrain(ServerName),
     /// Remove a block server that is empty or permanently lost.
     #[command(mut_arg("no_wait", |flag| flag.hide(true)))]
     Remove(ServerTarget),
@@ -385,6 +387,16 @@ pub(crate) struct ServerSet {
     /// empty name puts the server in a domain of its own.
     #[arg(long, value_name = "NAME")]
     pub(crate) domain: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ServerName {
+    /// A data directory of `plumeria dev` or a client configuration file.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: String,
+    /// Node ID of the block server.
+    #[arg(value_name = "ID")]
+    pub(crate) server: u64,
 }
 
 #[derive(Args, Debug)]

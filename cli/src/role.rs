@@ -7,13 +7,21 @@ mod admin;
 mod block;
 mod connection;
 mod coordinator;
+mod coordinator_peers;
+mod directory;
 mod embedded;
 mod endpoint;
+mod follower;
+mod health;
+mod members_file;
 mod membership;
 mod mounted;
+mod raft_admin;
 mod rows;
+mod survey;
 mod watchdog;
 mod worker;
+mod workers;
 
 use wire::{ClusterId, Identity, NodeId, Role, Versions};
 
@@ -30,12 +38,19 @@ fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
 }
 
 pub(crate) use access::{Access, Remote};
-pub(crate) use admin::{change, coordinators, map_view, servers, sessions};
+pub(crate) use admin::{
+    add_block_server, change, coordinators, current_client, map_view, servers, sessions,
+};
 pub(crate) use block::BlockServer;
 pub(crate) use connection::ClientIdentity;
 pub(crate) use coordinator::{Coordinator, groups};
 pub(crate) use embedded::Embedded;
+pub(crate) use health::{down_coordinators, problems};
+pub(crate) use members_file::{known_coordinators, stored_in};
 pub(crate) use membership::{Registration, registered};
 pub(crate) use mounted::Mounted;
+pub(crate) use raft_admin::{Group, RaftAdmin, add_coordinator, remove_coordinator};
 pub(crate) use rows::{CoordinatorRow, ServerRow, SessionRow};
+pub(crate) use survey::Survey;
 pub(crate) use worker::Worker;
+pub(crate) use workers::{KnownWorker, known_workers, worker_addresses};

@@ -340,6 +340,10 @@ impl<M: StateMachine> Shared<M> {
         let mut addresses = self.transport.addresses();
         addresses.append(&mut self.machine.lock().addresses.clone());
         self.drain();
+        // The transport also remembers former members.
+        let Status { voters, outgoing, learners, .. } = self.status();
+        addresses
+            .retain(|node, _| [&voters, &outgoing, &learners].iter().any(|set| set.contains(node)));
         match &change {
             Change::Add { node, address } => addresses.insert(*node, address.clone()),
             Change::Remove(node) => addresses.remove(node),

@@ -45,7 +45,7 @@ pub use host::Host;
 pub use host::runtime::Runtime;
 pub use machine::{Damaged, Image, StateMachine, read_whole};
 pub use membership::Change;
-pub use net::admin::{GroupReport, fetch_status, send_admin_command};
+pub use net::admin::{GroupReport, NodeReport, StatusClient, fetch_status, send_admin_command};
 pub use net::local::{LocalMesh, LocalTransport};
 pub use net::mesh::{Mesh, PeersService};
 pub use net::rules::rules;

@@ -25,7 +25,8 @@ pub(crate) async fn run(world: &World, command: &Mr, timeout: Duration, output: 
             streaming::run(world, &arguments.arguments, timeout, output).await
         }
         others => {
-            let query = world.until(world.clock.now() + timeout, jobs::run(world, others, output));
+            let query =
+                world.until(world.clock.now() + timeout, jobs::run(world, others, timeout, output));
             query.await.or_fail(Kind::Unreachable, || "the workers did not answer".into())?
         }
     }

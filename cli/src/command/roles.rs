@@ -10,7 +10,7 @@ use crate::{
     config, diagnose,
     failure::Outcome,
     launch,
-    role::{BlockServer, Coordinator, Remote, Worker},
+    role::{BlockServer, Coordinator, Remote, Worker, stored_in},
     signals::Shutdown,
 };
 
@@ -30,7 +30,8 @@ pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Ou
 
 pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome {
     let config: config::Block = config::load(&role.config)?;
-    let remote = Remote::new(world, &config.client, wire::Role::Block, config.node)?;
+    let client = stored_in(&config.client, &config.dir);
+    let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;
     let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
     let server =
         BlockServer::start(world, &config, remote.link(world), &block_pool, exposed).await?;
@@ -51,7 +52,8 @@ pub(crate) async fn worker(
     (exposed, timeout): (bool, Duration),
 ) -> Outcome {
     let config: config::Worker = config::load(&role.config)?;
-    let remote = Remote::new(world, &config.client, wire::Role::Worker, config.node)?;
+    let client = stored_in(&config.client, &config.scratch);
+    let remote = Remote::new(world, &client, wire::Role::Worker, config.node)?;
     let access = remote.access(world);
     let start = Worker::start(world, &config, &access, programs, (exposed, timeout));
     let worker = diagnose::explain_failure(world, &config.client, start).await?;

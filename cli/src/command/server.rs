@@ -9,7 +9,7 @@ use blockstore::{
 use world::World;
 
 use crate::{
-    args::{ServerAdd, ServerCommand, ServerSet, ServerTarget},
+    args::{ServerAdd, ServerCommand, ServerName, ServerSet, ServerTarget},
     config::Client,
     datadir,
     failure::{Failure, Kind, Outcome},
@@ -39,6 +39,7 @@ pub(crate) async fn run(
         ServerCommand::Add(add) => self::add(world, add, timeout, output).await,
         ServerCommand::Set(set) => self::set(world, set, timeout, output).await,
         ServerCommand::Drain(target) => drain(world, target, timeout, output).await,
+        ServerCommand::Undrain(target) => undrain(world, target, timeout, output).await,
         ServerCommand::Remove(target) => remove(world, target, timeout, output).await,
     }
 }
@@ -64,12 +65,7 @@ fn table(output: Output, servers: &[ServerRow]) {
 
 async fn add(world: &World, add: &ServerAdd, timeout: Duration, output: Output) -> Outcome {
     let client = Client::find(&add.cluster)?;
-    let change = Change::Add {
-        server: ServerId(add.server),
-        weight: add.weight,
-        domain: add.domain.clone(),
-    };
-    role::change(world, &client, change, timeout).await?;
+    role::add_block_server(world, &client, add.server, add.weight, &add.domain, timeout).await?;
     let dev = datadir::record_server(Path::new(&add.cluster), add.server, true)?;
     output.json(&serde_json::json!({"server": add.server, "starts": dev}));
     if dev {
@@ -170,6 +166,19 @@ async fn start_drain(
         }
         world.clock.sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Cancels a drain, without waiting for the rebalance.
+async fn undrain(world: &World, target: &ServerName, timeout: Duration, output: Output) -> Outcome {
+    let client = Client::find(&target.cluster)?;
+    role::change(world, &client, Change::Undrain(ServerId(target.server)), timeout).await?;
+    output.json(&serde_json::json!({"server": target.server}));
+    output.line(&format!(
+        "block server {} is not draining; it gets its share of the replicas in the background \
+         (see `plumeria server ls`)",
+        target.server
+    ));
+    Ok(())
 }
 
 /// The number of bytes that remain to be copied.

@@ -32,6 +32,7 @@ impl Check for Client {
 impl Check for Coordinator {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("dir", &mut self.dir)?;
+        check_endpoint([&mut self.listen, &mut self.advertise], paths)?;
         check_range("replicas", self.replicas, 1..=MAX_REPLICAS)?;
         if let Some(server) = duplicate(&self.servers, |server| server) {
             return Err(format!("servers lists block server {server} twice"));
@@ -51,6 +52,7 @@ impl Check for Block {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("dir", &mut self.dir)?;
         paths.resolve_socket("listen", &mut self.listen)?;
+        check_endpoint([&mut None, &mut self.advertise], paths)?;
         check_client(&mut self.client, "client.", paths)
     }
 }
@@ -58,6 +60,7 @@ impl Check for Block {
 impl Check for Worker {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("scratch", &mut self.scratch)?;
+        check_endpoint([&mut self.listen, &mut self.advertise], paths)?;
         check_range("slots", self.slots, 1..=MAX_SLOTS)?;
         check_range("task_mib", self.task_mib, 1..=MAX_MIB)?;
         check_client(&mut self.client, "client.", paths)
@@ -75,10 +78,21 @@ fn check_client(client: &mut Client, table: &str, paths: &Paths) -> Result<(), S
     if let Some(tls) = &mut client.tls {
         paths.resolve(&key("tls.dir"), &mut tls.dir)?;
     }
+    if let Some(file) = &mut client.members_file {
+        paths.resolve(&key("members_file"), file)?;
+    }
     check_range(&key("lock_shards"), client.lock_shards, 1..=lockservice::Shard::MAX_COUNT)?;
     check_range(&key("cache.mib"), client.cache.mib, 0..=MAX_MIB)?;
     check_duration(&key("cache.log_after"), client.cache.log_after, Duration::ZERO)?;
     check_duration(&key("cache.data_after"), client.cache.data_after, Duration::ZERO)
+}
+
+/// Resolves the optional keys `listen` and `advertise`.
+fn check_endpoint(values: [&mut Option<world::Address>; 2], paths: &Paths) -> Result<(), String> {
+    let mut keys = ["listen", "advertise"].into_iter().zip(values);
+    keys.try_for_each(|(key, value)| {
+        value.as_mut().map_or(Ok(()), |to| paths.resolve_socket(key, to))
+    })
 }
 
 fn check_peers(key: &str, peers: &mut [Peer], paths: &Paths) -> Result<(), String> {
@@ -91,10 +105,7 @@ fn check_peers(key: &str, peers: &mut [Peer], paths: &Paths) -> Result<(), Strin
     if let Some(address) = duplicate(peers, |peer| &peer.address) {
         return Err(format!("{key} gives two nodes the address {address}"));
     }
-    match peers
-        .iter()
-        .find(|peer| matches!(peer.address, world::Address::Tcp(to) if to.port() == 0))
-    {
+    match peers.iter().find(|peer| peer.address.port() == Some(0)) {
         Some(Peer { node, .. }) => {
             Err(format!("{key} gives node {node} port 0, to which no client can connect"))
         }

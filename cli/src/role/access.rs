@@ -8,10 +8,11 @@ use blockstore::{
     protocol::link::MapLink,
 };
 use fs::Fs;
-use lockservice::{Member, Registry, Service};
+use lockservice::{Registry, Service};
 use wire::{Identity, NodeId, Role};
-use world::World;
+use world::{Time, World};
 
+use super::{follower::Follower, survey::Survey};
 use crate::{
     config::{Cache, Client, Peer},
     failure::Outcome,
@@ -39,10 +40,11 @@ impl Access {
     }
 }
 
-/// A cluster that runs in other processes.
+/// A cluster that runs in other processes. Its handles follow the membership of the coordinators.
 pub(crate) struct Remote {
     pub(crate) me: Identity,
-    client: Client,
+    cache: Cache,
+    follower: Arc<Follower>,
 }
 
 impl Remote {
@@ -50,7 +52,13 @@ impl Remote {
     pub(crate) fn new(world: &World, client: &Client, role: Role, node: u64) -> Outcome<Self> {
         crate::tls::enable_as(world, client, role, node)?;
         let node = NodeId(if node == 0 { world.rng().next_u64() >> 1 } else { node });
-        Ok(Self { me: super::identity(client, node, role), client: client.clone() })
+        let me = super::identity(client, node, role);
+        Ok(Self { me, cache: client.cache.clone(), follower: Follower::start(world, me, client) })
+    }
+
+    /// Queries the status of all coordinators.
+    pub(crate) async fn survey(&self, deadline: Time) -> Survey {
+        self.follower.directory().survey(Vec::new(), deadline).await
     }
 
     /// A block server's link to the volume map.
@@ -59,35 +67,29 @@ impl Remote {
     }
 
     pub(super) fn map(&self, world: &World) -> MapClient {
-        let peer = |peer: &Peer| {
-            let service: Arc<dyn MapService> =
-                Arc::new(RemoteMap::new(world, self.me, &peer.address));
-            (peer.node, service)
-        };
-        MapClient::new(world, self.client.coordinators.iter().map(peer).collect())
+        let me = self.me;
+        self.follower.map(world, move |world, peer| -> Arc<dyn MapService> {
+            Arc::new(RemoteMap::new(world, me, &peer.address))
+        })
     }
 
     /// Creates the handles that a client needs.
     pub(crate) fn access(&self, world: &World) -> Access {
-        let (me, peers) = (self.me, self.client.coordinators.clone());
-        let members = move |world: &World| -> Vec<Member> {
-            let peer = |peer: &Peer| {
-                let service: Arc<dyn Service> = lockservice::Remote::new(world, me, &peer.address);
-                (peer.node, service)
-            };
-            peers.iter().map(peer).collect()
+        let (me, follower) = (self.me, self.follower.clone());
+        let connect = move |world: &World, peer: &Peer| -> Arc<dyn Service> {
+            lockservice::Remote::new(world, me, &peer.address)
         };
-        let locks = lockservice::Router::new(world.clone(), members(world));
+        let locks = follower.router(world, None, connect);
         let router = Arc::clone(&locks);
         let renewal_locks: client::LockServiceFactory =
-            Arc::new(move |world| router.with_shared_leader(world.clone(), members(world)));
+            Arc::new(move |world| follower.router(world, Some(&router), connect));
         let block_pool = ConnectionPool::new(world, self.me);
         let block_servers = Arc::new(block_pool.clone());
         Access {
             services: client::Cluster { locks, renewal_locks, map: self.map(world), block_servers },
             block_pool,
             peers: mapreduce::Peers::new(world, Some(self.me)),
-            cache: self.client.cache.clone(),
+            cache: self.cache.clone(),
         }
     }
 }

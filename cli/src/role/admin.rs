@@ -3,16 +3,20 @@
 
 use std::time::Duration;
 
-use blockstore::map::{Change, MapError, MapView};
-use wire::Role;
+use blockstore::{
+    ids::ServerId,
+    map::{Change, MapError, MapView},
+};
+use wire::{NodeId, Role};
 use world::World;
 
 use crate::{
-    config::Client,
+    config::{Client, Peer},
     failure::{Failure, Kind, OrFail as _, Outcome},
     role::{
         Remote,
         rows::{CoordinatorRow, ServerRow, SessionRow},
+        survey::Survey,
     },
 };
 
@@ -76,33 +80,60 @@ pub(crate) async fn change(
     })
 }
 
-/// Lists each coordinator's replica of each Raft group. Unreachable ones are listed as down.
-pub(crate) async fn coordinators(
+/// Allows a block server to join, or sets the weight and domain of one that has. Refuses a
+/// coordinator's number, and that of a removed server.
+pub(crate) async fn add_block_server(
+    world: &World,
+    client: &Client,
+    node: u64,
+    weight: u32,
+    domain: &str,
+    timeout: Duration,
+) -> Outcome {
+    let server = ServerId(node);
+    if !servers(world, client, timeout).await?.iter().any(|row| row.0.server == server) {
+        let remote = Remote::new(world, client, Role::Tool, 0)?;
+        if remote.survey(world.clock.now() + timeout).await.members().contains(&NodeId(node)) {
+            let message =
+                format!("{node} is the number of a coordinator; give the block server another");
+            return Err(Failure::new(Kind::Failed, message));
+        }
+    }
+    change(world, client, Change::Add { server, weight, domain: domain.to_owned() }, timeout).await
+}
+
+/// A copy of `client` with the cluster's current coordinators, lease and number of lock shards.
+pub(crate) async fn current_client(
     world: &World,
     client: &Client,
     timeout: Duration,
-) -> Outcome<Vec<CoordinatorRow>> {
-    let me = Remote::new(world, client, Role::Tool, 0)?.me;
-    // A dead coordinator must not use up the whole timeout.
-    let per_node_timeout = timeout.min(Duration::from_secs(2));
+) -> Outcome<Client> {
+    let remote = Remote::new(world, client, Role::Tool, 0)?;
+    let deadline = world.clock.now() + timeout;
+    // Waits for a leader, without which the membership may be out of date.
+    remote.map(world).servers(deadline).await.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let survey = remote.survey(deadline).await;
+    let peer = |node: NodeId| Some(Peer { node: node.0, address: survey.address(node)?.clone() });
+    Ok(Client {
+        coordinators: survey.members().into_iter().filter_map(peer).collect(),
+        lease: survey.lease().unwrap_or(client.lease),
+        lock_shards: survey.lock_shards().unwrap_or(client.lock_shards),
+        members_file: None,
+        ..client.clone()
+    })
+}
+
+/// Lists each member's replica of each Raft group. Unreachable members are listed as down.
+pub(crate) fn coordinators(client: &Client, survey: &Survey) -> Vec<CoordinatorRow> {
+    let groups = super::coordinator::groups(survey.lock_shards().unwrap_or(client.lock_shards));
     let mut rows = Vec::new();
-    for peer in &client.coordinators {
-        let found =
-            replica::fetch_status(world, me, &peer.address, world.clock.now() + per_node_timeout)
-                .await
-                .unwrap_or_default();
-        for (group, name) in super::coordinator::groups(client.lock_shards) {
-            rows.push(CoordinatorRow {
-                node: peer.node,
-                address: peer.address.to_string(),
-                group: name,
-                status: found
-                    .iter()
-                    .map(|reply| &reply.status)
-                    .find(|status| status.group == group)
-                    .cloned(),
-            });
-        }
+    for node in survey.members() {
+        rows.extend(groups.iter().map(|(group, name)| CoordinatorRow {
+            node: node.0,
+            address: survey.address_text(node),
+            group: name.clone(),
+            status: survey.status(node, *group).cloned(),
+        }));
     }
-    Ok(rows)
+    rows
 }

@@ -1,7 +1,7 @@
 //! The coordinator role: one replica of each lock shard and of the volume map, served on one
 //! listener.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
     ids::{GroupBits, ServerId},
@@ -19,7 +19,7 @@ use world::{File, OpenMode, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::endpoint::Endpoint,
+    role::{coordinator_peers, endpoint::Endpoint, follower::Follower, members_file},
 };
 
 /// The Raft group of the lock service's home shard.
@@ -53,7 +53,9 @@ pub(crate) struct Coordinator {
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
     serving: ServerHandle,
-    _mesh: Arc<Mesh>,
+    /// Follows the membership of all coordinators.
+    pub(super) follower: Arc<Follower>,
+    mesh: Arc<Mesh>,
     _lock: Arc<dyn File>,
 }
 
@@ -64,7 +66,6 @@ impl Coordinator {
         config: &config::Coordinator,
         exposed: bool,
     ) -> Outcome<Self> {
-        let peers = &config.client.coordinators;
         let endpoint = Endpoint::of_coordinator(config).await?;
         check_replicas(config)?;
         crate::tls::enable_as(world, &config.client, Role::Coordinator, config.node)?;
@@ -73,11 +74,10 @@ impl Coordinator {
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
         let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
-        let mut addresses: BTreeMap<_, _> =
-            peers.iter().map(|peer| (NodeId(peer.node), peer.address.clone())).collect();
-        addresses.insert(me.node, endpoint.advertise.clone());
-        let mesh = Mesh::new(world, me, &addresses);
-        let nodes: Vec<NodeId> = addresses.keys().copied().collect();
+        let follower =
+            coordinator_peers::check_and_follow(world, me, config, &endpoint.advertise).await?;
+        let (mesh, nodes) =
+            coordinator_peers::open_mesh(world, me, config, &endpoint.advertise, &follower);
         let dir = config.dir.join("raft");
         let group = |group| {
             let mut settings =
@@ -100,8 +100,9 @@ impl Coordinator {
         let map_host = Host::open_on(world, &runtime, group(MAP), Map::new(), transport)
             .await
             .or_fail(Kind::Failed, cannot)?;
-        let locks = serve_locks(world, me, config, &lock_hosts);
-        let map = MapServer::open(world, map_host.clone(), map_config(config));
+        let locks = serve_locks(world, me, config, &follower, &lock_hosts);
+        let domain = config.domain.clone().unwrap_or_default();
+        let map = MapServer::open_for_growth(world, map_host.clone(), map_config(config), domain);
         let home = lock_hosts[0].clone();
         map.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
             home.with(|table| client::fence_watermark(table))
@@ -125,7 +126,8 @@ impl Coordinator {
             locks,
             map,
             serving,
-            _mesh: mesh,
+            follower,
+            mesh,
             _lock: lock,
         })
     }
@@ -165,6 +167,8 @@ impl Coordinator {
             }
         }
         self.locks.iter().for_each(|server| server.stop());
+        self.follower.stop();
+        self.mesh.wake_watchers();
         self.serving.stop(self.world.clock.now() + Duration::from_millis(500)).await;
         for host in self.lock_hosts {
             host.stop().await;
@@ -200,6 +204,7 @@ fn serve_locks(
     world: &World,
     me: Identity,
     config: &config::Coordinator,
+    follower: &Arc<Follower>,
     hosts: &[Host<Table>],
 ) -> Vec<Arc<Server>> {
     let settings = lockservice::server::Config { lease: config.client.lease };
@@ -209,19 +214,7 @@ fn serve_locks(
     let servers: Vec<Arc<Server>> = hosts.iter().map(start).collect();
     servers.iter().for_each(|server| server.limit_read_only_sessions(client::READ_ONLY_LOCKS));
     if servers.len() > 1 {
-        let peer = |shard: usize| -> Arc<dyn Service> {
-            let member = |peer: &config::Peer| -> lockservice::Member {
-                if peer.node == me.node.0 {
-                    return (peer.node, servers[shard].clone());
-                }
-                let remote = lockservice::Remote::new(world, me, &peer.address);
-                (peer.node, remote.at(Shard(shard as u32)))
-            };
-            let members = config.client.coordinators.iter().map(member).collect();
-            lockservice::Router::new(world.clone(), members)
-        };
-        let peers: Vec<Arc<dyn Service>> = (0..servers.len()).map(peer).collect();
-        Server::join(&servers, &peers);
+        Server::join(&servers, &coordinator_peers::shard_routers(world, me, follower, &servers));
     }
     servers
 }
@@ -233,7 +226,9 @@ fn recoverers(home: &Host<Table>) -> blockstore::map::RecoveringNode {
 }
 
 fn map_config(config: &config::Coordinator) -> MapConfig {
-    let (spread, servers) = (MapConfig::SPREAD, config.servers.len() as u64);
+    // A cluster that starts small gets the groups for its first complete set of servers.
+    let servers = (config.servers.len() as u64).max(config.replicas.into());
+    let spread = MapConfig::SPREAD;
     MapConfig {
         cluster: config.client.cluster,
         servers: config.servers.iter().map(|node| ServerId(*node)).collect(),
@@ -250,7 +245,7 @@ fn map_config(config: &config::Coordinator) -> MapConfig {
 pub(crate) fn lock_dir(world: &World, dir: &Path) -> Outcome<Arc<dyn File>> {
     let shown = dir.display();
     // Coordinators use `raft`, and workers use `maps`.
-    let created = world.disk.create_private_dir(dir, &["lock", "maps", "raft"]);
+    let created = world.disk.create_private_dir(dir, &["lock", "maps", "raft", members_file::NAME]);
     created.or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
     let file = world
         .with_private_files()

@@ -1,16 +1,21 @@
 //! Runs all servers of a `dev` cluster in this process. They call each other directly, and listen
 //! on Unix sockets for other processes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use blockstore::{map::MapClient, protocol::bulk::ConnectionPool, protocol::link::MapLink};
-use wire::{NodeId, Role};
+use blockstore::{
+    map::{MapClient, MapService, RemoteMap},
+    protocol::bulk::ConnectionPool,
+    protocol::link::MapLink,
+};
+use lockservice::{Router, Service};
+use wire::{Identity, NodeId, Role};
 use world::World;
 
 use crate::{
     config,
     datadir::DataDir,
-    failure::Outcome,
+    failure::{Failure, Outcome},
     role::{Access, BlockServer, Coordinator, Mounted, Worker},
 };
 
@@ -30,15 +35,7 @@ impl Embedded {
         for config in dir.coordinators() {
             coordinators.push(Coordinator::start_serving(world, &config, false).await?);
         }
-        let map = MapClient::new(
-            world,
-            coordinators.iter().map(|coordinator| (coordinator.node, coordinator.map())).collect(),
-        );
-        let locks = coordinators
-            .iter()
-            .map(|coordinator| (coordinator.node, coordinator.locks()))
-            .collect();
-        let locks = lockservice::Router::new(world.clone(), locks);
+        let (map, locks) = connect(world, me, &coordinators)?;
         let block_pool = ConnectionPool::new(world, me);
         let access = Access {
             services: client::Cluster::new(locks, map.clone(), Arc::new(block_pool.clone())),
@@ -98,4 +95,25 @@ impl Embedded {
         }
         outcome
     }
+}
+
+/// Clients that call the coordinators of this process directly, and later members over RPC.
+fn connect(
+    world: &World,
+    me: Identity,
+    coordinators: &[Coordinator],
+) -> Outcome<(MapClient, Arc<Router>)> {
+    let first = coordinators.first().ok_or_else(|| Failure::usage("there is no coordinator"))?;
+    let maps: BTreeMap<_, _> = coordinators.iter().map(|own| (own.node, own.map())).collect();
+    let locks: BTreeMap<_, _> = coordinators.iter().map(|own| (own.node, own.locks())).collect();
+    let map = first.follower.map(world, move |world, peer| {
+        let remote =
+            || -> Arc<dyn MapService> { Arc::new(RemoteMap::new(world, me, &peer.address)) };
+        maps.get(&peer.node).cloned().unwrap_or_else(remote)
+    });
+    let locks = first.follower.router(world, None, move |world, peer| {
+        let remote = || -> Arc<dyn Service> { lockservice::Remote::new(world, me, &peer.address) };
+        locks.get(&peer.node).cloned().unwrap_or_else(remote)
+    });
+    Ok((map, locks))
 }

@@ -1,5 +1,5 @@
 //! Client membership in the registry. Mounts and workers register for the lifetime of their
-//! session, and `plumeria status` lists them.
+//! session, `plumeria status` lists them, and jobs find their workers there.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use lockservice::{
 };
 use serde_json::{Value, json};
 use wire::Role;
-use world::{Time, World};
+use world::{Address, Time, World};
 
 use crate::{
     config::Client,
@@ -26,23 +26,29 @@ pub(crate) const WORKERS: &str = "/workers";
 const MAX_READ_BATCH: usize = 64;
 
 /// Registers a client below `group` until the session of `registry` ends. A failure is only logged,
-/// because registration serves only `plumeria status`.
+/// because a mount's registration serves only `plumeria status`.
 pub(crate) async fn register(
     world: &World,
     registry: &Registry,
     (group, name): (&str, &str),
-    mut info: Value,
+    info: Value,
 ) {
+    if let Err(error) = try_register(world, registry, (group, name), info).await {
+        tracing::warn!(%error, group, name, "cannot register this client; `plumeria status` will not list it as registered");
+    }
+}
+
+/// Registers a client below `group` until the session of `registry` ends.
+pub(super) async fn try_register(
+    world: &World,
+    registry: &Registry,
+    (group, name): (&str, &str),
+    mut info: Value,
+) -> Result<(), lockservice::Error> {
     info["host"] = Value::from(rustix::system::uname().nodename().to_string_lossy());
     info["pid"] = Value::from(std::process::id());
     info["since"] = Value::from(world.clock.wall().seconds);
-    let join = async {
-        let members = Members::new(registry, NodePath::new(group)?);
-        members.join(name, info.to_string()).await
-    };
-    if let Err(error) = join.await {
-        tracing::warn!(%error, group, name, "cannot register this client; `plumeria status` will not list it as registered");
-    }
+    Members::new(registry, NodePath::new(group)?).join(name, info.to_string()).await
 }
 
 /// A client's entry in the registry.
@@ -64,6 +70,12 @@ impl Registration {
         vec![self.node.clone(), field("host"), field("pid"), field("what")]
     }
 
+    /// The node ID and address, if this is a worker.
+    pub(super) fn worker(&self) -> Option<(u64, Address)> {
+        let node = self.node.strip_prefix(WORKERS)?.strip_prefix('/')?.parse().ok()?;
+        Some((node, self.info["what"].as_str()?.parse().ok()?))
+    }
+
     pub(crate) fn json(&self) -> Value {
         json!({ "node": self.node, "about": self.info })
     }
@@ -79,6 +91,25 @@ pub(crate) async fn registered(
     let deadline = world.clock.now() + timeout;
     let read = read(&*locks, deadline);
     read.await.or_fail(Kind::Unreachable, || "the registry is unreachable".to_owned())
+}
+
+/// The address under which worker `node` is registered, if it is.
+pub(super) async fn worker_address(
+    store: &dyn lockservice::Service,
+    node: u64,
+    deadline: Time,
+) -> Outcome<Option<Address>> {
+    let node = format!("{WORKERS}/{node}");
+    let read = async {
+        let mut revision = store.sync(deadline).await?;
+        let query = [(NodePath::new(&node)?, QueryKind::Data)];
+        read_nodes(store, &query, &mut revision, deadline).await
+    };
+    let found =
+        read.await.or_fail(Kind::Unreachable, || "the registry is unreachable".to_owned())?;
+    let Some(Ok(found)) = found.results.into_iter().next() else { return Ok(None) };
+    let info = serde_json::from_slice(&found.data).unwrap_or_default();
+    Ok(Registration { node, info }.worker().map(|(_, address)| address))
 }
 
 async fn read(

@@ -14,7 +14,9 @@ use world::{File, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership},
+    role::{
+        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, workers,
+    },
 };
 
 /// After user code has crashed with a signal, how long the process stays up to report the record
@@ -42,6 +44,7 @@ impl Worker {
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
         let host = Endpoint::of_worker(config).await?.advertise.host();
+        workers::check_not_running(world, access, config.node, timeout).await?;
         let identity = ClientIdentity::worker(config.node, Some(host));
         let connection = identity.connector(world, access, false, timeout).connect().await?;
         let registry = connection.clerk().registry();
@@ -136,7 +139,9 @@ async fn serve(
     let serving = server.serve_on(listener);
     let info = json!({ "what": address.to_string() });
     let node = config.node.to_string();
-    membership::register(world, registry, (membership::WORKERS, &node), info).await;
+    // Jobs find the worker only through its registration.
+    let registered = membership::try_register(world, registry, (membership::WORKERS, &node), info);
+    registered.await.or_fail(Kind::Unreachable, cannot)?;
     Ok((worker, serving))
 }
 

@@ -1,13 +1,13 @@
 //! Leader discovery: presents several coordinators as one service.
 //!
 //! A call goes to the last known leader, follows redirects, and tries the other coordinators after
-//! a timeout.
+//! a timeout. The list of coordinators is either fixed or follows a channel.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
 use crate::protocol::{
@@ -29,9 +29,48 @@ pub type Member = (u64, Arc<dyn Service>);
 /// A [`Service`] that forwards each call to the current leader.
 pub struct Router {
     world: World,
-    members: Vec<Member>,
-    /// The index in `members` of the last coordinator that replied successfully.
-    leader: Arc<watch::Sender<usize>>,
+    members: Members,
+    /// The node id of the last coordinator that replied successfully.
+    leader: Arc<watch::Sender<Option<u64>>>,
+}
+
+/// Where a router gets its coordinators.
+enum Members {
+    Fixed(Arc<[Member]>),
+    Following {
+        current: watch::Receiver<Arc<[Member]>>,
+        /// Notified when the list may be out of date.
+        refresh: Arc<Notify>,
+        /// The shard to address on each coordinator; `None` for the listed service itself.
+        shard: Option<Shard>,
+    },
+}
+
+impl Members {
+    fn current(&self) -> Arc<[Member]> {
+        match self {
+            Self::Fixed(members) => Arc::clone(members),
+            Self::Following { current, .. } => Arc::clone(&current.borrow()),
+        }
+    }
+
+    /// The service to call on a listed coordinator.
+    fn service(&self, listed: &Arc<dyn Service>) -> Option<Arc<dyn Service>> {
+        match self {
+            Self::Following { shard: Some(shard), .. } => listed.shard(*shard),
+            Self::Following { shard: None, .. } | Self::Fixed(_) => Some(Arc::clone(listed)),
+        }
+    }
+
+    fn request_refresh(&self) {
+        if let Self::Following { refresh, .. } = self {
+            refresh.notify_one();
+        }
+    }
+}
+
+fn position(members: &[Member], node: Option<u64>) -> Option<usize> {
+    members.iter().position(|(listed, _)| Some(*listed) == node)
 }
 
 /// The bounds of [`attempt_timeout`].
@@ -56,7 +95,22 @@ impl Router {
     #[must_use]
     pub fn new(world: World, members: Vec<Member>) -> Arc<Self> {
         assert!(!members.is_empty(), "a cluster has at least one coordinator");
-        Arc::new(Self { world, members, leader: Arc::new(watch::Sender::new(0)) })
+        Arc::new(Self { world, members: Members::Fixed(members.into()), leader: Arc::default() })
+    }
+
+    /// Creates a router over the coordinators that `members` currently holds. It notifies `refresh`
+    /// when it finds no leader among them. With a `peer`, both routers share leader discovery as
+    /// in [`Router::with_shared_leader`].
+    #[must_use]
+    pub fn following(
+        world: World,
+        members: watch::Receiver<Arc<[Member]>>,
+        refresh: Arc<Notify>,
+        peer: Option<&Self>,
+    ) -> Arc<Self> {
+        let members = Members::Following { current: members, refresh, shard: None };
+        let leader = peer.map_or_else(Arc::default, |peer| Arc::clone(&peer.leader));
+        Arc::new(Self { world, members, leader })
     }
 
     /// Creates a second router that has its own runtime and connections but shares leader discovery
@@ -69,71 +123,74 @@ impl Router {
     /// If the number of members differs.
     #[must_use]
     pub fn with_shared_leader(&self, world: World, members: Vec<Member>) -> Arc<Self> {
-        assert_eq!(members.len(), self.members.len(), "both routers need the same coordinators");
-        Arc::new(Self { world, members, leader: Arc::clone(&self.leader) })
+        let count = self.members.current().len();
+        assert_eq!(members.len(), count, "both routers need the same coordinators");
+        Arc::new(Self {
+            world,
+            members: Members::Fixed(members.into()),
+            leader: Arc::clone(&self.leader),
+        })
     }
 
     /// Retries `call` until the leader replies. Every service call is idempotent.
-    async fn call_leader<'a, R, F>(
-        &'a self,
+    async fn call_leader<R, F>(
+        &self,
         deadline: Time,
-        call: impl Fn(&'a dyn Service, Time) -> F,
+        call: impl Fn(Arc<dyn Service>, Time) -> F,
     ) -> Result<R, Error>
     where
         F: Future<Output = Result<R, Error>>,
     {
-        self.call_leader_indexed(deadline, call).await.map(|(_, reply)| reply)
+        self.find_leader_and_call(deadline, call).await.map(|(_, reply)| reply)
     }
 
     /// Completes when a member other than `at` becomes the known leader. A frozen coordinator never
     /// closes its streams, so the router has to end them.
-    fn leader_changed(&self, at: usize) -> impl Future<Output = ()> + Send + 'static {
+    fn leader_changed(&self, at: u64) -> impl Future<Output = ()> + Send + 'static {
         let mut leader = self.leader.subscribe();
         async move {
-            if leader.wait_for(|leader| *leader != at).await.is_err() {
+            if leader.wait_for(|leader| leader.is_some_and(|leader| leader != at)).await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Like `call_leader`, and also returns the index of the member that replied.
-    async fn call_leader_indexed<'a, R, F>(
-        &'a self,
+    /// Like `call_leader`, and also returns the node id of the member that replied.
+    async fn find_leader_and_call<R, F>(
+        &self,
         deadline: Time,
-        call: impl Fn(&'a dyn Service, Time) -> F,
-    ) -> Result<(usize, R), Error>
+        call: impl Fn(Arc<dyn Service>, Time) -> F,
+    ) -> Result<(u64, R), Error>
     where
         F: Future<Output = Result<R, Error>>,
     {
-        let mut at = *self.leader.borrow();
+        let mut next = *self.leader.borrow();
         let mut tried = 0;
         loop {
-            let now = self.world.clock.now();
-            if now >= deadline {
+            let (now, members) = (self.world.clock.now(), self.members.current());
+            let at = position(&members, next).unwrap_or(0);
+            let Some((node, listed)) = members.get(at).filter(|_| now < deadline) else {
                 return Err(Error::Unreachable);
-            }
-            let until = match self.members.len() {
+            };
+            let until = match members.len() {
                 1 => deadline,
                 _ => deadline.min(now + attempt_timeout(deadline.since(now))),
             };
-            let (_, member) = &self.members[at];
-            let result = self.world.until(until, call(member.as_ref(), until)).await;
-            let hint = match result {
+            let member = self.members.service(listed).ok_or(Error::Unreachable)?;
+            let hint = match self.world.until(until, call(member, until)).await {
                 Ok(Ok(result)) => {
-                    self.leader.send_if_modified(|leader| std::mem::replace(leader, at) != at);
-                    return Ok((at, result));
+                    self.leader.send_if_modified(|leader| leader.replace(*node) != Some(*node));
+                    return Ok((*node, result));
                 }
                 Ok(Err(Error::NotLeader { leader })) => leader,
                 Ok(Err(Error::Unreachable)) | Err(_) => None,
                 Ok(Err(error)) => return Err(error),
             };
             tried += 1;
-            let hinted = hint.and_then(|id| self.members.iter().position(|(node, _)| *node == id));
-            at = match hinted {
-                Some(index) if index != at => index,
-                Some(_) | None => (at + 1) % self.members.len(),
-            };
-            if tried % self.members.len() == 0 {
+            let hinted = position(&members, hint).filter(|index| *index != at);
+            next = Some(members[hinted.unwrap_or((at + 1) % members.len())].0);
+            if tried % members.len() == 0 {
+                self.members.request_refresh();
                 self.world.clock.sleep(RETRY_INTERVAL).await;
             }
         }
@@ -143,8 +200,11 @@ impl Router {
 #[async_trait]
 impl Service for Router {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        self.call_leader(deadline, |member, until| member.open(client.clone(), replace, until))
-            .await
+        let client = &client;
+        self.call_leader(deadline, |member, until| async move {
+            member.open(client.clone(), replace, until).await
+        })
+        .await
     }
 
     async fn request(
@@ -154,16 +214,17 @@ impl Service for Router {
         ops: &[LockOp],
         deadline: Time,
     ) -> Result<(), Error> {
-        let ops: Arc<[LockOp]> = ops.into();
-        self.call_leader(deadline, |member, until| {
-            request(member, session, seq, Arc::clone(&ops), until)
+        self.call_leader(deadline, |member, until| async move {
+            member.request(session, seq, ops, until).await
         })
         .await
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
         let (at, events) = self
-            .call_leader_indexed(deadline, |member, until| member.listen(session, until))
+            .find_leader_and_call(deadline, |member, until| async move {
+                member.listen(session, until).await
+            })
             .await?;
         Ok(events.take_until(Box::pin(self.leader_changed(at))).boxed())
     }
@@ -174,12 +235,19 @@ impl Service for Router {
         renewal: Renewal,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.call_leader(deadline, |member, until| member.renew(session, renewal.clone(), until))
-            .await
+        let renewal = &renewal;
+        self.call_leader(deadline, |member, until| async move {
+            member.renew(session, renewal.clone(), until).await
+        })
+        .await
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        self.call_leader(deadline, |member, until| member.close(session, until)).await
+        self.call_leader(
+            deadline,
+            |member, until| async move { member.close(session, until).await },
+        )
+        .await
     }
 
     async fn recovered(
@@ -189,37 +257,54 @@ impl Service for Router {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.call_leader(deadline, |member, until| member.recovered(dead, by, seen, until)).await
+        self.call_leader(deadline, |member, until| async move {
+            member.recovered(dead, by, seen, until).await
+        })
+        .await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.call_leader(deadline, |member, until| member.sessions(until)).await
+        self.call_leader(deadline, |member, until| async move { member.sessions(until).await })
+            .await
     }
 
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
-        self.call_leader(deadline, |member, until| member.locks(until)).await
+        self.call_leader(deadline, |member, until| async move { member.locks(until).await }).await
     }
 
     fn shard(&self, shard: Shard) -> Option<Arc<dyn Service>> {
         let member = |(node, service): &Member| Some((*node, service.shard(shard)?));
-        let members = self.members.iter().map(member).collect::<Option<Vec<Member>>>()?;
-        Some(Self::new(self.world.clone(), members))
+        let listed = self.members.current().iter().map(member).collect::<Option<Vec<Member>>>()?;
+        let members = match &self.members {
+            Members::Fixed(_) => Members::Fixed(listed.into()),
+            Members::Following { current, refresh, .. } => Members::Following {
+                current: current.clone(),
+                refresh: Arc::clone(refresh),
+                shard: Some(shard),
+            },
+        };
+        Some(Arc::new(Self { world: self.world.clone(), members, leader: Arc::default() }))
     }
 
     async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
-        self.call_leader(deadline, |member, until| member.groups(until)).await
+        self.call_leader(deadline, |member, until| async move { member.groups(until).await }).await
     }
 
     async fn load(&self, deadline: Time) -> Result<Vec<LoadRow>, Error> {
-        self.call_leader(deadline, |member, until| member.load(until)).await
+        self.call_leader(deadline, |member, until| async move { member.load(until).await }).await
     }
 
     async fn estate(&self, dead: SessionId, deadline: Time) -> Result<LocksToRecover, Error> {
-        self.call_leader(deadline, |member, until| member.estate(dead, until)).await
+        self.call_leader(deadline, |member, until| async move { member.estate(dead, until).await })
+            .await
     }
 
     async fn direct(&self, command: GroupCommand, deadline: Time) -> Result<GroupReply, Error> {
-        self.call_leader(deadline, |member, until| member.direct(command.clone(), until)).await
+        let command = &command;
+        self.call_leader(deadline, |member, until| async move {
+            member.direct(command.clone(), until).await
+        })
+        .await
     }
 
     async fn export(
@@ -229,7 +314,10 @@ impl Service for Router {
         from: Name,
         deadline: Time,
     ) -> Result<GroupPart, Error> {
-        self.call_leader(deadline, |member, until| member.export(group, by, from, until)).await
+        self.call_leader(deadline, |member, until| async move {
+            member.export(group, by, from, until).await
+        })
+        .await
     }
 
     async fn accuse(
@@ -238,7 +326,10 @@ impl Service for Router {
         hopeless: bool,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.call_leader(deadline, |member, until| member.accuse(session, hopeless, until)).await
+        self.call_leader(deadline, |member, until| async move {
+            member.accuse(session, hopeless, until).await
+        })
+        .await
     }
 }
 
@@ -251,10 +342,8 @@ impl Store for Router {
         ops: &[Op],
         deadline: Time,
     ) -> Result<OpResults, Error> {
-        let ops: Arc<[Op]> = ops.into();
-        self.call_leader(deadline, |member, until| {
-            let ops = Arc::clone(&ops);
-            async move { member.change(session, seq, &ops, until).await }
+        self.call_leader(deadline, |member, until| async move {
+            member.change(session, seq, ops, until).await
         })
         .await
     }
@@ -265,16 +354,14 @@ impl Store for Router {
         seen: Revision,
         deadline: Time,
     ) -> Result<QueryResults, Error> {
-        let queries: Arc<[Query]> = queries.into();
-        self.call_leader(deadline, |member, until| {
-            let queries = Arc::clone(&queries);
-            async move { member.read(&queries, seen, until).await }
+        self.call_leader(deadline, |member, until| async move {
+            member.read(queries, seen, until).await
         })
         .await
     }
 
     async fn sync(&self, deadline: Time) -> Result<Revision, Error> {
-        self.call_leader(deadline, |member, until| member.sync(until)).await
+        self.call_leader(deadline, |member, until| async move { member.sync(until).await }).await
     }
 
     async fn watch(
@@ -283,23 +370,14 @@ impl Store for Router {
         seen: Revision,
         deadline: Time,
     ) -> Result<WatchBatches, Error> {
+        let watching = &watching;
         let (at, batch) = self
-            .call_leader_indexed(deadline, |member, until| {
-                member.watch(watching.clone(), seen, until)
+            .find_leader_and_call(deadline, |member, until| async move {
+                member.watch(watching.clone(), seen, until).await
             })
             .await?;
         Ok(batch.take_until(Box::pin(self.leader_changed(at))).boxed())
     }
-}
-
-async fn request(
-    member: &dyn Service,
-    session: SessionId,
-    seq: Seq,
-    ops: Arc<[LockOp]>,
-    until: Time,
-) -> Result<(), Error> {
-    member.request(session, seq, &ops, until).await
 }
 
 #[cfg(test)]
@@ -353,11 +431,29 @@ mod tests {
         let members = || -> Vec<Member> { vec![(1, frozen.clone() as _), (2, next.clone() as _)] };
         let streams = Router::new(world.clone(), members());
         let renewals = streams.with_shared_leader(world.clone(), members());
-        let mut leader_changed = Box::pin(streams.leader_changed(0));
+        let mut leader_changed = Box::pin(streams.leader_changed(1));
         assert!((&mut leader_changed).now_or_never().is_none());
         let deadline = world.clock.now() + Duration::from_secs(5);
         renewals.sessions(deadline).await.unwrap();
         assert!(leader_changed.now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn call_in_flight_reaches_a_coordinator_that_is_added() {
+        let world = World::real();
+        let config = server::Config::default();
+        let frozen = Server::start(world.clone(), Arc::new(Frozen::default()), config);
+        let added = Server::start(world.clone(), Arc::new(InMemory::default()), config);
+        let old: Vec<Member> = vec![(1, frozen.clone() as _), (2, frozen as _)];
+        let (list, current) = tokio::sync::watch::channel(old.into());
+        let refresh = Arc::new(tokio::sync::Notify::new());
+        let router = Router::following(world.clone(), current, refresh.clone(), None);
+        let learn = async {
+            refresh.notified().await;
+            list.send_replace(vec![(4, added as Arc<dyn crate::Service>)].into());
+        };
+        let call = router.sessions(world.clock.now() + Duration::from_secs(3));
+        tokio::join!(call, learn).0.unwrap();
     }
 
     #[test]

@@ -38,10 +38,72 @@ pub async fn fetch_status(
     address: &Address,
     deadline: Time,
 ) -> Result<Vec<GroupReport>, wire::Error> {
-    let mut client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
-    let call = |request| async move { client.look(request).await };
-    let reply = wire::unary(world, deadline, Question {}, call).await?;
-    Ok(reply.rows.into_iter().map(decode_report).collect())
+    Ok(StatusClient::new(world, me, address).fetch(deadline).await?.groups)
+}
+
+/// The state of a remote node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The state of each group.
+    pub groups: Vec<GroupReport>,
+    /// The addresses of the node and its peers, former ones included. Empty for version 4.
+    pub peers: BTreeMap<NodeId, String>,
+    /// The argument for [`StatusClient::wait_for_change`]. Zero for version 4, which cannot wait.
+    pub generation: u64,
+    /// See [`crate::Mesh::publish_settings`].
+    pub settings: String,
+}
+
+/// A connection to one node for status queries. Connects on first use, and is cheap to clone.
+#[derive(Clone)]
+pub struct StatusClient {
+    world: World,
+    client: PeersClient<wire::Channel>,
+}
+
+impl StatusClient {
+    /// Creates a client for the node at `address`.
+    #[must_use]
+    pub fn new(world: &World, me: Identity, address: &Address) -> Self {
+        let client = wire::limits!(PeersClient::new(wire::channel(world, me, address)));
+        Self { world: world.clone(), client }
+    }
+
+    /// Returns the node's state.
+    ///
+    /// # Errors
+    /// If the node does not reply before the deadline.
+    pub async fn fetch(&self, deadline: Time) -> Result<NodeReport, wire::Error> {
+        self.ask(Question::default(), deadline).await
+    }
+
+    /// Returns the node's state once a membership change has advanced it past `generation`, or
+    /// shortly before the deadline.
+    ///
+    /// # Errors
+    /// If the node does not reply before the deadline.
+    pub async fn wait_for_change(
+        &self,
+        generation: u64,
+        deadline: Time,
+    ) -> Result<NodeReport, wire::Error> {
+        let wait = deadline.since(self.world.clock.now()) * 9 / 10;
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        self.ask(Question { generation, wait_ms }, deadline).await
+    }
+
+    async fn ask(&self, question: Question, deadline: Time) -> Result<NodeReport, wire::Error> {
+        let mut client = self.client.clone();
+        let call = |request| async move { client.look(request).await };
+        let reply = wire::unary(&self.world, deadline, question, call).await?;
+        Ok(NodeReport {
+            groups: reply.rows.into_iter().map(decode_report).collect(),
+            peers: decode_addresses(reply.peers),
+            generation: reply.generation,
+            settings: reply.settings,
+        })
+    }
 }
 
 /// Sends an administrative command for one group to the node at `address`.
@@ -156,8 +218,12 @@ pub(crate) fn encode_report(status: &Status, book: &BTreeMap<NodeId, String>) ->
     }
 }
 
-fn encode_address((node, address): (&NodeId, &String)) -> proto::Place {
+pub(crate) fn encode_address((node, address): (&NodeId, &String)) -> proto::Place {
     proto::Place { node: node.0, address: address.clone() }
+}
+
+fn decode_addresses(places: Vec<proto::Place>) -> BTreeMap<NodeId, String> {
+    places.into_iter().map(|place| (NodeId(place.node), place.address)).collect()
 }
 
 fn decode_report(row: Row) -> GroupReport {
@@ -198,6 +264,5 @@ fn decode_report(row: Row) -> GroupReport {
         followers: row.followers.into_iter().map(follower).collect(),
         stopped: Some(row.stopped).filter(|why| !why.is_empty()),
     };
-    let book = row.book.into_iter().map(|place| (NodeId(place.node), place.address)).collect();
-    GroupReport { status, book }
+    GroupReport { status, book: decode_addresses(row.book) }
 }

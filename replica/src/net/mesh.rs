@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, future::BoxFuture};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use parking_lot::Mutex;
 use raft::{Body, Message, codec};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 use wire::{Identity, NodeId, Role};
 use world::{Address, Task, Time, World};
@@ -34,6 +35,8 @@ pub type PeersService = PeersServer<PeerHandler>;
 
 /// The delay before reconnecting to a peer.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest delay of a status query that waits for a membership change.
+const MAX_STATUS_WAIT: Duration = Duration::from_secs(60);
 
 /// One node's connections to all of its peers, for all of its groups.
 pub struct Mesh {
@@ -41,6 +44,15 @@ pub struct Mesh {
     me: Identity,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     inboxes: Arc<Inboxes>,
+    published: watch::Sender<Published>,
+}
+
+/// What status queries report beside the groups.
+#[derive(Clone, Default)]
+struct Published {
+    addresses: BTreeMap<NodeId, String>,
+    generation: u64,
+    settings: String,
 }
 
 struct Peer {
@@ -66,20 +78,42 @@ impl Mesh {
     /// Streams are opened immediately and reopened after a failure.
     #[must_use]
     pub fn new(world: &World, me: Identity, peers: &BTreeMap<NodeId, Address>) -> Arc<Self> {
-        let mesh =
-            Self { world: world.clone(), me, peers: Mutex::default(), inboxes: Arc::default() };
+        // The generation must differ from that of the process before a restart, and from zero.
+        let generation = (world.rng().next_u64() >> 1) + 1;
+        let published = watch::Sender::new(Published { generation, ..Published::default() });
+        let inboxes = Arc::default();
+        let mesh = Self { world: world.clone(), me, peers: Mutex::default(), inboxes, published };
         for (peer, address) in peers {
-            mesh.connect(*peer, address);
+            mesh.connect(*peer, address, true);
         }
         Arc::new(mesh)
     }
 
-    /// Opens a stream to a node that is new or has a new address.
-    fn connect(&self, peer: NodeId, address: &Address) {
+    /// Opens a stream to `peer` unless its address is known. The replicated addresses are applied
+    /// only once there is a leader, so a node whose peers have all changed needs another source.
+    pub fn introduce(&self, peer: NodeId, address: &Address) {
+        self.connect(peer, address, false);
+    }
+
+    /// Sets the text that [`crate::NodeReport::settings`] returns.
+    pub fn publish_settings(&self, settings: String) {
+        self.published.send_modify(|published| published.settings = settings);
+    }
+
+    /// Answers the status queries that wait for a membership change, for example before a shutdown.
+    pub fn wake_watchers(&self) {
+        self.published.send_modify(|published| published.generation += 1);
+    }
+
+    /// Opens a stream to a node that is new, or has a new address if `replace` is set.
+    fn connect(&self, peer: NodeId, address: &Address, replace: bool) {
         let mut peers = self.peers.lock();
-        if peers.get(&peer).is_some_and(|known| known.address == *address) {
+        if peers.get(&peer).is_some_and(|known| !replace || known.address == *address) {
             return;
         }
+        self.published.send_modify(|published| {
+            published.addresses.insert(peer, address.to_string());
+        });
         let queue = Arc::new(SendQueue::default());
         let task = (peer != self.me.node).then(|| {
             let client = PeersClient::new(wire::channel(&self.world, self.me, address));
@@ -93,7 +127,8 @@ impl Mesh {
     #[must_use]
     pub fn service(&self) -> PeersService {
         let world = self.world.clone();
-        let handler = PeerHandler { world, me: self.me, inboxes: Arc::downgrade(&self.inboxes) };
+        let (inboxes, published) = (Arc::downgrade(&self.inboxes), self.published.subscribe());
+        let handler = PeerHandler { world, me: self.me, inboxes, published };
         wire::limits!(PeersServer::new(handler))
     }
 }
@@ -130,16 +165,16 @@ impl Transport for Mesh {
 
     fn learn(&self, node: NodeId, address: &str) {
         match address.parse() {
-            Ok(address) => self.connect(node, &address),
+            Ok(address) => self.connect(node, &address, true),
             Err(error) => {
                 tracing::error!(%node, %error, "invalid member address; the member is unreachable");
             }
         }
+        self.wake_watchers();
     }
 
     fn addresses(&self) -> BTreeMap<NodeId, String> {
-        let peers = self.peers.lock();
-        peers.iter().map(|(node, peer)| (*node, peer.address.to_string())).collect()
+        self.published.borrow().addresses.clone()
     }
 }
 
@@ -185,6 +220,7 @@ pub struct PeerHandler {
     world: World,
     me: Identity,
     inboxes: Weak<Inboxes>,
+    published: watch::Receiver<Published>,
 }
 
 impl PeerHandler {
@@ -228,13 +264,23 @@ impl Peers for PeerHandler {
         Ok(Response::new(Delivered {}))
     }
 
-    async fn look(&self, _: Request<Question>) -> Result<Response<Rows>, Status> {
+    async fn look(&self, request: Request<Question>) -> Result<Response<Rows>, Status> {
+        let Question { generation, wait_ms } = request.into_inner();
+        let mut published = self.published.clone();
+        let deadline = self.world.clock.now() + Duration::from_millis(wait_ms).min(MAX_STATUS_WAIT);
+        if wait_ms > 0 {
+            let changed = published.wait_for(|published| published.generation != generation);
+            let _ = self.world.until(deadline, changed.map(drop)).await;
+        }
+        // Read the generation first, so that a change during this call ends the next wait.
+        let Published { addresses, generation, settings } = published.borrow().clone();
+        let peers = addresses.iter().map(admin::encode_address).collect();
         let inboxes: Vec<_> = self.inboxes()?.0.lock().values().cloned().collect();
         let rows = inboxes.iter().filter_map(|inbox| {
             let status = inbox.status()?;
             Some(admin::encode_report(&status, &inbox.book()))
         });
-        Ok(Response::new(Rows { rows: rows.collect() }))
+        Ok(Response::new(Rows { rows: rows.collect(), peers, generation, settings }))
     }
 
     async fn order(&self, request: Request<Order>) -> Result<Response<Ordered>, Status> {

@@ -1,5 +1,7 @@
 //! `plumeria mr ls`, `status`, `kill`, `logs` and `history`: query the workers about jobs.
 
+use std::time::Duration;
+
 use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
 use world::World;
@@ -10,8 +12,11 @@ use crate::{
     config::Client,
     failure::{Failure, Outcome},
     output::{self, Output},
-    role::Remote,
+    role::{self, Remote},
 };
+
+/// How long the registry is waited for if the client's file lists workers too.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The workers of a cluster.
 struct Workers {
@@ -20,10 +25,21 @@ struct Workers {
 }
 
 impl Workers {
-    fn connect(world: &World, cluster: impl AsRef<std::path::Path>) -> Outcome<Self> {
+    async fn connect(
+        world: &World,
+        cluster: impl AsRef<std::path::Path>,
+        timeout: Duration,
+    ) -> Outcome<Self> {
         let client = Client::find(cluster)?;
-        let addresses =
-            client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
+        let timeout =
+            if client.workers.is_empty() { timeout } else { REGISTRY_TIMEOUT.min(timeout / 2) };
+        let addresses = match role::worker_addresses(world, &client, timeout).await {
+            // Workers answer for their jobs without the coordinators.
+            Err(_) if !client.workers.is_empty() => {
+                client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect()
+            }
+            found => found?,
+        };
         let peers = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).peers;
         Ok(Self { peers, addresses })
     }
@@ -37,26 +53,30 @@ fn failure(error: mapreduce::Error) -> Failure {
     Failure { kind: kind(&error), error: error.into() }
 }
 
-pub(super) async fn run(world: &World, command: &Mr, output: Output) -> Outcome {
+pub(super) async fn run(world: &World, command: &Mr, timeout: Duration, output: Output) -> Outcome {
     match command {
-        Mr::Ls(cluster) => list(&Workers::connect(world, &cluster.cluster)?, false, output).await,
+        Mr::Ls(cluster) => {
+            list(&Workers::connect(world, &cluster.cluster, timeout).await?, false, output).await
+        }
         Mr::History(cluster) => {
-            list(&Workers::connect(world, &cluster.cluster)?, true, output).await
+            list(&Workers::connect(world, &cluster.cluster, timeout).await?, true, output).await
         }
         Mr::Status(name) => {
-            let job = Workers::connect(world, &name.cluster)?.find(name).await?;
+            let job = Workers::connect(world, &name.cluster, timeout).await?.find(name).await?;
             status(&job, output);
             Ok(())
         }
         Mr::Kill(name) => {
-            let workers = Workers::connect(world, &name.cluster)?;
+            let workers = Workers::connect(world, &name.cluster, timeout).await?;
             let job = workers.find(name).await?;
             mapreduce::kill(&workers.peers, &workers.addresses, job.id).await.map_err(failure)?;
             output.line(&format!("killing job {:016x}", job.id));
             output.json(&json!({ "job": format!("{:016x}", job.id), "killed": true }));
             Ok(())
         }
-        Mr::Logs(name) => logs(&Workers::connect(world, &name.cluster)?, name, output).await,
+        Mr::Logs(name) => {
+            logs(&Workers::connect(world, &name.cluster, timeout).await?, name, output).await
+        }
         Mr::Run(_) | Mr::Streaming(_) => Ok(()),
     }
 }

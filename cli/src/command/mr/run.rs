@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
     JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Upload, User,
     Watch, Worker, WorkerAddress,
@@ -268,11 +268,12 @@ async fn on_cluster(
     let client = Client::find(cluster)?;
     let mut addresses: Vec<WorkerAddress> =
         client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
-    if addresses.is_empty() && local_workers.is_none() {
-        return Err(Failure::new(
-            Kind::Failed,
-            "the cluster has no workers: start some with `plumeria worker`",
-        ));
+    // Only the listed workers are known to contain the functions of a user's job binary.
+    let is_custom = matches!(&submission.spec.program, Program::Native { name, arguments }
+        if JobRegistry::builtin().build(name, arguments).is_err());
+    let discovers = local_workers.is_none() && (!is_custom || addresses.is_empty());
+    if discovers {
+        addresses = crate::role::worker_addresses(world, &client, timeout).await?;
     }
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
@@ -289,8 +290,11 @@ async fn on_cluster(
                 .or_fail(Kind::Failed, || "cannot start workers".into())?;
         addresses = workers.iter().map(|worker| worker.place().clone()).collect();
     }
-    let mut job =
-        std::pin::pin!(mapreduce::run(world, &job_cluster, &addresses, submission, watch));
+    let mut job = std::pin::pin!(match discovers {
+        true => mapreduce::run_with_discovery(world, &job_cluster, &addresses, submission, watch)
+            .left_future(),
+        false => mapreduce::run(world, &job_cluster, &addresses, submission, watch).right_future(),
+    });
     let result = tokio::select! {
         biased;
         // Do not close the file system: the crash may have corrupted its cache.

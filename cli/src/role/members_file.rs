@@ -1,0 +1,65 @@
+//! The file with the last known coordinators. It lets a process start after all coordinators in its
+//! configuration were replaced.
+
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use world::World;
+
+use crate::config::{self, Client, Peer};
+
+/// The file's name in a server's directory.
+pub(super) const NAME: &str = "members.json";
+
+#[derive(Serialize, Deserialize)]
+struct Contents {
+    #[serde(with = "config::hex")]
+    cluster: u128,
+    coordinators: Vec<Peer>,
+}
+
+/// A copy of `client` that stores the coordinators in `dir`, unless it names another file.
+pub(crate) fn stored_in(client: &Client, dir: &Path) -> Client {
+    let file = client.members_file.clone().unwrap_or_else(|| dir.join(NAME));
+    Client { members_file: Some(file), ..client.clone() }
+}
+
+/// The stored coordinators followed by the other seeds, without contacting the cluster.
+pub(crate) fn known_coordinators(world: &World, client: &Client) -> Vec<Peer> {
+    let mut peers = load(world, client).unwrap_or_default();
+    let others = client.coordinators.iter().filter(|seed| !peers.contains(seed));
+    peers.extend(others.cloned().collect::<Vec<_>>());
+    peers
+}
+
+/// Reads the stored coordinators. The seeds remain, so an unusable file is only logged.
+pub(super) fn load(world: &World, client: &Client) -> Option<Vec<Peer>> {
+    let file = client.members_file.as_deref()?;
+    let bytes = world.disk.read(file);
+    match bytes.and_then(|bytes| Ok(serde_json::from_slice::<Contents>(&bytes)?)) {
+        Ok(Contents { cluster, coordinators }) => {
+            (cluster == client.cluster && !coordinators.is_empty()).then_some(coordinators)
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            tracing::warn!(?file, %error, "cannot read the stored coordinators; using the seeds");
+            None
+        }
+    }
+}
+
+/// Replaces the stored coordinators atomically.
+pub(super) async fn store(
+    world: &World,
+    file: PathBuf,
+    cluster: u128,
+    coordinators: Vec<Peer>,
+) -> std::io::Result<()> {
+    let mut bytes = serde_json::to_vec_pretty(&Contents { cluster, coordinators })?;
+    bytes.push(b'\n');
+    let disk = world.disk.clone();
+    world.blocking(move || disk.replace(&file, &bytes)).await
+}

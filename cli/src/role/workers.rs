@@ -1,0 +1,87 @@
+//! Finds the workers of a cluster: those in the registry, and those that a client's file lists.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use mapreduce::WorkerAddress;
+use world::{Address, World};
+
+use super::{
+    Access,
+    membership::{self, Registration},
+};
+use crate::{
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+};
+
+/// How long a worker that is running has to prove it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A worker, as far as the registry and the client's file know it.
+pub(crate) struct KnownWorker {
+    pub(crate) node: u64,
+    pub(crate) address: Address,
+    /// Whether the worker has a live session.
+    pub(crate) is_registered: bool,
+}
+
+/// The registered workers and the other listed ones, sorted by node.
+pub(crate) fn known_workers(client: &Client, registered: &[Registration]) -> Vec<KnownWorker> {
+    let listed = client.workers.iter().map(|peer| {
+        let (node, address) = (peer.node, peer.address.clone());
+        (node, KnownWorker { node, address, is_registered: false })
+    });
+    let mut workers: BTreeMap<_, _> = listed.collect();
+    for (node, address) in registered.iter().filter_map(Registration::worker) {
+        // A version 4 worker registers its listen address, which may be a wildcard.
+        let listed = workers.get(&node).filter(|_| address.is_wildcard());
+        let address = listed.map_or(address, |worker| worker.address.clone());
+        workers.insert(node, KnownWorker { node, address, is_registered: true });
+    }
+    workers.into_values().collect()
+}
+
+/// The addresses of all known workers. Fails if there are none.
+pub(crate) async fn worker_addresses(
+    world: &World,
+    client: &Client,
+    timeout: Duration,
+) -> Outcome<Vec<WorkerAddress>> {
+    let workers = known_workers(client, &membership::registered(world, client, timeout).await?);
+    if workers.is_empty() {
+        let message =
+            "the cluster has no workers that are running: start one with `plumeria worker`";
+        return Err(Failure::new(Kind::Failed, message));
+    }
+    if !workers.iter().any(|worker| worker.is_registered) {
+        tracing::warn!("no worker is running; trying those in the configuration");
+    }
+    Ok(workers.iter().map(|worker| WorkerAddress::from(&worker.address)).collect())
+}
+
+/// Refuses the number of a worker that is running. Opening a session would end that worker's.
+pub(super) async fn check_not_running(
+    world: &World,
+    access: &Access,
+    node: u64,
+    timeout: Duration,
+) -> Outcome {
+    let deadline = world.clock.now() + timeout;
+    let Some(address) = membership::worker_address(&*access.services.locks, node, deadline).await?
+    else {
+        return Ok(());
+    };
+    // The registration of a process that has died stays until its lease ends.
+    let worker = [WorkerAddress::from(&address)];
+    let probe = mapreduce::jobs(&access.peers, &worker);
+    match world.until(world.clock.now() + PROBE_TIMEOUT, probe).await {
+        Ok(Ok(_)) => Err(Failure::new(
+            Kind::Failed,
+            format!(
+                "worker {node} is already running at {address}; give this worker another number, \
+                 or stop that one"
+            ),
+        )),
+        Ok(Err(_)) | Err(_) => Ok(()),
+    }
+}
