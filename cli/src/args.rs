@@ -4,6 +4,7 @@ mod legend;
 mod manual;
 mod mount;
 mod mr;
+pub(crate) mod node;
 mod parse;
 
 use std::{path::PathBuf, time::Duration};
@@ -19,9 +20,10 @@ pub(crate) use self::parse::{Invocation, command, has_flag, parse};
 /// A distributed file system for Linux with coherent client-side caching.
 ///
 /// To get started, run `plumeria dev DIR MOUNTPOINT`, which runs a whole cluster in one process on
-/// one data directory. Commands that take CLUSTER accept such a data directory, a client
-/// configuration file, or a path inside a mount. CLUSTER can also be given as `--cluster CLUSTER`,
-/// or omitted if PLUMERIA_CLUSTER is set. PLUMERIA_LOG sets the log level (default: warn).
+/// one data directory. For several machines, start with `plumeria init`. Commands that take CLUSTER
+/// accept the directory of either, a client configuration file, or a path inside a mount. CLUSTER
+/// can also be given as `--cluster CLUSTER`, or omitted if PLUMERIA_CLUSTER is set. PLUMERIA_LOG
+/// sets the log level (default: warn).
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage error, 3 cluster unreachable, 4 damage found, 130
 /// interrupted.
@@ -55,6 +57,21 @@ pub(crate) enum Command {
     Dev(Dev),
     /// Stop the cluster that `plumeria dev` runs on a data directory.
     Stop(Stop),
+    /// Create a cluster with TLS, with this machine as its first node.
+    Init(node::Init),
+    /// Add this machine to a cluster, with a token.
+    Join(node::Join),
+    /// Run and supervise the servers of a machine that `init` or `join` has set up.
+    Run(node::RunNode),
+    /// Create, list and revoke the tokens with which machines join.
+    #[command(subcommand)]
+    Token(node::TokenCommand),
+    /// List, remove and revoke machines.
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    /// Show and renew certificates, or issue them without a running cluster.
+    #[command(subcommand)]
+    Cert(node::CertCommand),
     /// Run a coordinator, which replicates the lock service and the volume map.
     Coordinator(Role),
     /// Run a block server.

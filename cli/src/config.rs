@@ -259,6 +259,9 @@ impl Client {
         if generated.is_file() {
             return Ok(generated);
         }
+        if path.join("node.toml").is_file() {
+            return Ok(path.join("client.toml"));
+        }
         // Any other file inside a mount stands for the cluster of that mount.
         let is_toml = path.extension().is_some_and(|extension| extension == "toml");
         if path.is_file() && (is_toml || read::<Self>(path).is_ok()) {

@@ -125,6 +125,15 @@ pub(crate) fn own_command() -> std::io::Result<Command> {
     Ok(command)
 }
 
+/// A command that runs this program as a child which exits with this process, and reports its
+/// readiness on standard output.
+pub(crate) fn supervised_command() -> std::io::Result<Command> {
+    let mut command = own_command()?;
+    command.env(REPORT_ENV, "1").env(TIED_ENV, "1");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
+    Ok(command)
+}
+
 /// The path of this program. If the file was replaced after this process started, this is the new
 /// file, so that a server restarted after an upgrade runs the new release.
 fn program() -> std::io::Result<PathBuf> {

@@ -25,6 +25,7 @@ mod mount_options;
 mod mount_table;
 mod mountpoint;
 mod output;
+mod renewal;
 mod role;
 mod signals;
 mod tls;
@@ -137,6 +138,12 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         }
         Command::Dev(dev) => command::dev::run(&world, &dev, timeout, output).await,
         Command::Stop(stop) => command::stop::run(&world, &stop, timeout, output).await,
+        Command::Init(init) => command::setup::init(&world, &init, output).await,
+        Command::Join(join) => command::setup::join(&world, &join, timeout, output).await,
+        Command::Run(run) => command::run::run(&world, &run, timeout, output).await,
+        Command::Token(token) => command::token::run(&world, &token, timeout, output).await,
+        Command::Node(node) => command::node::run(&world, &node, timeout, output).await,
+        Command::Cert(cert) => command::cert::run(&world, &cert, timeout, output).await,
         Command::Coordinator(role) => command::roles::coordinator(&world, &role, exposed).await,
         Command::Block(role) => command::roles::block(&world, &role, exposed).await,
         Command::Worker(role) => {

@@ -25,7 +25,7 @@ pub(crate) fn enable(world: &World, client: &Client) -> Outcome {
     let dir = std::path::absolute(&config.dir).or_fail(Kind::Usage, cannot)?;
     let credentials = Credentials::load(world, &dir, config.mode).or_fail(Kind::Usage, cannot)?;
     check_cluster(&credentials, config, client)?;
-    wire::tls::install(world, credentials.clone()).or_fail(Kind::Failed, cannot)?;
+    crate::renewal::start(world, client, &credentials, &dir)?;
     credentials.watch_files(world);
     Ok(())
 }

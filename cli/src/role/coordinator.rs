@@ -108,7 +108,7 @@ impl Coordinator {
             home.with(|table| client::fence_watermark(table))
         });
         let service: Arc<dyn Service> = locks[0].clone();
-        let serving = wire::Server::new(world, me)
+        let serving = super::enrollment::server(world, me, config, (&follower, &locks[0]))?
             .service(mesh.service())
             .service(lockservice::adapter(world, service))
             .service(lockservice::registry::adapter(world, locks[0].clone()))

@@ -24,6 +24,7 @@ mod memory;
 mod mount_options;
 mod name_cache;
 mod names;
+mod nodes;
 mod permissions;
 mod posix;
 mod raft;

@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ("fuse", Allowed::Only(&["world"])),
     ("mount", Allowed::Only(&["fuse", "fs", "world"])),
     ("mapreduce", Allowed::Only(&["fs", "lockservice", "wire", "world"])),
+    ("nodes", Allowed::Only(&["lockservice", "wire", "world"])),
     (
         "client",
         Allowed::Only(&[

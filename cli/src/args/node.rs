@@ -1,0 +1,266 @@
+//! The arguments of the commands that set up and manage the machines of a secured cluster.
+
+use std::{net::IpAddr, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand, value_parser};
+use wire::{
+    ClusterId,
+    auth::{Grant, GrantKind, JobUser},
+};
+
+/// The shortest lifetime of a certificate. Renewal starts at half of it.
+const MIN_CERT_LIFETIME: Duration = Duration::from_secs(4);
+/// The longest lifetime of a certificate or token.
+const MAX_LIFETIME: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+
+/// The flags that describe a machine.
+#[derive(Args, Debug)]
+pub(crate) struct MachineFlags {
+    /// Host name or IP address at which other machines reach this one [default: the host name].
+    #[arg(long, value_name = "HOST")]
+    pub(crate) advertise: Option<String>,
+    /// Empty directory for a block server. Repeat the flag for each disk [default: DIR/block].
+    #[arg(long = "disk", value_name = "PATH")]
+    pub(crate) disks: Vec<PathBuf>,
+    /// Name of the node [default: the advertised host].
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Failure domain, such as a rack. Replicas are spread across domains [default: the name].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) domain: Option<String>,
+    /// Port of the coordinator. The worker uses the next port, and the disks those after it
+    /// [default: 7400].
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
+    /// IP address to listen on [default: all addresses].
+    #[arg(long, value_name = "IP")]
+    pub(crate) listen: Option<IpAddr>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Init {
+    /// Node directory, usually /var/lib/plumeria. Created if it does not exist.
+    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) machine: MachineFlags,
+    /// Run no MapReduce worker on this machine.
+    #[arg(long)]
+    pub(crate) no_worker: bool,
+    /// Number of replicas of each block, reached as machines join [default: 3].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: Option<u8>,
+    /// Lease time: how long an unresponsive mount keeps its locks. At least 2s [default: 30s].
+    #[arg(long, value_name = "D", value_parser = parse_lease)]
+    pub(crate) lease: Option<Duration>,
+    /// Number of lock shards, each a Raft group [default: 1].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(lockservice::Shard::MAX_COUNT)))]
+    pub(crate) lock_shards: Option<u32>,
+    /// Lifetime of each node's certificate, which renews itself at half of it.
+    #[arg(long, value_name = "D", value_parser = parse_cert_lifetime, default_value = "7d")]
+    pub(crate) cert_lifetime: Duration,
+    /// Certificate of your own root or intermediate CA, in PEM, to use instead of a new CA.
+    #[arg(long, value_name = "FILE", requires = "ca_key")]
+    pub(crate) ca_cert: Option<PathBuf>,
+    /// Unencrypted PKCS#8 key of that CA, in PEM. Every coordinator gets a copy.
+    #[arg(long, value_name = "FILE", requires = "ca_cert")]
+    pub(crate) ca_key: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Join {
+    /// Node directory: usually /var/lib/plumeria on a server, and /etc/plumeria on a client.
+    pub(crate) dir: PathBuf,
+    /// Token from `plumeria token create`, or - to read it from standard input.
+    #[arg(required_unless_present = "token_file")]
+    pub(crate) token: Option<String>,
+    /// Read the token from a file, which keeps it out of the process list.
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub(crate) token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) machine: MachineFlags,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RunNode {
+    /// Node directory [default: /var/lib/plumeria, or else /etc/plumeria].
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DefaultCluster {
+    /// A node directory, a client configuration file, or a path inside a mount [default:
+    /// /var/lib/plumeria, or else /etc/plumeria].
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: Option<PathBuf>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Print a new token for `plumeria join`.
+    Create(TokenCreate),
+    /// List the tokens, without their secrets.
+    Ls(DefaultCluster),
+    /// Make a token unusable. Machines that have joined with it stay.
+    #[command(allow_missing_positional = true)]
+    Revoke {
+        #[command(flatten)]
+        cluster: DefaultCluster,
+        /// The token's ID, as `plumeria token ls` shows it, or the token itself.
+        id: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct TokenCreate {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Roles of the joining machine, separated by commas: coordinator (includes admin), block,
+    /// worker, mount, mount-ro, jobs, monitor, admin.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', required = true)]
+    pub(crate) roles: Vec<GrantKind>,
+    /// How long the token is valid.
+    #[arg(long, value_name = "D", value_parser = parse_ttl, default_value = "1h")]
+    pub(crate) ttl: Duration,
+    /// Number of machines that may join with the token.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=3000))]
+    pub(crate) uses: u32,
+    /// Limit the jobs role to this user and these groups.
+    #[arg(long, value_name = "UID:GID[:GID...]", value_parser = parse_user)]
+    pub(crate) user: Option<JobUser>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum NodeCommand {
+    /// List the machines with their roles, state and certificate expiry.
+    Ls {
+        #[command(flatten)]
+        cluster: DefaultCluster,
+        /// Also list removed nodes.
+        #[arg(long)]
+        all: bool,
+    },
+    /// Move a machine's data away, remove its servers from the cluster, and revoke it.
+    ///
+    /// Also works for a dead machine, and continues if repeated. Refuses to lose data or the
+    /// coordinators' majority.
+    #[command(allow_missing_positional = true)]
+    Remove {
+        #[command(flatten)]
+        target: NodeTarget,
+        /// Remove the machine even if it has mounts. Their unwritten changes are lost.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Cut a machine off within one lease, and fence its sessions. This cannot be undone.
+    #[command(allow_missing_positional = true)]
+    Revoke {
+        #[command(flatten)]
+        target: NodeTarget,
+        /// Revoke even if the cluster loses its majority or the only copy of some data.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NodeTarget {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Number or name of the node.
+    pub(crate) node: String,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum CertCommand {
+    /// Show a machine's certificate.
+    Show {
+        /// A node directory, or the `dir` of a [tls] table.
+        dir: PathBuf,
+    },
+    /// Renew this machine's certificate now.
+    Renew(DefaultCluster),
+    /// Create a CA for an existing cluster, or replace its CA.
+    CreateCa {
+        /// Directory for ca.pem and ca.key.
+        dir: PathBuf,
+        /// The cluster's ID: the value of `cluster` in its client configuration.
+        #[arg(long, value_name = "ID")]
+        cluster_id: ClusterId,
+    },
+    /// Create a key if there is none, and print a request for `plumeria cert sign`.
+    Request {
+        /// A node directory, or the `dir` of a [tls] table.
+        dir: PathBuf,
+    },
+    /// Sign a request, and print the certificates for `plumeria cert install`.
+    Sign {
+        /// Directory with ca.pem and ca.key, or a coordinator's node directory.
+        ca_dir: PathBuf,
+        /// File with the request, or - for standard input.
+        request: PathBuf,
+        #[command(flatten)]
+        subject: Subject,
+    },
+    /// Install the output of `plumeria cert sign`.
+    Install {
+        /// The directory in which the request was made.
+        dir: PathBuf,
+        /// File with the certificates, or - for standard input.
+        file: PathBuf,
+    },
+    /// Request, sign and install in one step, on a machine that has the CA's key.
+    Issue {
+        /// Directory with ca.pem and ca.key, or a coordinator's node directory.
+        ca_dir: PathBuf,
+        /// A node directory, or the `dir` of a [tls] table.
+        dir: PathBuf,
+        #[command(flatten)]
+        subject: Subject,
+    },
+}
+
+/// The contents of a certificate that is issued offline.
+#[derive(Args, Debug)]
+pub(crate) struct Subject {
+    /// The cluster's ID: the value of `cluster` in its client configuration.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster_id: ClusterId,
+    /// Number of the machine. It must differ from that of every other, including revoked ones.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..=wire::rights::MAX_NODE))]
+    pub(crate) node: u64,
+    /// Grants, separated by commas: coordinator:ID (includes admin), block:ID, worker:ID, mount,
+    /// mount-ro, jobs, jobs:UID:GID, monitor, admin.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', required = true)]
+    pub(crate) grants: Vec<Grant>,
+    /// Lifetime of the certificate and of its renewals.
+    #[arg(long, value_name = "D", value_parser = parse_cert_lifetime, default_value = "7d")]
+    pub(crate) cert_lifetime: Duration,
+}
+
+fn parse_duration(text: &str, min: Duration) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if (min..=MAX_LIFETIME).contains(&duration) {
+        return Ok(duration);
+    }
+    Err(format!("choose a time between {} and 10 years", humantime::format_duration(min)))
+}
+
+fn parse_lease(text: &str) -> Result<Duration, String> {
+    parse_duration(text, Duration::from_secs(2))
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    parse_duration(text, Duration::from_secs(1))
+}
+
+fn parse_cert_lifetime(text: &str) -> Result<Duration, String> {
+    parse_duration(text, MIN_CERT_LIFETIME)
+}
+
+fn parse_user(text: &str) -> Result<JobUser, String> {
+    match format!("jobs:{text}").parse() {
+        Ok(Grant::Jobs(Some(user))) => Ok(user),
+        _ => Err("expected numbers, such as 1000:1000; `id` prints them".to_owned()),
+    }
+}

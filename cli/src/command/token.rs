@@ -1,0 +1,119 @@
+//! `plumeria token`: creates, lists and revokes the tokens with which machines join.
+
+use std::{collections::BTreeSet, io::Write as _, time::Duration};
+
+use nodes::{Token, TokenRecord};
+use serde_json::{Value, json};
+use wire::{ClusterId, auth::GrantKind, pki};
+use world::World;
+
+use super::{
+    cert::{time_left, timestamp},
+    default_cluster,
+};
+use crate::{
+    args::node::{TokenCommand, TokenCreate},
+    failure::{Failure, Kind, Outcome},
+    output::Output,
+    role,
+};
+
+pub(crate) async fn run(
+    world: &World,
+    command: &TokenCommand,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    match command {
+        TokenCommand::Create(request) => create(world, request, timeout, output).await,
+        TokenCommand::Ls(cluster) => {
+            let (client, _) = default_cluster::connect(world, cluster)?;
+            let tokens = role::catalog(world, &client, timeout)?.tokens().await?;
+            output.json(&json!({ "tokens": tokens.iter().map(to_json).collect::<Vec<_>>() }));
+            let cells = |token: &TokenRecord| {
+                vec![
+                    token.id.clone(),
+                    roles(token).join(","),
+                    format!("{} of {}", token.used(), token.uses),
+                    time_left(world, token.expires_at),
+                ]
+            };
+            output.table(&["id", "roles", "used", "expires"], tokens.iter().map(cells).collect());
+            Ok(())
+        }
+        TokenCommand::Revoke { cluster, id } => {
+            let (client, _) = default_cluster::connect(world, cluster)?;
+            let id = id.parse::<Token>().map_or_else(|_| id.clone(), |token| token.id());
+            if !role::catalog(world, &client, timeout)?.revoke_token(&id).await? {
+                let message = format!("there is no token {id}; `plumeria token ls` lists them");
+                return Err(Failure::new(Kind::Failed, message));
+            }
+            output.json(&json!({ "revoked": id }));
+            output.line(&format!("revoked token {id}"));
+            Ok(())
+        }
+    }
+}
+
+async fn create(world: &World, create: &TokenCreate, timeout: Duration, output: Output) -> Outcome {
+    let wanted: BTreeSet<GrantKind> = create.roles.iter().copied().collect();
+    if create.user.is_some() {
+        let unlimited = [GrantKind::Admin, GrantKind::Coordinator, GrantKind::Worker];
+        if !wanted.contains(&GrantKind::Jobs) || unlimited.iter().any(|role| wanted.contains(role))
+        {
+            return Err(Failure::usage(
+                "--user limits the jobs role: add that role, and omit admin, coordinator and \
+                 worker, which may run jobs as any user",
+            ));
+        }
+    }
+    let (client, tls) = default_cluster::connect(world, &create.cluster)?;
+    let ca = pki::ca_fingerprint(&tls.ca()?).map_err(nodes::Error::from)?;
+    let current = role::current_client(world, &client, timeout).await?;
+    let addresses = current.coordinators.into_iter().map(|peer| peer.address).collect();
+    let token = Token::generate(world.rng(), ClusterId(client.cluster), ca, addresses, wanted);
+    let expires_at = world.clock.wall().seconds + create.ttl.as_secs().cast_signed();
+    let record = TokenRecord::new(&token, create.user.clone(), expires_at, create.uses);
+    role::catalog(world, &client, timeout)?.add_token(&record).await?;
+
+    let mut value = to_json(&record);
+    value["token"] = token.to_string().into();
+    output.json(&value);
+    // Standard output has only the token, so that it can be piped into `plumeria join`.
+    output.line(&token.to_string());
+    if !output.json {
+        let is_server = [GrantKind::Coordinator, GrantKind::Block, GrantKind::Worker]
+            .iter()
+            .any(|role| record.roles.contains(role));
+        let dir = if is_server { "/var/lib/plumeria" } else { "/etc/plumeria" };
+        let disk = if record.roles.contains(&GrantKind::Block) { " --disk PATH" } else { "" };
+        let _ = writeln!(
+            std::io::stderr(),
+            "token {} admits {} and expires {}\nnext, on the new machine: plumeria join {dir} \
+             TOKEN{disk}",
+            record.id,
+            if record.uses == 1 {
+                "1 machine".to_owned()
+            } else {
+                format!("{} machines", record.uses)
+            },
+            time_left(world, expires_at),
+        );
+    }
+    Ok(())
+}
+
+fn roles(token: &TokenRecord) -> Vec<String> {
+    token.roles.iter().map(ToString::to_string).collect()
+}
+
+fn to_json(token: &TokenRecord) -> Value {
+    json!({
+        "id": token.id,
+        "roles": roles(token),
+        "user": token.user.as_ref().map(|(uid, gids)| json!({ "uid": uid, "gids": gids })),
+        "uses": token.uses,
+        "used": token.used(),
+        "expires_at": timestamp(token.expires_at),
+    })
+}

@@ -1,0 +1,36 @@
+//! The machines of a secured cluster: how they join, keep their certificates and are revoked.
+//!
+//! A *node* is a machine with a number, one private key and one certificate.
+//!
+//! | Item | Role |
+//! |---|---|
+//! | [`NodeDir`], [`TlsDir`] | The files of a node |
+//! | [`Token`] | The secret with which a machine joins |
+//! | [`Catalog`] | Nodes, tokens and revocations, stored in the registry below `/cluster` |
+//! | [`Enrollment`] | The service on the coordinators that issues certificates |
+//! | [`EnrollmentClient`] | Its client |
+//! | [`Agent`] | Renews a process's certificate and polls for revocations |
+
+mod agent;
+mod catalog;
+mod client;
+mod error;
+mod node_dir;
+mod proto;
+mod record;
+mod service;
+#[cfg(test)]
+mod tests;
+mod text;
+mod tls_dir;
+mod token;
+
+pub use agent::Agent;
+pub use catalog::Catalog;
+pub use client::{Application, EnrollmentClient, Joined};
+pub use error::Error;
+pub use node_dir::{NodeDir, NodeSettings};
+pub use record::{ClusterSettings, MAX_DISKS, Machine, NodeRecord, block_id, grants_for};
+pub use service::{Enrollment, Membership};
+pub use tls_dir::TlsDir;
+pub use token::{Token, TokenRecord};

@@ -1,0 +1,174 @@
+//! The directory that `plumeria init` and `join` create. Every method blocks.
+//!
+//! | Entry | Contents |
+//! |---|---|
+//! | `node.lock` | Created first; locked while a command changes or runs the node |
+//! | `tls/` | See [`TlsDir`] |
+//! | `client.toml`, `ROLE-ID.toml` | Ordinary configuration files |
+//! | `node.toml` | [`NodeSettings`]; written last, so its presence means that the node is complete |
+
+use std::{
+    collections::BTreeSet,
+    io::ErrorKind,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use wire::{NodeId, auth::Grant};
+use world::{File, OpenMode, World};
+
+use crate::{error::Error, record::Machine, text, tls_dir::TlsDir};
+
+const SETTINGS_FILE: &str = "node.toml";
+const LOCK_FILE: &str = "node.lock";
+
+/// The contents of `node.toml`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSettings {
+    /// The node number.
+    pub node: u64,
+    /// The ID of the last token that the node joined with. Absent on the cluster's first node.
+    pub token: Option<String>,
+    /// The IP address that the servers listen on.
+    pub listen: IpAddr,
+    /// The directories of the block servers, in the order of their IDs.
+    pub disks: Vec<PathBuf>,
+    /// The grants for which configuration files were generated.
+    #[serde(with = "text")]
+    pub grants: BTreeSet<Grant>,
+    /// The coordinator and block servers that the cluster has yet to admit.
+    #[serde(with = "text")]
+    pub pending: BTreeSet<Grant>,
+    /// The name and place of the machine.
+    pub machine: Machine,
+}
+
+/// A node directory.
+#[derive(Clone)]
+pub struct NodeDir {
+    world: World,
+    path: PathBuf,
+}
+
+impl NodeDir {
+    /// Refers to the directory at `path`, which need not exist.
+    #[must_use]
+    pub fn new(world: &World, path: &Path) -> Self {
+        Self { world: world.clone(), path: path.to_owned() }
+    }
+
+    /// The path of the directory.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The directory of keys and certificates.
+    #[must_use]
+    pub fn tls(&self) -> TlsDir {
+        TlsDir::new(&self.world, &self.path.join("tls"))
+    }
+
+    /// The client configuration file.
+    #[must_use]
+    pub fn client_file(&self) -> PathBuf {
+        self.path.join("client.toml")
+    }
+
+    /// The configuration file of the process that `grant` names, if it names one.
+    #[must_use]
+    pub fn role_file(&self, grant: &Grant) -> Option<PathBuf> {
+        let (Grant::Coordinator(id) | Grant::Block(id) | Grant::Worker(id)) = grant else {
+            return None;
+        };
+        Some(self.path.join(format!("{}-{id}.toml", grant.kind())))
+    }
+
+    /// The processes that have a configuration file, with that file.
+    ///
+    /// # Errors
+    /// If the directory cannot be listed.
+    pub fn roles(&self) -> Result<Vec<(Grant, PathBuf)>, Error> {
+        let role = |path: &PathBuf| {
+            let name = path.file_name()?.to_str()?;
+            let (role, id) = name.strip_suffix(".toml")?.split_once('-')?;
+            let id = NodeId(id.parse().ok()?);
+            let grant = match role {
+                "coordinator" => Grant::Coordinator(id),
+                "block" => Grant::Block(id),
+                "worker" => Grant::Worker(id),
+                _ => return None,
+            };
+            Some((grant, self.path.join(name)))
+        };
+        let entries = self.world.disk.list(&self.path).map_err(Error::io("list", &self.path))?;
+        let mut roles: Vec<_> = entries.iter().filter_map(role).collect();
+        roles.sort();
+        Ok(roles)
+    }
+
+    /// Whether `init` or `join` has begun to set up this directory.
+    #[must_use]
+    pub fn is_claimed(&self) -> bool {
+        [LOCK_FILE, SETTINGS_FILE].iter().any(|name| self.world.disk.exists(&self.path.join(name)))
+    }
+
+    /// Creates the directory if necessary, and locks it until the result is dropped.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if another process holds the lock.
+    pub fn lock(&self) -> Result<Arc<dyn File>, Error> {
+        self.world.disk.create_dir_all(&self.path).map_err(Error::io("create", &self.path))?;
+        let path = self.path.join(LOCK_FILE);
+        let opened = self.world.with_private_files().disk.open(&path, OpenMode::Create);
+        let file = opened.map_err(Error::io("open", &path))?;
+        match file.lock() {
+            Ok(()) => Ok(file),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Refused(format!(
+                "{} is in use by another `plumeria run`, `init` or `join`: stop that one first",
+                self.path.display()
+            ))),
+            Err(error) => Err(Error::io("lock", &path)(error)),
+        }
+    }
+
+    /// Reads the settings. Returns `None` until the node is complete.
+    ///
+    /// # Errors
+    /// If the file cannot be read or is damaged.
+    pub fn settings(&self) -> Result<Option<NodeSettings>, Error> {
+        let path = self.path.join(SETTINGS_FILE);
+        let bytes = match self.world.disk.read(&path) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(None);
+            }
+            read => read.map_err(Error::io("read", &path))?,
+        };
+        toml::from_slice(&bytes)
+            .map(Some)
+            .map_err(|error| Error::Invalid(format!("{} is damaged: {error}", path.display())))
+    }
+
+    /// Replaces the settings.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn store_settings(&self, settings: &NodeSettings) -> Result<(), Error> {
+        self.store(&self.path.join(SETTINGS_FILE), settings)
+    }
+
+    /// Atomically and durably replaces a TOML file.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn store(&self, path: &Path, value: &impl Serialize) -> Result<(), Error> {
+        let text = toml::to_string(value).map_err(|error| {
+            Error::Invalid(format!("cannot encode {}: {error}", path.display()))
+        })?;
+        self.world.disk.replace(path, text.as_bytes()).map_err(Error::io("write", path))
+    }
+}

@@ -1,0 +1,224 @@
+//! The enrollment service, which every coordinator of a secured cluster serves.
+
+mod join;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use tonic::{Request, Response, Status};
+use wire::{
+    auth::{Denied, Grant, GrantKind, Principal, Rule, Rules},
+    pki::{Authority, CertificateInfo, SigningRequest},
+    tls::Credentials,
+};
+use world::{Address, World};
+
+use crate::{
+    catalog::{Catalog, NODES},
+    error::Error,
+    proto::{
+        self,
+        enrollment_server::{self, EnrollmentServer, SERVICE_NAME},
+    },
+    record::{ClusterSettings, Machine, NodeRecord},
+    tls_dir::{TlsDir, lifetime_of},
+};
+
+/// The maximum size of a request. Most come from callers without a certificate.
+const MAX_REQUEST_LEN: usize = 64 << 10;
+
+/// The coordinators and block servers of the cluster. Every method is safe to repeat.
+#[async_trait]
+pub trait Membership: Send + Sync {
+    /// Returns the addresses of the coordinators as last seen, without a request.
+    fn known_coordinators(&self) -> Vec<Address>;
+    /// Returns the current coordinators and settings.
+    async fn settings(&self) -> Result<ClusterSettings, Error>;
+    /// Lists the IDs of the block servers in the volume map.
+    async fn block_servers(&self) -> Result<Vec<u64>, Error>;
+    /// Adds a running coordinator to all Raft groups.
+    async fn add_coordinator(&self, id: u64, address: &Address) -> Result<(), Error>;
+    /// Allows a block server to register.
+    async fn add_block_server(&self, id: u64, domain: &str) -> Result<(), Error>;
+}
+
+/// The state of the service.
+#[derive(Clone)]
+pub struct Enrollment {
+    world: World,
+    /// This coordinator's credentials.
+    credentials: Credentials,
+    /// The directory of the CA's key.
+    dir: TlsDir,
+    catalog: Catalog,
+    membership: Arc<dyn Membership>,
+    lease: Duration,
+}
+
+impl Enrollment {
+    /// Creates the service. Without the CA's key in `dir`, it issues no certificates.
+    #[must_use]
+    pub fn new(
+        world: &World,
+        (credentials, dir): (Credentials, TlsDir),
+        catalog: Catalog,
+        membership: Arc<dyn Membership>,
+        lease: Duration,
+    ) -> Self {
+        Self { world: world.clone(), credentials, dir, catalog, membership, lease }
+    }
+
+    /// Who may call each method.
+    #[must_use]
+    pub fn rules() -> Rules {
+        Rules::new().allow(SERVICE_NAME, &["Join", "Renew", "Poll"], Rule::Open).allow(
+            SERVICE_NAME,
+            &["Admit"],
+            Rule::AnyOf(&[GrantKind::Coordinator, GrantKind::Block]),
+        )
+    }
+
+    /// Adds the service and its rules to `server`.
+    #[must_use]
+    pub fn add_to(self, server: wire::Server) -> wire::Server {
+        let service = EnrollmentServer::new(self).max_decoding_message_size(MAX_REQUEST_LEN);
+        server.service(service).rules(Self::rules())
+    }
+
+    async fn authority(&self) -> Result<Authority, Error> {
+        let dir = self.dir.clone();
+        self.world.blocking(move || dir.authority()).await
+    }
+
+    /// Lists the revoked nodes. Those that only this machine knows of, as after the loss of the
+    /// registry, are stored again.
+    async fn revoked(&self) -> Result<BTreeSet<u64>, Error> {
+        let mut revoked = self.catalog.revoked().await?;
+        for node in self.credentials.revoked() {
+            if revoked.insert(node) {
+                self.catalog.revoke(node).await?;
+            }
+        }
+        Ok(revoked)
+    }
+
+    /// Renews a certificate, also an expired one. The result is useless without the private key,
+    /// so the caller needs no other proof.
+    async fn renew_certificate(&self, request: proto::RenewRequest) -> Result<String, Error> {
+        let authority = self.authority().await?;
+        let old = authority.verify(&request.certificate)?;
+        let signing_request = SigningRequest::from_pem(&request.signing_request)?;
+        let node = old.principal.node;
+        if old.principal.cluster != self.credentials.principal().cluster {
+            return Err(Error::Refused("the certificate belongs to another cluster".to_owned()));
+        }
+        if signing_request.key_fingerprint() != old.key_fingerprint {
+            return Err(Error::Refused(format!("the key is not that of node {node}")));
+        }
+        if self.revoked().await?.contains(&node) {
+            return Err(revoked_error(node));
+        }
+        let record: Option<NodeRecord> = self.catalog.get(NODES, &node.to_string()).await?;
+        if let Some(record) = record
+            && record.key != old.key_fingerprint.to_string()
+            && record.issued_at >= old.issued_at.seconds
+        {
+            return Err(Error::Refused(format!(
+                "node number {node} was given to another key, on {}: join with a new directory",
+                record.machine.name
+            )));
+        }
+        let now = self.world.clock.wall();
+        Ok(authority.issue(&signing_request, &old.principal, now, lifetime_of(&old))?)
+    }
+
+    /// Records the certificate of `caller` if it is newer than the recorded one. This also creates
+    /// the records of nodes whose certificates were issued offline.
+    async fn record(&self, caller: &Principal, request: proto::PollRequest) -> Result<(), Error> {
+        let claimed = CertificateInfo::from_pem(&request.certificate)?;
+        let name = caller.node.to_string();
+        let is_current = |record: &NodeRecord| record.issued_at >= claimed.issued_at.seconds;
+        let stored: Option<NodeRecord> = self.catalog.get(NODES, &name).await?;
+        if claimed.principal != *caller || stored.as_ref().is_some_and(is_current) {
+            return Ok(());
+        }
+        self.authority().await?.verify(&request.certificate)?;
+        let machine = Machine::decode(request.machine)?;
+        let change = |stored: Option<NodeRecord>| {
+            Ok(match stored {
+                Some(stored) if is_current(&stored) || stored.removed => stored,
+                Some(stored) => NodeRecord::new(&claimed, stored.machine),
+                None => NodeRecord::new(&claimed, machine.clone()),
+            })
+        };
+        self.catalog.update(NODES, &name, change).await
+    }
+}
+
+fn revoked_error(node: u64) -> Error {
+    Error::Refused(format!(
+        "this machine is node {node}, which was revoked: join with a new directory"
+    ))
+}
+
+#[async_trait]
+impl enrollment_server::Enrollment for Enrollment {
+    async fn join(
+        &self,
+        request: Request<proto::JoinRequest>,
+    ) -> Result<Response<proto::JoinReply>, Status> {
+        Ok(Response::new(self.enroll(request.into_inner()).await?))
+    }
+
+    async fn renew(
+        &self,
+        request: Request<proto::RenewRequest>,
+    ) -> Result<Response<proto::RenewReply>, Status> {
+        let certificate = self.renew_certificate(request.into_inner()).await?;
+        Ok(Response::new(proto::RenewReply { certificate }))
+    }
+
+    async fn poll(
+        &self,
+        request: Request<proto::PollRequest>,
+    ) -> Result<Response<proto::PollReply>, Status> {
+        let revoked = self.revoked().await?.into_iter().collect();
+        if let Some(caller) = wire::principal(&request).filter(|caller| !caller.is_anonymous()) {
+            // Revocations must not wait for the record, which only operators and renewals read.
+            let (service, request) = (self.clone(), request.into_inner());
+            self.world.spawn("record node", async move {
+                if let Err(error) = service.record(&caller, request).await {
+                    tracing::debug!(node = caller.node, %error, "cannot record a certificate");
+                }
+            });
+        }
+        let coordinators = self.membership.known_coordinators();
+        Ok(Response::new(proto::PollReply {
+            revoked,
+            lease_ms: self.lease.as_millis() as u64,
+            coordinators: coordinators.iter().map(ToString::to_string).collect(),
+        }))
+    }
+
+    async fn admit(
+        &self,
+        request: Request<proto::AdmitRequest>,
+    ) -> Result<Response<proto::AdmitReply>, Status> {
+        let caller = wire::principal(&request);
+        let request = request.into_inner();
+        let machine = Machine::decode(request.machine)?;
+        let grant = request.grant.parse::<Grant>();
+        let grant = grant.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(caller) = caller.filter(|caller| !caller.grants.contains(&grant)) {
+            return Err(Denied(format!("{caller} has no grant {grant}")).into());
+        }
+        match &grant {
+            Grant::Coordinator(id) => {
+                self.membership.add_coordinator(id.0, &machine.address_of(&grant)?).await?;
+            }
+            Grant::Block(id) => self.membership.add_block_server(id.0, &machine.domain).await?,
+            _ => return Err(Status::invalid_argument(format!("{grant} needs no admission"))),
+        }
+        Ok(Response::new(proto::AdmitReply {}))
+    }
+}

@@ -1,0 +1,181 @@
+//! Exchanges a token for a node number and a certificate.
+//!
+//! All checks precede the first change, so a refusal does not use up the token. The machine's key
+//! identifies a retry, which gets the same number.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use wire::{
+    NodeId,
+    auth::{Grant, GrantKind, Principal},
+    pki::{CLOCK_SKEW, CertificateInfo, SigningRequest},
+};
+use world::Address;
+
+use super::{Enrollment, revoked_error};
+use crate::{
+    catalog::{COUNTERS, KEYS, NODES, TOKENS, Writer},
+    error::Error,
+    proto,
+    record::{MAX_DISKS, Machine, NodeRecord, grants_for, highest_taken},
+    tls_dir::lifetime_of,
+    token::{self, TokenRecord},
+};
+
+/// How long the coordinator tries to connect to one address of the joining machine.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Enrollment {
+    pub(super) async fn enroll(
+        &self,
+        request: proto::JoinRequest,
+    ) -> Result<proto::JoinReply, Error> {
+        let now = self.world.clock.wall();
+        let signing_request = SigningRequest::from_pem(&request.signing_request)?;
+        let key = signing_request.key_fingerprint().to_string();
+        let token_id = token::id_of(&request.secret);
+        let redeem = |stored| TokenRecord::redeem(stored, &request.secret, &key, now);
+        let token = redeem(self.catalog.get(TOKENS, &token_id).await?)?;
+        let (machine, disks) = (Machine::decode(request.machine.clone())?, request.disks as usize);
+        check_request(&request, &token, now.seconds)?;
+        let (nodes, revoked) = (self.catalog.nodes().await?, self.revoked().await?);
+        check_conflicts(&nodes, &revoked, &key, &machine)?;
+        self.probe(&request.addresses).await?;
+        let (authority, settings) = (self.authority().await?, self.membership.settings().await?);
+        let me = self.credentials.certificate();
+        let blocks =
+            self.membership.block_servers().await?.into_iter().map(NodeId).map(Grant::Block);
+        let coordinators =
+            settings.coordinators.iter().map(|(id, _)| Grant::Coordinator(NodeId(*id)));
+        let servers: Vec<Grant> = blocks.chain(coordinators).collect();
+        let taken = highest_number(&nodes, &revoked, me.principal.node, &servers);
+
+        let writer = self.catalog.writer().await?;
+        writer.update(TOKENS, &token_id, redeem).await?;
+        let known = nodes.iter().find(|record| record.key == key);
+        let node = match known {
+            Some(record) => record.node,
+            None => self.assign_number(&writer, &key, taken).await?,
+        };
+        let mut grants = grants_for(node, &token.roles, disks, token.job_user().as_ref());
+        let kept = |grant: &&Grant| {
+            grant.kind() != GrantKind::Jobs || !token.roles.contains(&GrantKind::Jobs)
+        };
+        grants.extend(known.iter().flat_map(|record| &record.grants).filter(kept).cloned());
+        let principal = Principal::new(me.principal.cluster, node, grants);
+        let certificate = authority.issue(&signing_request, &principal, now, lifetime_of(&me))?;
+        let record = NodeRecord::new(&CertificateInfo::from_pem(&certificate)?, machine);
+        writer.update(NODES, &node.to_string(), |_| Ok(record.clone())).await?;
+        writer.close().await;
+        tracing::info!(%principal, name = record.machine.name, token = token_id, "node joined");
+
+        let is_coordinator = token.roles.contains(&GrantKind::Coordinator);
+        let coordinator = |(id, address): &(u64, Address)| proto::Coordinator {
+            id: *id,
+            address: address.to_string(),
+        };
+        Ok(proto::JoinReply {
+            certificate,
+            ca: authority.certificate_pem(),
+            ca_key: if is_coordinator { authority.key_pem() } else { String::new() },
+            revoked: revoked.into_iter().collect(),
+            coordinators: settings.coordinators.iter().map(coordinator).collect(),
+            lease_ms: settings.lease.as_millis() as u64,
+            lock_shards: settings.lock_shards,
+            replicas: settings.replicas.into(),
+        })
+    }
+
+    /// Returns the number of the node with `key`. A new key gets a number above `taken`.
+    async fn assign_number(&self, writer: &Writer, key: &str, taken: u64) -> Result<u64, Error> {
+        if let Some(node) = self.catalog.get(KEYS, key).await? {
+            return Ok(node);
+        }
+        let increment = |last: Option<u64>| Ok(last.unwrap_or(0).max(taken).saturating_add(1));
+        let next = writer.update(COUNTERS, "node", increment).await?;
+        if next > wire::rights::MAX_NODE {
+            return Err(Error::Refused("the cluster has used up all node numbers".to_owned()));
+        }
+        // A concurrent retry at another coordinator may have assigned a number first.
+        writer.update(KEYS, key, |node: Option<u64>| Ok(node.unwrap_or(next))).await
+    }
+
+    /// Checks that this coordinator can connect to the joining machine.
+    async fn probe(&self, addresses: &[String]) -> Result<(), Error> {
+        for text in addresses {
+            let address = text.parse().ok().filter(|address| !matches!(address, Address::Unix(_)));
+            let address =
+                address.ok_or_else(|| Error::Invalid(format!("{text:?} is not a TCP address")))?;
+            let deadline = self.world.clock.now() + PROBE_TIMEOUT;
+            let reason = match self.world.until(deadline, self.world.net.connect(&address)).await {
+                Ok(Ok(_)) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "timed out".to_owned(),
+            };
+            return Err(Error::Refused(format!(
+                "the cluster cannot connect to this machine at {address} ({reason}): check \
+                 --advertise and the firewall"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn check_request(request: &proto::JoinRequest, token: &TokenRecord, now: i64) -> Result<(), Error> {
+    let skew = request.time.abs_diff(now);
+    if skew > CLOCK_SKEW.as_secs() / 2 {
+        return Err(Error::Refused(format!(
+            "this machine's clock differs from the coordinator's by {skew} seconds, too much to \
+             check certificates: set the clock"
+        )));
+    }
+    if request.disks as usize > MAX_DISKS || request.addresses.len() > MAX_DISKS + 2 {
+        return Err(Error::Invalid(format!("a node has at most {MAX_DISKS} disks")));
+    }
+    let is_server = [GrantKind::Coordinator, GrantKind::Block, GrantKind::Worker]
+        .iter()
+        .any(|role| token.roles.contains(role));
+    if !is_server && !request.addresses.is_empty() {
+        return Err(Error::Invalid("the token has no server role".to_owned()));
+    }
+    Ok(())
+}
+
+/// Refuses a revoked key, and the address of another node.
+fn check_conflicts(
+    nodes: &[NodeRecord],
+    revoked: &BTreeSet<u64>,
+    key: &str,
+    machine: &Machine,
+) -> Result<(), Error> {
+    for record in nodes {
+        let (node, other) = (record.node, &record.machine);
+        if record.key == key && revoked.contains(&node) {
+            return Err(revoked_error(node));
+        }
+        let same_address =
+            !machine.host.is_empty() && (&other.host, other.port) == (&machine.host, machine.port);
+        if record.key != key && same_address && !record.removed {
+            return Err(Error::Refused(format!(
+                "node {node} already uses port {} of {}: remove it with `plumeria node remove \
+                 {node}`, or choose another --port",
+                other.port, other.host
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The highest number that is in use. The nodes of some `servers` may not have a record yet.
+fn highest_number(
+    nodes: &[NodeRecord],
+    revoked: &BTreeSet<u64>,
+    me: u64,
+    servers: &[Grant],
+) -> u64 {
+    let numbers = nodes.iter().map(|record| record.node).chain(revoked.iter().copied());
+    highest_taken(
+        numbers.chain([me]),
+        nodes.iter().flat_map(|record| &record.grants).chain(servers),
+    )
+}
