@@ -195,8 +195,8 @@ fn raw_switch_and_binary_records_keep_the_bytes() {
         printf '\xef\xbb\xbf four\n' >in/d.bz2
         cat in/* >expected
         copy --raw in; output_is expected
-        streaming -D plumeria.input.raw=true -input in -reducer NONE
-        cat out/part-* | tr -d '\t' | cmp - expected
+        streaming -D plumeria.input.raw=true -input in -mapper base64 -reducer NONE
+        cat out/part-* | tr -d '\t' | base64 -d | cmp - expected
         printf '\xff\xfebb\0\0aa' >records; printf '\0\0aa\xff\xfebb' >expected
         run sort --record-bytes 4 records; output_is expected
         "#,

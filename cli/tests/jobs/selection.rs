@@ -16,7 +16,7 @@ fn input_without_files_is_reported() {
         streaming -input hidden; says 'skipped 2 name(s)'
         if copy 'hidden/*'; then fail 'a pattern matched'; fi
         says '(0 files)'; says 'skipped 2 name(s)'
-        if copy "full/{data,$(seq -s , 1100)}"; then fail 'braces were cut short'; fi
+        if copy "full/{data,$(seq -s , 40)}{,$(seq -s , 40)}"; then fail 'braces were cut short'; fi
         says combinations
         "#,
     );

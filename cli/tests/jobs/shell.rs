@@ -25,8 +25,10 @@ python() { /usr/bin/python3 "$@"; }
 zlib() {
     python -c "import sys, zlib; sys.stdout.buffer.write(zlib.$1(sys.stdin.buffer.read()))"
 }
+# Debian 12's python3-snappy has a checksum function that fails under Python 3.11.
 framed_snappy() {
-    python -c "import snappy, sys; snappy.stream_$1(sys.stdin.buffer, sys.stdout.buffer)"
+    python -c "import crc32c, snappy, sys; snappy.snappy._crc32c = crc32c.crc32c
+snappy.stream_$1(sys.stdin.buffer, sys.stdout.buffer)"
 }
 # Files made by Hadoop and others; see scripts/input-samples.
 samples() { tar -xf "$SAMPLES"; }

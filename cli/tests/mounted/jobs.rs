@@ -1,7 +1,9 @@
-//! Jobs with misbehaving user code on a mounted cluster.
+//! Jobs on a mounted cluster, with misbehaving user code or unusual paths.
 
 use std::{
+    ffi::OsStr,
     fs,
+    os::unix::ffi::OsStrExt as _,
     path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
@@ -86,4 +88,19 @@ fn job_survives_restart_of_hung_worker() {
     let code = job.wait_for_exit(Duration::from_secs(60));
     assert_eq!(code, Some(0), "{}", fs::read_to_string(&job_log).unwrap());
     assert_eq!(fs::read_to_string(cluster.path("mnt/out/part-00000")).unwrap(), "a\nb\nc\nd\n");
+}
+
+#[test]
+fn job_paths_may_contain_any_bytes() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let dir = cluster.path("mnt").join(OsStr::from_bytes(b"caf\xe9[1]"));
+    let (input, output) = (dir.join(OsStr::from_bytes(b"in\xff")), dir.join("out"));
+    fs::create_dir(&dir).unwrap();
+    fs::write(&input, "word\n").unwrap();
+    let mut job = Command::new(program());
+    let result =
+        job.args(["mr", "run", "index", "--reduces", "1"]).args([&input, &output]).output();
+    assert!(result.as_ref().unwrap().status.success(), "{result:?}");
+    assert_eq!(fs::read(output.join("part-00000")).unwrap(), b"word\tin\xff\n");
 }

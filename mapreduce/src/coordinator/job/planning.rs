@@ -58,17 +58,25 @@ impl Planner<'_> {
     /// Returns the splits. Adds sampled key ranges to `spec` if the job needs a total order.
     pub(super) async fn plan(&self, spec: &mut JobSpec) -> Result<Vec<Split>, Error> {
         let (input, versions) = tokio::join!(self.readable_input(spec), self.worker_versions());
-        let input = input?;
-        spec.named_from = find::named_from(&spec.inputs, &input);
+        self.plan_for(spec, &input?, &versions).await
+    }
+
+    async fn plan_for(
+        &self,
+        spec: &mut JobSpec,
+        input: &[InputFile],
+        versions: &WorkerVersions,
+    ) -> Result<Vec<Split>, Error> {
+        spec.named_from = find::named_from(&spec.inputs, input);
         if versions.any_current && versions.outdated.is_empty() {
             spec.require_current_workers();
         }
         let mut cause = "the job's options".to_owned();
         let splits = if let Some(lines) = spec.lines_per_map() {
-            nline::splits((self.world, self.files), &input, &spec.read_options(), lines.get())
+            nline::splits((self.world, self.files), input, &spec.read_options(), lines.get())
                 .await?
         } else {
-            let (mut splits, unreadable) = self.split_by_size(spec, &input).await?;
+            let (mut splits, unreadable) = self.split_by_size(spec, input).await?;
             if let Some(file) = unreadable.filter(|_| spec.required_version() == 0) {
                 cause = format!("the input {}", fs::path::display(&file.path));
                 spec.require_current_workers();
@@ -171,4 +179,64 @@ fn version_4_reads(file: &InputFile, decoding: Decoding) -> bool {
         Decoding::ByExtension(_) | Decoding::Other => false,
     };
     is_decoded && *fs::path::unescape(&file.path) == *file.path.as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use world::World;
+
+    use super::{Planner, WorkerVersions};
+    use crate::{
+        api::JobRegistry,
+        coordinator::journal::Begin,
+        data::{
+            codec::{Codec, encode::Encoder},
+            files::{Files, local::LocalFiles},
+        },
+        protocol::{peers::Peers, spec::JobSpec},
+    };
+
+    /// Plans a job over one file. Returns the version of the job's journal, or the error.
+    async fn plan(name: &str, bytes: &[u8], versions: &WorkerVersions) -> Result<u32, String> {
+        let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
+        let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
+        let path = format!("{}/{name}", dir.path().display());
+        let ino = files.create(&path).await.unwrap();
+        files.write(ino, 0, bytes.to_vec().into()).await.unwrap();
+        let (peers, programs) = (&Peers::new(&world, None), &JobRegistry::builtin());
+        let planner = Planner { world: &world, files: &files, peers, workers: &[], programs };
+        let mut spec = JobSpec { inputs: vec![path], ..JobSpec::default() };
+        let input = planner.readable_input(&spec).await.unwrap();
+        planner.plan_for(&mut spec, &input, versions).await.map_err(|error| error.to_string())?;
+        Ok(Begin::new(1, spec.encode(), Vec::new(), Vec::new()).version)
+    }
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut encoder = Encoder::new(Codec::Gzip).unwrap();
+        [encoder.compress(bytes).unwrap(), encoder.finish().unwrap()].concat()
+    }
+
+    #[tokio::test]
+    async fn version_4_workers_get_only_input_that_they_read_correctly() {
+        let old = WorkerVersions { any_current: false, outdated: vec!["host:1".to_owned()] };
+        let mixed = WorkerVersions { any_current: true, outdated: old.outdated.clone() };
+        let current = WorkerVersions { any_current: true, outdated: Vec::new() };
+        for (name, bytes) in [("a", b"text".to_vec()), ("a.gz", gzip(b"text"))] {
+            assert_eq!(plan(name, &bytes, &old).await, Ok(5));
+            assert_eq!(plan(name, &bytes, &mixed).await, Ok(5));
+            // The file is not probed, so a worker that is downgraded later must refuse the job.
+            assert_eq!(plan(name, &bytes, &current).await, Ok(6));
+        }
+        let wide = b"\xff\xfea\0".to_vec();
+        for (name, bytes) in
+            [("a", gzip(b"text")), ("a.GZ", gzip(b"text")), ("a.gz", gzip(&wide)), ("a", wide)]
+        {
+            let error = plan(name, &bytes, &old).await.unwrap_err();
+            assert!(error.contains(&format!("/{name}: host:1")), "{error}");
+            assert_eq!(plan(name, &bytes, &mixed).await, Ok(6));
+            assert_eq!(plan(name, &bytes, &WorkerVersions::default()).await, Ok(6));
+        }
+    }
 }

@@ -82,7 +82,7 @@ pub(crate) fn detect(head: &[u8], path: &str, records: &RecordFormat) -> Content
     if let Some(codec) = codec_with_magic(head) {
         return Content::Compressed(codec);
     }
-    let is_text = matches!(records, RecordFormat::Lines | RecordFormat::Delimited(_));
+    let is_text = records.is_text();
     if is_text && let Some(format) = unsupported_format(head, path) {
         return Content::Unsupported(format);
     }

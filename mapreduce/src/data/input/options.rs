@@ -51,7 +51,7 @@ impl ReadOptions {
         } else {
             RecordParser::new(format, piece.offset, piece.offset + piece.length)
         };
-        if self.raw { parser.keep_byte_order_mark() } else { parser }
+        parser.skip_byte_order_mark(format.is_text() && !self.raw)
     }
 }
 

@@ -42,6 +42,11 @@ impl RecordFormat {
         }
     }
 
+    /// Whether the records are text. The other formats may hold any bytes.
+    pub(crate) fn is_text(&self) -> bool {
+        matches!(self, Self::Lines | Self::Delimited(_))
+    }
+
     /// Rounds `offset` down to a valid split boundary.
     pub(crate) fn align(&self, offset: u64) -> u64 {
         match self {
@@ -103,7 +108,7 @@ impl RecordParser {
             start: position,
             carry: Vec::new(),
             after_cr: false,
-            skip_bom: matches!(record_format, RecordFormat::Lines | RecordFormat::Delimited(_)),
+            skip_bom: *record_format == RecordFormat::Lines,
             done: begin >= end,
         }
     }
@@ -113,9 +118,9 @@ impl RecordParser {
         Self { position: offset, start: offset, ..Self::new(record_format, 0, u64::MAX) }
     }
 
-    /// Makes a byte order mark part of the first record.
-    pub(crate) fn keep_byte_order_mark(self) -> Self {
-        Self { skip_bom: false, ..self }
+    /// Sets whether a byte order mark is removed. By default, it is removed only from lines.
+    pub(crate) fn skip_byte_order_mark(self, skip_bom: bool) -> Self {
+        Self { skip_bom, ..self }
     }
 
     /// Ends the piece at the current position. Only the line that spans or starts at this position
