@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/plumeria/targe
 # The stand-in for the next release, to which `rolling-upgrade` upgrades. Only the command line is compiled once more.
 NEXT = cargo build --release --quiet --workspace --features plumeria-cli/next-version --bin plumeria-next
 
-.PHONY: help demo test build need endurance test-old-kernel crash bench clean
+.PHONY: help demo test build deb need endurance test-old-kernel crash bench clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -14,6 +14,10 @@ need: # packages and toolchain; says how to get what it cannot install
 
 build: need ## build the plumeria binary
 	cargo build --release --workspace --bin plumeria
+
+deb: build ## build a Debian package in the build cache, and print its path
+	@./scripts/need dpkg-dev
+	@./scripts/package/build-deb "$(CARGO_TARGET_DIR)/release/plumeria" "$(CARGO_TARGET_DIR)/deb"
 
 demo: build ## mount a cluster, run the main job on it, stop it (KEEP=1 keeps the data)
 	cargo build --release --quiet --workspace --bin plumeria-bench
