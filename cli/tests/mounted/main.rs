@@ -9,6 +9,7 @@
 mod advisory;
 mod bad_input;
 mod cluster;
+mod configuration;
 mod extremes;
 mod flags;
 mod format;
@@ -35,3 +36,4 @@ mod shell;
 mod signals;
 mod stalls;
 mod unmount;
+mod unreachable;

@@ -1,0 +1,133 @@
+//! How commands find their cluster and read their arguments and configuration files.
+
+use std::{
+    fs,
+    os::unix::net::UnixDatagram,
+    process::{Child, Command, Output},
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, assert_rejected, describe, plumeria, program};
+
+/// A server process, which is killed on drop.
+pub(crate) struct Server(Child);
+
+impl Server {
+    /// Starts a coordinator in `working_dir`, and waits for its readiness notification.
+    pub(crate) fn coordinator(cluster: &Cluster, file: &str, working_dir: &str) -> Self {
+        let socket = cluster.path("notify");
+        let _ = fs::remove_file(&socket);
+        let manager = UnixDatagram::bind(&socket).unwrap();
+        manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let mut command = Command::new(program());
+        command.args(["coordinator", "--config", &cluster.text(file)]);
+        command.current_dir(cluster.path(working_dir)).env("NOTIFY_SOCKET", &socket);
+        let log = fs::File::create(cluster.path("coordinator.log")).unwrap();
+        let server = Self(command.stderr(log).spawn().unwrap());
+        let mut message = [0; 64];
+        let length = manager.recv(&mut message).expect("the coordinator reports readiness");
+        assert_eq!(&message[..length], b"READY=1\n");
+        server
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.0.id()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn with_default(cluster: &str, line: &str) -> Output {
+    let mut command = Command::new(program());
+    command.args(line.split(' ')).env("PLUMERIA_CLUSTER", cluster).output().unwrap()
+}
+
+#[test]
+fn cluster_may_be_an_argument_an_option_or_a_variable() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let (data, mnt2) = (cluster.text("data"), cluster.text("mnt2"));
+    let succeed = |default: &str, line: &str| {
+        let output = with_default(default, line);
+        assert!(output.status.success(), "{line}: {}", describe(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert!(succeed(&data, "server set 11 --weight 90").contains("11 has weight 90"));
+    for line in ["volume replicas 3", "locks move 0 0", "raft transfer 1", "locks", "mr ls"] {
+        succeed(&data, line);
+    }
+    succeed(&data, &format!("mount {mnt2} --fake"));
+    succeed(&data, "registry create /a one");
+    succeed("/nowhere", &format!("registry create {data} /b"));
+    succeed("/nowhere", &format!("registry set /b two --cluster {data}"));
+    assert_eq!(
+        succeed(&data, "registry get /a") + &succeed(&data, "registry get /b"),
+        "one\ntwo\n"
+    );
+    for line in
+        ["mr status abc", &format!("mr logs {data} abc"), &format!("mr kill abc --cluster {data}")]
+    {
+        let output = with_default(&data, line);
+        assert!(describe(&output).contains("job abc not found"), "{line}: {}", describe(&output));
+    }
+    assert!(describe(&with_default("", "sessions")).contains("<CLUSTER>"));
+
+    // Inside a mount, a client file names its own cluster, and any other file the mount's.
+    let other = "cluster = \"1\"\ncoordinators = [{ node = 1, address = \"unix:/nowhere\" }]";
+    fs::write(cluster.path("mnt/other.conf"), other).unwrap();
+    fs::write(cluster.path("mnt/notes"), "text").unwrap();
+    assert_rejected(&["sessions", &cluster.text("mnt/other.conf"), "--timeout=1ms"], 3, "/nowhere");
+    cluster.run(&["sessions", &cluster.text("mnt/notes")]);
+    succeed(&data, "stop");
+}
+
+#[test]
+fn relative_paths_count_from_the_file() {
+    let cluster = Cluster::new();
+    let client = "cluster = \"1\"\ncoordinators = [{ node = 1, address = \"unix:socket\" }]\n";
+    let role = "node = 1\ndir = \"state\"\nreplicas = 3\nservers = [11]\n[client]\n";
+    fs::write(cluster.path("client.conf"), client).unwrap();
+    fs::write(cluster.path("coordinator"), [role, client].concat()).unwrap();
+    let server = Server::coordinator(&cluster, "coordinator", "mnt");
+    cluster.run(&["registry", "create", &cluster.text("client.conf"), "/kept"]);
+    drop(server);
+    assert_eq!(fs::read_dir(cluster.path("mnt")).unwrap().count(), 0);
+    assert!(!fs::read_to_string(cluster.path("coordinator.log")).unwrap().contains("working dir"));
+
+    // Release 0.1.0 would have created the directory here.
+    fs::rename(cluster.path("state"), cluster.path("mnt/state")).unwrap();
+    let _server = Server::coordinator(&cluster, "coordinator", "mnt");
+    cluster.run(&["registry", "get", &cluster.text("client.conf"), "/kept"]);
+    assert!(fs::read_to_string(cluster.path("coordinator.log")).unwrap().contains("working dir"));
+}
+
+#[test]
+fn usage_errors_are_json_on_request() {
+    for (line, expected) in [
+        ("status --json --bogus", "unexpected argument '--bogus'"),
+        ("--json statsu", "'status'"),
+        ("server set x 11 --json", "--weight"),
+        ("mr run sort --record-bytes 2MiB a b --json", "1MiB"),
+    ] {
+        let output = with_default("", line);
+        let error: Value = serde_json::from_slice(&output.stdout).expect(line);
+        assert_eq!((output.status.code(), &error["exit_code"]), (Some(2), &2.into()), "{line}");
+        assert!(error["error"].as_str().unwrap().contains(expected), "{line}: {error}");
+    }
+}
+
+#[test]
+fn help_and_version_are_commands() {
+    assert_eq!(plumeria(&["version"]).stdout, plumeria(&["--version"]).stdout);
+    let help = |line: &str| String::from_utf8(with_default("", line).stdout).unwrap();
+    assert!(help("help server drain").contains("--no-wait"));
+    assert!(!help("help server remove").contains("--no-wait"));
+    assert!(help("server set -h").contains("<CLUSTER> <ID>"));
+}
