@@ -8,6 +8,7 @@
 //! - [`server`] is the block server. The private module `chain` holds its replication rules.
 //! - [`store`] is the block server's storage interface, and [`engine`] implements it on disk.
 //! - [`protocol`] defines the messages between these parts, and [`ids`] their identifiers.
+//! - [`rebuild`] makes a new volume map from the block servers after the coordinators are lost.
 //! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
@@ -34,6 +35,7 @@ pub(crate) mod pb {
     tonic::include_proto!("plumeria.blockstore");
 }
 pub mod protocol;
+pub mod rebuild;
 pub mod server;
 pub mod store;
 pub mod testing;

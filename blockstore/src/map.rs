@@ -11,6 +11,7 @@ pub(crate) mod log;
 pub(crate) mod machine;
 mod rpc;
 mod service;
+pub(crate) mod solo_log;
 
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,11 @@
 //! - [`bulk`]: the transport for those requests, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.
 //! - [`identity`]: the evidence that ties a block server's data to one volume map.
+//! - [`inventory`]: what a block server reports when the volume map is rebuilt.
 
 pub mod bulk;
+pub(crate) mod chain_record;
 pub mod identity;
+pub mod inventory;
 pub mod link;
 pub mod message;

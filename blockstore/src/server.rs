@@ -46,6 +46,7 @@ mod repair;
 mod replica;
 mod requests;
 mod resync;
+mod scan;
 mod space;
 mod split;
 mod stamps;
@@ -146,7 +147,8 @@ impl Server {
             RestartState::Lost
         };
         let (world_handle, stored) = (world.clone(), Arc::clone(&store));
-        let stamps = world.blocking(move || Stamps::load(world_handle, stored)).await;
+        let address = config.address.clone();
+        let stamps = world.blocking(move || Stamps::load(world_handle, stored, address)).await;
         let stamps = stamps.map_err(|error| LinkError::Refused(error.to_string()))?;
         let core = Arc::new(ServerCore {
             world: world.clone(),

@@ -6,11 +6,10 @@
 
 mod mem_store;
 mod memory_disk;
-mod solo_log;
 #[cfg(test)]
 mod transcripts;
 
+#[cfg(test)]
+pub(crate) use crate::map::solo_log::SoloLog;
 pub use mem_store::MemStore;
 pub use memory_disk::{MemoryDisk, MemorySession};
-#[cfg(test)]
-pub(crate) use solo_log::SoloLog;

@@ -28,7 +28,7 @@ pub(crate) use rows::{Replica, Row};
 /// The volume that every cluster has.
 pub const MAIN: Volume = Volume(1);
 /// The weight of a cluster's initial servers.
-const DEFAULT_WEIGHT: u32 = 100;
+pub(crate) const DEFAULT_WEIGHT: u32 = 100;
 
 /// A change of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]

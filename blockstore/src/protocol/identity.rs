@@ -4,9 +4,14 @@
 //! The rules are in `map::machine::history`, the leader's side in `map::service::admission` and the
 //! block server's side in `server::stamps`.
 
+use std::sync::Arc;
+
 use crate::{
     ids::{ChainVersion, Incarnation, ServerId},
-    protocol::link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+    protocol::{
+        inventory::Inventory,
+        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+    },
 };
 
 /// One version of one volume map.
@@ -41,6 +46,10 @@ pub struct Claim {
     pub received: Option<Stamp>,
     /// Sent with the registration of a server that stores blocks but no stamp.
     pub samples: Vec<Sample>,
+    /// Sent after [`Answer::SendInventory`], once the server has listed its blocks.
+    pub inventory: Option<Arc<Inventory>>,
+    /// The part of the hash space that the server has listed so far, in units of 2^-16.
+    pub scanned: u16,
 }
 
 /// A request of a block server that returns a lease, chains or an incarnation.
@@ -78,6 +87,9 @@ pub enum Answer {
     /// The call was not executed, because the map contradicts the claim of this server or of
     /// another one. The text gives the cause and the remedy.
     WrongMap(String),
+    /// The call was not executed, because the map is being rebuilt and needs the server's
+    /// [`Inventory`].
+    SendInventory,
 }
 
 /// An [`Answer`], and the map that gave it.

@@ -3,16 +3,21 @@
 //! The server records a stamp before it acts on that version of the map: before it serves a new
 //! chain version, installs a block or drops a group. Receiving a version changes nothing on disk,
 //! so a server that could not recognize a wrong map still accepts the correct one afterwards.
+//!
+//! The stamp is followed by the server's chains, so that the map can be rebuilt if it is lost.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use world::{Time, World};
+use world::{Address, Time, World};
 
+use super::scan::InventoryScan;
 use crate::{
     protocol::{
+        chain_record::ChainRecord,
         identity::{Answer, Call, Checked, Claim, Sample, Stamp},
-        link::{LinkError, MapLink},
+        inventory::REBUILD_IN_PROGRESS,
+        link::{LinkError, MapLink, MapUpdate},
         message::checksum,
     },
     store::{HashRange, Store, StoreError},
@@ -32,6 +37,7 @@ pub(super) struct Stamps {
     state: Mutex<State>,
     /// Held while the stamp is written.
     writing: Mutex<()>,
+    scan: Arc<InventoryScan>,
 }
 
 #[derive(Default)]
@@ -45,30 +51,43 @@ struct State {
     refusal: Option<String>,
     /// The last write of the stamp failed.
     failed: bool,
+    chains: ChainRecord,
+    /// The number of changes of `chains`.
+    chain_changes: u64,
+    /// How many of those changes are on disk.
+    recorded_chain_changes: u64,
 }
 
 impl State {
+    /// The stamp to write, if the stamp or the chains on disk are outdated.
     fn unrecorded(&self) -> Option<Stamp> {
         let due = match self.claim.recorded {
             Some(recorded) => recorded.version < self.required,
             None => !self.provisional,
         };
-        self.claim.received.filter(|_| due)
+        let chains_due = self.recorded_chain_changes < self.chain_changes;
+        self.claim.received.filter(|_| due).or(self.claim.recorded.filter(|_| chains_due))
     }
 }
 
 impl Stamps {
     /// Reads the stamp of `store`, or samples the blocks if there is none. Blocks.
-    pub(super) fn load(world: World, store: Arc<dyn Store>) -> Result<Arc<Self>, StoreError> {
+    pub(super) fn load(
+        world: World,
+        store: Arc<dyn Store>,
+        address: Address,
+    ) -> Result<Arc<Self>, StoreError> {
         let bytes = store.map_stamp()?;
-        let recorded = bytes.as_deref().and_then(decode);
+        let (recorded, chains) = bytes.as_deref().and_then(decode).unzip();
         if bytes.is_some() && recorded.is_none() {
             tracing::warn!("the map file is damaged; checking the volume map against the blocks");
         }
         let samples = if recorded.is_some() { Vec::new() } else { sample(&*store)? };
-        let claim = Claim { directory: store.directory(), recorded, received: None, samples };
-        let state = Mutex::new(State { claim, ..State::default() });
-        Ok(Arc::new(Self { world, store, state, writing: Mutex::new(()) }))
+        let claim = Claim { directory: store.directory(), recorded, samples, ..Claim::default() };
+        let state =
+            Mutex::new(State { claim, chains: chains.unwrap_or_default(), ..State::default() });
+        let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address);
+        Ok(Arc::new(Self { world, store, state, writing: Mutex::new(()), scan }))
     }
 
     /// Sends `call` with this server's claim. A wrong map counts as unreachable: the server keeps
@@ -79,8 +98,19 @@ impl Stamps {
         call: Call,
         deadline: Time,
     ) -> Result<Answer, LinkError> {
-        let claim = self.state.lock().claim.clone();
+        let claim = self.scan.attach(self.state.lock().claim.clone());
+        let sent_inventory = claim.inventory.is_some();
         let Checked { answer, stamp, provisional } = link.checked(claim, call, deadline).await?;
+        let answer = if answer == Answer::SendInventory {
+            let chains = self.state.lock().chains.clone();
+            self.scan.start(chains);
+            Answer::WrongMap(REBUILD_IN_PROGRESS.to_owned())
+        } else {
+            if sent_inventory || !matches!(answer, Answer::WrongMap(_)) {
+                self.scan.discard();
+            }
+            answer
+        };
         if let Answer::WrongMap(reason) = answer {
             if self.state.lock().refusal.replace(reason.clone()).as_ref() != Some(&reason) {
                 tracing::error!("this block server serves nothing: {reason}");
@@ -93,6 +123,9 @@ impl Stamps {
             tracing::warn!("the volume map is accepted again; this block server resumes");
         }
         state.claim.samples.clear();
+        if let Some(stamp) = stamp {
+            state.chains.note_version(stamp.epoch, stamp.version);
+        }
         if stamp.map(|new| new.version) >= state.claim.received.map(|old| old.version) {
             (state.claim.received, state.provisional) = (stamp, provisional);
         }
@@ -111,7 +144,14 @@ impl Stamps {
         state.required = state.required.max(version.min(received));
     }
 
-    /// Whether the stamp on disk is older than required.
+    /// Notes the chains of `update`, which are recorded before the server acts on them.
+    pub(super) fn note_chains(&self, update: &MapUpdate) {
+        let mut state = self.state.lock();
+        let changed = state.chains.apply(update);
+        state.chain_changes += u64::from(changed);
+    }
+
+    /// Whether the stamp or the chains on disk are older than required.
     pub(super) fn is_stale(&self) -> bool {
         self.state.lock().unrecorded().is_some()
     }
@@ -127,11 +167,17 @@ impl Stamps {
 
     fn write(&self) {
         let _writing = self.writing.lock();
-        let Some(stamp) = self.state.lock().unrecorded() else { return };
-        let written = self.store.set_map_stamp(encode(stamp).as_bytes());
+        let (stamp, chain_changes, text) = {
+            let state = self.state.lock();
+            let Some(stamp) = state.unrecorded() else { return };
+            (stamp, state.chain_changes, encode(stamp, &state.chains))
+        };
+        let written = self.store.set_map_stamp(text.as_bytes());
         let mut state = self.state.lock();
         match &written {
-            Ok(()) => state.claim.recorded = Some(stamp),
+            Ok(()) => {
+                (state.claim.recorded, state.recorded_chain_changes) = (Some(stamp), chain_changes);
+            }
             Err(_) if state.failed => {}
             Err(error) => tracing::warn!(%error, "cannot record the volume map version; retrying"),
         }
@@ -160,13 +206,14 @@ fn sample(store: &dyn Store) -> Result<Vec<Sample>, StoreError> {
     Ok(samples)
 }
 
-fn encode(stamp: Stamp) -> String {
+fn encode(stamp: Stamp, chains: &ChainRecord) -> String {
     let Stamp { map, epoch, version } = stamp;
-    let text = format!("map {map:032x}\nepoch {epoch:016x}\nversion {version}\n");
+    let text =
+        format!("map {map:032x}\nepoch {epoch:016x}\nversion {version}\n{}", chains.encode());
     format!("{text}crc32c {:08x}\n", checksum(text.as_bytes()))
 }
 
-fn decode(bytes: &[u8]) -> Option<Stamp> {
+fn decode(bytes: &[u8]) -> Option<(Stamp, ChainRecord)> {
     let text = std::str::from_utf8(bytes).ok()?;
     let mut values = text.split_whitespace().skip(1).step_by(2);
     let stamp = Stamp {
@@ -174,7 +221,8 @@ fn decode(bytes: &[u8]) -> Option<Stamp> {
         epoch: u64::from_str_radix(values.next()?, 16).ok()?,
         version: values.next()?.parse().ok()?,
     };
-    (encode(stamp) == text).then_some(stamp)
+    let chains = ChainRecord::decode(text.get(text.find("bits ")?..text.rfind("crc32c ")?)?)?;
+    (encode(stamp, &chains) == text).then_some((stamp, chains))
 }
 
 #[cfg(test)]
@@ -184,8 +232,9 @@ mod tests {
     #[test]
     fn stamp_round_trips_and_detects_bit_flips() {
         let stamp = Stamp { map: u128::MAX / 7, epoch: 0xabc, version: 120 };
-        let bytes = encode(stamp).into_bytes();
-        assert_eq!(decode(&bytes), Some(stamp));
+        let chains = ChainRecord::decode("bits 1\nchain 1 version 4 synced 7:serving\n").unwrap();
+        let bytes = encode(stamp, &chains).into_bytes();
+        assert_eq!(decode(&bytes), Some((stamp, chains)));
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

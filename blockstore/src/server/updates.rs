@@ -78,6 +78,7 @@ impl ServerCore {
             if update.chains.iter().any(|chain| self.must_record(chain)) {
                 self.stamps.require(update.known.map);
             }
+            self.stamps.note_chains(update);
             self.apply_split(update.bits);
             for chain in &update.chains {
                 self.apply_chain(chain);

@@ -1,11 +1,17 @@
 //! The encoding of stamps, claims, the map's status and the map's history.
 
-use super::{Result, from_uuid, unversioned, uuid};
+use std::sync::Arc;
+
+use super::{Malformed, Result, from_address, from_uuid, unversioned, uuid};
 use crate::{
-    ids::{ChainVersion, ServerId},
+    ids::{ChainVersion, Group, ServerId},
     map::machine::{Epoch, History},
     pb,
-    protocol::identity::{Claim, MapRefusal, MapStatus, Sample, Stamp},
+    protocol::{
+        chain_record::ChainRecord,
+        identity::{Claim, MapRefusal, MapStatus, Sample, Stamp},
+        inventory::{Inventory, Summary},
+    },
 };
 
 pub(crate) fn stamp(x: Stamp) -> pb::Stamp {
@@ -23,17 +29,45 @@ pub(crate) fn claim(x: &Claim) -> pb::Claim {
         recorded: x.recorded.map(stamp),
         received: x.received.map(stamp),
         samples: x.samples.iter().map(sample).collect(),
+        inventory: x.inventory.as_deref().map(inventory),
+        scanned: u32::from(x.scanned),
     }
 }
 
-pub(crate) fn from_claim(x: &pb::Claim) -> Claim {
+pub(crate) fn from_claim(x: &pb::Claim) -> Result<Claim> {
     let sample = |x: &pb::Sample| Sample { hash: x.hash, chain: ChainVersion(x.chain) };
-    Claim {
+    Ok(Claim {
         directory: from_uuid(x.directory),
         recorded: x.recorded.map(from_stamp),
         received: x.received.map(from_stamp),
         samples: x.samples.iter().map(sample).collect(),
-    }
+        inventory: x.inventory.as_ref().map(from_inventory).transpose()?.map(Arc::new),
+        scanned: u16::try_from(x.scanned).unwrap_or(u16::MAX),
+    })
+}
+
+fn inventory(x: &Inventory) -> pb::Inventory {
+    let range = |(range, x): (&Group, &Summary)| pb::RangeSummary {
+        range: range.0,
+        blocks: x.blocks,
+        newest_chain: x.newest.0,
+        digest: x.digest,
+    };
+    let ranges = x.ranges.iter().map(range).collect();
+    pb::Inventory { address: x.address.to_string(), chains: x.record.encode(), ranges }
+}
+
+fn from_inventory(x: &pb::Inventory) -> Result<Inventory> {
+    let range = |x: &pb::RangeSummary| {
+        let newest = ChainVersion(x.newest_chain);
+        (Group(x.range), Summary { blocks: x.blocks, newest, digest: x.digest })
+    };
+    let record = ChainRecord::decode(&x.chains);
+    Ok(Inventory {
+        address: from_address(&x.address)?,
+        record: record.ok_or_else(|| Malformed("invalid chain record".to_owned()))?,
+        ranges: x.ranges.iter().map(range).collect(),
+    })
 }
 
 pub(crate) fn status(x: MapStatus) -> pb::MapStatus {

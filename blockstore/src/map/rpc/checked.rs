@@ -41,7 +41,7 @@ pub(super) fn from_ask(x: pb::CheckedAsk) -> Result<(Claim, Call), Malformed> {
             Call::News(ServerId(x.server), Incarnation(x.incarnation), codec::from_known(x.known))
         }
     };
-    Ok((identity::from_claim(&claim), call))
+    Ok((identity::from_claim(&claim)?, call))
 }
 
 pub(super) fn answer(x: Checked) -> pb::CheckedAnswer {
@@ -50,6 +50,7 @@ pub(super) fn answer(x: Checked) -> pb::CheckedAnswer {
         Answer::Granted(granted) => Some(ReplyBody::Granted(codec::granted(&granted))),
         Answer::News(news) => news.map(|news| ReplyBody::News(codec::update(&news))),
         Answer::WrongMap(reason) => Some(ReplyBody::WrongMap(reason)),
+        Answer::SendInventory => Some(ReplyBody::SendInventory(true)),
     };
     pb::CheckedAnswer { stamp: x.stamp.map(identity::stamp), provisional: x.provisional, answer }
 }
@@ -60,6 +61,7 @@ pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
         Some(ReplyBody::Granted(x)) => Answer::Granted(codec::from_granted(x)?),
         Some(ReplyBody::News(x)) => Answer::News(Some(codec::from_update(x)?)),
         Some(ReplyBody::WrongMap(reason)) => Answer::WrongMap(reason),
+        Some(ReplyBody::SendInventory(_)) => Answer::SendInventory,
         None => Answer::News(None),
     };
     Ok(Checked { answer, stamp: x.stamp.map(identity::from_stamp), provisional: x.provisional })
@@ -76,6 +78,10 @@ pub(super) async fn register_version_4(
     match map.checked(claim, Call::Register(registration), deadline).await?.answer {
         Answer::Registered(incarnation) => Ok(incarnation),
         Answer::WrongMap(reason) => Err(MapError::NotYet(reason)),
+        Answer::SendInventory => Err(MapError::NotYet(
+            "the volume map is being rebuilt: restart this block server with the current release"
+                .to_owned(),
+        )),
         Answer::Granted(_) | Answer::News(_) => super::unexpected_reply(),
     }
 }

@@ -1,4 +1,4 @@
-//! A volume map that is neither replicated nor stored, for tests of clients and block servers.
+//! A volume map that is neither replicated nor stored, for tests and for a recovery in progress.
 
 use std::sync::Arc;
 
@@ -10,7 +10,12 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use world::{Time, World};
 
-use crate::map::{Log, Map, MapConfig, MapError, MapServer, log::apply};
+use super::{
+    api::MapError,
+    log::{Log, apply},
+    machine::Map,
+    service::{MapConfig, MapServer},
+};
 
 impl MapServer {
     /// Starts a map that is neither replicated nor stored, for tests of clients and block servers.
@@ -28,7 +33,11 @@ pub(crate) struct SoloLog {
 
 impl SoloLog {
     pub(crate) fn new() -> Self {
-        Self { map: Mutex::new(Map::new()), applied: watch::Sender::new(0) }
+        Self::starting_from(Map::new())
+    }
+
+    pub(crate) fn starting_from(map: Map) -> Self {
+        Self { map: Mutex::new(map), applied: watch::Sender::new(0) }
     }
 }
 
