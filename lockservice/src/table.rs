@@ -18,6 +18,7 @@ mod locks;
 mod owners;
 mod pieces;
 mod queue;
+mod restart;
 mod session_index;
 mod sessions;
 mod slots;

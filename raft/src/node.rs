@@ -188,6 +188,12 @@ impl Node {
         }
     }
 
+    /// Returns the current term.
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.hard.term
+    }
+
     /// Returns the node's current status.
     #[must_use]
     pub fn status(&self) -> Status {

@@ -8,7 +8,9 @@ mod apply;
 mod bootstrap;
 mod command;
 mod driver;
+pub(crate) mod generation;
 mod node;
+pub(crate) mod offline;
 mod recovery;
 mod request;
 pub(crate) mod runtime;
@@ -370,7 +372,7 @@ struct HostInbox<M>(Weak<Shared<M>>);
 impl<M: StateMachine> Inbox for HostInbox<M> {
     fn receive(&self, message: raft::Message) {
         if let Some(shared) = self.0.upgrade() {
-            shared.event(Event::Received(message));
+            shared.receive(message);
         }
     }
 

@@ -22,6 +22,8 @@
 //! - A torn log tail is erased. After log corruption, checkpoint corruption or a wiped directory, a
 //!   node neither votes nor counts until its peers have rebuilt it. A corrupt node without peers
 //!   refuses to start.
+//! - After a disaster, [`StoredLog`] and [`NewLog`] restart the groups in a new [`Generation`].
+//!   Nodes of an earlier generation cannot affect them.
 //! - Checkpoints are written while commands continue, and are transferred in chunks, so neither
 //!   side holds one in memory. An interrupted transfer resumes.
 
@@ -42,6 +44,8 @@ pub use client::{Client, endpoint::Endpoint};
 pub use config::{GroupConfig, GroupId};
 pub use error::Error;
 pub use host::Host;
+pub use host::generation::Generation;
+pub use host::offline::{NewLog, Replayed, StoredLog};
 pub use host::runtime::Runtime;
 pub use machine::{Damaged, Image, StateMachine, read_whole};
 pub use membership::Change;

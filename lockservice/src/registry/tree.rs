@@ -75,6 +75,11 @@ impl Tree {
         self.revision
     }
 
+    /// Continues the revisions at `revision`, unless they are higher already.
+    pub(crate) fn raise_revision(&mut self, revision: Revision) {
+        self.revision = self.revision.max(revision);
+    }
+
     /// Applies `op` atomically on behalf of `session`.
     ///
     /// # Errors

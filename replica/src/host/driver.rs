@@ -21,6 +21,7 @@ use wire::Version;
 use world::{Time, World};
 
 use super::{
+    generation::{self, Generation, Verdict},
     node::Core,
     request::{Request, Requests, Step, Waiter},
     runtime::{GroupCallbacks, Runtime, Work},
@@ -71,6 +72,23 @@ impl<M: StateMachine> Shared<M> {
     /// Passes an event to the node and processes the effects.
     pub(crate) fn event(&self, event: Event) {
         self.with_core(|core, now| core.node.handle(now.as_duration(), event));
+    }
+
+    /// Passes a message to the node, unless sender and node belong to different generations.
+    pub(crate) fn receive(&self, message: Message) {
+        let (sender, mut is_superseded) = (message.from, false);
+        self.with_core(|core, now| {
+            match generation::check_sender(core.node.term(), message.term) {
+                Verdict::Accept => core.node.handle(now.as_duration(), Event::Received(message)),
+                Verdict::Ignore => {}
+                Verdict::Superseded => is_superseded = true,
+            }
+        });
+        if is_superseded {
+            let reason = Generation::explain_superseded(node(sender));
+            tracing::error!(group = %self.config.group, "stopping the Raft group: {reason}");
+            self.stop(&reason);
+        }
     }
 
     /// Queues a request. The reply arrives on the request's channel.

@@ -6,6 +6,7 @@
     reason = "the tests use the real operating system and may panic"
 )]
 
+mod disaster;
 mod exactly_once;
 mod groups;
 mod membership;

@@ -77,21 +77,7 @@ impl Log {
         let Some((&last, _)) = numbers.split_last() else {
             return Self::create(disk, dir, owner);
         };
-        let mut replay = Replay::default();
-        let mut segments = Vec::new();
-        let mut end = 0;
-        for (at, number) in numbers.iter().enumerate() {
-            let path = segment_path(dir, *number);
-            if *number != numbers[0] + at as u64 {
-                let reason = format!("the segment before it is missing; {REBUILD_HINT}");
-                return Err(Error::damaged(&path, reason));
-            }
-            let bytes = disk.read(&path).map_err(|error| Error::file(&path, &error))?;
-            let highest;
-            (end, highest) =
-                read_segment(&path, &bytes, owner, *number, *number == last, &mut replay)?;
-            segments.push(Segment { number: *number, path, size: bytes.len() as u64, highest });
-        }
+        let (replay, segments, end) = read_segments(disk.as_ref(), dir, owner, &numbers)?;
         let path = segment_path(dir, last);
         let file =
             erase_tail(disk.as_ref(), &path, end).map_err(|error| Error::file(&path, &error))?;
@@ -121,6 +107,19 @@ impl Log {
             (id, Recovered { hard, initial_voters, entries })
         });
         Ok((log, recovered.collect()))
+    }
+
+    /// Returns each group's entries, and leaves the segments in `dir` unchanged.
+    ///
+    /// # Errors
+    /// As [`Log::open`].
+    pub(crate) fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        owner: Owner,
+    ) -> Result<BTreeMap<GroupId, Vec<Entry>>, Error> {
+        let (replay, ..) = read_segments(disk, dir, owner, &list_segments(disk, dir)?)?;
+        Ok(replay.groups.into_iter().map(|(id, group)| (id, group.entries)).collect())
     }
 
     fn create(
@@ -167,6 +166,31 @@ fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
     }
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Replays the segments `numbers`. Also returns the end of the valid records in the last one.
+fn read_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    owner: Owner,
+    numbers: &[u64],
+) -> Result<(Replay, Vec<Segment>, u64), Error> {
+    let mut replay = Replay::default();
+    let mut segments = Vec::new();
+    let mut end = 0;
+    for (at, number) in numbers.iter().enumerate() {
+        let path = segment_path(dir, *number);
+        if *number != numbers[0] + at as u64 {
+            let reason = format!("the segment before it is missing; {REBUILD_HINT}");
+            return Err(Error::damaged(&path, reason));
+        }
+        let bytes = disk.read(&path).map_err(|error| Error::file(&path, &error))?;
+        let highest;
+        (end, highest) =
+            read_segment(&path, &bytes, owner, *number, at + 1 == numbers.len(), &mut replay)?;
+        segments.push(Segment { number: *number, path, size: bytes.len() as u64, highest });
+    }
+    Ok((replay, segments, end))
 }
 
 /// Replays one segment. Returns the end of its valid records and each group's highest index in it.
