@@ -11,7 +11,7 @@
 mod inodes;
 mod quiesce;
 mod space;
-mod tree;
+pub(crate) mod tree;
 mod xattrs;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};

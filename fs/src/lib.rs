@@ -18,6 +18,7 @@
 //! | [`journal`] | Commit, checkpoint and recovery |
 //! | `space` | Allocation, space grants and reclaim |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
+//! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
 //! | `background` | The periodic tasks |
 //!
 //! # Terms for writing
@@ -46,6 +47,7 @@ pub mod mkfs;
 mod ops;
 pub mod path;
 mod remount;
+pub mod salvage;
 mod space;
 mod span;
 mod state;

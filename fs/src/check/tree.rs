@@ -18,17 +18,19 @@ use crate::{
 };
 
 /// A directory entry that the scan found.
-struct FoundEntry {
-    name: String,
-    ino: InodeNo,
+pub(crate) struct FoundEntry {
+    pub(crate) name: String,
+    pub(crate) ino: InodeNo,
     kind: FileType,
 }
 
 /// The result of scanning one directory.
-struct DirectoryScan {
+pub(crate) struct DirectoryScan {
     directory: InodeNo,
-    names: Vec<FoundEntry>,
-    findings: Vec<Finding>,
+    pub(crate) names: Vec<FoundEntry>,
+    pub(crate) findings: Vec<Finding>,
+    /// The addresses of the pages that were read.
+    pub(crate) pages: Vec<Offset>,
 }
 
 impl Check<'_> {
@@ -131,13 +133,14 @@ impl Check<'_> {
 }
 
 /// Reads all pages of a directory.
-async fn scan_directory(
+pub(crate) async fn scan_directory(
     disk: &Arc<dyn VirtualDisk>,
     key: HashKey,
     directory: InodeNo,
     extents: Vec<Option<Extent>>,
 ) -> Result<DirectoryScan, Error> {
-    let mut scan = DirectoryScan { directory, names: Vec::new(), findings: Vec::new() };
+    let mut scan =
+        DirectoryScan { directory, names: Vec::new(), findings: Vec::new(), pages: Vec::new() };
     let mut todo = vec![(0_u8, 0_u64)];
     while let Some((depth, prefix)) = todo.pop() {
         let Some(extent) = extents.get(depth as usize).copied().flatten() else {
@@ -148,6 +151,7 @@ async fn scan_directory(
             continue;
         };
         let at = Offset(extent.address().0 + prefix * PAGE);
+        scan.pages.push(at);
         let page = match DirPage::decode(&disk.read(at, PAGE).await?) {
             Ok(page) => page,
             Err(damaged) => {

@@ -73,7 +73,7 @@ impl Recovery {
             // `None` means that the session died before it started a journal in the slot.
             let Some(found) = scan(&self.disk, dead, slot).await? else { continue };
             records += found.len();
-            blocks += replay(&self.disk, found, held).await?;
+            blocks += replay(&self.disk, found, &|lock, grant| is_held(held, lock, grant)).await?;
             slots.push(slot);
         }
         for segment in space_segments(held).filter(|_| !bug::is_enabled(Bug::SkipMark)) {
@@ -85,9 +85,7 @@ impl Recovery {
         }
         self.world.fault_point("recovery: flushed").await;
         for slot in slots {
-            let header = JournalHeader { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
-            let sector = Bytes::copy_from_slice(&header.encode());
-            self.disk.write(journal_start(slot), vec![sector], Durability::Now).await?;
+            clear(&self.disk, slot).await?;
         }
         let took = self.world.clock.now().since(started);
         tracing::info!(session = dead.0, records, blocks, ?took, "recovered a dead session");
@@ -103,6 +101,13 @@ impl Recoverer for Recovery {
             RecoverError(Arc::new(error))
         })
     }
+}
+
+/// Durably marks the journal in `slot` as unused.
+pub(crate) async fn clear(disk: &Arc<dyn VirtualDisk>, slot: u32) -> Result<(), Error> {
+    let header = JournalHeader { session: SessionId(0), ring: SECTOR, tail: Lsn(0) };
+    let sector = Bytes::copy_from_slice(&header.encode());
+    Ok(disk.write(journal_start(slot), vec![sector], Durability::Now).await?)
 }
 
 fn journal_slots(held: &[Held]) -> impl Iterator<Item = u32> + '_ {
@@ -216,13 +221,16 @@ impl<'a> Window<'a> {
     }
 }
 
+/// Whether the changes under a grant of a lock are to be replayed.
+pub(crate) type GrantFilter<'a> = &'a (dyn Fn(Name, Grant) -> bool + Sync);
+
 /// Replays `records`. Returns the number of blocks and pages changed.
-async fn replay(
+pub(crate) async fn replay(
     disk: &Arc<dyn VirtualDisk>,
     records: Vec<Record>,
-    held: &[Held],
+    is_current: GrantFilter<'_>,
 ) -> Result<usize, Error> {
-    let inline = replay_inline(disk, &records, held).await?;
+    let inline = replay_inline(disk, &records, is_current).await?;
     let mut changes_by_block: BTreeMap<Offset, Vec<Change>> = BTreeMap::new();
     for change in records.into_iter().flat_map(|record| record.changes) {
         let block = Block::at(change.address)
@@ -230,7 +238,7 @@ async fn replay(
         if block.lock().is_some_and(|lock| lock != change.lock) {
             return Err(Damaged("journal record: change made under the wrong lock").into());
         }
-        if is_held(held, change.lock, change.grant) {
+        if is_current(change.lock, change.grant) {
             changes_by_block.entry(change.address).or_default().push(change);
         }
     }
@@ -255,12 +263,12 @@ fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
 async fn replay_inline(
     disk: &Arc<dyn VirtualDisk>,
     records: &[Record],
-    held: &[Held],
+    is_current: GrantFilter<'_>,
 ) -> Result<usize, Error> {
     let mut pages: BTreeMap<Offset, Bytes> = BTreeMap::new();
     for inline in records.iter().flat_map(|record| &record.inline) {
         match inline {
-            Inline::Bytes { at, lock, grant, bytes } if is_held(held, *lock, *grant) => {
+            Inline::Bytes { at, lock, grant, bytes } if is_current(*lock, *grant) => {
                 pages.insert(*at, bytes.clone());
             }
             Inline::Bytes { at, .. } | Inline::Cancel(at) => {
@@ -343,7 +351,10 @@ fn apply_newer(block: &mut [u8], changes: &[Change]) -> Result<bool, Damaged> {
 
 /// Records that free extents of `segment` may hold data, because the dead session may have written
 /// to extents that no record assigned to a file.
-async fn mark_dirty(disk: &Arc<dyn VirtualDisk>, segment: SegmentNo) -> Result<(), Error> {
+pub(crate) async fn mark_dirty(
+    disk: &Arc<dyn VirtualDisk>,
+    segment: SegmentNo,
+) -> Result<(), Error> {
     let at = segment.space_head();
     let mut map = Bitmap::decode(&disk.read(at, PAGE).await?)?;
     map.set_dirty(true);

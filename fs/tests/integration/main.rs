@@ -22,5 +22,6 @@ mod posix;
 mod prefetch;
 mod reconnect;
 mod recovery;
+mod salvage;
 mod slow_commit;
 mod timeouts;

@@ -37,7 +37,7 @@ pub(crate) const BLOCKS_PER_PAGE: u64 = PAGE / SECTOR;
 /// Values of the allocation word.
 const UNRECORDED: u32 = 0;
 const PREFIX: u32 = 1;
-const MAP_WRITTEN: u32 = 1 << 31;
+pub(crate) const MAP_WRITTEN: u32 = 1 << 31;
 
 /// The state of a file's allocation map in the cache.
 #[derive(Default)]
