@@ -6,6 +6,7 @@ mod mount;
 mod mr;
 pub(crate) mod node;
 mod parse;
+mod recover;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -16,6 +17,7 @@ use self::mount::MOUNT_OPTIONS;
 pub(crate) use self::mount::{Mount, SyncMounts, Umount, UmountCall};
 pub(crate) use self::mr::{Job, JobName, JobOptions, Mr};
 pub(crate) use self::parse::{Invocation, command, has_flag, parse};
+pub(crate) use self::recover::{Recover, RecoverOptions};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///
@@ -113,6 +115,9 @@ pub(crate) enum Command {
     /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]
     Raft(Raft),
+    /// Bring the cluster back after most or all coordinators were lost for good.
+    #[command(subcommand)]
+    Recover(Recover),
     /// Show held and awaited locks, or manage lock groups.
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     #[command(after_long_help = legend::LOCKS)]

@@ -11,6 +11,7 @@ pub(crate) mod mount;
 pub(crate) mod mr;
 pub(crate) mod node;
 pub(crate) mod raft;
+pub(crate) mod recover;
 pub(crate) mod registry;
 pub(crate) mod roles;
 pub(crate) mod run;

@@ -162,6 +162,9 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Sessions(cluster) => {
             command::locks::sessions(&world, &cluster, timeout, output).await
         }
+        Command::Recover(recover) => {
+            command::recover::run(&world, &recover, (exposed, timeout), output).await
+        }
         Command::Version => command::manual::version(output),
         Command::Completions(request) => command::manual::completions(&request, output),
         Command::Manpages(request) => command::manual::manpages(&request, output),

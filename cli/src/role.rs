@@ -13,6 +13,7 @@ mod embedded;
 mod endpoint;
 mod enrollment;
 mod follower;
+mod generation;
 mod health;
 mod members_file;
 mod membership;
@@ -34,7 +35,7 @@ const VERSIONS: Versions =
     if cfg!(feature = "next-version") { wire::VERSIONS.next() } else { wire::VERSIONS };
 
 /// The identity of `node` in the cluster that `client` describes.
-fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
+pub(crate) fn identity(client: &Client, node: NodeId, role: Role) -> Identity {
     Identity { versions: VERSIONS, ..Identity::new(ClusterId(client.cluster), node, role) }
 }
 
@@ -45,8 +46,11 @@ pub(crate) use admin::{
 pub(crate) use block::BlockServer;
 pub(crate) use connection::ClientIdentity;
 pub(crate) use coordinator::{Coordinator, groups};
+pub(crate) use coordinator::{LOCKS, MAP, group_of, lock_dir, map_config};
 pub(crate) use embedded::Embedded;
+pub(crate) use endpoint::Endpoint;
 pub(crate) use enrollment::catalog;
+pub(crate) use generation::UNFINISHED_RECOVERY;
 pub(crate) use health::{down_coordinators, problems};
 pub(crate) use members_file::{known_coordinators, stored_in};
 pub(crate) use membership::{Registration, registered};

@@ -290,11 +290,14 @@ async fn late_update_keeps_the_joiner() {
     assert_eq!(deliver(6, now, None), None);
 }
 
+fn update_of(server: &Server, map: u64, chain: Chain) -> MapUpdate {
+    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.core.bits.read());
+    MapUpdate { known, bits, chains: vec![chain], fenced: Vec::new(), bygone: None }
+}
+
 /// Delivers a chain configuration to a server.
 fn deliver(server: &Server, map: u64, incarnation: Incarnation, chain: Chain) {
-    let (known, bits) = (KnownVersions { map, fences: 0 }, *server.core.bits.read());
-    let (chains, fenced) = (vec![chain], Vec::new());
-    server.core.apply_update(incarnation, &MapUpdate { known, bits, chains, fenced, bygone: None });
+    server.core.apply_update(incarnation, &update_of(server, map, chain));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,9 +311,11 @@ async fn dropped_blocks_match_no_real_version() {
         other => panic!("{other:?}"),
     };
     let whole = listed().await;
-    tail.core.stamps.record().await;
     let me = config.members[2].clone();
     let without = Chain { members: config.members[..2].to_vec(), ..config.clone() };
+    // With the chain on disk already, the server drops the blocks at once.
+    tail.core.stamps.note_chains(&update_of(tail, known + 1, without.clone()));
+    tail.core.stamps.record().await;
     deliver(tail, known + 1, incarnation, without.clone());
     deliver(tail, known + 2, incarnation, Chain { joiner: Some(me), ..without });
     let left = listed().await;

@@ -37,7 +37,7 @@ pub(crate) fn groups(lock_shards: u32) -> Vec<(GroupId, String)> {
 }
 
 /// The Raft group of a lock shard.
-fn group_of(shard: Shard) -> GroupId {
+pub(crate) fn group_of(shard: Shard) -> GroupId {
     if shard == Shard::HOME { LOCKS } else { GroupId(MAP.0 + u64::from(shard.0)) }
 }
 
@@ -73,6 +73,7 @@ impl Coordinator {
         world::raise_descriptor_limit();
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
+        super::generation::check_not_recovering(&config.dir)?;
         let me = super::identity(&config.client, NodeId(config.node), Role::Coordinator);
         let follower =
             coordinator_peers::check_and_follow(world, me, config, &endpoint.advertise).await?;
@@ -149,7 +150,14 @@ impl Coordinator {
         let mut roles: Vec<_> = hosts.chain([self.map_host.role()]).collect();
         let stopped = |role: &replica::Role| *role == replica::Role::Stopped;
         // A closed channel also means that the group has stopped.
-        let _ = select_all(roles.iter_mut().map(|role| role.wait_for(stopped).boxed())).await;
+        let stopped = select_all(roles.iter_mut().map(|role| role.wait_for(stopped).boxed()));
+        let superseded =
+            super::generation::wait_until_superseded(&self.world, &self.mesh, &self.map_host);
+        tokio::select! {
+            biased;
+            failure = superseded => return failure,
+            _ = stopped => {}
+        }
         let message = format!("coordinator {} has stopped: see its log for the cause", self.node);
         Failure::new(Kind::Failed, message)
     }
@@ -225,7 +233,7 @@ fn recoverers(home: &Host<Table>) -> blockstore::map::RecoveringNode {
     Arc::new(move |session| home.with(|table| client::recovering_node(table, session)))
 }
 
-fn map_config(config: &config::Coordinator) -> MapConfig {
+pub(crate) fn map_config(config: &config::Coordinator) -> MapConfig {
     // A cluster that starts small gets the groups for its first complete set of servers.
     let servers = (config.servers.len() as u64).max(config.replicas.into());
     let spread = MapConfig::SPREAD;

@@ -10,14 +10,14 @@ use crate::{
 };
 
 /// The addresses of one server.
-pub(super) struct Endpoint {
-    pub(super) listen: Address,
+pub(crate) struct Endpoint {
+    pub(crate) listen: Address,
     /// Never a wildcard. Port 0 stands for the port that the listener gets.
-    pub(super) advertise: Address,
+    pub(crate) advertise: Address,
 }
 
 impl Endpoint {
-    pub(super) async fn of_coordinator(config: &config::Coordinator) -> Outcome<Self> {
+    pub(crate) async fn of_coordinator(config: &config::Coordinator) -> Outcome<Self> {
         let (node, peers) = (config.node, &config.client.coordinators);
         let keys = (config.listen.as_ref(), config.advertise.as_ref());
         let missing = || {
@@ -77,7 +77,7 @@ impl Endpoint {
     }
 
     /// Refuses a listener that other machines can reach, unless it requires TLS or is `exposed`.
-    pub(super) fn check_exposure(&self, world: &World, role: &str, exposed: bool) -> Outcome {
+    pub(crate) fn check_exposure(&self, world: &World, role: &str, exposed: bool) -> Outcome {
         wire::check_exposure(&self.listen, exposed || wire::tls::is_required(world))
             .or_fail(Kind::Usage, || format!("invalid {role} address"))
     }

@@ -29,6 +29,7 @@ mod nodes;
 mod permissions;
 mod posix;
 mod raft;
+mod recover;
 mod registry;
 mod released;
 mod resources;

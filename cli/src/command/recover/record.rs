@@ -1,0 +1,173 @@
+//! What a recovery has found so far. The record outlives a crash of the command, because the
+//! evidence does not: new chains replace the old ones, and replayed journals are cleared.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use blockstore::{
+    Offset,
+    ids::{BlockId, GroupBits},
+    map::MAIN,
+    rebuild::{Doubt, Plan},
+};
+use fs::salvage::Journals;
+use replica::Generation;
+use serde::{Deserialize, Serialize};
+use world::World;
+
+use crate::{
+    failure::{Kind, OrFail as _, Outcome},
+    role::UNFINISHED_RECOVERY,
+};
+
+/// Why a file is reported. Later variants are worse.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Label {
+    Replayed,
+    Unconfirmed,
+    Merged,
+    Undecided,
+    Stale,
+    Damaged,
+    Lost,
+}
+
+impl Label {
+    /// The label's name, and what it means for a file.
+    pub(super) const fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Replayed => {
+                ("replayed", "a mount was changing it; changes after the last fsync may be missing")
+            }
+            Self::Unconfirmed => (
+                "unconfirmed",
+                "current, unless a missing block server kept serving after the others lost contact",
+            ),
+            Self::Merged => {
+                ("merged", "its replicas differed and were merged; holes may show old data")
+            }
+            Self::Undecided => {
+                ("undecided", "a journal had changes that could not be applied safely")
+            }
+            Self::Stale => {
+                ("stale", "only an outdated replica remained; it may have old data or zeros")
+            }
+            Self::Damaged => ("damaged", "its metadata is unreadable or inconsistent"),
+            Self::Lost => ("lost", "no replica of a part remained; that part reads as zeros"),
+        }
+    }
+
+    /// Whether there is evidence that the file may be wrong.
+    pub(super) fn is_damage(self) -> bool {
+        self > Self::Unconfirmed
+    }
+}
+
+impl From<Doubt> for Label {
+    fn from(doubt: Doubt) -> Self {
+        match doubt {
+            Doubt::Unconfirmed => Self::Unconfirmed,
+            Doubt::Merged => Self::Merged,
+            Doubt::Stale => Self::Stale,
+            Doubt::Lost => Self::Lost,
+        }
+    }
+}
+
+/// A journal that had records.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct JournalRow {
+    pub(super) slot: u32,
+    pub(super) session: u64,
+    pub(super) records: usize,
+    pub(super) error: Option<String>,
+}
+
+/// The doubtful groups of one attempt.
+#[derive(Serialize, Deserialize)]
+struct Doubts {
+    /// Log2 of the number of groups.
+    bits: u8,
+    groups: BTreeMap<u32, Label>,
+}
+
+/// The contents of `record.json`.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The generation of the last attempt; zero before the first.
+    pub(super) generation: u32,
+    /// The block servers that an attempt has left out. The others have since changed without them.
+    pub(super) without: BTreeSet<u64>,
+    doubts: Vec<Doubts>,
+    /// By slot.
+    pub(super) journals: BTreeMap<u32, JournalRow>,
+    /// The inodes that the journals had changes of.
+    pub(super) inodes: BTreeMap<u64, Label>,
+}
+
+fn file(dir: &Path) -> PathBuf {
+    dir.join(UNFINISHED_RECOVERY).join("record.json")
+}
+
+impl Record {
+    /// The record of the unfinished recovery in the coordinator's directory `dir`, or an empty one.
+    pub(super) fn load(world: &World, dir: &Path) -> Outcome<Self> {
+        let file = file(dir);
+        if !file.exists() {
+            return Ok(Self::default());
+        }
+        let cannot =
+            || format!("cannot read {}, the record of an interrupted recovery", file.display());
+        let bytes = world.disk.read(&file).or_fail(Kind::Failed, cannot)?;
+        serde_json::from_slice(&bytes).or_fail(Kind::Failed, cannot)
+    }
+
+    pub(super) fn store(&self, world: &World, dir: &Path) -> Outcome {
+        let file = file(dir);
+        let cannot = || format!("cannot write {}", file.display());
+        let bytes = serde_json::to_vec(self).or_fail(Kind::Failed, cannot)?;
+        world.disk.replace(&file, &bytes).or_fail(Kind::Failed, cannot)
+    }
+
+    /// Adds an attempt.
+    pub(super) fn begin(&mut self, generation: Generation, plan: &Plan) {
+        self.generation = generation.0;
+        let groups = plan.doubts.iter().map(|(group, doubt)| (group.0, Label::from(*doubt)));
+        self.doubts.push(Doubts { bits: plan.bits.0, groups: groups.collect() });
+    }
+
+    pub(super) fn add_journals(&mut self, found: &Journals) {
+        for journal in &found.journals {
+            let (slot, session) = (journal.slot, journal.session.0);
+            let row = JournalRow {
+                slot,
+                session,
+                records: journal.records,
+                error: journal.error.clone(),
+            };
+            self.journals.insert(slot, row);
+        }
+        for ino in &found.replayed {
+            self.inodes.entry(ino.0).or_insert(Label::Replayed);
+        }
+        self.inodes.extend(found.undecided.iter().map(|ino| (ino.0, Label::Undecided)));
+    }
+
+    /// The worst doubt of any attempt about any group.
+    pub(super) fn worst_doubt(&self) -> Option<Label> {
+        self.doubts.iter().flat_map(|doubts| doubts.groups.values().copied()).max()
+    }
+
+    /// The worst doubt of any attempt about the data at `at`.
+    pub(super) fn doubt_at(&self, at: Offset) -> Option<Label> {
+        let hash = BlockId::containing(MAIN, at.0).hash();
+        let of_attempt = |doubts: &Doubts| {
+            let bits = GroupBits(doubts.bits).min(GroupBits::MAX);
+            doubts.groups.get(&bits.of_hash(hash).0).copied()
+        };
+        self.doubts.iter().filter_map(of_attempt).max()
+    }
+}
