@@ -17,6 +17,7 @@ use crate::failure::{Failure, Kind, OrFail as _, Outcome};
 
 mod tls;
 
+pub(crate) use check::Check;
 pub(crate) use tls::Tls;
 
 /// A node and its address.
@@ -217,7 +218,7 @@ pub(crate) const fn task_mib() -> u64 {
 }
 
 /// Reads a configuration file, resolves its relative paths, and checks its values.
-pub(crate) fn load<T: check::Check>(path: &Path) -> Outcome<T> {
+pub(crate) fn load<T: Check>(path: &Path) -> Outcome<T> {
     let mut value: T = read(path)?;
     value.check(&paths::Paths::of_file(path)).map_err(|reason| invalid(path, &reason))?;
     Ok(value)

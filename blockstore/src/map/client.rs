@@ -13,7 +13,7 @@ use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId},
     protocol::{
-        identity::{Call, Checked, Claim, MapStatus},
+        identity::{Answer, Call, Checked, Claim, MapStatus},
         link::{Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink, MapUpdate, Registration},
     },
 };
@@ -329,11 +329,19 @@ impl MapLink for MapClient {
     ) -> Result<Checked, LinkError> {
         let reply_time =
             if matches!(call, Call::News(..)) { ReplyTime::LongPoll } else { ReplyTime::Immediate };
-        self.call_leader(deadline, reply_time, |peer, limit| {
+        let checked = self.call_leader(deadline, reply_time, |peer, limit| {
             let (claim, call) = (claim.clone(), call.clone());
             async move { peer.checked(claim, call, limit).await }
-        })
-        .await
-        .map_err(link_error)
+        });
+        let checked = checked.await.map_err(link_error)?;
+        if matches!(checked.answer, Answer::WrongMap(_)) {
+            // Coordinators from before a disaster recovery may have elected a leader of their own.
+            let peers = Arc::clone(&self.peers.borrow());
+            self.leader.send_modify(|leader| {
+                let next = position(&peers, *leader).and_then(|index| peers.get(index + 1));
+                *leader = next.or(peers.first()).map(|(node, _)| *node);
+            });
+        }
+        Ok(checked)
     }
 }

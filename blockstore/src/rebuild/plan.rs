@@ -159,6 +159,8 @@ impl Plan {
             (row.version, row.intact, row.changed) = (version, version, first_version);
         }
         map.grants.clear();
+        // The survivor may have a removal that was never committed.
+        map.removed.retain(|server| !self.map.servers.contains_key(server));
         map.fences = Fences {
             version: first_version,
             listed: Vec::new(),

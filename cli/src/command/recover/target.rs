@@ -148,7 +148,8 @@ impl Target {
             !without.contains(&config.node) && !datadir::in_use(world, &config.dir)
         };
         for config in self.blocks.iter().filter(is_needed) {
-            let remote = Remote::new(world, &config.client, Role::Block, config.node)?;
+            let client = role::stored_in(&config.client, &config.dir);
+            let remote = Remote::new(world, &client, Role::Block, config.node)?;
             let pool = ConnectionPool::new(world, remote.me);
             let started =
                 BlockServer::start(world, config, remote.link(world), &pool, self.exposed).await;
