@@ -8,7 +8,6 @@ use world::Address;
 use crate::{
     ids::{BlockId, BlockVersion, ChainVersion, Group, GroupBits, Volume, chunk_hash},
     protocol::chain_record::ChainRecord,
-    store::HashRange,
 };
 
 /// Why block servers and clients get no service while the map is rebuilt.
@@ -57,9 +56,9 @@ impl Inventory {
         *summary = summary.merge(&Summary { blocks: 1, newest: version.chain, digest });
     }
 
-    /// The summary of all ranges that overlap `hashes`.
-    pub(crate) fn summary(&self, hashes: HashRange) -> Summary {
-        let ranges = RANGE_BITS.of_hash(hashes.first)..=RANGE_BITS.of_hash(hashes.last);
+    /// The summary of all ranges that overlap the hashes from `first` to `last`.
+    pub(crate) fn summary(&self, first: u64, last: u64) -> Summary {
+        let ranges = RANGE_BITS.of_hash(first)..=RANGE_BITS.of_hash(last);
         self.ranges.range(ranges).fold(Summary::default(), |sum, (_, range)| sum.merge(range))
     }
 }

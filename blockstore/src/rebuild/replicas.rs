@@ -61,8 +61,10 @@ type Holders = BTreeMap<ServerId, Summary>;
 impl Cluster<'_> {
     /// Chooses the replicas of the group `hashes`.
     pub(super) fn choose(&self, hashes: HashRange) -> Replicas {
-        let summaries =
-            self.reports.iter().map(|(id, report)| (*id, report.inventory.summary(hashes)));
+        let summaries = self
+            .reports
+            .iter()
+            .map(|(id, report)| (*id, report.inventory.summary(hashes.first, hashes.last)));
         let holders: Holders = summaries.filter(|(_, summary)| summary.blocks > 0).collect();
         let newest_block = holders.values().map(|summary| summary.newest).max().unwrap_or_default();
         let chains = self

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::{
     ids::{Incarnation, ServerId},
     protocol::{identity::Stamp, inventory::Inventory},
-    store::HashRange,
 };
 
 /// The identity and the contents of one block server.
@@ -28,7 +27,7 @@ impl Report {
     }
 
     pub(super) fn blocks(&self) -> u64 {
-        self.inventory.summary(HashRange::ALL).blocks
+        self.inventory.summary(0, u64::MAX).blocks
     }
 
     /// Whether the server has blocks but no chain record, as after version 4.
@@ -39,7 +38,7 @@ impl Report {
     /// The highest map or chain version that the server has seen.
     pub(super) fn highest_version(&self) -> u64 {
         let chains = self.inventory.record.chains.values().map(|chain| chain.version.0);
-        let blocks = self.inventory.summary(HashRange::ALL).newest.0;
+        let blocks = self.inventory.summary(0, u64::MAX).newest.0;
         chains.chain(self.stamp.map(|stamp| stamp.version)).fold(blocks, u64::max)
     }
 }

@@ -71,7 +71,8 @@ impl Recovery<'_> {
             return Ok(());
         };
 
-        let numbers = Numbers::after(&proposal.plan, self.survivor.as_ref(), record.generation)?;
+        let old_locks = self.survivor.as_ref().map(|survivor| &survivor.locks);
+        let numbers = Numbers::after(&proposal.plan, old_locks, record.generation)?;
         record.begin(numbers.generation, &proposal.plan);
         directory::begin(world, &self.target)?;
         record.store(world, &config.dir)?;
@@ -95,7 +96,7 @@ impl Recovery<'_> {
         }
         world.clock.sleep_until(leases_end).await;
         let empty = lockservice::Table::new();
-        let registry = self.survivor.as_ref().map_or(&empty, |survivor| &survivor.locks);
+        let registry = old_locks.unwrap_or(&empty);
         directory::install(
             world,
             &self.target,

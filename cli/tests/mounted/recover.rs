@@ -79,7 +79,7 @@ fn files_on_a_lost_block_server_are_named() {
 
     // Placement is deterministic: this server has file data, but not the superblock or the root.
     let command = ["recover", "from-blocks", &data, "--without", "13", "--json"];
-    let refused = plumeria(&[&command[..], &["--dry-run", "--timeout", "3s"]].concat());
+    let refused = plumeria(&[&command[..], &["--dry-run"]].concat());
     assert!(report(&refused, 3)["doubtful_groups"]["lost"].as_u64() > Some(0));
     assert!(describe(&refused).contains("--accept-data-loss"), "{}", describe(&refused));
     let recovered =

@@ -7,7 +7,6 @@
 use blockstore::rebuild::Plan;
 use replica::Generation;
 
-use super::directory::Survivor;
 use crate::failure::{Failure, Kind, Outcome};
 
 /// Map versions, chain versions and log indexes in each generation.
@@ -28,10 +27,10 @@ impl Numbers {
     /// recovery have seen.
     pub(super) fn after(
         plan: &Plan,
-        survivor: Option<&Survivor>,
+        survivor: Option<&lockservice::Table>,
         interrupted: u32,
     ) -> Outcome<Self> {
-        let locks = survivor.map_or(0, |survivor| survivor.locks.highest_number() / LOCK_NUMBERS);
+        let locks = survivor.map_or(0, |table| table.highest_number() / LOCK_NUMBERS);
         let last = (plan.highest_version / VERSIONS).max(locks).max(u64::from(interrupted));
         match u32::try_from(last) {
             Ok(last) if last < MAX_GENERATION => Ok(Self { generation: Generation(last + 1) }),

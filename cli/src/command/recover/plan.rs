@@ -57,6 +57,11 @@ impl Proposal {
         counts
     }
 
+    /// Whether a server that has not reported yet could make the plan acceptable.
+    pub(super) fn awaits_servers(&self) -> bool {
+        !self.missing().is_empty() || (self.without.is_empty() && self.check().is_err())
+    }
+
     /// Fails unless the plan may be executed.
     pub(super) fn check(&self) -> Outcome {
         let (plan, missing) = (&self.plan, self.missing());

@@ -56,7 +56,7 @@ impl<'a> Report<'a> {
     pub(super) fn print(&self, target: &Target, output: Output) -> Outcome {
         output.json(&self.json());
         output.heading("Journals");
-        let journals = self.record.journals.values();
+        let mut journals = self.record.journals.values();
         let rows = journals.clone().map(|row| {
             let result = row.error.clone().unwrap_or_else(|| "replayed".to_owned());
             vec![row.slot.to_string(), row.session.to_string(), row.records.to_string(), result]
@@ -86,7 +86,7 @@ impl<'a> Report<'a> {
         let is_damaged = self.findings.files.values().any(|label| label.is_damage())
             || !self.findings.damage.is_empty()
             || self.record.worst_doubt() >= Some(Label::Stale)
-            || journals.into_iter().any(|row| row.error.is_some());
+            || journals.any(|row| row.error.is_some());
         if !is_damaged {
             return Ok(());
         }

@@ -62,7 +62,7 @@ impl Collector<'_> {
                 bar.set_message(format!("{} servers have reported", progress.reports.len()));
             }
             let wait = match &proposal {
-                Some(Ok(proposal)) if proposal.check().is_err() => self.timeout,
+                Some(Ok(proposal)) if proposal.awaits_servers() => self.timeout,
                 Some(Ok(proposal)) if !proposal.plan.has_records => SETTLE_TIME_WITHOUT_RECORDS,
                 Some(_) => SETTLE_TIME,
                 None => self.timeout,
