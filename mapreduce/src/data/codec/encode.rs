@@ -69,7 +69,8 @@ macro_rules! buffered_encoder {
             }
 
             fn into_output(self: Box<Self>) -> io::Result<Vec<u8>> {
-                Ok(self.finish()?)
+                let output = self.finish()?;
+                Ok(output)
             }
         }
     )+};
