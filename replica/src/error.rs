@@ -102,5 +102,5 @@ impl Error {
 
 /// The remedy for a node whose stored state is corrupt.
 pub(crate) const REBUILD_HINT: &str = "a node that lost state must not vote: in a group of three \
-    or more voters the others rebuild it; in a group of one or two, restore its directory from a \
-    backup";
+    or more voters the others rebuild it; in a group of one or two, see `plumeria recover \
+    --help`";

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
+    output::{self, Output},
 };
 
 /// A plan, and the losses that the operator accepts.
@@ -128,8 +128,11 @@ impl Proposal {
             output.line("These servers have no records of their chains. Check that none is missing from the list.");
         }
         output.heading("Plan");
-        let (groups, copies) = (plan.bits.groups(), plan.replication);
-        output.line(&format!("- Rebuild the volume map with {groups} groups and {copies} copies. Stale replicas are overwritten."));
+        let groups = output::count(plan.bits.groups(), "group");
+        let copies = output::count(plan.replication, "replica");
+        output.line(&format!(
+            "- Rebuild the volume map with {groups} of {copies}. Stale replicas are overwritten."
+        ));
         for (label, count) in self.doubts() {
             let name = label.describe().0;
             output.line(&format!("- Report the files in {count} {name} groups."));
