@@ -35,7 +35,7 @@ impl From<lockservice::Error> for Error {
     fn from(error: lockservice::Error) -> Self {
         use lockservice::Error as Locks;
         match error {
-            Locks::Node { .. } | Locks::Path(_) | Locks::Protocol(_) => {
+            Locks::Node { .. } | Locks::Path(_) | Locks::Protocol(_) | Locks::Denied(_) => {
                 Self::Refused(error.to_string())
             }
             _ => Self::Unreachable(error.to_string()),
