@@ -8,6 +8,8 @@ use std::{
     sync::Arc,
 };
 
+use crate::process::UserIds;
+
 #[doc(hidden)]
 #[allow(deprecated, reason = "aliases of old names")]
 pub use crate::compat::{Look, What};
@@ -186,6 +188,45 @@ pub trait Disk: Send + Sync {
     fn make_executable(&self, path: &Path) -> io::Result<()> {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns the permission bits of `path`, following symbolic links.
+    ///
+    /// # Errors
+    /// Any I/O error, or `Unsupported` on a simulated disk.
+    fn permissions(&self, path: &Path) -> io::Result<u32> {
+        let _ = path;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Sets the permission bits of `path`, following symbolic links.
+    ///
+    /// # Errors
+    /// Any I/O error, or `Unsupported` on a simulated disk.
+    fn set_permissions(&self, path: &Path, mode: u32) -> io::Result<()> {
+        let _ = (path, mode);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Gives a file or a directory tree to `user`. Symbolic links are not followed. No other user
+    /// may be able to change the tree before the call.
+    ///
+    /// # Errors
+    /// Any I/O error, or `Unsupported` on a simulated disk.
+    fn change_owner(&self, path: &Path, user: UserIds) -> io::Result<()> {
+        let _ = (path, user);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Opens `path` for reading if it is a regular file that `uid` owns. That user may control the
+    /// path, but cannot make the caller read anybody else's file.
+    ///
+    /// # Errors
+    /// Any I/O error, or `Unsupported` on a simulated disk.
+    fn open_owned(&self, path: &Path, uid: u32) -> io::Result<Arc<dyn File>> {
+        let _ = (path, uid);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns whether `path` is a symbolic link.
+    fn is_link(&self, path: &Path) -> bool {
+        let _ = path;
+        false
     }
     /// Removes a file or a directory tree. Symbolic links are not followed.
     ///

@@ -1,6 +1,6 @@
 //! Child processes with piped standard streams, each killed together with its process group.
 
-use std::{collections::BTreeMap, io, path::PathBuf};
+use std::{collections::BTreeMap, ffi::OsString, io, path::PathBuf};
 
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -20,6 +20,56 @@ pub struct Command {
     pub directory: PathBuf,
     /// The address-space limit of each process, in bytes; `None` for no limit.
     pub memory: Option<u64>,
+}
+
+/// A user and that user's primary group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UserIds {
+    /// The user ID.
+    pub uid: u32,
+    /// The group ID.
+    pub gid: u32,
+}
+
+/// The description of a child process whose strings may be any bytes, and which may run as another
+/// user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Spawn {
+    /// A path, or a name that is looked up in the `PATH` of `environment`.
+    pub program: OsString,
+    /// The arguments after the program name.
+    pub arguments: Vec<OsString>,
+    /// Added to the inherited environment.
+    pub environment: BTreeMap<OsString, OsString>,
+    /// The working directory.
+    pub directory: PathBuf,
+    /// Runs the program as this user, in a new session, without supplementary groups or
+    /// capabilities. Set-user-ID files give the program no privileges. Of this process's
+    /// environment it inherits only `PATH`, `JAVA_HOME`, the locale and the time zone.
+    pub user: Option<UserIds>,
+}
+
+impl Spawn {
+    /// Describes `program`, run in `directory` as this process's user.
+    #[must_use]
+    pub fn new(program: impl Into<OsString>, directory: impl Into<PathBuf>) -> Self {
+        Self { program: program.into(), directory: directory.into(), ..Self::default() }
+    }
+
+    /// The equivalent [`Command`], if there is one.
+    pub(crate) fn to_command(&self) -> Option<Command> {
+        let text = |text: &OsString| text.to_str().map(str::to_owned);
+        let variable = |(name, value)| Some((text(name)?, text(value)?));
+        let command = Command {
+            program: text(&self.program)?,
+            arguments: self.arguments.iter().map(text).collect::<Option<_>>()?,
+            environment: self.environment.iter().map(variable).collect::<Option<_>>()?,
+            directory: self.directory.clone(),
+            memory: None,
+        };
+        self.user.is_none().then_some(command)
+    }
 }
 
 /// The exit status of a process.
@@ -48,6 +98,7 @@ pub struct Process {
     pub output: Option<Box<dyn AsyncRead + Send + Unpin>>,
     /// Standard error.
     pub errors: Option<Box<dyn AsyncRead + Send + Unpin>>,
+    pub(crate) id: Option<u32>,
     exited: oneshot::Receiver<io::Result<Exit>>,
     kill: Box<dyn Fn() + Send + Sync>,
 }
@@ -60,7 +111,13 @@ impl Process {
         exited: oneshot::Receiver<io::Result<Exit>>,
         kill: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
-        Self { input: None, output: None, errors: None, exited, kill }
+        Self { input: None, output: None, errors: None, id: None, exited, kill }
+    }
+
+    /// The operating system's process ID, if the process is a real one.
+    #[must_use]
+    pub fn id(&self) -> Option<u32> {
+        self.id
     }
 
     /// Waits for the process to exit. Call at most once.

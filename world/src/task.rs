@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use futures_util::future::BoxFuture;
 
-use crate::process::{Command, Process};
+use crate::process::{Command, Process, Spawn};
 
 #[doc(hidden)]
 pub use crate::compat::task_aliases::*;
@@ -63,6 +63,22 @@ pub trait Tasks: Send + Sync {
     /// error.
     fn process(&self, command: &Command) -> io::Result<Process> {
         let _ = command;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Starts a child process from the more general description.
+    ///
+    /// # Errors
+    /// As for [`Tasks::process`]. `PermissionDenied` also if this process may not change its user.
+    fn spawn_process(&self, spawn: &Spawn) -> io::Result<Process> {
+        self.process(&spawn.to_command().ok_or(io::ErrorKind::Unsupported)?)
+    }
+    /// Sums the resident set sizes of the process group of the child with this [`Process::id`], and
+    /// of all descendants of that group. A shared page counts once for each process. Blocks.
+    ///
+    /// # Errors
+    /// If the process list cannot be read, or `Unsupported` in a simulation.
+    fn resident_bytes(&self, id: u32) -> io::Result<u64> {
+        let _ = id;
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Kills the children that a dead daemon left behind: the process groups of all processes that

@@ -6,7 +6,9 @@ use std::{
     num::NonZeroU64,
     os::{
         fd::AsRawFd,
-        unix::fs::{DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _},
+        unix::fs::{
+            DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+        },
     },
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,7 +17,7 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
-use super::{descriptors, private, sharing::Membership};
+use super::{descriptors, private, sharing::Membership, user};
 use crate::disk::{Disk, File, FileKind, Metadata, OpenMode, Sharers, Space};
 
 pub(crate) struct RealDisk {
@@ -93,8 +95,27 @@ impl Disk for RealDisk {
     }
 
     fn make_executable(&self, path: &Path) -> io::Result<()> {
-        use std::os::unix::fs::PermissionsExt as _;
-        fs::set_permissions(path, fs::Permissions::from_mode(self.mode(0o755)))
+        self.set_permissions(path, self.mode(0o755))
+    }
+
+    fn permissions(&self, path: &Path) -> io::Result<u32> {
+        Ok(fs::metadata(path)?.mode() & 0o7777)
+    }
+
+    fn set_permissions(&self, path: &Path, mode: u32) -> io::Result<()> {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+    }
+
+    fn change_owner(&self, path: &Path, owner: crate::UserIds) -> io::Result<()> {
+        user::change_owner(path, owner)
+    }
+
+    fn open_owned(&self, path: &Path, uid: u32) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(RealFile(user::open_owned(path, uid)?)))
+    }
+
+    fn is_link(&self, path: &Path) -> bool {
+        path.is_symlink()
     }
 
     fn remove_all(&self, path: &Path) -> io::Result<()> {

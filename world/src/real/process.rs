@@ -9,16 +9,32 @@ use rustix::process::{
 };
 use tokio::{net::unix::pipe, sync::oneshot};
 
-use super::descriptors;
-use crate::process::{Command, Exit, Process};
+use super::{descriptors, user};
+use crate::process::{Command, Exit, Process, Spawn};
 
 /// Starts a program; must be called inside a tokio runtime.
 pub(crate) fn start(command: &Command) -> io::Result<Process> {
-    let mut child = descriptors::restore_for(&mut process::Command::new(&command.program))
-        .args(&command.arguments)
-        .envs(&command.environment)
-        .current_dir(&command.directory)
-        .process_group(0)
+    let mut builder = process::Command::new(&command.program);
+    builder.args(&command.arguments).envs(&command.environment).current_dir(&command.directory);
+    launch(builder.process_group(0), command.memory)
+}
+
+/// Like [`start`], for a [`Spawn`].
+pub(crate) fn spawn(spawn: &Spawn) -> io::Result<Process> {
+    let mut builder = process::Command::new(&spawn.program);
+    match spawn.user {
+        Some(ids) => user::run_as(&mut builder, ids)?,
+        None => {
+            builder.process_group(0);
+        }
+    }
+    builder.args(&spawn.arguments).envs(&spawn.environment).current_dir(&spawn.directory);
+    launch(&mut builder, None)
+}
+
+/// Starts `builder`, which must make the child the leader of a process group.
+fn launch(builder: &mut process::Command, address_space: Option<u64>) -> io::Result<Process> {
+    let mut child = descriptors::restore_for(builder)
         .stdin(process::Stdio::piped())
         .stdout(process::Stdio::piped())
         .stderr(process::Stdio::piped())
@@ -35,8 +51,9 @@ pub(crate) fn start(command: &Command) -> io::Result<Process> {
     };
     let (sender, exited) = oneshot::channel();
     let mut process = Process::new(exited, Box::new(kill));
+    process.id = Some(child.id());
     // From here on an error drops `process`, which kills the child. The thread below reaps it.
-    let limited = command.memory.map(|bytes| {
+    let limited = address_space.map(|bytes| {
         let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
         prlimit(Some(pid), Resource::As, limit)
     });

@@ -72,6 +72,15 @@ impl Tasks for RealTasks {
         super::process::start(command)
     }
 
+    fn spawn_process(&self, spawn: &crate::Spawn) -> io::Result<Process> {
+        let _guard = self.0.enter();
+        super::process::spawn(spawn)
+    }
+
+    fn resident_bytes(&self, id: u32) -> io::Result<u64> {
+        super::resident::tree_bytes(id)
+    }
+
     fn kill_orphans(&self, dir: &Path, variable: &str) -> io::Result<()> {
         super::process::kill_orphans(dir, variable)
     }
