@@ -209,6 +209,10 @@ pub(crate) struct Worker {
     /// 256.
     #[serde(default = "task_mib", deserialize_with = "crate::units::mib")]
     pub(crate) task_mib: u64,
+    /// The user of streaming programs: a name or `"UID:GID"`. Default: `nobody` if the worker is
+    /// root and `client.tls` is set, otherwise the worker's own user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) task_user: Option<String>,
     /// The description of the cluster.
     pub(crate) client: Client,
 }

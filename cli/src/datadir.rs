@@ -174,6 +174,7 @@ impl DataDir {
             scratch: self.root.join(format!("worker-{}", peer.node)),
             slots: config::one(),
             task_mib: config::task_mib(),
+            task_user: None,
             client: client.clone(),
         };
         client.workers.iter().map(to_config).collect()

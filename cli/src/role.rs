@@ -21,6 +21,7 @@ mod mounted;
 mod raft_admin;
 mod rows;
 mod survey;
+mod task_user;
 mod watchdog;
 mod worker;
 mod workers;

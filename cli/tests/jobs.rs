@@ -17,10 +17,14 @@ mod released_examples {
 
 #[path = "jobs/formats.rs"]
 mod formats;
+#[path = "jobs/hadoop_options.rs"]
+mod hadoop_options;
 #[path = "jobs/selection.rs"]
 mod selection;
 #[path = "jobs/shell.rs"]
 mod shell;
+#[path = "jobs/task_programs.rs"]
+mod task_programs;
 
 use std::{
     path::Path,

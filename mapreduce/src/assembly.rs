@@ -17,7 +17,7 @@ use crate::{
         cluster::Cluster,
         peers::{Peers, WorkerAddress},
     },
-    worker::{Config, Worker},
+    worker::{Config, Worker, options::WorkerOptions},
 };
 
 /// Memory per attempt of an in-process worker.
@@ -34,8 +34,22 @@ impl Worker {
         cluster: &Cluster,
         config: Config,
     ) -> Result<Arc<Self>, Error> {
-        let name = config.place.0.clone();
-        Self::with_standbys(world, cluster, config, || Standbys::new(world, cluster, &name)).await
+        Self::open_with(world, cluster, config, WorkerOptions::default()).await
+    }
+
+    /// Like [`Self::open`], with optional settings.
+    ///
+    /// # Errors
+    /// If a directory of the worker cannot be prepared.
+    pub async fn open_with(
+        world: &World,
+        cluster: &Cluster,
+        config: Config,
+        options: WorkerOptions,
+    ) -> Result<Arc<Self>, Error> {
+        let (name, is_secured) = (config.place.0.clone(), options.is_secured);
+        let standbys = || Standbys::new(world, cluster, &name, is_secured);
+        Self::with_standbys(world, cluster, (config, options), standbys).await
     }
 }
 

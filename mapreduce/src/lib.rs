@@ -68,18 +68,19 @@ pub use error::Error;
 pub use protocol::{
     cluster::Cluster,
     election::{Candidacy, Election, Orphan, Term},
-    options::{FileToShip, Options, parse as streaming_options},
+    options::{FileToShip, Options, USAGE as STREAMING_USAGE, parse as streaming_options},
     peers::{Peers, WorkerAddress},
     progress::{
         Attempt, EXCLUDED_WORKER_REASON, Failure, JobStatus, LostWorker, Phase, Progress, Skip,
     },
     query::{JobInfo, Log, find, history, jobs, kill, logs},
     spec::{JobSpec, Program, Shuffle, weight},
-    streaming::{ShippedFile, Streaming},
+    streaming::{ShippedFile, Streaming, pack::pack_directory},
 };
 pub use ui::server::StatusPage;
 pub use worker::{
     Config, Worker,
+    options::WorkerOptions,
     rules::rules,
     server::{Server, server},
 };

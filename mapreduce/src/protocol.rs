@@ -13,4 +13,5 @@ pub(crate) mod query;
 pub(crate) mod service;
 pub(crate) mod spec;
 pub(crate) mod streaming;
+pub(crate) mod submitter;
 pub(crate) mod task;

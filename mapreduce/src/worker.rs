@@ -2,8 +2,10 @@
 //! queries.
 
 mod abandoned;
+mod admission;
 mod execute;
 mod monitor;
+pub(crate) mod options;
 pub(crate) mod rules;
 pub(crate) mod server;
 mod slots;
@@ -20,7 +22,7 @@ use world::World;
 
 use crate::{
     api::JobRegistry,
-    data::files::user,
+    data::files::{User, user},
     error::Error,
     proto::{
         self, CancelRequest, EndRequest, FeedReply, FeedRequest, FetchReply, FetchRequest,
@@ -36,10 +38,12 @@ use crate::{
         query::JobInfo,
         service::Service,
         spec::{JobSpec, Program, encoding::SPEC_VERSION},
+        submitter::Submitter,
         task::Task,
     },
     worker::{
         abandoned::UserThreads,
+        options::WorkerOptions,
         slots::{Slot, Slots},
         store::{JobStore, Store},
         task::{MapWork, ReduceWork, TaskContext, reduce::Failed},
@@ -58,7 +62,13 @@ const KILL_MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) trait StandbyHost: Send + Sync {
     /// Starts or advances the standby of `job` at its coordinator's request, and returns the
     /// standby's replay position.
-    fn follow(self: Arc<Self>, job: u64, term: Term, request: &proto::Standby) -> proto::Followed;
+    fn follow(
+        self: Arc<Self>,
+        job: u64,
+        term: Term,
+        request: &proto::Standby,
+        submitter: Option<Submitter>,
+    ) -> proto::Followed;
 
     /// Stops the standby of a job that is over.
     fn leave(&self, job: u64);
@@ -89,6 +99,7 @@ pub struct Worker {
     store: Arc<Store>,
     history: History,
     config: Config,
+    options: Arc<WorkerOptions>,
     slots: Slots,
     /// Notified when a user function crashes with a signal.
     crashed: Arc<Notify>,
@@ -104,18 +115,21 @@ impl Worker {
     pub(crate) async fn with_standbys<S: StandbyHost + 'static>(
         world: &World,
         cluster: &Cluster,
-        config: Config,
+        (config, options): (Config, WorkerOptions),
         standbys: impl FnOnce() -> Arc<S>,
     ) -> Result<Arc<Self>, Error> {
         let (disk, dir) = (world.clone(), config.dir.clone());
-        let store = Arc::new(world.blocking(move || Store::open(&disk, &dir)).await?);
+        let task_dir = options.task_dir.clone().unwrap_or_else(|| dir.clone());
+        let store = Arc::new(world.blocking(move || Store::open(&disk, &dir, &task_dir)).await?);
+        let history = History::new(world, &cluster.files);
         let place = config.place.clone();
         let slots = Slots::new(world, config.slots.max(1));
         let threads = UserThreads::new(world, config.slots);
         let worker = Arc::new(Self {
             world: world.clone(),
             standbys: standbys(),
-            history: History::new(world, &cluster.files),
+            history: if options.is_secured { history.private() } else { history },
+            options: Arc::new(options),
             cluster: cluster.clone(),
             store,
             config,
@@ -199,11 +213,13 @@ impl Worker {
                 Some(self.config.programs.build(name, arguments)?)
             }
         };
+        self.bind_user(job, &spec.user)?;
         let store = self.admit(job, term)?;
         let monitor = store.begin(attempt);
         Ok(TaskContext {
             world: self.world.clone(),
             files: user::for_user(&self.cluster.files, &spec.user),
+            options: self.options.clone(),
             store: self.store.clone(),
             job: store,
             peers: self.cluster.peers.clone(),
@@ -215,6 +231,16 @@ impl Worker {
             crashed: self.crashed.clone(),
             threads: self.threads.clone(),
         })
+    }
+
+    /// On a secured worker, ties a job to the first user that it names. Otherwise one user could
+    /// reach the local files of another by using that user's job ID.
+    fn bind_user(&self, job: u64, user: &User) -> Result<(), Error> {
+        if self.options.is_secured && self.store.job(job).user.get_or_init(|| user.clone()) != user
+        {
+            return Err(Error::Spec(format!("job {job:016x} belongs to another user")));
+        }
+        Ok(())
     }
 
     /// Waits for a slot, or for the attempt to be cancelled.
@@ -239,6 +265,7 @@ impl Worker {
         let attempt = (false, request.map, request.attempt);
         let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
         let _slot = self.slot(&ctx).await?;
+        admission::check_input(&ctx, &request.pieces).await?;
         let work = MapWork {
             map: request.map,
             attempt: request.attempt,
@@ -246,7 +273,10 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let done = execute::run_map(&ctx, work).await?;
+        let done = match execute::run_map(&ctx, work).await {
+            Err(error) if ctx.monitor.is_fatal() => return Ok(MapReply::fatal(&error)),
+            done => done?,
+        };
         let counters = Some((&done.counters).into());
         Ok(MapReply { sizes: done.sizes, counters, ..MapReply::default() })
     }
@@ -272,7 +302,12 @@ impl Worker {
             temporary: request.temporary,
             skip: request.skip,
         };
-        let counters = execute::run_reduce(&ctx, work, parts).await?;
+        let counters = match execute::run_reduce(&ctx, work, parts).await {
+            Err(Failed::Other(error)) if ctx.monitor.is_fatal() => {
+                return Ok(ReduceReply::fatal(&error));
+            }
+            counters => counters?,
+        };
         Ok(ReduceReply { counters: Some((&counters).into()), ..ReduceReply::default() })
     }
 
@@ -354,7 +389,10 @@ impl Service for Worker {
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<FetchReply, Error> {
-        let found = self.store.job(request.job).get(request.map, request.attempt);
+        let job = self.store.job(request.job);
+        let is_allowed =
+            request.uid == 0 || job.user.get().is_none_or(|user| user.uid == request.uid);
+        let found = job.get(request.map, request.attempt).filter(|_| is_allowed);
         let output = found.ok_or_else(|| Error::Worker {
             place: self.config.place.0.clone(),
             reason: format!("no stored output for map {}", request.map),
@@ -367,7 +405,11 @@ impl Service for Worker {
     }
 
     async fn ping(&self, request: PingRequest) -> Result<PingReply, Error> {
-        let PingRequest { job, view, term, standby } = request;
+        let PingRequest { job, view, term, standby, submitter } = request;
+        let submitter = Submitter::decode(&submitter);
+        if let Some(Err(error)) = submitter.as_ref().map(|from| self.bind_user(job, &from.user)) {
+            return Ok(PingReply::refusal(&error));
+        }
         let store = self.store.job(job);
         if !store.admit(term) {
             return Ok(PingReply { term: store.term(), ..PingReply::default() });
@@ -375,9 +417,10 @@ impl Service for Worker {
         if !view.is_empty() && view.len() <= MAX_STATUS_BYTES {
             store.set_status(view);
         }
-        let followed =
-            standby.map(|standby| self.standbys.clone().follow(job, Term(term), &standby));
-        Ok(PingReply { attempts: store.attempts(), killed: store.is_killed(), term, followed })
+        let followed = standby
+            .map(|standby| self.standbys.clone().follow(job, Term(term), &standby, submitter));
+        let (attempts, killed) = (store.attempts(), store.is_killed());
+        Ok(PingReply { attempts, killed, term, followed, ..PingReply::default() })
     }
 
     async fn end(&self, request: EndRequest) -> Result<(), Error> {
@@ -402,8 +445,11 @@ impl Service for Worker {
         let known = self.store.rows().into_iter().find(|row| row.job == job).map(JobInfo::from);
         if let (Some(known), Some(_)) = (known, &self.cluster.ballots) {
             let output = &known.view.output;
+            // The coordinator chose the path, so a secured worker writes there as the job's user.
+            let user = self.store.user(job).unwrap_or_default();
+            let files = user::for_user(&self.cluster.files, &user);
             // The marker preserves the kill request if this worker and the coordinator both die.
-            let written = markers::write_kill_marker(self.cluster.files.as_ref(), output, job);
+            let written = markers::write_kill_marker(files.as_ref(), output, job);
             match self.world.until(self.world.clock.now() + KILL_MARKER_TIMEOUT, written).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {

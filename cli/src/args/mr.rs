@@ -16,9 +16,7 @@ pub(crate) enum Mr {
     #[command(subcommand)]
     Run(Job),
     /// Run a Hadoop Streaming job, whose mapper and reducer are programs that read and write lines.
-    ///
-    /// Takes Hadoop's options (-input, -output, -mapper, -reducer and others). Run it without
-    /// options to list them.
+    #[command(after_help = mapreduce::STREAMING_USAGE)]
     Streaming(Streaming),
     /// List running jobs.
     Ls(Cluster),
@@ -44,7 +42,7 @@ pub(crate) struct JobName {
 pub(crate) struct Streaming {
     /// Hadoop Streaming options, each with a single dash.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
-    pub(crate) arguments: Vec<String>,
+    pub(crate) arguments: Vec<std::ffi::OsString>,
 }
 
 #[derive(Subcommand, Debug)]

@@ -1,10 +1,12 @@
 //! `plumeria mr`: runs MapReduce jobs on a cluster or on local files, and shows their progress.
 
+mod hdfs;
 mod jobs;
 mod paths;
 mod report;
 mod run;
 mod streaming;
+mod user;
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use client::Connection;
 use fs::Fs;
 use lockservice::Registry;
-use mapreduce::JobRegistry;
+use mapreduce::{JobRegistry, WorkerOptions};
 use serde_json::json;
 use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
@@ -14,8 +14,10 @@ use world::{File, World};
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
+    mount_table,
     role::{
-        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, workers,
+        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, task_user,
+        workers,
     },
 };
 
@@ -130,7 +132,8 @@ async fn serve(
         memory: config.task_mib << 20,
         programs,
     };
-    let worker = mapreduce::Worker::open(world, &access.cluster(fs, registry.clone()), settings)
+    let (cluster, options) = (access.cluster(fs, registry.clone()), options(world, config).await?);
+    let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
         .await
         .or_fail(Kind::Failed, cannot)?;
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
@@ -143,6 +146,24 @@ async fn serve(
     let registered = membership::try_register(world, registry, (membership::WORKERS, &node), info);
     registered.await.or_fail(Kind::Unreachable, cannot)?;
     Ok((worker, serving))
+}
+
+async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOptions> {
+    let cluster = config.client.cluster;
+    let mut options = WorkerOptions::default().with_mounts(move || {
+        let mounts = mount_table::all().unwrap_or_default().into_iter();
+        let own = mounts.filter(|mount| {
+            config::Client::find(&mount.source).is_ok_and(|client| client.cluster == cluster)
+        });
+        own.map(|mount| mount.mountpoint).collect()
+    });
+    if config.client.tls.is_some() {
+        options = options.secured();
+    }
+    Ok(match task_user::prepare(world, config).await? {
+        Some((user, dir)) => options.with_task_user(user, dir),
+        None => options,
+    })
 }
 
 /// Aborts the process after user code has crashed with a signal. Its memory may be corrupted, so

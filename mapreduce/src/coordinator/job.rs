@@ -6,6 +6,7 @@
 
 mod attempt;
 mod cleanup;
+mod commit;
 mod discovery;
 mod driver;
 mod feed;
@@ -214,7 +215,7 @@ pub(crate) async fn resume(
 /// Recruits a standby, then creates the output directory and journal. In this order, a job only
 /// becomes visible once a standby can resume it.
 async fn prepare_output(job: &mut JobDriver, uploads: Vec<Upload>) -> Result<(), Error> {
-    let files = user::for_user(&job.cluster.files, &job.spec.user);
+    let files = job.files();
     let output = job.spec.output.clone();
     let staging = output::staging(&output, job.id);
     let prepared = async {
@@ -247,13 +248,14 @@ async fn run_to_completion(
     watch: &Watch,
     first: Result<Vec<Event>, Error>,
 ) -> Result<Summary, Error> {
+    let files = job.files();
     let driven = async {
         job.drive(watch, first?).await?;
         job.finish(watch).await
     };
     let finished = match driven.await {
         Err(error) => {
-            let (files, output) = (job.cluster.files.as_ref(), &job.spec.output);
+            let (files, output) = (files.as_ref(), &job.spec.output);
             Err(output::explain_failure(files, (output, job.id), error).await)
         }
         done => done,
@@ -268,7 +270,7 @@ async fn run_to_completion(
     }
     // Save the history before the journal is removed, because until then a standby can take over.
     job.save_history().await;
-    let (files, output) = (job.cluster.files.as_ref(), &job.spec.output);
+    let (files, output) = (files.as_ref(), &job.spec.output);
     let removed = match &finished {
         Ok(_) => output::clean_up(files, output, job.id).await,
         // Remove the output so that the job can be submitted again.

@@ -48,6 +48,8 @@ pub(crate) struct StateMachine {
     held: Vec<SplitLocality>,
     /// The counters of each task's accepted attempt.
     counters: BTreeMap<Task, Counters>,
+    /// The number of each task's accepted attempt.
+    accepted: BTreeMap<Task, u32>,
     /// The sum of `counters`.
     counted: Counters,
     failures: VecDeque<Failure>,
@@ -80,6 +82,7 @@ impl StateMachine {
             workers: workers.to_vec(),
             held: splits.iter().map(|split| (split.bytes, split.held.clone())).collect(),
             counters: BTreeMap::new(),
+            accepted: BTreeMap::new(),
             counted: Counters::default(),
             failures: VecDeque::new(),
             lost: VecDeque::new(),
@@ -124,10 +127,11 @@ impl StateMachine {
             self.skips.insert((task, record), reason);
         }
         let accepted = effects.iter().find_map(|effect| match effect {
-            Effect::Accept { task, .. } => Some(*task),
+            Effect::Accept { task, attempt } => Some((*task, *attempt)),
             _ => None,
         });
-        if let (Some(task), Some(mut counters)) = (accepted, counters) {
+        self.accepted.extend(accepted);
+        if let (Some((task, _)), Some(mut counters)) = (accepted, counters) {
             self.count_locality(task, ran_on, &mut counters);
             self.count(task, counters);
         }
@@ -202,6 +206,11 @@ impl StateMachine {
     /// The address of a worker.
     pub(crate) fn worker_address(&self, worker: WorkerNo) -> String {
         self.workers.get(worker.0 as usize).cloned().unwrap_or_default()
+    }
+
+    /// Each finished task with its accepted attempt.
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = (Task, u32)> {
+        self.accepted.iter().map(|(task, attempt)| (*task, *attempt))
     }
 
     /// The most recent failures.

@@ -40,7 +40,7 @@ pub(super) fn upload_path(output: &str, name: &str) -> String {
 }
 
 /// The file that marks an output as complete.
-fn success(output: &str) -> String {
+pub(super) fn success(output: &str) -> String {
     format!("{output}/_SUCCESS")
 }
 

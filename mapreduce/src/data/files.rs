@@ -2,15 +2,17 @@
 //! so that tests can implement it.
 
 pub(crate) mod local;
+pub(crate) mod permissions;
 pub(crate) mod user;
+mod volume;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{Caller, Fs, InodeNo, Kind, path};
+use fs::{Fs, InodeNo, Kind, path};
 
-pub use user::User;
+pub use permissions::User;
 
 /// The file attributes that a job needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,14 +88,15 @@ pub trait Files: Send + Sync {
     ) -> Result<BTreeMap<String, u64>, fs::Error> {
         Ok(BTreeMap::new())
     }
+    /// Returns the volume if this is one. A job then checks its user's permissions on open inodes,
+    /// so that no rename can come between a check and the use of its result.
+    fn volume(self: Arc<Self>) -> Option<Arc<Fs>> {
+        None
+    }
 }
 
 /// The extended attribute that holds the POSIX access ACL.
 const ACL_XATTR: &[u8] = b"system.posix_acl_access";
-
-fn caller(user: &User) -> Caller {
-    Caller { uid: user.uid, gid: user.gid, umask: user.umask }
-}
 
 #[async_trait]
 impl Files for Fs {
@@ -156,14 +159,14 @@ impl Files for Fs {
     }
 
     async fn make_directories_for(&self, path: &str, user: &User) -> Result<(), fs::Error> {
-        path::make_directories(self, path, caller(user)).await.map(|_| ())
+        path::make_directories(self, path, user.caller()).await.map(|_| ())
     }
 
     async fn create_for(&self, path: &str, user: &User) -> Result<InodeNo, fs::Error> {
         let (parent, name) =
             path.trim_end_matches('/').rsplit_once('/').ok_or(fs::Error::Invalid)?;
         let parent = path::resolve(self, parent).await?;
-        match Fs::create(self, parent, &path::unescape(name), 0o644, caller(user)).await {
+        match Fs::create(self, parent, &path::unescape(name), 0o644, user.caller()).await {
             Ok(entry) => {
                 self.forget(entry.attributes.ino, 1);
                 Ok(entry.attributes.ino)
@@ -210,5 +213,9 @@ impl Files for Fs {
         length: u64,
     ) -> Result<BTreeMap<String, u64>, fs::Error> {
         Fs::hosts(self, ino, offset, offset + length).await
+    }
+
+    fn volume(self: Arc<Self>) -> Option<Arc<Fs>> {
+        Some(self)
     }
 }

@@ -5,7 +5,7 @@ mod decode;
 pub(crate) mod detect;
 pub(crate) mod find;
 pub(crate) mod glob;
-mod links;
+pub(crate) mod links;
 pub(crate) mod nline;
 pub(crate) mod options;
 pub(crate) mod plan;

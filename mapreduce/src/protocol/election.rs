@@ -23,6 +23,8 @@ use crate::error::Error;
 const ROOT: &str = "/mapreduce";
 /// Registry path under which each worker has a node. The data is JSON, with the address in `what`.
 const WORKERS: &str = "/workers";
+/// Registry path under which workers record who submitted each job.
+const SUBMITTERS: &str = "/job-submitters";
 
 /// The term of a job's coordinator. Terms increase, so workers can reject deposed coordinators.
 #[derive(
@@ -74,6 +76,25 @@ pub trait Election: Send + Sync {
         _seen: Option<u64>,
     ) -> Result<Option<(u64, Vec<WorkerAddress>)>, Error> {
         Ok(None)
+    }
+
+    /// Returns the record of who submitted `job`, for which the caller is a candidate. If there is
+    /// none, `claim` becomes the record. The default stores nothing, so that a secured worker can
+    /// resume a job only as its standby.
+    ///
+    /// # Errors
+    /// [`Error::Election`] if the registry is unreachable.
+    async fn submitter(&self, job: u64, claim: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
+        let _ = job;
+        Ok(claim)
+    }
+
+    /// Deletes the submitter records of the jobs that are over.
+    ///
+    /// # Errors
+    /// [`Error::Election`] if the registry is unreachable.
+    async fn prune_submitters(&self) -> Result<(), Error> {
+        Ok(())
     }
 }
 
@@ -153,6 +174,36 @@ impl Election for Registry {
         });
         Ok(Some((version, addresses.collect())))
     }
+
+    async fn submitter(&self, job: u64, claim: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
+        let node = path(&format!("{SUBMITTERS}/{job:016x}"))?;
+        if let Some(claim) = claim {
+            self.ensure(&path(SUBMITTERS)?).await.map_err(|error| failed(&error))?;
+            match self.create(&node, claim, CreateOptions::default()).await {
+                Ok(_) | Err(lockservice::Error::Node { why: NodeError::Exists, .. }) => {}
+                Err(error) => return Err(failed(&error)),
+            }
+        }
+        self.sync().await.map_err(|error| failed(&error))?;
+        let found = self.get(&node).await.map_err(|error| failed(&error))?;
+        Ok(found.map(|node| node.data.to_vec()))
+    }
+
+    async fn prune_submitters(&self) -> Result<(), Error> {
+        // A job's election node is created before its record, so the records are listed first.
+        let records = self.children(&path(SUBMITTERS)?).await.map_err(|error| failed(&error))?;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let jobs = self.children(&path(ROOT)?).await.map_err(|error| failed(&error))?;
+        for name in records.iter().filter(|name| !jobs.contains(name)) {
+            match self.delete(&path(&format!("{SUBMITTERS}/{name}"))?, None).await {
+                Ok(()) | Err(lockservice::Error::Node { why: NodeError::NoNode, .. }) => {}
+                Err(error) => return Err(failed(&error)),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A candidacy in the registry.
@@ -214,6 +265,22 @@ mod tests {
         clerk.attach(Arc::new(NoopHolder), None);
         let registry = clerk.registry();
         (clerk, registry)
+    }
+
+    #[tokio::test]
+    async fn first_submitter_record_lasts_until_the_job_is_over() {
+        let locks = LocalLocks::new(World::real());
+        let (_worker, registry) = join(&locks, "worker").await;
+        registry.prune_submitters().await.unwrap();
+        let candidacy = registry.stand(7, "worker", "/out").await.unwrap();
+        assert_eq!(registry.submitter(7, None).await.unwrap(), None);
+        for claim in [Some(vec![1]), Some(vec![2]), None] {
+            assert_eq!(registry.submitter(7, claim).await.unwrap(), Some(vec![1]));
+            registry.prune_submitters().await.unwrap();
+        }
+        candidacy.resign().await;
+        registry.prune_submitters().await.unwrap();
+        assert_eq!(registry.submitter(7, None).await.unwrap(), None);
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use super::progress::JobStatus;
 use crate::{
     data::{
         counters::Counters,
-        files::{Files, Stat},
+        files::{Files, Stat, User},
     },
     proto::{JobRow, Log},
 };
@@ -36,11 +36,18 @@ const WORKER_PREFIX: &str = "on ";
 pub(crate) struct History {
     world: World,
     files: Arc<dyn Files>,
+    /// The owner and umask of new files.
+    writer: User,
 }
 
 impl History {
     pub(crate) fn new(world: &World, files: &Arc<dyn Files>) -> Self {
-        Self { world: world.clone(), files: files.clone() }
+        Self { world: world.clone(), files: files.clone(), writer: User::default() }
+    }
+
+    /// Makes new files readable by root only, because a log may quote its job's input.
+    pub(crate) fn private(self) -> Self {
+        Self { writer: User { umask: 0o077, ..User::default() }, ..self }
     }
 
     /// Saves the standard error output of an attempt that ran on the worker at `place`.
@@ -152,7 +159,8 @@ impl History {
 
     async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
         self.files.make_directories(directory).await?;
-        let ino: InodeNo = self.files.create(&format!("{directory}/{name}")).await?;
+        let ino: InodeNo =
+            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await?;
         let written = self.files.write(ino, 0, text.into()).await;
         let finished = self.files.finish(ino).await;
         written.and(finished)

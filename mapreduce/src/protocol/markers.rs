@@ -11,6 +11,11 @@ pub(crate) fn job_dir(output: &str, job: u64) -> String {
     format!("{output}/{TEMPORARY}/{job:016x}")
 }
 
+/// The directory that holds the side files of each attempt, under the attempt's label.
+pub(crate) fn side_files_dir(output: &str, job: u64) -> String {
+    format!("{}/side", job_dir(output, job))
+}
+
 /// Whether the output directory still belongs to the job.
 pub(crate) async fn is_owned_by(
     files: &dyn Files,

@@ -1,31 +1,32 @@
 //! Parses a Hadoop Streaming command line (`-input`, `-output`, `-mapper`, `-D`, `-files` and so
 //! on) into a job spec. Paths stay as typed; the caller maps them into the file system.
 
+mod arguments;
 mod formats;
+mod programs;
+mod shuffle;
 mod words;
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
 };
 
 use super::{
-    spec::{JobSpec, Program, Shuffle},
+    spec::{JobSpec, Program},
     streaming::{ShippedFile, Streaming, lines::Format},
 };
-use crate::{
-    data::{
-        input::{glob::split_outside_braces, record::RecordFormat},
-        shuffle::{fields::Fields, order::Partitioner},
-    },
-    error::Error,
-};
+use crate::{data::input::record::RecordFormat, error::Error};
+pub use arguments::USAGE;
+use arguments::usage;
+use programs::ship_program;
+
+const MIB: u64 = 1 << 20;
 
 /// A file or archive that the command line asks to ship with the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileToShip {
-    /// Path on the submitter's host.
+    /// Path on the submitter's host, or a URI.
     pub path: String,
     /// Name in the tasks' working directory.
     pub name: String,
@@ -83,6 +84,7 @@ struct RawOptions {
     input_format: Option<String>,
     output_format: Option<String>,
     reduces: Option<String>,
+    io: Option<String>,
     environment: BTreeMap<String, String>,
     properties: BTreeMap<String, String>,
     give: Vec<FileToShip>,
@@ -102,131 +104,15 @@ struct RawOptions {
 const HADOOP_PREFIXES: [&str; 8] =
     ["mapreduce.", "mapred.", "stream.", "dfs.", "fs.", "io.", "yarn.", "ipc."];
 
-/// The usage text, appended to parse errors.
-const USAGE: &str = "\
-usage: plumeria mr streaming [generic options] -input PATH -output DIR -mapper CMD [options]
-
-  -input PATH           file, directory or pattern; may be repeated
-  -output DIR           output directory; must not exist
-  -mapper CMD           reads lines and writes key<TAB>value lines (default: pass through)
-  -reducer CMD|NONE     reads the sorted lines; NONE skips the reduce phase; `aggregate` uses
-                        Hadoop's aggregators, for keys such as LongValueSum:NAME
-  -combiner CMD         runs on each map's sorted output
-  -partitioner CLASS    HashPartitioner or KeyFieldBasedPartitioner
-  -numReduceTasks N     number of output parts (default 1)
-  -inputformat CLASS    TextInputFormat, KeyValueTextInputFormat, FixedLengthInputFormat, WholeFileInputFormat
-  -outputformat CLASS   TextOutputFormat
-  -cmdenv NAME=VALUE    set an environment variable for the programs
-  -file PATH            ship a file to the tasks' working directory
-  -lazyOutput           omit empty output parts
-  -mapdebug CMD         runs after a failed map with four file arguments: stdout (empty), stderr,
-                        syslog (empty) and job properties; its output is added to the error
-  -reducedebug CMD      like -mapdebug, for reduces
-  -verbose              print more details
-generic options
-  -D NAME=VALUE         set a property; see docs/guide/hadoop-streaming.md
-  -files A,B#NAME       like -file, for a comma-separated list
-  -archives A,B#NAME    ship tar, zip or jar archives and unpack them into directories
-Plumeria options
-  --local               run on local paths, without a cluster
-  --cluster CLUSTER     the cluster to use, if the paths do not identify it
-  --page PORT           serve a status page on localhost
-  --json                print the result as JSON";
-
-fn usage(text: impl std::fmt::Display) -> Error {
-    Error::Spec(format!("{text}\n{USAGE}"))
-}
-
 /// Parses a streaming command line.
 ///
 /// # Errors
 /// [`Error::Spec`] with the problem and the usage text.
 pub fn parse(arguments: &[String]) -> Result<Options, Error> {
-    let mut raw = RawOptions::default();
-    let mut rest = arguments.iter();
-    while let Some(option) = rest.next() {
-        // `-Dname=value` is equivalent to `-D name=value`.
-        if let Some(property) = option.strip_prefix("-D").filter(|rest| !rest.is_empty()) {
-            raw.property(property)?;
-            continue;
-        }
-        match option.as_str() {
-            "--local" => raw.local = true,
-            "--json" => raw.json = true,
-            "-verbose" => raw.verbose = true,
-            "-lazyOutput" => raw.lazy = true,
-            _ => {
-                let value =
-                    rest.next().ok_or_else(|| usage(format_args!("{option} needs a value")));
-                raw.take(option, value)?;
-            }
-        }
-    }
-    raw.options()
+    RawOptions::parse(arguments)?.options()
 }
 
 impl RawOptions {
-    fn take(&mut self, option: &str, value: Result<&String, Error>) -> Result<(), Error> {
-        let once = match option {
-            "-input" => {
-                let parts = split_outside_braces(value?);
-                self.inputs.extend(parts.into_iter().map(str::to_owned));
-                return Ok(());
-            }
-            "-cmdenv" => {
-                let value = value?;
-                let pair = value.split_once('=');
-                let (name, value) = pair
-                    .ok_or_else(|| usage(format_args!("-cmdenv {value}: expected NAME=VALUE")))?;
-                self.environment.insert(name.to_owned(), value.to_owned());
-                return Ok(());
-            }
-            "-D" => return self.property(value?),
-            "-file" => {
-                self.ship(value?, false);
-                return Ok(());
-            }
-            "-files" | "-archives" | "-cacheFile" | "-cacheArchive" => {
-                let archive = option == "-archives" || option == "-cacheArchive";
-                value?.split(',').for_each(|path| self.ship(path, archive));
-                return Ok(());
-            }
-            "-output" => &mut self.output,
-            "-mapper" => &mut self.mapper,
-            "-combiner" => &mut self.combiner,
-            "-reducer" => &mut self.reducer,
-            "-partitioner" => &mut self.partitioner,
-            "-mapdebug" => &mut self.map_debug,
-            "-reducedebug" => &mut self.reduce_debug,
-            "-inputformat" => &mut self.input_format,
-            "-outputformat" => &mut self.output_format,
-            "-numReduceTasks" | "-numreducetasks" => &mut self.reduces,
-            "--cluster" => &mut self.cluster,
-            "--page" => &mut self.page,
-            _ => return Err(usage(format_args!("unknown streaming option {option}"))),
-        };
-        let value = value?;
-        if once.replace(value.clone()).is_some() {
-            return Err(usage(format_args!("{option} is given twice")));
-        }
-        Ok(())
-    }
-
-    fn property(&mut self, text: &str) -> Result<(), Error> {
-        let (name, value) = text
-            .split_once('=')
-            .ok_or_else(|| usage(format_args!("-D {text}: expected NAME=VALUE")))?;
-        self.properties.insert(name.to_owned(), value.to_owned());
-        Ok(())
-    }
-
-    fn ship(&mut self, path: &str, archive: bool) {
-        let (path, name) = path.split_once('#').unwrap_or((path, ""));
-        let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
-        let name = if name.is_empty() { last } else { name };
-        self.give.push(FileToShip { path: path.to_owned(), name: name.to_owned(), archive });
-    }
-
     /// The value of the first property in `names` that is set. List current names before deprecated
     /// ones.
     fn get(&self, names: &[&str]) -> Option<&str> {
@@ -249,38 +135,26 @@ impl RawOptions {
         text.trim().parse().map(Some).map_err(|_| bad())
     }
 
+    /// Reads a size in bytes. A number counts in `unit` bytes, unless it ends in one of Hadoop's
+    /// binary prefixes, as in `128m`.
+    fn size(&self, names: &[&str], unit: u64) -> Result<Option<u64>, Error> {
+        let Some(text) = self.get(names) else { return Ok(None) };
+        let lower = text.trim().to_ascii_lowercase();
+        let mut prefixes = "kmgtpe".chars().zip(1..);
+        let prefixed = prefixes
+            .find_map(|(prefix, power)| Some((lower.strip_suffix(prefix)?, 1 << (10 * power))));
+        let (number, unit) = prefixed.unwrap_or((&lower, unit));
+        let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
+        let bad = || {
+            usage(format_args!("{}={text} is not a valid number or size, such as 128m", names[0]))
+        };
+        bytes.map(Some).ok_or_else(bad)
+    }
+
     /// Reads a boolean. As in Hadoop, an invalid value gives the default.
     fn flag(&self, names: &[&str], default: bool) -> bool {
         let text = self.get(names).unwrap_or_default().trim().to_ascii_lowercase();
         text.parse().unwrap_or(default)
-    }
-
-    /// Reads a size in MiB and returns bytes. Hadoop's -1 means no limit.
-    fn memory(&self, names: &[&str]) -> Result<Option<u64>, Error> {
-        let megabytes = self.number::<i64>(names)?.and_then(|size| u64::try_from(size).ok());
-        Ok(megabytes.filter(|size| *size > 0).map(|size| size << 20))
-    }
-
-    fn command(&self, text: Option<&str>) -> Result<Option<Vec<String>>, Error> {
-        let Some(text) = text else { return Ok(None) };
-        // Hadoop's identity classes, in any package.
-        if matches!(text.rsplit('.').next(), Some("IdentityMapper" | "IdentityReducer")) {
-            return Ok(None);
-        }
-        if self.flag(&["plumeria.shell"], false) {
-            return Ok(Some(vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()]));
-        }
-        let words =
-            words::split(text).ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?;
-        if words.is_empty() {
-            return Err(usage("a command is empty"));
-        }
-        if words.iter().any(|word| word == "|") {
-            return Err(usage(format_args!(
-                "the pipe in {text:?} needs a shell; set -D plumeria.shell=true or use a script"
-            )));
-        }
-        Ok(Some(words))
     }
 
     fn records(&self) -> Result<(RecordFormat, Option<Format>), Error> {
@@ -316,64 +190,6 @@ impl RawOptions {
         }
     }
 
-    fn shuffle(&self) -> Result<Shuffle, Error> {
-        let mut shuffle = Shuffle::hadoop();
-        let separator = self
-            .get(&["mapreduce.map.output.key.field.separator", "map.output.key.field.separator"])
-            .unwrap_or("\t");
-        let comparator = self.get(&[
-            "mapreduce.job.output.key.comparator.class",
-            "mapred.output.key.comparator.class",
-        ]);
-        match comparator.map(|class| class.rsplit('.').next().unwrap_or(class)) {
-            None | Some("Comparator" | "Text$Comparator") => {}
-            Some("KeyFieldBasedComparator") => {
-                let options = self.get(&[
-                    "mapreduce.partition.keycomparator.options",
-                    "mapred.text.key.comparator.options",
-                ]);
-                shuffle.sort_by(Fields::parse(options.unwrap_or_default(), separator)?);
-            }
-            Some(other) => return Err(usage(format_args!("unsupported comparator {other}"))),
-        }
-        let class = self
-            .partitioner
-            .as_deref()
-            .or_else(|| self.get(&["mapreduce.job.partitioner.class", "mapred.partitioner.class"]));
-        match class.map(|class| class.rsplit('.').next().unwrap_or(class)) {
-            None | Some("HashPartitioner") => {}
-            Some("KeyFieldBasedPartitioner") => {
-                let options = self.get(&[
-                    "mapreduce.partition.keypartitioner.options",
-                    "mapred.text.key.partitioner.options",
-                ]);
-                let count = self.number::<usize>(&["num.key.fields.for.partition"])?;
-                match (options, count) {
-                    (Some(options), _) => shuffle.partition_by(Fields::parse(options, separator)?),
-                    (None, Some(count)) => shuffle.partition_by(Fields::first(count, separator)?),
-                    (None, None) => shuffle.partitioner = Partitioner::Hadoop,
-                }
-            }
-            Some(other) => {
-                return Err(usage(format_args!(
-                    "unsupported partitioner {other}; use HashPartitioner or \
-                     KeyFieldBasedPartitioner"
-                )));
-            }
-        }
-        Ok(shuffle)
-    }
-
-    fn format(&self, side: &str) -> Result<Format, Error> {
-        let separator = self.get(&[&format!("stream.{side}.output.field.separator")]);
-        let fields = self.number(&[&format!("stream.num.{side}.output.key.fields")])?.unwrap_or(1);
-        let separator = separator.unwrap_or("\t").to_owned();
-        if separator.is_empty() {
-            return Err(usage(format_args!("stream.{side}.output.field.separator is empty")));
-        }
-        Ok(Format { separator, fields })
-    }
-
     fn reduces(&self) -> Result<u32, Error> {
         if self.reducer.as_deref() == Some("NONE") {
             return Ok(0);
@@ -389,11 +205,10 @@ impl RawOptions {
     }
 
     fn split_bytes(&self) -> Result<u64, Error> {
-        let min = self
-            .number(&["mapreduce.input.fileinputformat.split.minsize", "mapred.min.split.size"])?;
-        let max = self
-            .number(&["mapreduce.input.fileinputformat.split.maxsize", "mapred.max.split.size"])?;
-        let block = self.number(&["dfs.blocksize"])?.unwrap_or(32 << 20);
+        let min = ["mapreduce.input.fileinputformat.split.minsize", "mapred.min.split.size"];
+        let max = ["mapreduce.input.fileinputformat.split.maxsize", "mapred.max.split.size"];
+        let (min, max) = (self.size(&min, 1)?, self.size(&max, 1)?);
+        let block = self.size(&["dfs.blocksize", "dfs.block.size"], 1)?.unwrap_or(32 << 20);
         Ok(max.unwrap_or(u64::MAX).min(block).max(min.unwrap_or(1)).max(1))
     }
 
@@ -428,13 +243,6 @@ impl RawOptions {
         }
     }
 
-    /// The debug script for tasks of `kind` (`map` or `reduce`).
-    fn debug(&self, raw: Option<&str>, kind: &str) -> Result<Option<Vec<String>>, Error> {
-        let new = format!("mapreduce.{kind}.debug.script");
-        let old = format!("mapred.{kind}.task.debug.script");
-        self.command(raw.or_else(|| self.get(&[&new, &old])))
-    }
-
     fn backups(&self) -> (bool, bool) {
         let allowed = |kind: &str| {
             let new = format!("mapreduce.{kind}.speculative");
@@ -453,40 +261,6 @@ impl RawOptions {
         Ok((of("map")?, of("reduce")?))
     }
 
-    fn programs(&self, key_value: Option<Format>) -> Result<Streaming, Error> {
-        let separator = |name: &str| self.get(&[name]).unwrap_or("\t").to_owned();
-        let reducer = self.reducer.as_deref().filter(|reducer| *reducer != "NONE");
-        let timeout = self.number(&["mapreduce.task.timeout", "mapred.task.timeout"])?;
-        Ok(Streaming {
-            mapper: self.command(self.mapper.as_deref())?,
-            combiner: self.command(self.combiner.as_deref())?,
-            reducer: self.command(reducer)?,
-            environment: self.environment.clone(),
-            files: Vec::new(),
-            map_output: self.format("map")?,
-            reduce_output: self.format("reduce")?,
-            map_input: separator("stream.map.input.field.separator"),
-            reduce_input: separator("stream.reduce.input.field.separator"),
-            output: self
-                .get(&[
-                    "mapreduce.output.textoutputformat.separator",
-                    "mapred.textoutputformat.separator",
-                ])
-                .unwrap_or("\t")
-                .to_owned(),
-            key_value,
-            with_offset: !self.flag(&["stream.map.input.ignoreKey"], true),
-            exit_counts: self.flag(&["stream.non.zero.exit.is.failure"], true),
-            timeout: Duration::from_millis(timeout.unwrap_or(600_000)),
-            memory: (
-                self.memory(&["mapreduce.map.memory.mb", "mapred.job.map.memory.mb"])?,
-                self.memory(&["mapreduce.reduce.memory.mb", "mapred.job.reduce.memory.mb"])?,
-            ),
-            map_debug: self.debug(self.map_debug.as_deref(), "map")?,
-            reduce_debug: self.debug(self.reduce_debug.as_deref(), "reduce")?,
-        })
-    }
-
     fn options(self) -> Result<Options, Error> {
         let output = self.output.clone().ok_or_else(|| usage("-output is missing"))?;
         if self.inputs.is_empty() {
@@ -498,7 +272,7 @@ impl RawOptions {
         }
         let (records, key_value) = self.records()?;
         let name = self.get(&["mapreduce.job.name", "mapred.job.name"]).unwrap_or("streaming");
-        let sort = self.number::<u64>(&["mapreduce.task.io.sort.mb", "io.sort.mb"])?;
+        let sort = self.size(&["mapreduce.task.io.sort.mb", "io.sort.mb"], MIB)?;
         let nested =
             ["mapreduce.input.fileinputformat.input.dir.recursive", "mapred.input.dir.recursive"];
         let mut programs = self.programs(key_value)?;
@@ -508,6 +282,7 @@ impl RawOptions {
             ship_program(command, &mut give);
         }
         let (skip, skip_groups) = self.skip()?;
+        let encodings = programs.encodings;
         let spec = JobSpec {
             name: name.to_owned(),
             program: Program::Streaming(Box::new(programs)),
@@ -515,7 +290,7 @@ impl RawOptions {
             output,
             reduces: self.reduces()?,
             records,
-            shuffle: Some(self.shuffle()?),
+            shuffle: Some(self.shuffle(encodings.map_output)?),
             split_bytes: self.split_bytes()?,
             // Each task reads one file, because the file name is in its environment.
             together: false,
@@ -528,33 +303,21 @@ impl RawOptions {
             backups: self.backups(),
             lazy: self.lazy,
             weight: self.weight()?,
-            sort_bytes: sort.unwrap_or(0) << 20,
+            sort_bytes: sort.unwrap_or(0),
             properties: self.properties.clone(),
             ..JobSpec::default()
         };
-        let spec = self.apply_formats(spec)?;
+        let mut spec = self.apply_formats(spec)?;
+        // An older worker would exchange text with the programs.
+        if !encodings.is_text() {
+            spec.require_current_workers();
+        }
         let page = self.page.as_deref().map(str::parse).transpose();
         let page = page.map_err(|_| usage("--page needs a port number"))?;
         let ignored = self.ignored();
         let Self { local, cluster, json, verbose, .. } = self;
         Ok(Options { spec, give, local, cluster, page, json, verbose, ignored })
     }
-}
-
-/// Ships a program that is named by a relative path, and rewrites the command to run the shipped
-/// copy. Does nothing if the program is inside a shipped file, such as an archive.
-fn ship_program(command: &mut Option<Vec<String>>, give: &mut Vec<FileToShip>) {
-    let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
-    let first = program.trim_start_matches("./").split('/').next();
-    let is_shipped = give.iter().any(|file| Some(file.name.as_str()) == first);
-    if program.starts_with('/') || !program.contains('/') || is_shipped {
-        return;
-    }
-    let name = program.rsplit('/').next().unwrap_or(program).to_owned();
-    if !give.iter().any(|file| file.name == name) {
-        give.push(FileToShip { path: program.clone(), name: name.clone(), archive: false });
-    }
-    *program = format!("./{name}");
 }
 
 /// Decodes `\n`, `\t`, `\r`, `\0` and `\\` in a delimiter.

@@ -1,5 +1,7 @@
 //! The worker RPC interface, implemented by the worker and by its gRPC client.
 
+use std::fmt::Display;
+
 use async_trait::async_trait;
 
 use crate::{
@@ -26,4 +28,25 @@ pub(crate) trait Service: Send + Sync {
     async fn jobs(&self, over: bool) -> Result<JobsReply, Error>;
     async fn kill(&self, job: u64) -> Result<bool, Error>;
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error>;
+}
+
+impl MapReply {
+    /// A failure that ends the job.
+    pub(crate) fn fatal(reason: &dyn Display) -> Self {
+        Self { failed: reason.to_string(), fatal: true, ..Self::default() }
+    }
+}
+
+impl ReduceReply {
+    /// A failure that ends the job.
+    pub(crate) fn fatal(reason: &dyn Display) -> Self {
+        Self { failed: reason.to_string(), fatal: true, ..Self::default() }
+    }
+}
+
+impl PingReply {
+    /// A refusal of the job's user, which ends the job.
+    pub(crate) fn refusal(reason: &dyn Display) -> Self {
+        Self { refused: reason.to_string(), ..Self::default() }
+    }
 }

@@ -203,6 +203,9 @@ impl JobSpec {
                 self.reduces
             )));
         }
+        if let Program::Streaming(program) = &self.program {
+            program.check()?;
+        }
         match &self.records {
             RecordFormat::Fixed(0) => bad("the record length must be at least 1 byte"),
             RecordFormat::Delimited(delimiter) if delimiter.is_empty() => {

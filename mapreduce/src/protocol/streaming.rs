@@ -2,14 +2,26 @@
 //! and write lines. As in Hadoop, a line is key, tab, value, and a line without a tab is a key with
 //! an empty value.
 
+pub(crate) mod encoding;
+pub(crate) mod java;
 pub(crate) mod lines;
+pub(crate) mod pack;
+mod typed_bytes;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::task::default_timeout;
+use crate::error::Error;
+use encoding::Encodings;
 use lines::Format;
+
+/// The property that limits the length of property values in a program's environment.
+pub(crate) const TRUNCATE_LIMIT: &str = "stream.jobconf.truncate.limit";
 
 /// A program and its arguments.
 pub(crate) type CommandLine = Vec<String>;
@@ -37,6 +49,9 @@ pub struct Streaming {
     /// Environment variables set by the user, in addition to the job properties.
     pub(crate) environment: BTreeMap<String, String>,
     pub(crate) files: Vec<ShippedFile>,
+    /// How records are framed. The line formats below apply to text.
+    #[serde(default, skip_serializing_if = "Encodings::is_text")]
+    pub(crate) encodings: Encodings,
     /// Line format of the mapper's output.
     pub(crate) map_output: Format,
     /// Line format of the reducer's output.
@@ -55,12 +70,34 @@ pub struct Streaming {
     pub(crate) exit_counts: bool,
     /// A program is killed if it does not read, write or report for this long. Zero means never.
     pub(crate) timeout: Duration,
-    /// Address space limit in bytes for map processes and for reduce processes.
+    /// Limit on the resident memory of a process tree in bytes, for maps and for reduces.
     pub(crate) memory: (Option<u64>, Option<u64>),
     /// Debug script to run after a map program fails.
     pub(crate) map_debug: Option<CommandLine>,
     /// Debug script to run after a reduce program fails.
     pub(crate) reduce_debug: Option<CommandLine>,
+}
+
+impl Streaming {
+    /// Checks that each shipped file gets its own entry in the working directory. Any other name
+    /// would let a job write elsewhere on the worker.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let mut names = BTreeSet::new();
+        for ShippedFile { name, .. } in &self.files {
+            let bytes = fs::path::unescape(name);
+            let reason = if matches!(&*bytes, b"" | b"." | b"..") || bytes.contains(&b'/') {
+                "is not a file name"
+            } else if !names.insert(bytes) {
+                "is used twice"
+            } else {
+                continue;
+            };
+            return Err(Error::Spec(format!(
+                "the name {name:?} of a shipped file {reason}; choose another with PATH#NAME"
+            )));
+        }
+        Ok(())
+    }
 }
 
 impl Default for Streaming {
@@ -72,6 +109,7 @@ impl Default for Streaming {
             reducer: None,
             environment: BTreeMap::new(),
             files: Vec::new(),
+            encodings: Encodings::default(),
             map_output: Format::default(),
             reduce_output: Format::default(),
             map_input: tab(),

@@ -151,7 +151,7 @@ mod tests {
     async fn hung_threads_trigger_restart() {
         let dir = tempfile::tempdir().unwrap();
         let real = World::real();
-        let store = Arc::new(Store::open(&real, dir.path()).unwrap());
+        let store = Arc::new(Store::open(&real, dir.path(), dir.path()).unwrap());
         let tracker = UserThreads::new(&real, 1);
         let mut threads: Vec<_> = (0..=MAX_ABANDONED)
             .map(|_| {

@@ -54,7 +54,7 @@ pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone,
         match ctx.streaming() {
             None => map::native(ctx, &work, inbox, part).await,
             Some(program) => {
-                let task = environment::Task::map(ctx, &work);
+                let task = environment::Task::map(ctx, &work).await;
                 Ok(streaming::map::run(ctx, program, &task, &work, inbox, part).await)
             }
         }
@@ -117,7 +117,7 @@ pub(crate) async fn run_reduce(
         match ctx.streaming() {
             None => reduce::native(ctx, &work, merge, order, sink).await,
             Some(program) => {
-                let task = environment::Task::reduce(ctx, &work);
+                let task = environment::Task::reduce(ctx, &work).await;
                 Ok(streaming::reduce::run(ctx, program, (&task, &work.skip), merge, sink).await)
             }
         }

@@ -46,6 +46,8 @@ pub(crate) struct AttemptMonitor {
     status: Mutex<String>,
     /// The last lines of standard error.
     tail: Mutex<VecDeque<String>>,
+    /// The attempt has failed in a way that no retry can change.
+    fatal: AtomicBool,
     cancelled: AtomicBool,
     cancel: Notify,
     feed: Mutex<NewSources>,
@@ -134,6 +136,15 @@ pub(crate) fn display_key(key: &[u8]) -> String {
 }
 
 impl AttemptMonitor {
+    /// Makes the failure of this attempt end the job.
+    pub(crate) fn set_fatal(&self) {
+        self.fatal.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_fatal(&self) -> bool {
+        self.fatal.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn cancel(&self) {
         self.cancelled.store(true, Ordering::SeqCst);
         self.cancel.notify_waiters();

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
-use super::Worker;
+use super::{Worker, admission};
 use crate::{
+    data::files::User,
     error::Error,
     proto::{
         CancelReply, CancelRequest, EndReply, EndRequest, FeedReply, FeedRequest, FetchReply,
@@ -14,11 +15,11 @@ use crate::{
         ReduceRequest,
         workers_server::{Workers, WorkersServer},
     },
-    protocol::service::Service,
+    protocol::{service::Service as _, spec::JobSpec, submitter::Submitter},
 };
 
 /// Serves a worker over gRPC.
-pub struct Server(Arc<dyn Service>);
+pub struct Server(Arc<Worker>);
 
 /// The gRPC service of `worker`, for [`wire::Server::service`].
 #[must_use]
@@ -31,6 +32,35 @@ fn status(error: Error) -> Status {
     Status::internal(error.to_string())
 }
 
+/// Checks the `user` of a request if the caller's certificate limits it. `user` returns `None` if
+/// the request names none.
+fn check_user<T>(
+    request: &Request<T>,
+    user: impl FnOnce(&T) -> Option<User>,
+) -> Result<(), String> {
+    match wire::principal(request).filter(|caller| !admission::is_unlimited(caller)) {
+        // A job without a user runs as root.
+        Some(caller) => {
+            admission::check_claim(&caller, &user(request.get_ref()).unwrap_or_default())
+        }
+        None => Ok(()),
+    }
+}
+
+fn spec_user(spec: &[u8]) -> Option<User> {
+    Some(JobSpec::decode(spec).ok()?.user)
+}
+
+impl Server {
+    /// Checks that the caller may act for the user of `job`, if this worker knows the job.
+    fn check_job<T>(&self, request: &Request<T>, job: u64) -> Result<(), Status> {
+        let Some(user) = self.0.store.user(job) else { return Ok(()) };
+        let denied =
+            |_| wire::auth::Denied(format!("job {job:016x} belongs to another user")).into();
+        check_user(request, |_| Some(user)).map_err(denied)
+    }
+}
+
 #[async_trait::async_trait]
 impl Workers for Server {
     async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
@@ -38,6 +68,9 @@ impl Workers for Server {
     }
 
     async fn map(&self, request: Request<MapRequest>) -> Result<Response<MapReply>, Status> {
+        if let Err(reason) = check_user(&request, |request| spec_user(&request.spec)) {
+            return Ok(Response::new(MapReply::fatal(&reason)));
+        }
         self.0.map(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
@@ -45,10 +78,14 @@ impl Workers for Server {
         &self,
         request: Request<ReduceRequest>,
     ) -> Result<Response<ReduceReply>, Status> {
+        if let Err(reason) = check_user(&request, |request| spec_user(&request.spec)) {
+            return Ok(Response::new(ReduceReply::fatal(&reason)));
+        }
         self.0.reduce(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn feed(&self, request: Request<FeedRequest>) -> Result<Response<FeedReply>, Status> {
+        self.check_job(&request, request.get_ref().job)?;
         self.0.feed(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
@@ -60,15 +97,21 @@ impl Workers for Server {
         &self,
         request: Request<CancelRequest>,
     ) -> Result<Response<CancelReply>, Status> {
+        self.check_job(&request, request.get_ref().job)?;
         self.0.cancel(request.into_inner()).await.map_err(status)?;
         Ok(Response::new(CancelReply {}))
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
+        let user = |request: &PingRequest| Some(Submitter::decode(&request.submitter)?.user);
+        if let Err(reason) = check_user(&request, user) {
+            return Ok(Response::new(PingReply::refusal(&reason)));
+        }
         self.0.ping(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn end(&self, request: Request<EndRequest>) -> Result<Response<EndReply>, Status> {
+        self.check_job(&request, request.get_ref().job)?;
         self.0.end(request.into_inner()).await.map_err(status)?;
         Ok(Response::new(EndReply {}))
     }
@@ -78,11 +121,13 @@ impl Workers for Server {
     }
 
     async fn kill(&self, request: Request<KillRequest>) -> Result<Response<KillReply>, Status> {
+        self.check_job(&request, request.get_ref().job)?;
         let known = self.0.kill(request.into_inner().job).await.map_err(status)?;
         Ok(Response::new(KillReply { known }))
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<LogsReply>, Status> {
+        self.check_job(&request, request.get_ref().job)?;
         let LogsRequest { job, kept } = request.into_inner();
         self.0.logs(job, kept).await.map(Response::new).map_err(status)
     }

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,7 +17,10 @@ use world::{File, OpenMode, Time, World};
 use super::monitor::AttemptMonitor;
 use crate::{
     bug::{self, Bug},
-    data::shuffle::run::{Packer, Segment},
+    data::{
+        files::User,
+        shuffle::run::{Packer, Segment},
+    },
     error::Error,
     proto::{Attempt, JobRow, Log},
     protocol::history,
@@ -116,6 +119,8 @@ impl Writer {
 pub(crate) struct JobStore {
     /// Set once the job's shipped files have been copied to its directory.
     pub(crate) shipped: tokio::sync::OnceCell<()>,
+    /// The job's user. Only a secured worker sets it.
+    pub(crate) user: OnceLock<User>,
     /// Finished map outputs, by map and attempt.
     outputs: Mutex<BTreeMap<(u32, u32), Arc<Output>>>,
     /// Running attempts, by (is reduce, task number, attempt). Finished attempts fail to upgrade.
@@ -206,17 +211,25 @@ impl JobStore {
 /// The local state of all jobs on a worker.
 pub(crate) struct Store {
     world: World,
+    /// The directory for map output.
     dir: PathBuf,
+    /// The parent of the job directories. May be the same as `dir`.
+    task_dir: PathBuf,
     jobs: Mutex<BTreeMap<u64, Arc<JobStore>>>,
     number: AtomicU64,
 }
 
 impl Store {
-    /// Takes over `dir` and removes the files that an earlier worker left there.
-    pub(crate) fn open(world: &World, dir: &Path) -> Result<Self, Error> {
+    /// Takes over both directories and removes the files that an earlier worker left there.
+    pub(crate) fn open(world: &World, dir: &Path, task_dir: &Path) -> Result<Self, Error> {
         let failed = |error| Error::disk(format!("preparing {}", dir.display()), error);
         world.disk.create_dir_all(dir).map_err(failed)?;
-        for path in world.disk.list(dir).map_err(failed)? {
+        let mut leftovers = world.disk.list(dir).map_err(failed)?;
+        if task_dir != dir {
+            let failed = |error| Error::disk(format!("listing {}", task_dir.display()), error);
+            leftovers.extend(world.disk.list(task_dir).map_err(failed)?);
+        }
+        for path in leftovers {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if name.starts_with(MAP_OUTPUT_PREFIX) {
                 world.disk.remove(&path).map_err(failed)?;
@@ -227,7 +240,13 @@ impl Store {
             }
         }
         let (jobs, number) = (Mutex::default(), AtomicU64::new(0));
-        Ok(Self { world: world.clone(), dir: dir.to_owned(), jobs, number })
+        Ok(Self {
+            world: world.clone(),
+            dir: dir.to_owned(),
+            task_dir: task_dir.to_owned(),
+            jobs,
+            number,
+        })
     }
 
     pub(crate) fn writer(&self, job: u64, compress: bool) -> Result<Writer, Error> {
@@ -250,6 +269,7 @@ impl Store {
         let state = jobs.entry(job).or_insert_with(|| {
             Arc::new(JobStore {
                 shipped: tokio::sync::OnceCell::new(),
+                user: OnceLock::new(),
                 outputs: Mutex::default(),
                 running: Mutex::default(),
                 last_heard: Mutex::new(now),
@@ -263,9 +283,14 @@ impl Store {
         state.clone()
     }
 
+    /// The user to whom a running job is bound.
+    pub(crate) fn user(&self, job: u64) -> Option<User> {
+        self.jobs.lock().get(&job)?.user.get().cloned()
+    }
+
     /// The directory for a job's shipped files, working directories and logs.
     pub(crate) fn job_dir(&self, job: u64) -> PathBuf {
-        self.dir.join(format!("{JOB_DIR_PREFIX}{job:016x}"))
+        self.task_dir.join(format!("{JOB_DIR_PREFIX}{job:016x}"))
     }
 
     /// Cancels a finished job's attempts and deletes its local state.

@@ -17,6 +17,7 @@ use world::World;
 use super::{
     abandoned::{GRACE_PERIOD, UserThreads},
     monitor::AttemptMonitor,
+    options::WorkerOptions,
     store::{JobStore, Store},
     watchdog::WatchedPartition,
 };
@@ -38,6 +39,7 @@ use crate::{
 pub(crate) struct TaskContext {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
+    pub(crate) options: Arc<WorkerOptions>,
     pub(crate) store: Arc<Store>,
     pub(crate) job: Arc<JobStore>,
     pub(crate) peers: Peers,

@@ -101,28 +101,6 @@ fn unused_hadoop_properties_are_listed() {
 }
 
 #[test]
-fn map_and_reduce_memory_limits() {
-    let sandbox = Sandbox::with("a\n");
-    // The limit is applied after the program has started.
-    let wait = "while [ $(ulimit -v) = unlimited ]; do :; done; ulimit -v";
-    let (map, reduce) = (
-        sandbox.script("map", &format!("#!/bin/sh\n{wait}\n")),
-        sandbox.script("reduce", &format!("#!/bin/sh\ncat\n{wait}\n")),
-    );
-    let result = sandbox.ok(&[
-        "-mapper",
-        &map,
-        "-reducer",
-        &reduce,
-        "-D",
-        "mapreduce.map.memory.mb=1000",
-        "-D",
-        "mapreduce.reduce.memory.mb=2000",
-    ]);
-    assert_eq!(result.all(), "1024000\n2048000\n");
-}
-
-#[test]
 fn unknown_classes_are_reported() {
     for (option, class) in [
         ("-partitioner", "com.example.MyPartitioner"),

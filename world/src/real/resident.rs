@@ -47,13 +47,7 @@ pub(super) fn tree_bytes(leader: u32) -> io::Result<u64> {
         pages += resident_pages;
         members.extend(others.remove(&pid).unwrap_or_default());
     }
-    Ok(pages * page_bytes())
-}
-
-#[expect(unsafe_code, reason = "the call belongs to a rustix feature that is not enabled")]
-fn page_bytes() -> u64 {
-    // SAFETY: the call takes only an integer.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
+    Ok(pages * rustix::param::page_size() as u64)
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ fn resolved(path: &Path) -> Outcome<PathBuf> {
 }
 
 /// Converts a `file:` URI to a path. Returns other paths unchanged, and refuses other URIs.
-fn from_uri(path: &Path) -> Outcome<PathBuf> {
+pub(super) fn from_uri(path: &Path) -> Outcome<PathBuf> {
     let (text, shown) = (escape(path), path.display());
     let is_scheme = |scheme: &str| !scheme.is_empty() && scheme.chars().all(char::is_alphanumeric);
     let Some((scheme, rest)) = text.split_once(':') else { return Ok(path.to_owned()) };
@@ -155,7 +155,7 @@ pub(super) fn to_path(escaped: &str) -> PathBuf {
     OsStr::from_bytes(&fs::path::unescape(escaped)).into()
 }
 
-fn escape(path: &Path) -> String {
+pub(super) fn escape(path: &Path) -> String {
     fs::path::escape(path.as_os_str().as_bytes()).into_owned()
 }
 

@@ -9,8 +9,8 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use mapreduce::{
-    JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Upload, User,
-    Watch, Worker, WorkerAddress,
+    JobRegistry, JobSpec, Program, RecordFormat, StatusPage, Submission, Summary, Watch, Worker,
+    WorkerAddress,
 };
 use world::World;
 
@@ -242,21 +242,6 @@ async fn kill_on_interrupt(
     }
 }
 
-/// The credentials and umask of this process.
-fn current_user() -> User {
-    use rustix::{fs::Mode, process};
-    // The umask can only be read by setting it. The temporary value is restrictive, in case another
-    // thread creates a file meanwhile.
-    let umask = process::umask(Mode::RWXG | Mode::RWXO);
-    process::umask(umask);
-    User {
-        uid: process::geteuid().as_raw(),
-        gid: process::getegid().as_raw(),
-        groups: process::getgroups().unwrap_or_default().iter().map(|gid| gid.as_raw()).collect(),
-        umask: umask.as_raw_mode(),
-    }
-}
-
 async fn on_cluster(
     world: &World,
     (cluster, local_workers): (&Path, Option<u32>),
@@ -264,7 +249,6 @@ async fn on_cluster(
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    submission.spec.user = current_user();
     let client = Client::find(cluster)?;
     let mut addresses: Vec<WorkerAddress> =
         client.workers.iter().map(|peer| WorkerAddress::from(&peer.address)).collect();
@@ -276,6 +260,7 @@ async fn on_cluster(
         addresses = crate::role::worker_addresses(world, &client, timeout).await?;
     }
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
+    submission.spec.user = super::user::submitter(world);
     let connector = ClientIdentity::tool("mr").connector(world, &access, false, timeout);
     let connect = async { Ok(connector.connect().await?) };
     let connection = crate::diagnose::explain_failure(world, &client, connect).await?;
@@ -369,12 +354,4 @@ async fn run_local(
 ) -> Outcome<Summary> {
     let scratch = Scratch::new(world);
     job_outcome(mapreduce::run_local(world, (&scratch.0, workers), submission, watch).await)
-}
-
-/// Reads a local file that is shipped with a job and stored in the file system while it runs.
-pub(super) fn upload(path: &str, name: &str) -> Outcome<Upload> {
-    let bytes = std::fs::read(path).or_fail(Kind::Usage, || {
-        format!("cannot read {path}, which is to be shipped with the job")
-    })?;
-    Ok(Upload { name: name.to_owned(), bytes: bytes.into() })
 }

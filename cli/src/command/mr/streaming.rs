@@ -1,13 +1,17 @@
 //! `plumeria mr streaming`: Hadoop Streaming's command line.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
-use mapreduce::{JobRegistry, ShippedFile, Submission, streaming_options, upload_path};
+use mapreduce::{
+    FileToShip, JobRegistry, STREAMING_USAGE, ShippedFile, Submission, Upload, pack_directory,
+    streaming_options, upload_path,
+};
 use world::World;
 
 use super::{
+    hdfs::Volume,
     kind,
-    paths::JobPaths,
+    paths::{self, JobPaths},
     report,
     run::{self, Monitoring, Target},
 };
@@ -18,11 +22,15 @@ use crate::{
 
 pub(super) async fn run(
     world: &World,
-    arguments: &[String],
+    arguments: &[OsString],
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let result = submit(world, arguments, timeout, output).await;
+    if arguments.first().is_some_and(|first| first == "-help" || first == "-info") {
+        output.line(STREAMING_USAGE);
+        return Ok(());
+    }
+    let result = submit(world, &to_words(arguments), timeout, output).await;
     // `--json` among the streaming options is invisible to the caller, so print the JSON error
     // here.
     if let Err(failure) = &result
@@ -34,6 +42,20 @@ pub(super) async fn run(
     result
 }
 
+/// Converts the arguments to the escaped form of job specs, and protects the commas in the names of
+/// input files.
+fn to_words(arguments: &[OsString]) -> Vec<String> {
+    let mut is_input = false;
+    let convert = |argument: &OsString| {
+        let word = fs::path::escape(argument.as_bytes());
+        if word.starts_with('-') {
+            is_input = word == "-input";
+        }
+        if is_input { paths::protect_commas(&word) } else { word.into_owned() }
+    };
+    arguments.iter().map(convert).collect()
+}
+
 async fn submit(world: &World, arguments: &[String], timeout: Duration, output: Output) -> Outcome {
     let options = streaming_options(arguments)
         .map_err(|error| Failure { kind: kind(&error), error: error.into() })?;
@@ -42,29 +64,30 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         tracing::warn!("these properties have no effect, but are passed to the programs: {names}");
     }
     let output = output.or_json(options.json);
-    let inputs: Vec<_> = options.spec.inputs.iter().map(PathBuf::from).collect();
-    let output_dir = PathBuf::from(&options.spec.output);
-    let paths = JobPaths::resolve(&inputs, &output_dir, options.local)?;
-    let mut shipped = Vec::new();
-    let mut uploads = Vec::new();
+    let volume = Volume {
+        cluster: options.cluster.as_deref(),
+        output: &options.spec.output,
+        is_local: options.local,
+    };
+    let inputs = options.spec.inputs.iter().map(|input| volume.to_path(input));
+    let output_dir = volume.to_path(&options.spec.output)?;
+    let paths =
+        JobPaths::resolve(&inputs.collect::<Outcome<Vec<_>>>()?, &output_dir, options.local)?;
+    let (mut shipped, mut uploads) = (Vec::new(), Vec::new());
     for file in &options.give {
-        let path = if options.local {
-            let path = std::fs::canonicalize(&file.path);
-            let path = path.or_fail(Kind::Usage, || {
-                format!("cannot read {}, which is to be shipped with the job", file.path)
-            })?;
-            path.display().to_string()
-        } else {
-            uploads.push(run::upload(&file.path, &file.name)?);
-            upload_path(&paths.output, &file.name)
-        };
-        shipped.push(ShippedFile { path, name: file.name.clone(), archive: file.archive });
+        let source = paths::from_uri(&volume.to_path(&file.path)?)?;
+        let (file, upload) = ship(world, file, &source, &paths)?;
+        shipped.push(file);
+        uploads.extend(upload);
     }
     let cluster = options.cluster.clone();
     let target = if options.local {
         Target::Local(run::DEFAULT_LOCAL_WORKERS)
     } else {
-        Target::Cluster { cluster: cluster.map(Into::into).or(paths.source), local_workers: None }
+        Target::Cluster {
+            cluster: cluster.as_deref().map(paths::to_path).or(paths.source),
+            local_workers: None,
+        }
     };
     let (verbose, page) = (options.verbose, options.page);
     let mut spec = options.into_spec(paths.inputs, paths.output, shipped);
@@ -79,4 +102,27 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
         output.line(&format!("{} attempts failed and were retried", summary.failures));
     }
     Ok(())
+}
+
+/// Prepares the file or directory at `source` for shipping. A local job uses a file in place.
+fn ship(
+    world: &World,
+    FileToShip { name, archive, .. }: &FileToShip,
+    source: &Path,
+    job: &JobPaths,
+) -> Outcome<(ShippedFile, Option<Upload>)> {
+    let cannot =
+        || format!("cannot read {}, which is to be shipped with the job", source.display());
+    let (name, is_dir) = (name.clone(), source.is_dir());
+    let bytes = if is_dir {
+        pack_directory(world.disk.as_ref(), source).or_fail(Kind::Usage, cannot)?
+    } else if job.source.is_some() {
+        std::fs::read(source).or_fail(Kind::Usage, cannot)?.into()
+    } else {
+        let path = paths::escape(&source.canonicalize().or_fail(Kind::Usage, cannot)?);
+        return Ok((ShippedFile { path, name, archive: *archive }, None));
+    };
+    let path = upload_path(&job.output, &name);
+    let file = ShippedFile { path, name: name.clone(), archive: *archive || is_dir };
+    Ok((file, Some(Upload { name, bytes })))
 }

@@ -6,6 +6,7 @@
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
 //! | `/mapreduce` | workers and job submitters |
+//! | `/job-submitters` | workers |
 //! | any other | every node that may change the volume |
 //!
 //! The lock table protects ephemeral nodes from other nodes, because their owners can change until
@@ -13,7 +14,7 @@
 
 use wire::{
     NodeId,
-    auth::{Denied, Grant, Principal},
+    auth::{Denied, Grant, GrantKind, Principal},
     rights::{self, JOB_RUNNERS, OPERATORS, READERS, WRITERS},
 };
 
@@ -58,6 +59,7 @@ pub(crate) fn check_change(principal: &Principal, op: &Op) -> Result<(), Denied>
         ["workers", name] if is_member_op(op) && is_own_worker(name) => Ok(()),
         ["cluster" | "mounts" | "workers", ..] => principal.require(OPERATORS, &action),
         ["mapreduce", ..] => principal.require(JOB_RUNNERS, &action),
+        ["job-submitters", ..] => principal.require(&[GrantKind::Worker], &action),
         _ => principal.require(WRITERS, &action),
     }
 }

@@ -69,11 +69,13 @@ impl Orphans {
     }
 }
 
-/// Scans for orphans until the worker is dropped.
+/// Scans for orphans until the worker is dropped. A secured worker also deletes the submitter
+/// records of finished jobs.
 pub(super) async fn watch(
     world: World,
     standbys: Weak<Standbys>,
     election: std::sync::Arc<dyn Election>,
+    is_secured: bool,
 ) {
     let mut orphans = Orphans::default();
     let mut pause = RESCAN_INTERVAL;
@@ -88,6 +90,9 @@ pub(super) async fn watch(
                 Vec::new()
             }
         };
+        if is_secured && let Err(error) = election.prune_submitters().await {
+            tracing::debug!(%error, "cannot delete the submitter records of finished jobs");
+        }
         let Some(standbys) = standbys.upgrade() else { return };
         if bug::is_enabled(Bug::OrphansLeft) {
             continue;

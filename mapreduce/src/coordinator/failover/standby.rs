@@ -18,11 +18,13 @@ use super::{
 };
 use crate::{
     coordinator::job,
+    data::files::{Files, User, user},
     error::Error,
     proto::{self, Followed},
     protocol::{
         cluster::Cluster,
-        election::{Candidacy, Term},
+        election::{Candidacy, Election, Term},
+        submitter::Submitter,
     },
     worker::StandbyHost,
 };
@@ -33,6 +35,9 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of attempts to take over a job before this worker gives up.
 const MAX_TAKEOVER_ATTEMPTS: u32 = 120;
+
+/// The ID of `nobody`, as whom a secured worker reads the journal of an unknown submitter.
+const UNKNOWN_USER: u32 = 65_534;
 
 /// The handle of a running standby.
 struct StandbyHandle {
@@ -48,6 +53,8 @@ pub(crate) struct Standbys {
     world: World,
     cluster: Cluster,
     name: String,
+    /// Whether a journal must match the record of its submitter.
+    is_secured: bool,
     jobs: Mutex<BTreeMap<u64, StandbyHandle>>,
 }
 
@@ -58,15 +65,17 @@ impl Drop for Standbys {
 }
 
 impl Standbys {
-    pub(crate) fn new(world: &World, cluster: &Cluster, name: &str) -> Arc<Self> {
+    pub(crate) fn new(world: &World, cluster: &Cluster, name: &str, is_secured: bool) -> Arc<Self> {
         let standbys = Arc::new(Self {
             world: world.clone(),
             cluster: cluster.clone(),
             name: name.to_owned(),
+            is_secured,
             jobs: Mutex::default(),
         });
         if let Some(election) = &cluster.ballots {
-            let watch = orphans::watch(world.clone(), Arc::downgrade(&standbys), election.clone());
+            let weak = Arc::downgrade(&standbys);
+            let watch = orphans::watch(world.clone(), weak, election.clone(), is_secured);
             // The task exits once the standbys are dropped.
             world.spawn("job-orphans", watch);
         }
@@ -77,8 +86,9 @@ impl Standbys {
     /// unless another candidate is elected.
     pub(super) fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
         let mut jobs = self.jobs.lock();
-        jobs.entry(job)
-            .or_insert_with(|| self.spawn_standby((job, Term::default()), output, Some(found)));
+        jobs.entry(job).or_insert_with(|| {
+            self.spawn_standby((job, Term::default()), output, Some(found), None)
+        });
     }
 
     fn spawn_standby(
@@ -86,6 +96,7 @@ impl Standbys {
         (job, term): (u64, Term),
         output: &str,
         found: Option<Time>,
+        submitter: Option<Submitter>,
     ) -> StandbyHandle {
         let (sender, receiver) = watch::channel((term, 0));
         let followed = Arc::<Mutex<Followed>>::default();
@@ -94,6 +105,9 @@ impl Standbys {
             standbys: Arc::downgrade(self),
             world: self.world.clone(),
             cluster: self.cluster.clone(),
+            files: self.cluster.files.clone(),
+            is_secured: self.is_secured,
+            submitter: submitter.filter(|_| self.is_secured),
             name: self.name.clone(),
             job,
             output: output.to_owned(),
@@ -108,11 +122,17 @@ impl Standbys {
 }
 
 impl StandbyHost for Standbys {
-    fn follow(self: Arc<Self>, job: u64, term: Term, target: &proto::Standby) -> Followed {
+    fn follow(
+        self: Arc<Self>,
+        job: u64,
+        term: Term,
+        target: &proto::Standby,
+        submitter: Option<Submitter>,
+    ) -> Followed {
         let mut jobs = self.jobs.lock();
         let handle = jobs
             .entry(job)
-            .or_insert_with(|| self.spawn_standby((job, term), &target.output, None));
+            .or_insert_with(|| self.spawn_standby((job, term), &target.output, None, submitter));
         if !target.entries.is_empty() {
             let (from, entries) = (target.from, target.entries.clone());
             *handle.pushed.lock() = Some(PushedEntries { term, from, entries });
@@ -137,6 +157,11 @@ struct Standby {
     standbys: Weak<Standbys>,
     world: World,
     cluster: Cluster,
+    /// The file system for the job's output directory.
+    files: Arc<dyn Files>,
+    is_secured: bool,
+    /// On a secured worker: the coordinator's claim, and after `load_submitter` the record.
+    submitter: Option<Submitter>,
     name: String,
     job: u64,
     output: String,
@@ -170,9 +195,33 @@ impl Standby {
                 }
                 self.world.clock.sleep(RETRY_INTERVAL).await;
             };
+            self.load_submitter(election.as_ref()).await;
             self.follow_then_lead(candidacy).await;
         }
         self.unregister();
+    }
+
+    /// On a secured worker, records or reads the job's submitter, and limits `files` to that user.
+    async fn load_submitter(&mut self, election: &dyn Election) {
+        if !self.is_secured {
+            return;
+        }
+        let claim = self.submitter.take().map(|claim| claim.encode());
+        while !self.is_over() {
+            match election.submitter(self.job, claim.clone()).await {
+                Ok(record) => {
+                    self.submitter = record.and_then(|record| Submitter::decode(&record));
+                    break;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "job standby cannot read who submitted the job; retrying");
+                }
+            }
+            self.world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        let unknown = User { uid: UNKNOWN_USER, gid: UNKNOWN_USER, ..User::default() };
+        let user = self.submitter.as_ref().map_or(&unknown, |submitter| &submitter.user);
+        self.files = user::for_user(&self.cluster.files, user);
     }
 
     fn is_over(&self) -> bool {
@@ -186,7 +235,7 @@ impl Standby {
     }
 
     async fn follow_then_lead(&mut self, candidacy: Box<dyn Candidacy>) {
-        let mut replica = Replica::new(&self.cluster.files, self.job, &self.output);
+        let mut replica = Replica::new(&self.files, self.job, &self.output);
         self.follow(&mut replica).await;
         match self.wait(candidacy.as_ref(), &mut replica).await {
             WaitOutcome::Over => candidacy.resign().await,
@@ -258,6 +307,8 @@ impl Standby {
         let takeover = Takeover {
             world: &self.world,
             cluster: &self.cluster,
+            files: &self.files,
+            submitter: self.submitter.as_ref(),
             job,
             output,
             term: candidacy.term(),
@@ -271,6 +322,12 @@ impl Standby {
                     tracing::warn!(%error, job, "cannot clean up the failed job");
                 }
             }
+            Some(Decision::Abandon(error)) => {
+                tracing::error!(%error, job, output, "job cannot be resumed; leaving its files");
+                if takeover.abandon(&replica, &error).await.is_ok() {
+                    return candidacy.resign().await;
+                }
+            }
             Some(Decision::Over | Decision::OtherRelease) | None => {}
         }
         job::step_down(&self.cluster, candidacy, (output, job)).await;
@@ -278,16 +335,32 @@ impl Standby {
 
     /// Decides what to do with the job, with retries. Returns `None` if all retries fail.
     async fn decide(&self, takeover: &Takeover<'_>, replica: &mut Replica) -> Option<Decision> {
+        let abandon = |reason: String| {
+            let message = format!("{reason}; remove {} and submit the job again", self.output);
+            Some(Decision::Abandon(Error::Job(message)))
+        };
+        if self.is_secured && self.submitter.is_none() {
+            return abandon(
+                "the coordinator died before a worker had verified the submitter".into(),
+            );
+        }
         for _ in 0..MAX_TAKEOVER_ATTEMPTS {
             match takeover.decide(replica).await {
                 Ok(decision) => return Some(decision),
+                Err(error @ Error::Files { error: fs::Error::NotPermitted, .. })
+                    if self.is_secured =>
+                {
+                    return abandon(format!(
+                        "the submitter has lost access to the output: {error}"
+                    ));
+                }
                 // The dead coordinator's files stay locked until its session has been recovered.
                 Err(error) => {
                     tracing::warn!(%error, job = self.job, "cannot read the job journal yet; retrying");
                 }
             }
             self.world.clock.sleep(RETRY_INTERVAL).await;
-            *replica = Replica::new(&self.cluster.files, self.job, &self.output);
+            *replica = Replica::new(&self.files, self.job, &self.output);
         }
         tracing::error!(job = self.job, "giving up on taking over the job");
         None
@@ -329,6 +402,9 @@ mod tests {
         let standby = Standby {
             standbys: Weak::new(),
             cluster: Cluster { files: files.clone(), peers, ballots: None },
+            files: files.clone(),
+            is_secured: false,
+            submitter: None,
             world,
             name: "w".to_owned(),
             job: 7,
@@ -342,6 +418,8 @@ mod tests {
         let takeover = Takeover {
             world: &standby.world,
             cluster: &standby.cluster,
+            files: &files,
+            submitter: None,
             job: 7,
             output: &output,
             term: Term(2),

@@ -4,7 +4,7 @@
 //! Killed and finished jobs are never restarted. Every new coordinator first creates an empty
 //! journal, so the number of journals reveals a job that keeps crashing its coordinators.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use world::{Time, World};
 
@@ -15,6 +15,7 @@ use crate::{
         journal::{self, Begin},
         output,
     },
+    data::files::Files,
     error::Error,
     protocol::{
         cluster::Cluster,
@@ -24,6 +25,7 @@ use crate::{
         peers::WorkerAddress,
         progress::{JobStatus, Phase, Progress},
         spec::JobSpec,
+        submitter::Submitter,
     },
 };
 
@@ -36,6 +38,11 @@ const OTHER_RELEASE_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) struct Takeover<'a> {
     pub(super) world: &'a World,
     pub(super) cluster: &'a Cluster,
+    /// The file system for the job's output directory. On a secured worker, it has the permissions
+    /// of the submitter.
+    pub(super) files: &'a Arc<dyn Files>,
+    /// The record that the journal must match, on a secured worker.
+    pub(super) submitter: Option<&'a Submitter>,
     pub(super) job: u64,
     pub(super) output: &'a str,
     pub(super) term: Term,
@@ -54,6 +61,8 @@ pub(super) enum Decision {
     OtherRelease,
     /// Fail the job with this error.
     Fail(Error),
+    /// Fail the job with this error, but leave its files, which this worker may not change.
+    Abandon(Error),
 }
 
 impl Takeover<'_> {
@@ -62,7 +71,7 @@ impl Takeover<'_> {
     /// # Errors
     /// If the job's state cannot be read yet.
     pub(super) async fn decide(&self, replica: &mut Replica) -> Result<Decision, Error> {
-        let (files, output, job) = (self.cluster.files.as_ref(), self.output, self.job);
+        let (files, output, job) = (self.files.as_ref(), self.output, self.job);
         let check_failed = |error| Error::files(format!("checking {output}"), error);
         let ended = History::new(self.world, &self.cluster.files).find(job).await;
         let ended = ended.map_err(|error| Error::files("reading the job history", error))?;
@@ -90,6 +99,10 @@ impl Takeover<'_> {
             journal::claim(files, output, self.term).await?;
         }
         match replica.catch_up(self.term).await {
+            Ok(Some(())) if !self.is_as_submitted(replica) => {
+                let reason = "the job in it differs from the job that was submitted".to_owned();
+                Ok(Decision::Fail(Error::Journal(reason)))
+            }
             Ok(Some(())) => {
                 let since = |(term, _): &&(Term, u64)| *term > replica.last_progress_term();
                 let lost = journals.iter().flatten().filter(since).count();
@@ -129,6 +142,14 @@ impl Takeover<'_> {
         }
     }
 
+    fn is_as_submitted(&self, replica: &Replica) -> bool {
+        let (Some(recorded), Some((begin, _))) = (self.submitter, replica.state()) else {
+            return true;
+        };
+        JobSpec::decode(&begin.spec)
+            .is_ok_and(|spec| Submitter::new(&spec.user, &begin.spec, &begin.splits) == *recorded)
+    }
+
     fn output_replaced(&self) -> Error {
         let reason = "the path is now used by something else, which was left unchanged".to_owned();
         Error::OutputGone { output: self.output.to_owned(), reason }
@@ -137,13 +158,34 @@ impl Takeover<'_> {
     /// Removes the remains of a finished job.
     async fn clean_up(&self) -> Result<Decision, Error> {
         tracing::debug!(job = self.job, "job is already over; cleaning up");
-        output::discard(self.cluster.files.as_ref(), self.output, self.job).await?;
+        output::discard(self.files.as_ref(), self.output, self.job).await?;
         Ok(Decision::Over)
     }
 
     /// Fails the job. The history is written first, so that a successor sees the result if this
     /// coordinator dies during the cleanup.
     pub(super) async fn fail(&self, replica: &Replica, error: &Error) -> Result<(), Error> {
+        let workers = self.save_failure(replica, error).await?;
+        output::discard(self.files.as_ref(), self.output, self.job).await?;
+        job::notify_workers_of_end(self.world, self.cluster, &workers, (self.job, self.term)).await;
+        Ok(())
+    }
+
+    /// Fails the job without touching its files, unless the history already has a result.
+    pub(super) async fn abandon(&self, replica: &Replica, error: &Error) -> Result<(), Error> {
+        let ended = History::new(self.world, &self.cluster.files).find(self.job).await;
+        if ended.map_err(|error| Error::files("reading the job history", error))?.is_none() {
+            self.save_failure(replica, error).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves the failure to the history, and returns the job's workers.
+    async fn save_failure(
+        &self,
+        replica: &Replica,
+        error: &Error,
+    ) -> Result<Vec<WorkerAddress>, Error> {
         let mut view = JobStatus {
             id: format!("{:016x}", self.job),
             output: self.output.to_owned(),
@@ -167,9 +209,7 @@ impl Takeover<'_> {
         if let Err(error) = history.save_status(self.job, history::encode_status(&view)).await {
             tracing::warn!(%error, "cannot save the job to the history");
         }
-        output::discard(self.cluster.files.as_ref(), self.output, self.job).await?;
-        job::notify_workers_of_end(self.world, self.cluster, &workers, (self.job, self.term)).await;
-        Ok(())
+        Ok(workers)
     }
 }
 
@@ -180,13 +220,16 @@ mod tests {
     use futures_util::future::{BoxFuture, FutureExt as _, pending};
     use world::{Clock, Time, Wall, World};
 
-    use super::{Decision, MAX_LOST_COORDINATORS, OTHER_RELEASE_TIMEOUT, Takeover};
+    use super::{Decision, MAX_LOST_COORDINATORS, OTHER_RELEASE_TIMEOUT, Submitter, Takeover};
     use crate::{
         coordinator::{
             failover::replay::Replica,
             journal::{self, Begin, Entry, Journal},
         },
-        data::files::{Files, local::LocalFiles},
+        data::{
+            files::{Files, User, local::LocalFiles},
+            input::plan::Split,
+        },
         error::Error,
         protocol::{cluster::Cluster, election::Term, peers::Peers, spec::JobSpec},
     };
@@ -233,9 +276,20 @@ mod tests {
         }
 
         async fn decide(&self, term: u64, found: Option<Time>) -> Decision {
+            self.decide_for(None, term, found).await
+        }
+
+        async fn decide_for(
+            &self,
+            submitter: Option<&Submitter>,
+            term: u64,
+            found: Option<Time>,
+        ) -> Decision {
             let takeover = Takeover {
                 world: &self.world,
                 cluster: &self.cluster,
+                files: &self.cluster.files,
+                submitter,
                 job: JOB,
                 output: &self.output,
                 term: Term(term),
@@ -261,6 +315,24 @@ mod tests {
         files.finish(ino).await.unwrap();
         let last = fixture.decide(term + 1, None).await;
         assert!(matches!(last, Decision::Fail(Error::Lost(MAX_LOST_COORDINATORS))), "{last:?}");
+    }
+
+    #[tokio::test]
+    async fn journal_must_match_the_submitter_record() {
+        let fixture = Fixture::started(None).await;
+        let (root, spec) = (User::default(), JobSpec::default().encode());
+        let other_spec = JobSpec { reduces: 9, ..JobSpec::default() }.encode();
+        for (term, record) in [
+            (2, Submitter::new(&User { uid: 7, ..User::default() }, &spec, &[])),
+            (3, Submitter::new(&User { groups: vec![7], ..User::default() }, &spec, &[])),
+            (4, Submitter::new(&root, &other_spec, &[])),
+            (5, Submitter::new(&root, &spec, &[Split::default()])),
+        ] {
+            let decision = fixture.decide_for(Some(&record), term, None).await;
+            assert!(matches!(decision, Decision::Fail(Error::Journal(_))), "{term}: {decision:?}");
+        }
+        let record = Submitter::new(&root, &spec, &[]);
+        assert!(matches!(fixture.decide_for(Some(&record), 7, None).await, Decision::Resume));
     }
 
     #[tokio::test]

@@ -29,6 +29,8 @@ pub(super) enum Outcome {
         lost: Vec<(u32, u32)>,
         record: Option<u64>,
     },
+    /// Every other attempt would fail with the same message.
+    Fatal(String),
     /// The worker shut down before the attempt finished.
     Left,
     /// An input file cannot be read, so the job fails without a retry.
@@ -77,6 +79,9 @@ impl AttemptRequest {
                 if let Some(proto::BadInput { path, reason }) = reply.bad_input {
                     return Ok(Outcome::BadInput(Error::Input { path, reason }));
                 }
+                if reply.fatal {
+                    return Ok(Outcome::Fatal(reply.failed));
+                }
                 let record = reply.record.checked_sub(1);
                 let output = (Sizes::new(&reply.sizes), reply.counters);
                 (reply.failed, output, Vec::new(), record)
@@ -85,6 +90,9 @@ impl AttemptRequest {
                 let reply = service.reduce(request).await?;
                 if reply.left {
                     return Ok(Outcome::Left);
+                }
+                if reply.fatal {
+                    return Ok(Outcome::Fatal(reply.failed));
                 }
                 let lost = reply.lost.iter().map(|lost| (lost.map, lost.attempt)).collect();
                 let group = reply.group.checked_sub(1);

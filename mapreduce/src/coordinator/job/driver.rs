@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use world::{Task as TaskHandle, Time, World};
 
 use super::{
-    Summary, Watch,
+    Watch,
     attempt::{self, AttemptRequest, Outcome},
     feed::{Feeds, WaitingReduce},
     standbys,
@@ -21,15 +21,14 @@ use crate::{
         journal::{Begin, Entry, Journal, RecentEntries},
         locality::HostList,
         machine::StateMachine,
-        output,
         scheduler::{Effect, Event, WorkerNo, explain_give_up},
     },
-    data::{counters::Counters, files::user, input::plan::Split},
+    data::{counters::Counters, input::plan::Split},
     error::Error,
     proto::{self, PingReply, PingRequest},
     protocol::{
         cluster::Cluster, election::Term, peers::WorkerAddress, progress::Phase, service::Service,
-        spec::JobSpec, task::Task,
+        spec::JobSpec, submitter::Submitter, task::Task,
     },
 };
 
@@ -93,6 +92,8 @@ pub(super) struct JobDriver {
     pub(super) spec: JobSpec,
     /// `spec` as JSON, for RPCs.
     pub(super) encoded: Vec<u8>,
+    /// The job's `Submitter` as JSON, for pings.
+    submitter: Vec<u8>,
     pub(super) id: u64,
     pub(super) splits: Vec<Split>,
     /// Total size of all splits.
@@ -188,6 +189,7 @@ impl JobDriver {
             hosts: HostList::of(&initial),
             discovers: begin.discovers,
             workers,
+            submitter: Submitter::new(&spec.user, &begin.spec, &begin.splits).encode(),
             spec,
             encoded: begin.spec,
             id: begin.job,
@@ -348,6 +350,7 @@ impl JobDriver {
                 self.state.feeds.on_reply(target, taken, complete);
             }
             Message::Pinged(worker, mut reply) => {
+                self.check_accepted(worker, &reply)?;
                 if reply.term > self.term.0 {
                     return Err(Error::Deposed);
                 }
@@ -360,6 +363,15 @@ impl JobDriver {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a worker refuses the job's user.
+    pub(super) fn check_accepted(&self, worker: WorkerNo, reply: &PingReply) -> Result<(), Error> {
+        if reply.refused.is_empty() {
+            return Ok(());
+        }
+        let place = self.workers[worker.0 as usize].0.clone();
+        Err(Error::Worker { place, reason: reply.refused.clone() })
     }
 
     /// Turns a ping reply into heartbeat and progress events, at a limited rate because every event
@@ -445,6 +457,7 @@ impl JobDriver {
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
         let (output, recent) = (self.spec.output.clone(), self.state.recent.clone());
         let (service, required_version) = (self.service(worker), self.spec.required_version());
+        let submitter = self.submitter.clone();
         let node = self.hosts.at(&self.workers[worker.0 as usize]);
         self.spawn("job-watch", async move {
             let service = match service {
@@ -471,7 +484,8 @@ impl JobDriver {
                     is_standby = chosen.contains(&worker);
                     let standby =
                         is_standby.then(|| standbys::request(&output, (replayed, length), &recent));
-                    let request = PingRequest { job, view, term, standby };
+                    let submitter = submitter.clone();
+                    let request = PingRequest { job, view, term, standby, submitter };
                     if let Ok(reply) = service.ping(request).await {
                         let followed =
                             reply.followed.as_ref().filter(|running| running.term == term);
@@ -533,6 +547,11 @@ impl JobDriver {
                     let _ = sender.send(Message::Abort(error)).await;
                     return;
                 }
+                Ok(Outcome::Fatal(reason)) => {
+                    let error = Error::Job(format!("{task} on {place}: {reason}"));
+                    let _ = sender.send(Message::Abort(error)).await;
+                    return;
+                }
                 Ok(Outcome::Left) => (Event::Left { worker }, None),
                 Err(error) => {
                     tracing::warn!(%place, %task, %error, "lost contact with a worker; rescheduling its tasks");
@@ -554,44 +573,6 @@ impl JobDriver {
                 tracing::debug!(%error, "cannot cancel a task attempt");
             }
         });
-    }
-
-    /// Renames an attempt's output to its final name.
-    fn commit(&mut self, task: Task, attempt: u32) {
-        let from = output::temporary(&self.spec, self.id, task, attempt);
-        let to = output::part(&self.spec, task);
-        let (files, sender, lazy) =
-            (self.cluster.files.clone(), self.sender.clone(), self.spec.lazy);
-        self.spawn("job-commit", async move {
-            let event = match output::commit_part(files.as_ref(), (&from, &to), lazy).await {
-                Ok(()) => Event::Committed { task, attempt },
-                Err(error) => Event::Failed {
-                    worker: WorkerNo(u32::MAX),
-                    task,
-                    attempt,
-                    reason: format!("renaming the output to {to}: {error}"),
-                    lost: Vec::new(),
-                    record: None,
-                },
-            };
-            let _ = sender.send(Message::Event(event, None)).await;
-        });
-    }
-
-    pub(super) async fn finish(&mut self, watch: &Watch) -> Result<Summary, Error> {
-        watch.progress.send_replace(self.progress(Phase::Finishing));
-        let files = user::for_user(&self.cluster.files, &self.spec.user);
-        output::write_success_marker(files.as_ref(), &self.spec.output, self.id).await?;
-        let stats = self.machine.scheduler.stats();
-        Ok(Summary {
-            counters: self.machine.counters(),
-            maps: self.splits.len() as u32,
-            reduces: self.spec.reduces,
-            failures: stats.failures,
-            backups: (stats.backups, stats.backups_won),
-            skips: self.machine.skips(),
-            elapsed: self.now().since(Time::ZERO),
-        })
     }
 
     /// Aborts all background tasks of the job.

@@ -15,7 +15,7 @@ use crate::{
     coordinator::{locality::HostList, sample},
     data::{
         codec::Codec,
-        files::{Files, user::READ},
+        files::{Files, permissions::READ},
         input::{
             find::{self, InputFile, InputOptions},
             nline,

@@ -59,6 +59,7 @@ impl JobDriver {
     /// Processes a standby's position at once and queues the rest of the message.
     fn defer(&mut self, mut message: Message) -> Result<(), Error> {
         if let Message::Pinged(worker, reply) = &mut message {
+            self.check_accepted(*worker, reply)?;
             self.record_standby_position(*worker, reply.followed.take())?;
         }
         self.state.backlog.push_back(message);

@@ -13,7 +13,7 @@ const MAX_LINKS: usize = 40;
 
 /// Resolves `path`, or returns `None` if it is dangling or loops. Absolute link targets must start
 /// with `mountpoint`.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     files: &dyn Files,
     mountpoint: &str,
     path: &str,

@@ -57,6 +57,6 @@ impl RawOptions {
 }
 
 /// A Java class name without its package.
-fn class_name(class: &str) -> &str {
+pub(super) fn class_name(class: &str) -> &str {
     class.trim().rsplit('.').next().unwrap_or(class)
 }

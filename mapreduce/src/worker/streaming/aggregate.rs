@@ -12,6 +12,8 @@ use crate::{
     error::Error,
     protocol::streaming::{
         Streaming,
+        encoding::Encoding,
+        java,
         lines::{Format, line},
     },
     worker::{
@@ -80,7 +82,7 @@ impl Aggregator {
     fn result(self) -> Vec<u8> {
         match self {
             Self::Sum(number) | Self::Max(number) | Self::Min(number) => number.to_string().into(),
-            Self::Float(number) => float(number).into(),
+            Self::Float(number) => java::double(number).into(),
             Self::Last(text) => text,
             Self::First(text) => text.unwrap_or_default(),
             Self::Unique(values) => values.len().to_string().into(),
@@ -93,21 +95,6 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.trim().parse().ok()
 }
 
-/// Formats a float like Java: always with a decimal point, and with an exponent if very large or
-/// small.
-fn float(number: f64) -> String {
-    if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
-        return format!("{number:?}");
-    }
-    let text = format!("{number:e}");
-    match text.split_once('e') {
-        Some((digits, exponent)) if digits.contains('.') => format!("{digits}E{exponent}"),
-        Some((digits, exponent)) => format!("{digits}.0E{exponent}"),
-        None if number.is_nan() => "NaN".to_owned(),
-        None => text.replace("inf", "Infinity"),
-    }
-}
-
 /// The number of distinct values, followed by the minimum, median, maximum, mean and standard
 /// deviation of their occurrence counts.
 fn histogram(mut counts: Vec<i64>) -> String {
@@ -116,7 +103,7 @@ fn histogram(mut counts: Vec<i64>) -> String {
     let values = counts.len() as f64;
     let average = counts.iter().sum::<i64>() as f64 / values;
     let squares: f64 = counts.iter().map(|count| (*count as f64 - average).powi(2)).sum();
-    let [average, deviation] = [average, (squares / values).sqrt()].map(float);
+    let [average, deviation] = [average, (squares / values).sqrt()].map(java::double);
     let median = counts[counts.len() / 2];
     format!("{}\t{min}\t{median}\t{max}\t{average}\t{deviation}", counts.len())
 }
@@ -178,7 +165,7 @@ pub(crate) async fn run(
 ) -> Result<(), Error> {
     let format =
         Format { separator: program.reduce_input.clone(), fields: program.map_output.fields };
-    let mut parser = OutputParser::new(&format);
+    let mut parser = OutputParser::new(Encoding::Text, &format, false);
     let (monitor, order) = (ctx.monitor.as_ref(), ctx.route().order);
     let (key, aggregator, lines) = Default::default();
     let mut aggregate = Aggregate { monitor, order, skip, number: 0, key, aggregator, lines };
@@ -189,7 +176,7 @@ pub(crate) async fn run(
             return Ok(());
         }
     }
-    parser.finish(&mut |key, value| aggregate.take(key, value))?;
+    parser.finish(&mut |key, value| aggregate.take(key, value))?.check()?;
     aggregate.end();
     // A receiver that has gone away reports its own error.
     let _ = to.send(aggregate.lines.into()).await;
@@ -198,7 +185,7 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
-    use super::{Aggregator, float};
+    use super::Aggregator;
 
     fn aggregator(kind: &str, values: &[&str]) -> String {
         let mut aggregator = Aggregator::of(kind).unwrap();
@@ -224,20 +211,5 @@ mod tests {
         assert_eq!(aggregator("ValueHistogram", &["a\t3", "a\t1", "b"]), "2\t1\t4\t4\t2.5\t1.5");
         assert!(Aggregator::of("Sum").is_none());
         assert!(Aggregator::Sum(0).add(b"1.5").is_none());
-    }
-
-    #[test]
-    fn floats_are_formatted_like_java() {
-        for (number, text) in [
-            (0.0, "0.0"),
-            (1_234_567.0, "1234567.0"),
-            (0.001, "0.001"),
-            (1e7, "1.0E7"),
-            (-1.5e-7, "-1.5E-7"),
-            (f64::NEG_INFINITY, "-Infinity"),
-            (f64::NAN, "NaN"),
-        ] {
-            assert_eq!(float(number), text);
-        }
     }
 }

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use tokio::{runtime::Handle, sync::mpsc};
-use world::{Command, World};
+use world::World;
 
 use super::{
     pipe::{CHUNK_BYTES, OutputParser},
-    process::{self, ProgramRun},
+    process::{self, Launch, ProgramRun},
 };
 use crate::{
     data::shuffle::sorted::Sorted,
     error::Error,
-    protocol::streaming::{Streaming, lines::line},
+    protocol::streaming::{Streaming, encoding::Encodings},
     worker::{
         monitor::AttemptMonitor,
         task::collect::{Emit, ExternalCombiner},
@@ -24,7 +24,7 @@ pub(crate) struct ProcessCombiner {
     pub(crate) world: World,
     pub(crate) monitor: Arc<AttemptMonitor>,
     pub(crate) program: Streaming,
-    pub(crate) command: Command,
+    pub(crate) launch: Launch,
 }
 
 impl ExternalCombiner for ProcessCombiner {
@@ -33,22 +33,21 @@ impl ExternalCombiner for ProcessCombiner {
             return Ok(());
         }
         let (to_program, from_source) = mpsc::channel(process::QUEUE_CAPACITY);
-        let (stdout_tx, mut stdout_rx) = mpsc::channel::<bytes::Bytes>(process::QUEUE_CAPACITY);
+        let (stdout_tx, stdout_rx) = mpsc::channel::<bytes::Bytes>(process::QUEUE_CAPACITY);
         let run = ProgramRun {
             world: &self.world,
             monitor: &self.monitor,
-            command: self.command.clone(),
-            timeout: self.program.timeout,
-            exit_counts: self.program.exit_counts,
+            launch: &self.launch,
             log: None,
+            is_required: true,
         };
         let separator = &self.program.reduce_input;
+        let Encodings { map_output, reduce_input, .. } = self.program.encodings;
         let feeding = async {
             let mut lines = Vec::new();
             loop {
-                for part in line(source.key(), source.value(), separator) {
-                    lines.extend_from_slice(part);
-                }
+                let record = (source.key(), source.value());
+                reduce_input.put_record(map_output, record, separator, &mut lines);
                 let more = source.advance()?;
                 if !more || lines.len() >= CHUNK_BYTES {
                     let bytes = std::mem::take(&mut lines).into();
@@ -61,7 +60,9 @@ impl ExternalCombiner for ProcessCombiner {
             }
         };
         let parsing = async {
-            let mut parser = OutputParser::new(&self.program.map_output);
+            // Dropping the receiver after an error closes the program's output.
+            let mut stdout_rx = stdout_rx;
+            let mut parser = OutputParser::new(map_output, &self.program.map_output, true);
             while let Some(bytes) = stdout_rx.recv().await {
                 parser.feed(&bytes, emit)?;
             }
@@ -70,7 +71,8 @@ impl ExternalCombiner for ProcessCombiner {
         let all = async {
             let (fed, ran, parsed) =
                 tokio::join!(feeding, run.run(from_source, stdout_tx), parsing);
-            ran.and(fed).and(parsed)
+            let ending = parsed?;
+            ran.and(fed).and(ending.check())
         };
         Handle::current().block_on(all)
     }

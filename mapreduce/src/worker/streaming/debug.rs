@@ -39,18 +39,18 @@ async fn run(
     (program, words): (&Streaming, &CommandLine),
     (task, workdir): (&Task, &WorkDir),
 ) -> Result<String, Error> {
-    let mut words = words.clone();
-    words.extend(workdir.debug_files(&ctx.spec.properties).await?);
+    let mut launch = task.launch(words, program)?;
+    launch.spawn.arguments.extend(workdir.debug_files(&ctx.spec.properties).await?.map(Into::into));
+    launch.exit_counts = false;
     // The script's standard input is empty.
     let (_, input) = mpsc::channel::<Result<Bytes, Error>>(1);
     let (stdout_tx, mut stdout_rx) = mpsc::channel::<Bytes>(process::QUEUE_CAPACITY);
     let run = ProgramRun {
         world: &ctx.world,
         monitor: &ctx.monitor,
-        command: task.command(&words, program, workdir.dir())?,
-        timeout: program.timeout,
-        exit_counts: false,
+        launch: &launch,
         log: None,
+        is_required: false,
     };
     let collecting = async {
         let mut text = Vec::new();

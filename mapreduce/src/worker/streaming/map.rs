@@ -1,5 +1,5 @@
-//! A streaming map attempt. The split's records go to the program as lines, and a separate thread
-//! parses the program's output into keys and values.
+//! A streaming map attempt. The split's records go to the program in its input encoding, and a
+//! separate thread parses the program's output into keys and values.
 
 use std::sync::atomic::Ordering;
 
@@ -10,21 +10,21 @@ use super::{
     combine::ProcessCombiner,
     debug,
     environment::Task,
-    pipe::{self, CHUNK_BYTES, OutputParser},
-    process,
+    pipe::{self, CHUNK_BYTES, Ending, LineWriter, OutputParser},
+    process, side_files,
     workdir::WorkDir,
 };
 use crate::{
     api::OutputFormat,
     data::{
         counters::{Counters, name},
-        input::{read::ReadEvent, record::ParsedRecord},
+        input::{
+            read::ReadEvent,
+            record::{ParsedRecord, RecordFormat},
+        },
     },
     error::Error,
-    protocol::streaming::{
-        Streaming,
-        lines::{Format, line},
-    },
+    protocol::streaming::{Streaming, encoding::Encoding},
     worker::{
         monitor::AttemptMonitor,
         store::Output,
@@ -54,7 +54,7 @@ pub(crate) async fn run(
             world: ctx.world.clone(),
             monitor: ctx.monitor.clone(),
             program: program.clone(),
-            command: task.command(words, program, workdir.dir())?,
+            launch: task.launch(words, program)?,
         })),
     };
     let out = match part {
@@ -66,8 +66,10 @@ pub(crate) async fn run(
     let feeding = feed(ctx, program, work, inbox, to_program);
     let mapper = (program, program.mapper.as_ref());
     let running = pipe::run_program(ctx, mapper, (task, &workdir), from_split, stdout_tx);
-    let (format, separator) = (program.map_output.clone(), program.output.clone());
-    let collecting = ctx.world.blocking(move || collect(out, stdout_rx, &format, &separator));
+    let encoding = program.encodings.map_output;
+    let parser = OutputParser::new(encoding, &program.map_output, program.mapper.is_some());
+    let writer = LineWriter::new(encoding, program);
+    let collecting = ctx.world.blocking(move || collect(out, stdout_rx, parser, writer));
     let (records, ran, collected) = tokio::join!(feeding, running, collecting);
     // A collector error is the cause if the program only failed on a closed pipe.
     let out = match (ran, collected) {
@@ -77,12 +79,12 @@ pub(crate) async fn run(
             return Err(attribute_failure(&ctx.monitor, work, error));
         }
         (_, Err(error)) => return Err(error),
-        (Ok(()), Ok(out)) => out,
+        (Ok(()), Ok((out, ending))) => ending.check().map(|()| out)?,
     };
     // The combiner may still need the working directory.
-    let finished = ctx.world.blocking(move || out.finish()).await;
+    let (output, mut counters) = ctx.world.blocking(move || out.finish()).await?;
+    side_files::save(ctx, &task.label).await?;
     workdir.remove().await;
-    let (output, mut counters) = finished?;
     counters.merge(&ctx.monitor.counters.lock());
     let (taken, skipped) = records;
     counters.count(name::MAP_INPUT_RECORDS, taken);
@@ -109,7 +111,7 @@ fn attribute_failure(monitor: &AttemptMonitor, work: &MapWork, error: Error) -> 
     }
 }
 
-/// Sends the split's records to the program as lines. Returns the numbers sent and skipped.
+/// Sends the split's records to the program. Returns the numbers sent and skipped.
 async fn feed(
     ctx: &TaskContext,
     program: &Streaming,
@@ -117,6 +119,10 @@ async fn feed(
     mut inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     to: mpsc::Sender<Result<Bytes, Error>>,
 ) -> (u64, u64) {
+    let source = match ctx.spec.records {
+        RecordFormat::Fixed(_) | RecordFormat::Whole => Encoding::RawBytes,
+        _ => Encoding::Text,
+    };
     let mut lines = Vec::new();
     let (mut number, mut skipped) = (0, 0);
     let mut parser = None;
@@ -128,7 +134,7 @@ async fn feed(
                 skipped += 1;
                 return Ok(());
             }
-            put(program, &parsed, &mut lines);
+            put(program, source, &parsed, &mut lines);
             Ok(())
         };
         let parsed = match feed {
@@ -173,22 +179,26 @@ async fn feed(
     (number - skipped, skipped)
 }
 
-/// Appends a record in the program's input format.
-fn put(program: &Streaming, parsed: &ParsedRecord<'_>, lines: &mut Vec<u8>) {
-    if program.with_offset {
-        lines.extend_from_slice(parsed.offset.to_string().as_bytes());
-        lines.extend_from_slice(program.map_input.as_bytes());
+/// Appends a record of the form `source` to the program's input.
+fn put(program: &Streaming, source: Encoding, parsed: &ParsedRecord<'_>, out: &mut Vec<u8>) {
+    let encoding = program.encodings.map_input;
+    let is_text = encoding == Encoding::Text;
+    if is_text && program.with_offset {
+        encoding.put_offset(parsed.offset, out);
+        out.extend_from_slice(program.map_input.as_bytes());
     }
     match &program.key_value {
         Some(format) => {
-            let (key, value) = format.split(parsed.bytes);
-            for part in line(key, value, &program.map_input) {
-                lines.extend_from_slice(part);
-            }
+            encoding.put_record(source, format.split(parsed.bytes), &program.map_input, out);
         }
+        None if is_text => {
+            out.extend_from_slice(parsed.bytes);
+            out.push(b'\n');
+        }
+        // A binary record always has a key.
         None => {
-            lines.extend_from_slice(parsed.bytes);
-            lines.push(b'\n');
+            encoding.put_offset(parsed.offset, out);
+            encoding.put_field(source, parsed.bytes, out);
         }
     }
 }
@@ -197,12 +207,12 @@ fn put(program: &Streaming, parsed: &ParsedRecord<'_>, lines: &mut Vec<u8>) {
 fn collect(
     mut out: MapSink,
     stdout_rx: mpsc::Receiver<Bytes>,
-    format: &Format,
-    separator: &str,
-) -> Result<MapSink, Error> {
-    OutputParser::new(format).drain(stdout_rx, &mut |key, value| match &mut out {
+    parser: OutputParser,
+    mut writer: LineWriter,
+) -> Result<(MapSink, Ending), Error> {
+    let ending = parser.drain(stdout_rx, &mut |key, value| match &mut out {
         MapSink::Collect(collector) => collector.put(key, value),
-        MapSink::Part(sink, _) => sink.record(&line(key, value, separator)),
+        MapSink::Part(sink, _) => writer.write(sink, key, value),
     })?;
-    Ok(out)
+    Ok((out, ending))
 }

@@ -1,5 +1,5 @@
-//! Plumbing shared by streaming maps, combiners and reduces: pipes lines through an optional
-//! program and parses the output into records.
+//! Plumbing shared by streaming maps, combiners and reduces: pipes bytes through an optional
+//! program, parses the output into records, and formats records for the job's output.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -9,15 +9,16 @@ use crate::{
     error::Error,
     protocol::streaming::{
         CommandLine, Streaming,
-        lines::{Format, LineSplitter},
+        encoding::{BinarySplitter, Encoding},
+        lines::{Format, LineSplitter, line},
     },
-    worker::task::{TaskContext, collect::Emit},
+    worker::task::{TaskContext, collect::Emit, sink::Sink},
 };
 
 /// Bytes of input sent to a program at once.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Pipes the lines in `from` through the program `words`. Without a program, forwards them
+/// Pipes the bytes in `from` through the program `words`. Without a program, forwards them
 /// unchanged.
 pub(crate) async fn run_program(
     ctx: &TaskContext,
@@ -30,10 +31,9 @@ pub(crate) async fn run_program(
         let run = ProgramRun {
             world: &ctx.world,
             monitor: &ctx.monitor,
-            command: task.command(words, program, workdir.dir())?,
-            timeout: program.timeout,
-            exit_counts: program.exit_counts,
+            launch: &task.launch(words, program)?,
             log: workdir.log().await,
+            is_required: true,
         };
         return run.run(from, to).await;
     }
@@ -46,26 +46,58 @@ pub(crate) async fn run_program(
 }
 
 /// Parses a program's output into records.
-pub(crate) struct OutputParser<'a> {
-    splitter: LineSplitter,
-    format: &'a Format,
+pub(crate) enum OutputParser {
+    Lines {
+        splitter: Box<LineSplitter>,
+        format: Format,
+        /// A line may end with CR LF.
+        accepts_crlf: bool,
+    },
+    Binary(BinarySplitter),
 }
 
-impl<'a> OutputParser<'a> {
-    pub(crate) fn new(format: &'a Format) -> Self {
-        Self { splitter: LineSplitter::new(), format }
+/// How parsed output ended. A program that dies may leave a partial record, and its own failure is
+/// then the error to report.
+#[must_use]
+pub(crate) struct Ending(Option<Error>);
+
+impl Ending {
+    /// Fails if the output ended inside a record.
+    pub(crate) fn check(self) -> Result<(), Error> {
+        self.0.map_or(Ok(()), Err)
+    }
+}
+
+impl OutputParser {
+    /// `is_from_program` is false for records that the worker passes through, in which a final CR
+    /// is data.
+    pub(crate) fn new(encoding: Encoding, format: &Format, is_from_program: bool) -> Self {
+        if encoding != Encoding::Text {
+            return Self::Binary(BinarySplitter::new(encoding));
+        }
+        let (splitter, format) = (Box::new(LineSplitter::new()), format.clone());
+        Self::Lines { splitter, format, accepts_crlf: is_from_program }
     }
 
     /// Parses the next bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8], emit: &mut Emit<'_>) -> Result<(), Error> {
-        let Self { splitter, format } = self;
-        splitter.feed(bytes, &mut |text| record(format, text, emit))
+        match self {
+            Self::Lines { splitter, format, accepts_crlf } => {
+                splitter.feed(bytes, &mut |text| record(format, *accepts_crlf, text, emit))
+            }
+            Self::Binary(splitter) => splitter.feed(bytes, emit),
+        }
     }
 
-    /// Parses the last line at the end of the output.
-    pub(crate) fn finish(self, emit: &mut Emit<'_>) -> Result<(), Error> {
-        let Self { splitter, format } = self;
-        splitter.finish(&mut |text| record(format, text, emit))
+    /// Parses the last record at the end of the output.
+    pub(crate) fn finish(self, emit: &mut Emit<'_>) -> Result<Ending, Error> {
+        match self {
+            Self::Lines { splitter, format, accepts_crlf } => {
+                splitter.finish(&mut |text| record(&format, accepts_crlf, text, emit))?;
+                Ok(Ending(None))
+            }
+            Self::Binary(splitter) => splitter.finish(emit).map(Ending),
+        }
     }
 
     /// Parses everything that `output` delivers. Blocks, so call it on a blocking thread.
@@ -73,7 +105,7 @@ impl<'a> OutputParser<'a> {
         mut self,
         mut output: mpsc::Receiver<Bytes>,
         emit: &mut Emit<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Ending, Error> {
         while let Some(bytes) = output.blocking_recv() {
             self.feed(&bytes, emit)?;
         }
@@ -81,7 +113,38 @@ impl<'a> OutputParser<'a> {
     }
 }
 
-fn record(format: &Format, text: &[u8], emit: &mut Emit<'_>) -> Result<(), Error> {
+fn record(
+    format: &Format,
+    accepts_crlf: bool,
+    text: &[u8],
+    emit: &mut Emit<'_>,
+) -> Result<(), Error> {
+    let text = text.strip_suffix(b"\r").filter(|_| accepts_crlf).unwrap_or(text);
     let (key, value) = format.split(text);
     emit(key, value)
+}
+
+/// Writes a program's records as lines of the job's output.
+pub(crate) struct LineWriter {
+    encoding: Encoding,
+    separator: String,
+    text: Vec<u8>,
+}
+
+impl LineWriter {
+    pub(crate) fn new(encoding: Encoding, program: &Streaming) -> Self {
+        Self { encoding, separator: program.output.clone(), text: Vec::new() }
+    }
+
+    pub(crate) fn write(&mut self, sink: &mut Sink, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        if self.encoding == Encoding::Text {
+            return sink.record(&line(key, value, &self.separator));
+        }
+        self.text.clear();
+        self.encoding.put_text(key, &mut self.text);
+        let key_length = self.text.len();
+        self.encoding.put_text(value, &mut self.text);
+        let (key, value) = self.text.split_at(key_length);
+        sink.record(&line(key, value, &self.separator))
+    }
 }

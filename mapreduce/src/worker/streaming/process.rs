@@ -1,5 +1,5 @@
 //! Runs one streaming program: pipes its input and output through bounded queues, parses its
-//! standard error, and kills it on timeout or cancellation.
+//! standard error, and kills it on timeout, on cancellation, or if it uses too much memory.
 
 use std::{sync::Arc, sync::atomic::AtomicU64, sync::atomic::Ordering, time::Duration};
 
@@ -8,8 +8,9 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::mpsc,
 };
-use world::{Command, Exit, File, Process, World};
+use world::{Exit, File, Process, Spawn, World};
 
+use super::script;
 use crate::{
     error::Error, protocol::streaming::lines::LineSplitter, worker::monitor::AttemptMonitor,
 };
@@ -20,16 +21,27 @@ const READ_BYTES: usize = 64 << 10;
 pub(crate) const QUEUE_CAPACITY: usize = 8;
 /// Maximum size of an attempt's standard error log.
 const MAX_LOG_BYTES: u64 = 1 << 20;
+/// Interval between measurements of a program's memory.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How to run a program.
+pub(crate) struct Launch {
+    pub(crate) spawn: Spawn,
+    /// The limit on the resident memory of the process tree in bytes, and the limit's property.
+    pub(crate) memory: Option<(u64, &'static str)>,
+    pub(crate) timeout: Duration,
+    pub(crate) exit_counts: bool,
+}
 
 /// One execution of a program.
 pub(crate) struct ProgramRun<'a> {
     pub(crate) world: &'a World,
     pub(crate) monitor: &'a Arc<AttemptMonitor>,
-    pub(crate) command: Command,
-    pub(crate) timeout: Duration,
-    pub(crate) exit_counts: bool,
+    pub(crate) launch: &'a Launch,
     /// The log file for standard error.
     pub(crate) log: Option<Arc<dyn File>>,
+    /// The job cannot succeed without this program.
+    pub(crate) is_required: bool,
 }
 
 impl ProgramRun<'_> {
@@ -41,11 +53,14 @@ impl ProgramRun<'_> {
         mut input: mpsc::Receiver<Result<Bytes, Error>>,
         output: mpsc::Sender<Bytes>,
     ) -> Result<(), Error> {
-        let mut process = self
-            .world
-            .tasks
-            .process(&self.command)
-            .map_err(|error| start_error(&self.command, &error))?;
+        let spawn = &self.launch.spawn;
+        let mut process = match self.world.tasks.spawn_process(spawn) {
+            Ok(process) => process,
+            Err(error) => {
+                self.check_script(None).await?;
+                return Err(start_error(spawn, &error));
+            }
+        };
         let last_activity = AtomicU64::new(self.world.clock.now().0);
         let touch = || last_activity.store(self.world.clock.now().0, Ordering::Relaxed);
         let stdin = process.input.take();
@@ -76,6 +91,7 @@ impl ProgramRun<'_> {
             }
         };
         let errors = self.read_stderr(process.errors.take(), &touch);
+        let mut limits = std::pin::pin!(self.watch(&last_activity, process.id()));
         let done = {
             let all = async {
                 let (fed, (), ()) = tokio::join!(feed, take, errors);
@@ -84,29 +100,54 @@ impl ProgramRun<'_> {
             tokio::select! {
                 biased;
                 fed = all => fed,
-                error = self.watch(&last_activity) => Err(error),
+                error = &mut limits => Err(error),
             }
         };
         drop(output);
-        if done.is_err() {
-            process.kill();
-        }
-        let ended = self.end(&mut process).await;
-        done.and(ended)
+        self.end(&mut process, done, limits).await
     }
 
-    async fn end(&self, process: &mut Process) -> Result<(), Error> {
+    /// Waits for the program's exit. `done` is the result of its I/O, and `limits` is only polled
+    /// if that is a success.
+    async fn end(
+        &self,
+        process: &mut Process,
+        done: Result<(), Error>,
+        limits: impl Future<Output = Error>,
+    ) -> Result<(), Error> {
+        if done.is_err() {
+            process.kill();
+            tokio::select! {
+                _ = process.wait() => {}
+                () = self.monitor.cancelled() => {}
+            }
+            return done;
+        }
         let ended = tokio::select! {
             biased;
             ended = process.wait() => ended,
-            () = self.monitor.cancelled() => return Err(Error::Cancelled),
+            error = limits => return Err(error),
         };
+        if let Ok(Exit::Code(code @ 1..)) = ended {
+            self.check_script(Some(code)).await?;
+        }
         match ended {
             Ok(Exit::Code(0)) => Ok(()),
-            Ok(Exit::Code(_)) if !self.exit_counts => Ok(()),
+            Ok(Exit::Code(_)) if !self.launch.exit_counts => Ok(()),
             Ok(exit) => Err(self.failed(exit.to_string())),
             Err(error) => Err(self.failed(error.to_string())),
         }
+    }
+
+    /// Fails if a defect of a script explains the exit `code`, or the failure to start.
+    async fn check_script(&self, code: Option<i32>) -> Result<(), Error> {
+        let (disk, spawn) = (self.world.disk.clone(), self.launch.spawn.clone());
+        let defect = self.world.blocking(move || script::find_defect(disk.as_ref(), &spawn, code));
+        let Some(reason) = defect.await else { return Ok(()) };
+        if self.is_required {
+            self.monitor.set_fatal();
+        }
+        Err(Error::Start { program: display_command(&self.launch.spawn), reason })
     }
 
     /// The error for a failed program, with the tail of its standard error.
@@ -115,30 +156,57 @@ impl ProgramRun<'_> {
             tail if tail.is_empty() => "; standard error was empty".to_owned(),
             tail => format!("; last lines of standard error:\n{tail}"),
         };
-        Error::Program { program: display_command(&self.command), end, said }
+        Error::Program { program: display_command(&self.launch.spawn), end, said }
     }
 
-    /// Completes with an error when the program times out or the attempt is cancelled.
-    async fn watch(&self, last_activity: &AtomicU64) -> Error {
+    /// Completes with an error when the program exceeds a limit or the attempt is cancelled.
+    async fn watch(&self, last_activity: &AtomicU64, id: Option<u32>) -> Error {
+        let timeout = self.launch.timeout;
         let timed_out = async {
-            if self.timeout.is_zero() {
+            if timeout.is_zero() {
                 return std::future::pending().await;
             }
             loop {
                 let last = world::Time(last_activity.load(Ordering::Relaxed));
-                if self.world.clock.now().since(last) >= self.timeout {
+                if self.world.clock.now().since(last) >= timeout {
                     return self.failed(format!(
                         "a timeout and was killed after {} s without activity \
                          (mapreduce.task.timeout)",
-                        self.timeout.as_secs_f64()
+                        timeout.as_secs_f64()
                     ));
                 }
-                self.world.clock.sleep_until(last + self.timeout).await;
+                self.world.clock.sleep_until(last + timeout).await;
             }
         };
         tokio::select! {
             error = timed_out => error,
+            error = self.watch_memory(id) => error,
             () = self.monitor.cancelled() => Error::Cancelled,
+        }
+    }
+
+    /// Completes with an error when two measurements in a row exceed the memory limit. One is not
+    /// enough, because a process counts twice between fork and exec.
+    async fn watch_memory(&self, id: Option<u32>) -> Error {
+        let (Some((limit, property)), Some(id)) = (self.launch.memory, id) else {
+            return std::future::pending().await;
+        };
+        let mut previous = 0;
+        loop {
+            self.world.clock.sleep(MEMORY_INTERVAL).await;
+            let tasks = self.world.tasks.clone();
+            let resident = match self.world.blocking(move || tasks.resident_bytes(id)).await {
+                Ok(resident) => resident,
+                Err(error) => return Error::disk(format!("reading /proc for {property}"), error),
+            };
+            if resident.min(previous) > limit {
+                return self.failed(format!(
+                    "{} MiB of resident memory and was killed; the limit is {} MiB ({property})",
+                    resident.div_ceil(1 << 20),
+                    limit >> 20,
+                ));
+            }
+            previous = resident;
         }
     }
 
@@ -205,13 +273,12 @@ fn report(monitor: &AttemptMonitor, line: &[u8]) -> bool {
     true
 }
 
-fn display_command(command: &Command) -> String {
-    let mut words = vec![command.program.clone()];
-    words.extend(command.arguments.iter().cloned());
-    words.join(" ")
+fn display_command(spawn: &Spawn) -> String {
+    let words = [&spawn.program].into_iter().chain(&spawn.arguments);
+    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-fn start_error(command: &Command, error: &std::io::Error) -> Error {
+fn start_error(spawn: &Spawn, error: &std::io::Error) -> Error {
     let reason = match error.kind() {
         std::io::ErrorKind::NotFound => {
             "the program, or the interpreter in its #! line, was not found on the worker; \
@@ -219,14 +286,22 @@ fn start_error(command: &Command, error: &std::io::Error) -> Error {
                 .to_owned()
         }
         std::io::ErrorKind::PermissionDenied => {
-            format!("{error}: make it executable (chmod +x)")
+            let user =
+                spawn.user.map_or("the worker's user".into(), |ids| format!("user {}", ids.uid));
+            format!(
+                "{error}: {user} cannot find or execute the program or its interpreter; check their \
+                 modes, or ship the program with -file"
+            )
+        }
+        std::io::ErrorKind::ArgumentListTooLong => {
+            format!("{error}: shorten the properties with -D stream.jobconf.truncate.limit=20000")
         }
         _ if error.raw_os_error() == Some(8) => {
             "not an executable format; a script needs a first line such as #!/bin/sh".to_owned()
         }
         _ => error.to_string(),
     };
-    Error::Start { program: display_command(command), reason }
+    Error::Start { program: display_command(spawn), reason }
 }
 
 #[cfg(test)]

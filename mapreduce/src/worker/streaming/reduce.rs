@@ -1,4 +1,4 @@
-//! A streaming reduce attempt. The sorted records go to the program as lines, and the program's
+//! A streaming reduce attempt. The sorted records go to the program, and the program's
 //! output becomes the task's output.
 
 use std::{collections::VecDeque, sync::Arc};
@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use super::{
     aggregate, debug,
     environment::Task,
-    pipe::{self, CHUNK_BYTES, OutputParser},
-    process,
+    pipe::{self, CHUNK_BYTES, Ending, LineWriter, OutputParser},
+    process, side_files,
     workdir::WorkDir,
 };
 use crate::{
@@ -22,10 +22,7 @@ use crate::{
         },
     },
     error::Error,
-    protocol::streaming::{
-        Streaming,
-        lines::{Format, line},
-    },
+    protocol::streaming::{Streaming, encoding::Encodings},
     worker::{
         monitor::{AttemptMonitor, display_key, truncate_key},
         task::{TaskContext, merge::Merge, original_index, sink::Sink},
@@ -47,9 +44,10 @@ pub(crate) async fn run(
     let (to_program, from_merge) = mpsc::channel(process::QUEUE_CAPACITY);
     let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE_CAPACITY);
     let (separator, order) = (program.reduce_input.clone(), ctx.route().order);
-    let monitor = ctx.monitor.clone();
-    let feeding =
-        ctx.world.blocking(move || feed(merge, &order, &separator, &monitor, &to_program));
+    let (monitor, encodings) = (ctx.monitor.clone(), program.encodings);
+    let feeding = ctx
+        .world
+        .blocking(move || feed(merge, &order, (encodings, &separator), &monitor, &to_program));
     let running = async {
         match program.reducer.as_ref() {
             Some(words) if *words == [aggregate::NAME] => {
@@ -61,10 +59,13 @@ pub(crate) async fn run(
             }
         }
     };
-    let format = program.reduce_output.clone();
-    let separator = program.output.clone();
-    let writing = ctx.world.blocking(move || write(sink, stdout_rx, &format, &separator));
+    let is_program = program.reducer.as_ref().is_some_and(|words| *words != [aggregate::NAME]);
+    let parser = OutputParser::new(encodings.reduce_output, &program.reduce_output, is_program);
+    let writer = LineWriter::new(encodings.reduce_output, program);
+    let writing = ctx.world.blocking(move || write(sink, stdout_rx, parser, writer));
     let (input, ran, written) = tokio::join!(feeding, running, writing);
+    // An output error is the cause if the program only failed on a closed pipe.
+    let (written, ending) = written?;
     let ran = match ran {
         Err(error) => {
             let script = (program, program.reduce_debug.as_ref());
@@ -73,10 +74,11 @@ pub(crate) async fn run(
         }
         done => done,
     };
+    ran.and(ending.check())?;
+    side_files::save(ctx, &task.label).await?;
     workdir.remove().await;
-    ran?;
     let mut counters = Counters::default();
-    counters.count(name::OUTPUT_RECORDS, written?);
+    counters.count(name::OUTPUT_RECORDS, written);
     let input = input?;
     counters.count(name::REDUCE_RECORDS, input.records);
     counters.count(name::REDUCE_GROUPS, input.groups);
@@ -147,11 +149,11 @@ fn attribute_failure(
     }
 }
 
-/// Sends the sorted records to the program as lines.
+/// Sends the sorted records to the program.
 fn feed(
     mut merge: SkipGroups<Merge>,
     order: &Order,
-    separator: &str,
+    (encodings, separator): (Encodings, &str),
     monitor: &Arc<AttemptMonitor>,
     to: &mpsc::Sender<Result<Bytes, Error>>,
 ) -> Result<InputStats, Error> {
@@ -185,20 +187,18 @@ fn feed(
             key.get_or_insert_default().clear();
             key.get_or_insert_default().extend_from_slice(merge.key());
         }
-        for part in line(merge.key(), merge.value(), separator) {
-            lines.extend_from_slice(part);
-        }
+        let record = (merge.key(), merge.value());
+        encodings.reduce_input.put_record(encodings.map_output, record, separator, &mut lines);
     }
 }
 
-/// Parses the program's output and writes it to `sink`.
+/// Parses the program's output and writes it to `sink`. Returns the number of records.
 fn write(
     mut sink: Sink,
     stdout_rx: mpsc::Receiver<Bytes>,
-    format: &Format,
-    separator: &str,
-) -> Result<u64, Error> {
-    let mut take = |key: &[u8], value: &[u8]| sink.record(&line(key, value, separator));
-    OutputParser::new(format).drain(stdout_rx, &mut take)?;
-    sink.finish()
+    parser: OutputParser,
+    mut writer: LineWriter,
+) -> Result<(u64, Ending), Error> {
+    let ending = parser.drain(stdout_rx, &mut |key, value| writer.write(&mut sink, key, value))?;
+    Ok((sink.finish()?, ending))
 }

@@ -1,15 +1,18 @@
 //! Unpacks shipped archives on the local disk. Zip and jar files are unpacked in process. All other
-//! archives go to `tar`, which detects the compression.
+//! archives go to `tar`, which detects the compression and runs as the task user.
 
 use std::{
+    ffi::OsStr,
     io::{self, BufReader, Read, Seek, SeekFrom},
-    path::Path,
+    os::unix::ffi::OsStrExt as _,
+    path::{Component, Path, PathBuf},
     sync::Arc,
 };
 
-use world::{Disk, Exit, File, OpenMode};
+use world::{Disk, Exit, File, OpenMode, Spawn};
 use zip::ZipArchive;
 
+use super::job_dir::JobDir;
 use crate::{error::Error, worker::task::TaskContext};
 
 /// Size of one write.
@@ -18,28 +21,27 @@ const WRITE_BYTES: usize = 256 << 10;
 const ZIP: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 /// Unpacks `packed` into the new directory `to`.
-pub(super) async fn unpack(ctx: &TaskContext, packed: &Path, to: &Path) -> Result<(), Error> {
+pub(super) async fn unpack(
+    ctx: &TaskContext,
+    job: &JobDir,
+    packed: &Path,
+    to: &Path,
+) -> Result<(), Error> {
     let failed = |error| Error::disk(format!("unpacking {}", packed.display()), error);
-    let (disk, from, dir) = (ctx.world.disk.clone(), packed.to_owned(), to.to_owned());
-    let work = move || {
-        disk.create_dir_all(&dir)?;
-        let archive = Archive::open(disk.as_ref(), &from)?;
-        if archive.is_zip()? {
-            unzip(disk.as_ref(), archive, &dir).map(|()| true)
-        } else {
-            Ok(false)
-        }
+    let mut tar = Spawn::new("tar", to);
+    (tar.arguments, tar.user) = (vec!["-xf".into(), packed.into()], job.task_user);
+    let (job, from, dir) = (job.clone(), packed.to_owned(), to.to_owned());
+    let work = move || -> io::Result<bool> {
+        let disk = job.disk.as_ref();
+        let archive = Archive::open(disk, &from)?;
+        let is_zip = archive.is_zip()?;
+        job.create_for_tasks(&dir, || if is_zip { unzip(disk, archive, &dir) } else { Ok(()) })?;
+        Ok(is_zip)
     };
     if ctx.world.blocking(work).await.map_err(failed)? {
         return Ok(());
     }
-    let command = world::Command {
-        program: "tar".to_owned(),
-        arguments: vec!["-xf".to_owned(), packed.display().to_string()],
-        directory: to.to_owned(),
-        ..world::Command::default()
-    };
-    let mut process = ctx.world.tasks.process(&command).map_err(failed)?;
+    let mut process = ctx.world.tasks.spawn_process(&tar).map_err(failed)?;
     drop(process.input.take());
     match process.wait().await.map_err(failed)? {
         Exit::Code(0) => Ok(()),
@@ -94,21 +96,35 @@ impl Seek for Archive {
     }
 }
 
+/// The relative path of an entry, or `None` if it may lead out of the archive's directory.
+fn entry_path(name: &str) -> Option<PathBuf> {
+    let path = PathBuf::from(OsStr::from_bytes(&fs::path::unescape(name)));
+    let is_inside = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+    path.components().all(is_inside).then_some(path)
+}
+
 fn unzip(disk: &dyn Disk, archive: Archive, to: &Path) -> io::Result<()> {
     let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(io::Error::other)?;
     let mut buffer = vec![0; WRITE_BYTES];
+    // Links are created last, so that no entry is written through a link.
+    let mut links = Vec::new();
     for index in 0..archive.len() {
         let mut entry = archive.by_index(index).map_err(io::Error::other)?;
         let outside =
             || io::Error::other(format!("{:?} is outside the archive's directory", entry.name()));
-        let path = to.join(entry.enclosed_name().ok_or_else(outside)?);
+        let path = to.join(
+            entry
+                .enclosed_name()
+                .and_then(|name| entry_path(name.to_str()?))
+                .ok_or_else(outside)?,
+        );
         if entry.is_dir() {
             disk.create_dir_all(&path)?;
             continue;
         }
         disk.create_dir_all(path.parent().unwrap_or(to))?;
         if entry.is_symlink() {
-            disk.link(Path::new(&io::read_to_string(entry)?), &path)?;
+            links.push((io::read_to_string(entry)?, path));
             continue;
         }
         let file = disk.open(&path, OpenMode::Create)?;
@@ -125,5 +141,5 @@ fn unzip(disk: &dyn Disk, archive: Archive, to: &Path) -> io::Result<()> {
             disk.make_executable(&path)?;
         }
     }
-    Ok(())
+    links.iter().try_for_each(|(target, path)| disk.link(Path::new(target), path))
 }

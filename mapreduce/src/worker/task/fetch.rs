@@ -305,7 +305,8 @@ async fn fetch_range(
 ) -> Result<FetchReply, Error> {
     let peer = ctx.peers.get(&peers::WorkerAddress(source.place.clone()))?;
     let (job, map, attempt) = (ctx.job_id, source.map, source.attempt);
-    let request = FetchRequest { job, map, attempt, partition, offset, length: FETCH_BYTES };
+    let (length, uid) = (FETCH_BYTES, ctx.spec.user.uid);
+    let request = FetchRequest { job, map, attempt, partition, offset, length, uid };
     let reply = peer.fetch(request).await?;
     if reply.data.is_empty() && offset < reply.total {
         return Err(Error::Damaged("shorter than its reported size"));

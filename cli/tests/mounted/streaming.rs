@@ -1,0 +1,27 @@
+//! The paths of Hadoop Streaming jobs on a mounted cluster: `hdfs:` URIs and task variables.
+
+use crate::{harness::Cluster, shell::sh};
+
+#[test]
+fn uris_and_task_variables_lead_into_the_mount() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    sh(
+        &cluster,
+        r#"
+mkdir -p mnt/user jar; echo one >jar/cache.txt; echo two >jar/cache2.txt; echo three >mnt/user/file
+(cd jar; python3 -m zipfile -c ../mnt/user/cachedir.jar *); tar -czf mnt/user/dir.tgz -C jar .
+printf '%s\n' cachedir.jar/cache.txt tgzdir/cache2.txt alias file user/file >mnt/input.txt
+$P mr streaming -archives hdfs://nn.example/user/cachedir.jar,hdfs://nn:8020/user/dir.tgz#tgzdir \
+    -files hdfs://nn:8020/user/file#alias,hdfs:///user/file,hdfs:/user -D mapreduce.job.maps=1 \
+    -D mapreduce.job.name=Experiment -input hdfs://nn/input.txt -output mnt/out \
+    -mapper 'xargs cat' -reducer cat
+cut -f1 mnt/out/part-00000 | diff - <(sort jar/* mnt/user/{file,file,file})
+report='cmp "$mapreduce_map_input_file" - && test -d "$mapreduce_output_fileoutputformat_outputdir" &&
+    echo side >"$mapreduce_task_output_dir/side" && echo "$mapreduce_map_input_file"'
+$P mr streaming --cluster data -input hdfs:///input.txt -output hdfs:///paths -reducer NONE \
+    -D plumeria.shell=true -mapper "$report"
+test "$(cut -f1 mnt/paths/part-00000; cat mnt/paths/side)" = "$PWD/mnt/input.txt"$'\n'side
+"#,
+    );
+}

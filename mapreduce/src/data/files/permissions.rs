@@ -1,0 +1,114 @@
+//! The user who submitted a job, and the POSIX access check of a mode and an ACL.
+
+use fs::Caller;
+use serde::{Deserialize, Serialize};
+
+/// Permission bits, as in a file mode.
+pub(crate) const READ: u32 = 4;
+pub(super) const WRITE: u32 = 2;
+pub(super) const SEARCH: u32 = 1;
+
+/// Entry tags in the Linux POSIX ACL encoding.
+const USER: u16 = 0x02;
+const GROUP_OBJ: u16 = 0x04;
+const GROUP: u16 = 0x08;
+
+/// The user who submitted a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct User {
+    /// User ID. Root (0) bypasses all permission checks.
+    pub uid: u32,
+    /// Primary group ID, given to new files.
+    pub gid: u32,
+    /// Supplementary group IDs.
+    pub groups: Vec<u32>,
+    /// Permission bits to clear on new files.
+    pub umask: u32,
+}
+
+impl User {
+    /// The identity with which this user creates inodes.
+    pub(super) fn caller(&self) -> Caller {
+        Caller { uid: self.uid, gid: self.gid, umask: self.umask }
+    }
+
+    /// Whether `mode` and `acl` (empty if absent) grant this user all permission bits in `wants`.
+    pub(super) fn may(
+        &self,
+        (owner, group): (u32, u32),
+        mode: u32,
+        acl: &[u8],
+        wants: u32,
+    ) -> bool {
+        let allows = |bits: u32| bits & wants == wants;
+        if self.uid == 0 {
+            return true;
+        }
+        if self.uid == owner {
+            return allows(mode >> 6);
+        }
+        // The encoding is a 4-byte version followed by entries of tag, permissions and ID.
+        let entry = |raw: &[u8]| {
+            let word = |at: usize| u16::from_le_bytes([raw[at], raw[at + 1]]);
+            (word(0), u32::from(word(2)), u32::from(word(4)) | u32::from(word(6)) << 16)
+        };
+        let entries = || acl.get(4..).unwrap_or_default().chunks_exact(8).map(entry);
+        // With an ACL, the mode's group bits are the mask for all entries except owner and other.
+        let mask = mode >> 3;
+        if let Some((_, bits, _)) = entries().find(|(tag, _, id)| *tag == USER && *id == self.uid) {
+            return allows(bits & mask);
+        }
+        let belongs = |group: u32| group == self.gid || self.groups.contains(&group);
+        let own = entries().find(|(tag, ..)| *tag == GROUP_OBJ).map_or(mask, |(_, bits, _)| bits);
+        let named = entries().filter(|(tag, _, id)| *tag == GROUP && belongs(*id));
+        let mut groups = named.map(|(_, bits, _)| bits).collect::<Vec<_>>();
+        groups.extend(belongs(group).then_some(own));
+        match &groups[..] {
+            [] => allows(mode),
+            groups => groups.iter().any(|bits| allows(bits & mask)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{READ, User, WRITE};
+
+    const OWNED: (u32, u32) = (7, 70);
+
+    fn user(uid: u32, gid: u32, groups: &[u32]) -> User {
+        User { uid, gid, groups: groups.to_vec(), umask: 0 }
+    }
+
+    #[test]
+    fn first_matching_class_decides() {
+        let reads = |user: User, mode| user.may(OWNED, mode, &[], READ);
+        assert!(reads(user(0, 0, &[]), 0));
+        assert!(reads(user(7, 1, &[]), 0o400) && !reads(user(7, 70, &[]), 0o044));
+        assert!(reads(user(8, 70, &[]), 0o040) && reads(user(8, 1, &[2, 70]), 0o040));
+        assert!(!reads(user(8, 70, &[]), 0o404));
+        assert!(reads(user(8, 1, &[2]), 0o004) && !reads(user(8, 1, &[2]), 0o440));
+        assert!(!user(8, 1, &[]).may(OWNED, 0o004, &[], READ | WRITE));
+    }
+
+    #[test]
+    fn acl_entries_and_mask_apply() {
+        let entry = |(tag, bits, id): (u16, u16, u32)| {
+            [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()
+        };
+        let nobody = u32::MAX;
+        let entries = [(1, 6, nobody), (2, 4, 8), (2, 0, 9), (4, 0, nobody), (8, 6, 100_000)];
+        let more = [(0x10, 4, nobody), (0x20, 4, nobody)];
+        let acl: Vec<u8> = entries.into_iter().chain(more).flat_map(entry).collect();
+        let acl = [&2_u32.to_le_bytes()[..], &acl].concat();
+        let may = |user: User, wants| user.may(OWNED, 0o644, &acl, wants);
+        assert!(may(user(8, 1, &[]), READ) && !may(user(9, 1, &[]), READ));
+        // The owning group's ACL entry grants nothing, regardless of the mode.
+        assert!(!may(user(10, 70, &[]), READ));
+        assert!(may(user(10, 70, &[100_000]), READ) && !may(user(10, 1, &[100_000]), WRITE));
+        assert!(may(user(10, 1, &[]), READ));
+        // A malformed ACL is ignored.
+        assert!(user(10, 1, &[]).may(OWNED, 0o644, &[2, 0, 0, 0, 1], READ));
+    }
+}

@@ -1,0 +1,179 @@
+//! The programs of a streaming job: their commands, encodings, line formats and limits.
+
+use std::time::Duration;
+
+use super::{FileToShip, MIB, RawOptions, usage, words};
+use crate::{
+    error::Error,
+    protocol::streaming::{
+        CommandLine, Streaming, TRUNCATE_LIMIT,
+        encoding::{Encoding, Encodings},
+        lines::Format,
+    },
+};
+
+impl RawOptions {
+    pub(super) fn programs(&self, key_value: Option<Format>) -> Result<Streaming, Error> {
+        let separator = |names: &[&str]| self.get(names).unwrap_or("\t").to_owned();
+        let mapper = self.command(self.mapper.as_deref())?;
+        let reducer = self.command(self.reducer.as_deref().filter(|reducer| *reducer != "NONE"))?;
+        let timeout = self.number(&["mapreduce.task.timeout", "mapred.task.timeout"])?;
+        // Workers read the limit from the properties.
+        self.number::<i64>(&[TRUNCATE_LIMIT])?;
+        Ok(Streaming {
+            encodings: self.encodings(mapper.as_ref(), reducer.as_ref())?,
+            mapper,
+            combiner: self.command(self.combiner.as_deref())?,
+            reducer,
+            environment: self.environment.clone(),
+            files: Vec::new(),
+            map_output: self.format("map")?,
+            reduce_output: self.format("reduce")?,
+            map_input: separator(&["stream.map.input.field.separator"]),
+            reduce_input: separator(&["stream.reduce.input.field.separator"]),
+            output: separator(&[
+                "mapreduce.output.textoutputformat.separator",
+                "mapred.textoutputformat.separator",
+            ]),
+            key_value,
+            with_offset: !self.flag(&["stream.map.input.ignoreKey"], true),
+            exit_counts: self.flag(&["stream.non.zero.exit.is.failure"], true),
+            timeout: Duration::from_millis(timeout.unwrap_or(600_000)),
+            memory: (self.memory("map")?, self.memory("reduce")?),
+            map_debug: self.debug(self.map_debug.as_deref(), "map")?,
+            reduce_debug: self.debug(self.reduce_debug.as_deref(), "reduce")?,
+        })
+    }
+
+    fn command(&self, text: Option<&str>) -> Result<Option<CommandLine>, Error> {
+        let Some(text) = text else { return Ok(None) };
+        // Hadoop's identity classes, in any package.
+        if matches!(text.rsplit('.').next(), Some("IdentityMapper" | "IdentityReducer")) {
+            return Ok(None);
+        }
+        if is_java_class(text) && !self.give.iter().any(|file| file.name == text) {
+            return Err(Error::Spec(format!(
+                "the Java class {text} is not supported: give a program that reads standard input, \
+                 such as cut, awk or `java -cp JAR MAIN_CLASS`"
+            )));
+        }
+        if self.flag(&["plumeria.shell"], false) {
+            return Ok(Some(vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()]));
+        }
+        let words =
+            words::split(text).ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?;
+        if words.is_empty() {
+            return Err(usage("a command is empty"));
+        }
+        if words.iter().any(|word| word == "|") {
+            return Err(usage(format_args!(
+                "the pipe in {text:?} needs a shell; set -D plumeria.shell=true or use a script"
+            )));
+        }
+        Ok(Some(words))
+    }
+
+    /// The debug script for tasks of `kind` (`map` or `reduce`).
+    fn debug(&self, raw: Option<&str>, kind: &str) -> Result<Option<CommandLine>, Error> {
+        let new = format!("mapreduce.{kind}.debug.script");
+        let old = format!("mapred.{kind}.task.debug.script");
+        self.command(raw.or_else(|| self.get(&[&new, &old])))
+    }
+
+    /// The memory limit in bytes for tasks of `kind`. Hadoop's -1 means no limit.
+    fn memory(&self, kind: &str) -> Result<Option<u64>, Error> {
+        let (new, old) =
+            (format!("mapreduce.{kind}.memory.mb"), format!("mapred.job.{kind}.memory.mb"));
+        let is_negative = |text: &str| text.trim().parse::<i64>().is_ok_and(i64::is_negative);
+        if self.get(&[&new, &old]).is_some_and(is_negative) {
+            return Ok(None);
+        }
+        Ok(self.size(&[&new, &old], MIB)?.filter(|bytes| *bytes > 0))
+    }
+
+    /// The line format of the output of tasks of `kind`.
+    fn format(&self, kind: &str) -> Result<Format, Error> {
+        let name = format!("stream.{kind}.output.field.separator");
+        let separator = self.get(&[&name]).unwrap_or("\t").to_owned();
+        if separator.is_empty() {
+            return Err(usage(format_args!("{name} is empty")));
+        }
+        // Hadoop's code reads the first name, and its guide gives the second.
+        let names = ["key.fields", "fields"].map(|end| format!("stream.num.{kind}.output.{end}"));
+        Ok(Format { separator, fields: self.number(&[&names[0], &names[1]])?.unwrap_or(1) })
+    }
+
+    fn encodings(
+        &self,
+        mapper: Option<&CommandLine>,
+        reducer: Option<&CommandLine>,
+    ) -> Result<Encodings, Error> {
+        let mut encodings = Encodings {
+            map_input: self.encoding("stream.map.input")?,
+            map_output: self.encoding("stream.map.output")?,
+            reduce_input: self.encoding("stream.reduce.input")?,
+            reduce_output: self.encoding("stream.reduce.output")?,
+        };
+        // Without a program, the worker parses what it has written.
+        if mapper.is_none() {
+            encodings.map_input = encodings.map_output;
+        }
+        if reducer.is_none() {
+            if self.combiner.is_none() {
+                encodings.reduce_input = encodings.map_output;
+            }
+            encodings.reduce_output = encodings.reduce_input;
+        }
+        let reduce_side = Encodings { map_input: Encoding::Text, ..encodings };
+        if reducer.is_some_and(|words| *words == ["aggregate"]) && !reduce_side.is_text() {
+            return Err(Error::Spec(
+                "-reducer aggregate is not supported with typedbytes or rawbytes".to_owned(),
+            ));
+        }
+        Ok(encodings)
+    }
+
+    /// The encoding that `-io` selects, or else `property`.
+    fn encoding(&self, property: &str) -> Result<Encoding, Error> {
+        let (source, name) = match &self.io {
+            Some(name) => ("-io ".to_owned(), name.as_str()),
+            None => (format!("{property}="), self.get(&[property]).unwrap_or("text")),
+        };
+        Encoding::from_name(name).ok_or_else(|| {
+            Error::Spec(format!(
+                "{source}{name} is not supported: use text, typedbytes or rawbytes"
+            ))
+        })
+    }
+}
+
+/// Whether a command looks like `org.example.MyMapper`.
+fn is_java_class(text: &str) -> bool {
+    let Some((package, class)) = text.rsplit_once('.') else { return false };
+    let is_identifier = |c: char| c.is_ascii_alphanumeric() || "._$".contains(c);
+    text.chars().all(is_identifier)
+        && package.contains('.')
+        && class.starts_with(|c: char| c.is_ascii_uppercase())
+        && class.contains(|c: char| c.is_ascii_lowercase())
+}
+
+/// Makes a command run the shipped copy of its program. A program that is named by a relative path
+/// is shipped for that purpose, unless it lies inside a shipped directory or archive.
+pub(super) fn ship_program(command: &mut Option<CommandLine>, give: &mut Vec<FileToShip>) {
+    let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
+    if program.starts_with('/') {
+        if let Some(file) = give.iter().find(|file| file.path == *program && !file.archive) {
+            *program = format!("./{}", file.name);
+        }
+        return;
+    }
+    let first = program.trim_start_matches("./").split('/').next();
+    if !program.contains('/') || give.iter().any(|file| Some(file.name.as_str()) == first) {
+        return;
+    }
+    let name = program.rsplit('/').next().unwrap_or(program).to_owned();
+    if !give.iter().any(|file| file.name == name) {
+        give.push(FileToShip { path: program.clone(), name: name.clone(), archive: false });
+    }
+    *program = format!("./{name}");
+}

@@ -1,0 +1,46 @@
+//! The verified origin of a job.
+//!
+//! A job's journal lies in its output directory, where users can change it. On a secured cluster,
+//! workers therefore record in the registry who submitted which job, and resume only a journal that
+//! matches the record.
+
+use prost::Message as _;
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+
+use crate::data::{files::User, input::plan::Split};
+
+/// Who submitted a job, and what was submitted. Sent in pings and stored in the registry as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Submitter {
+    pub(crate) user: User,
+    /// SHA-256 of the job's spec and input.
+    digest: Vec<u8>,
+}
+
+impl Submitter {
+    /// Describes the job with the encoded `spec`.
+    pub(crate) fn new(user: &User, spec: &[u8], splits: &[Split]) -> Self {
+        let mut context = Context::new(&SHA256);
+        let mut add = |tag: u8, bytes: &[u8]| {
+            context.update(&[tag]);
+            context.update(&(bytes.len() as u64).to_le_bytes());
+            context.update(bytes);
+        };
+        add(b'j', spec);
+        for split in splits {
+            add(b's', &[]);
+            split.pieces.iter().for_each(|piece| add(b'p', &piece.encode_to_vec()));
+        }
+        Self { user: user.clone(), digest: context.finish().as_ref().to_vec() }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// `None` for the empty field in the pings of older releases, and for invalid bytes.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}

@@ -1,0 +1,40 @@
+//! The optional settings of a worker: its security, and how programs reach the volume.
+
+use std::{path::PathBuf, sync::Arc};
+
+use world::UserIds;
+
+/// Lists the mount points of the worker's volume on the worker's machine. May block.
+type MountLister = dyn Fn() -> Vec<PathBuf> + Send + Sync;
+
+/// Settings for [`crate::Worker::open_with`]. The default suits a cluster without authentication.
+#[derive(Clone, Default)]
+pub struct WorkerOptions {
+    pub(crate) is_secured: bool,
+    pub(crate) task_user: Option<UserIds>,
+    pub(crate) task_dir: Option<PathBuf>,
+    pub(crate) mounts: Option<Arc<MountLister>>,
+}
+
+impl WorkerOptions {
+    /// Distrusts what the submitter of a job can influence. The worker resolves each input path
+    /// itself, binds each job to one user, and resumes only journals that match the submission.
+    #[must_use]
+    pub fn secured(self) -> Self {
+        Self { is_secured: true, ..self }
+    }
+
+    /// Runs streaming programs as `user`, in directories below `dir`. That directory must belong to
+    /// the worker, and `user` needs search permission on it and on its ancestors.
+    #[must_use]
+    pub fn with_task_user(self, user: UserIds, dir: PathBuf) -> Self {
+        Self { task_user: Some(user), task_dir: Some(dir), ..self }
+    }
+
+    /// Sets the function that lists the local mount points of the volume. The paths in a program's
+    /// environment start with one of them.
+    #[must_use]
+    pub fn with_mounts(self, list: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static) -> Self {
+        Self { mounts: Some(Arc::new(list)), ..self }
+    }
+}

@@ -1,0 +1,71 @@
+//! Copies a job's shipped files from the volume to the worker's disk.
+
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+};
+
+use world::OpenMode;
+
+use super::{job_dir::JobDir, unpack::unpack};
+use crate::{error::Error, protocol::streaming::ShippedFile, worker::task::TaskContext};
+
+/// Size of one read.
+const COPY_BYTES: u64 = 1 << 20;
+
+/// The local name of a shipped file.
+pub(super) fn local_name(file: &ShippedFile) -> PathBuf {
+    OsStr::from_bytes(&fs::path::unescape(&file.name)).into()
+}
+
+/// Copies the files into `job` and unpacks the archives.
+pub(super) async fn ship(
+    ctx: &TaskContext,
+    job: &JobDir,
+    shipped: &[ShippedFile],
+) -> Result<(), Error> {
+    for file in shipped {
+        let target = job.files().join(local_name(file));
+        if !file.archive {
+            copy(ctx, job, &file.path, &target).await?;
+            continue;
+        }
+        let packed = job.archives().join(local_name(file).with_added_extension("packed"));
+        copy(ctx, job, &file.path, &packed).await?;
+        unpack(ctx, job, &packed, &target).await?;
+    }
+    Ok(())
+}
+
+async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<(), Error> {
+    let failed = |error| Error::files(format!("reading the job's file {from}"), error);
+    let stat = ctx.files.stat(from).await.map_err(failed)?;
+    let stat = stat.ok_or_else(|| Error::NoInput(from.to_owned()))?;
+    let (job, target) = (job.clone(), to.to_owned());
+    let write_failed = |error| Error::disk(format!("writing {}", to.display()), error);
+    let open = move || -> io::Result<_> {
+        let file = job.disk.open(&target, OpenMode::CreateNew)?;
+        job.disk.make_executable(&target)?;
+        job.give_to_tasks(&target)?;
+        Ok(file)
+    };
+    let file = ctx.world.blocking(open).await.map_err(write_failed)?;
+    let mut offset = 0;
+    while offset < stat.size {
+        let length = COPY_BYTES.min(stat.size - offset);
+        let parts = ctx.files.read(stat.ino, offset, length).await.map_err(failed)?;
+        let before = offset;
+        for part in parts {
+            let (file, at) = (file.clone(), offset);
+            offset += part.len() as u64;
+            let write = move || file.write_all_at(&part, at);
+            ctx.world.blocking(write).await.map_err(write_failed)?;
+        }
+        if offset == before {
+            break;
+        }
+    }
+    Ok(())
+}
