@@ -2,6 +2,8 @@
 //!
 //! All live in one scratch directory, and are unmounted and removed on drop.
 
+mod tcp;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -10,10 +12,14 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
+use self::tcp::TcpServers;
+
 /// The mounted file systems.
 pub(crate) struct Cluster {
     root: PathBuf,
     program: PathBuf,
+    /// The servers of a cluster on TCP; `None` for `plumeria dev`.
+    servers: Option<TcpServers>,
 }
 
 /// The counters of `plumeria status --json`, summed over mounts.
@@ -58,19 +64,12 @@ pub(crate) struct ColdDir<'a> {
 impl Cluster {
     /// Mounts Plumeria and bindfs under the new directory `root`.
     pub(crate) fn start(root: PathBuf) -> Result<Self> {
-        let this_program = std::env::current_exe().context("find this program")?;
-        let program = this_program.with_file_name("plumeria");
-        if !program.is_file() {
-            bail!(
-                "{} is not built: run `cargo build --release -p plumeria-cli`",
-                program.display()
-            );
-        }
+        let program = find_program()?;
         for dir in ["mnt", "bind", "backing", "local"] {
             fs::create_dir_all(root.join(dir))
                 .with_context(|| format!("create {}", root.display()))?;
         }
-        let cluster = Self { root, program };
+        let cluster = Self { root, program, servers: None };
         let mut dev = Command::new(&cluster.program);
         dev.arg("dev").arg(cluster.root.join("data")).arg(cluster.mounted()).arg("--detach");
         run_checked(dev.stdout(Stdio::null()))?;
@@ -78,6 +77,26 @@ impl Cluster {
         bind.arg(cluster.root.join("backing")).arg(cluster.bindfs_path());
         run_checked(&mut bind)?;
         Ok(cluster)
+    }
+
+    /// Mounts only Plumeria, from servers on loopback TCP, under the new directory `root`.
+    pub(crate) fn start_tcp(root: PathBuf, tls: bool) -> Result<Self> {
+        let (program, data) = (find_program()?, root.join("data"));
+        fs::create_dir_all(root.join("mnt"))
+            .with_context(|| format!("create {}", root.display()))?;
+        let servers = Some(TcpServers::start(&program, &data, tls)?);
+        let cluster = Self { root, program, servers };
+        let mut mount = Command::new(&cluster.program);
+        mount.arg("mount").arg(data).arg(cluster.mounted()).args(["--detach", "--timeout", "60s"]);
+        run_checked(mount.stdout(Stdio::null()))?;
+        Ok(cluster)
+    }
+
+    /// Writes back everything that the first mount has cached.
+    pub(crate) fn sync(&self) -> Result<()> {
+        run_checked(
+            Command::new(&self.program).arg("sync").arg(self.mounted()).stdout(Stdio::null()),
+        )
     }
 
     /// Where Plumeria is mounted.
@@ -174,13 +193,27 @@ impl Drop for Cluster {
                 eprintln!("warning: {error:#}");
             }
         };
-        stop(Command::new("umount").arg(self.bindfs_path()));
-        let data = self.root.join("data");
-        stop(
-            Command::new(&self.program).args(["stop", "--force"]).arg(&data).stdout(Stdio::null()),
-        );
+        let mut plumeria = Command::new(&self.program);
+        plumeria.stdout(Stdio::null());
+        if let Some(servers) = self.servers.take() {
+            stop(plumeria.args(["umount", "--force"]).arg(self.mounted()));
+            drop(servers);
+        } else {
+            stop(Command::new("umount").arg(self.bindfs_path()));
+            stop(plumeria.args(["stop", "--force"]).arg(self.root.join("data")));
+        }
         remove(&self.root);
     }
+}
+
+/// Returns the `plumeria` binary beside this program.
+fn find_program() -> Result<PathBuf> {
+    let this_program = std::env::current_exe().context("find this program")?;
+    let program = this_program.with_file_name("plumeria");
+    if !program.is_file() {
+        bail!("{} is not built: run `cargo build --release -p plumeria-cli`", program.display());
+    }
+    Ok(program)
 }
 
 /// Removes the scratch directory, unless something is still mounted in it.

@@ -5,6 +5,7 @@
 
 mod multi_mount;
 mod single_mount;
+pub(crate) mod tls;
 mod workloads;
 
 use std::path::PathBuf;

@@ -34,6 +34,8 @@ struct Arguments {
 enum Command {
     /// Compare Plumeria with bindfs and the local disk, and measure several mounts (default).
     Compare(compare::Options),
+    /// Compare TLS with plain TCP, on two clusters of separate processes on loopback.
+    Tls(compare::Options),
     /// Measure the Raft state machine alone, in one thread.
     RaftCore(raft_core::Options),
     /// Measure replicated commands, follower catch-up and idle groups.
@@ -76,6 +78,7 @@ fn main() -> ExitCode {
 fn run(command: Option<Command>) -> Result<()> {
     match command.unwrap_or(Command::Compare(compare::Options::default())) {
         Command::Compare(options) => compare::run(&options),
+        Command::Tls(options) => compare::tls::run(&options),
         Command::RaftCore(options) => raft_core::run(&options),
         Command::Raft(options) => replication::run(&options),
         Command::Locks(options) => locks::run(&options),
