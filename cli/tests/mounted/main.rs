@@ -38,5 +38,6 @@ mod shell;
 mod signals;
 mod stalls;
 mod streaming;
+mod tls;
 mod unmount;
 mod unreachable;
