@@ -16,14 +16,6 @@ pub(crate) struct Tls {
     pub(crate) mode: Mode,
 }
 
-impl Tls {
-    /// A table that requires TLS.
-    #[allow(dead_code, reason = "for commands that generate configuration files")]
-    pub(crate) fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), mode: Mode::Require }
-    }
-}
-
 mod mode {
     //! Serializes modes as text.
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
