@@ -36,7 +36,7 @@ fn report(output: &Output, code: i32) -> Value {
 fn cluster_is_recovered_twice_and_only_with_consent() {
     let cluster = Cluster::new();
     let (data, coordinator) = (cluster.text("data"), cluster.path("data/coordinator-1"));
-    cluster.start(&["--lease", "2s", "--coordinators", "3", "--lock-shards", "2"]);
+    cluster.start(&["--lease", "5s", "--coordinators", "3", "--lock-shards", "2"]);
     write_files(&cluster.path("mnt"));
     cluster.run(&["registry", "create", &data, "/kept", "value"]);
     assert_rejected(&["recover", "from-survivor", &data, "--yes"], 1, "in use");
