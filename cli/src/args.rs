@@ -7,6 +7,8 @@ mod mr;
 pub(crate) mod node;
 mod parse;
 mod recover;
+#[cfg(test)]
+mod reference_tests;
 
 use std::{path::PathBuf, time::Duration};
 

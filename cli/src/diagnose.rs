@@ -18,7 +18,7 @@ use crate::{
     config::Client,
     datadir,
     failure::{Failure, Kind, Outcome},
-    role::Remote,
+    role::{Remote, known_coordinators},
 };
 
 /// The time that one coordinator has to answer.
@@ -78,12 +78,14 @@ pub(crate) async fn explain_failure<T>(
     }
 }
 
-/// Probes the configured coordinators, and then the other members that they report.
+/// Probes the known coordinators, and then the other members that they report.
 async fn probe_cluster(world: &World, client: &Client) -> Vec<Probe> {
     let Ok(Remote { me, .. }) = Remote::new(world, client, Role::Tool, 0) else {
         return Vec::new();
     };
-    let seeds = client.coordinators.iter().map(|peer| (peer.node, peer.address.clone()));
+    // Reversed, so that a stored address overrides the seed of the same node.
+    let seeds =
+        known_coordinators(world, client).into_iter().rev().map(|peer| (peer.node, peer.address));
     let (mut probes, mut members) = probe_all(world, me, seeds.collect()).await;
     members
         .retain(|node, _| !probes.iter().any(|probe| probe.node == *node && probe.reply.is_ok()));

@@ -77,7 +77,7 @@ impl Output {
         let color = match text.as_str() {
             "up" | "leader" | "live" | "clean" => Some(Color::Green),
             "down" | "expired" | "silent" | "stopped" => Some(Color::Red),
-            "rebuilding" | "learner" | "candidate" => Some(Color::Yellow),
+            "rebuilding" | "resyncing" | "learner" | "candidate" => Some(Color::Yellow),
             _ => None,
         };
         match color {

@@ -39,10 +39,11 @@ fn parse_with_default(
     default: Option<OsString>,
 ) -> Result<Invocation, clap::Error> {
     let words = hoist_streaming_timeout(words);
-    let default = default.filter(|value| !value.is_empty());
+    let is_empty = default.as_ref().is_some_and(|value| value.is_empty());
+    let default = default.filter(|_| !is_empty);
     let attempt = |as_option: bool| {
         let grammar = map_cluster(command(), &|arg| {
-            let arg = if default.is_none() { arg.env(None) } else { arg };
+            let arg = if is_empty { arg.env(None) } else { arg };
             if as_option && arg.is_positional() { arg.long("cluster") } else { arg }
         });
         grammar.try_get_matches_from(&words)

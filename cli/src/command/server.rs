@@ -121,12 +121,13 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
         };
         Ok((row.0.groups, backlog_bytes(&servers)))
     };
-    let stall_message = |left| {
+    let stall_message = |left: u32| {
         format!(
             "draining block server {} made no progress for {timeout:?} and continues in the \
-             background with {left} groups left; `plumeria server ls` shows which servers are \
+             background with {} left; `plumeria server ls` shows which servers are \
              down or backfilling",
-            target.server
+            target.server,
+            output::count(left, "chunk group")
         )
     };
     let stall_timeout = (!target.no_wait).then_some(timeout);
@@ -137,7 +138,11 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
             "block server {0} is empty: remove it with `plumeria server remove CLUSTER {0}`",
             target.server
         ),
-        left => format!("block server {} is draining: {left} groups left", target.server),
+        left => format!(
+            "block server {} is draining: {} left",
+            target.server,
+            output::count(left, "chunk group")
+        ),
     });
     Ok(())
 }
@@ -203,7 +208,8 @@ pub(super) async fn wait_for_backfill(
         let (groups, backlog) = poll().await?;
         let Some(stall_timeout) = stall_timeout.filter(|_| groups > 0) else { return Ok(groups) };
         if last_state != Some((groups, backlog)) {
-            output.line(&format!("{groups} groups left, {} to copy", output::bytes(backlog)));
+            let left = output::count(groups, "chunk group");
+            output.line(&format!("{left} left, {} to copy", output::bytes(backlog)));
             (last_state, last_progress) = (Some((groups, backlog)), world.clock.now());
         }
         if world.clock.now().since(last_progress) > stall_timeout {

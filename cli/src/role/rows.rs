@@ -75,6 +75,12 @@ impl ServerRow {
         }
     }
 
+    /// JSON keeps the name that release 0.1.0 had for a resync.
+    fn state_cell(&self) -> String {
+        let is_resyncing = self.0.state == ServerState::Equalizing;
+        if is_resyncing { "resyncing" } else { self.state() }.to_owned()
+    }
+
     fn address(&self) -> String {
         self.0.address.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)
     }
@@ -83,7 +89,7 @@ impl ServerRow {
         let space = self.0.space;
         vec![
             self.0.server.0.to_string(),
-            self.state().to_owned(),
+            self.state_cell(),
             output::bytes(space.free),
             output::bytes(space.total),
             output::seconds(self.0.lease_left),
@@ -125,7 +131,7 @@ impl ServerRow {
         };
         vec![
             self.0.server.0.to_string(),
-            self.state().to_owned(),
+            self.state_cell(),
             self.0.groups.to_string(),
             self.0.missing.to_string(),
             output::bytes(backlog),

@@ -126,6 +126,8 @@ fn usage_errors_are_json_on_request() {
 #[test]
 fn help_and_version_are_commands() {
     assert_eq!(plumeria(&["version"]).stdout, plumeria(&["--version"]).stdout);
+    let output = plumeria(&["registry", "get", "--help"]);
+    assert!(describe(&output).contains("PLUMERIA_CLUSTER"));
     let help = |line: &str| String::from_utf8(with_default("", line).stdout).unwrap();
     assert!(help("help server drain").contains("--no-wait"));
     assert!(!help("help server remove").contains("--no-wait"));

@@ -96,8 +96,8 @@ pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: 
         ),
     };
     output.line(&format!(
-        "{headline} in {} files ({}) in {} ({}/s); the result is in {}/part-*",
-        counted("File System Counters", "Files read"),
+        "{headline} in {} ({}) in {} ({}/s); the result is in {}/part-*",
+        output::count(counted("File System Counters", "Files read").max(0).unsigned_abs(), "file"),
         output::bytes(read),
         output::seconds(summary.elapsed),
         output::bytes(rate as u64),
