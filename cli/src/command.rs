@@ -1,7 +1,7 @@
 //! The implementations of the subcommands.
 
 pub(crate) mod cert;
-mod default_cluster;
+pub(crate) mod default_cluster;
 pub(crate) mod dev;
 pub(crate) mod fsck;
 pub(crate) mod lock_groups;

@@ -117,6 +117,12 @@ fn start<F: Future<Output = Outcome>>(
 /// Runs a command, and explains its failure if it cannot reach `cluster`.
 async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: Output) -> Outcome {
     let world = wire::tls::deferred(&World::real());
+    let cluster = match &arguments.command {
+        Command::Token(_) | Command::Node(_) => {
+            command::default_cluster::locate(cluster.as_deref()).ok()
+        }
+        _ => cluster,
+    };
     let explains_itself = match &arguments.command {
         Command::Mount(mount) => mount.detach,
         other => matches!(other, Command::Mr(Mr::Run(_))),

@@ -16,7 +16,7 @@ use crate::{
 const DEFAULT_DIRS: [&str; 2] = ["/var/lib/plumeria", "/etc/plumeria"];
 
 /// Returns `given`, or else the first default directory that has a client configuration.
-pub(super) fn locate(given: Option<&Path>) -> Outcome<PathBuf> {
+pub(crate) fn locate(given: Option<&Path>) -> Outcome<PathBuf> {
     let exists = |dir: &&Path| !matches!(dir.join("client.toml").try_exists(), Ok(false));
     let found = given.or_else(|| DEFAULT_DIRS.iter().map(Path::new).find(exists));
     found.map(Path::to_owned).ok_or_else(|| {
