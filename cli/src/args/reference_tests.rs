@@ -9,14 +9,15 @@ static REFERENCE: LazyLock<String> = LazyLock::new(|| {
     std::fs::read_to_string(path).unwrap()
 });
 
-/// The table rows whose first cell starts with `path`, such as `server add`.
+/// The table rows whose first cell names `path`, such as `server add`.
 fn rows(path: &str) -> Vec<&'static str> {
-    let starts_with_path = |line: &&str| {
-        let rest = line.strip_prefix("| `").and_then(|line| line.strip_prefix(path));
-        rest.is_some_and(|rest| rest.starts_with([' ', '`']))
+    let names_path = |line: &&str| {
+        let cell = line.strip_prefix("| ").and_then(|row| row.split(" | ").next());
+        let mut rests = cell.unwrap_or_default().split('`').filter_map(|s| s.strip_prefix(path));
+        rests.any(|rest| rest.is_empty() || rest.starts_with(' '))
     };
     let commands = REFERENCE.split("\n## JSON output").next().unwrap();
-    commands.lines().filter(starts_with_path).collect()
+    commands.lines().filter(names_path).collect()
 }
 
 fn mentions(row: &str, flag: &str) -> bool {
