@@ -132,7 +132,9 @@ async fn ask(
     address: &Address,
     deadline: Time,
 ) -> Result<Vec<GroupReport>, Cause> {
-    let status = replica::fetch_status(world, me, address, deadline).await;
+    // The call's own deadline is later, because gRPC reports its expiry as a cancellation.
+    let call = replica::fetch_status(world, me, address, deadline + PROBE_TIMEOUT);
+    let status = world.until(deadline, call).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let cause = match status {
         Ok(reports) => return Ok(reports),
         Err(wire::Error::Refused { reason, .. }) => return Err(Cause::Rejected(reason)),
