@@ -34,6 +34,7 @@ mod registry;
 mod released;
 mod resources;
 mod secured_jobs;
+mod security;
 mod shell;
 mod signals;
 mod stalls;

@@ -17,6 +17,7 @@ use crate::{
 };
 
 mod announce;
+mod owners;
 
 const LEASE: Duration = Duration::from_secs(30);
 

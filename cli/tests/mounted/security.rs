@@ -1,0 +1,28 @@
+//! What each role may do in a cluster that requires TLS. The servers are real processes.
+
+mod bulk;
+mod callers;
+mod cluster;
+mod grpc;
+mod mounts;
+mod registry;
+mod rpc_table;
+mod sessions;
+
+use self::{callers::Callers, cluster::SecuredCluster};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_enforce_roles_and_session_owners() {
+    let mut cluster = SecuredCluster::start("60s");
+    cluster.start_worker();
+    cluster.await_worker();
+    let callers = Callers::connect(&cluster).await;
+    registry::check_paths(&callers).await;
+    registry::check_tokens_are_hidden(&callers).await;
+    sessions::check_foreign_session(&callers).await;
+    sessions::check_claimed_identity(&callers).await;
+    bulk::check_table(&callers).await;
+    sessions::check_fencing(&callers).await;
+    // Last, because the table closes the callers' sessions.
+    rpc_table::check(&callers).await;
+}
