@@ -43,6 +43,10 @@ pub(crate) async fn run<M: StateMachine>(
             return;
         };
         let statuses = shared.peer_statuses(&initial_voters).await;
+        // A joining node may have caught up and become the second voter during the queries.
+        if !shared.lock_core(|core| core.is_rebuilding()) {
+            return;
+        }
         let never_elected =
             |peer: &Option<Status>| peer.as_ref().is_some_and(|s| s.term == Term::ZERO);
         if !initial_voters.is_empty() && statuses.iter().all(never_elected) {
