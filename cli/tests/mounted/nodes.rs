@@ -49,7 +49,7 @@ fn setup_checks_its_surroundings_and_can_be_repeated() {
 #[test]
 fn cluster_grows_and_removes_and_revokes_machines() {
     let mut cluster = Machines::new();
-    cluster.init("a", &["--replicas", "2", "--lease", "4s", "--no-worker"]);
+    cluster.init("a", &["--replicas", "2", "--lease", "6s", "--no-worker"]);
     cluster.start("a");
     let (a, b) = (cluster.text("a"), cluster.text("b"));
     let token = cluster.token("a", "coordinator,block", 2);
@@ -59,6 +59,7 @@ fn cluster_grows_and_removes_and_revokes_machines() {
     assert_eq!(cluster.join("b", 2, &token)["node"], 2);
     assert_eq!(cluster.join("b", 2, &token)["changed"], false);
     cluster.start("b");
+    cluster.wait_for_states("b", &["up", "up"]);
     assert_rejected(&["node", "remove", &b, "a"], 1, "join another machine first");
     assert_rejected(&["node", "revoke", &b, "a"], 1, "no majority");
     assert_rejected(&["node", "remove", &b, "b"], 2, "is this machine");
@@ -141,7 +142,7 @@ fn certificates_renew_and_an_expired_cluster_comes_back() {
     let own_ca =
         cluster.one(&["cert", "create-ca", &cluster.text("ca"), "--cluster-id", &"1".repeat(32)]);
     let (certificate, key) = (cluster.text("ca/ca.pem"), cluster.text("ca/ca.key"));
-    let flags = ["--cert-lifetime", "6s", "--ca-cert", &certificate, "--ca-key", &key];
+    let flags = ["--cert-lifetime", "10s", "--ca-cert", &certificate, "--ca-key", &key];
     cluster.init("a", &[&flags[..], &["--replicas", "1", "--no-worker"]].concat());
     cluster.start("a");
     cluster.join("b", 2, &cluster.token("a", "block", 1));

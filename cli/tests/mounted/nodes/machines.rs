@@ -69,7 +69,8 @@ impl Machines {
 
     pub(super) fn join(&self, name: &str, machine: u8, token: &str) -> Value {
         let (dir, host, port) = (self.text(name), self.host(machine), self.port());
-        self.one(&["join", &dir, token, "--name", name, "--advertise", &host, "--port", &port])
+        let flags = ["--name", name, "--advertise", &host, "--port", &port, "--timeout", "2m"];
+        self.one(&[&["join", &dir, token], &flags[..]].concat())
     }
 
     /// Starts a process under `name`. Returns the socket of its systemd notifications.
