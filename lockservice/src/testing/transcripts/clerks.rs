@@ -1,15 +1,15 @@
 //! Transcript commands for clerk machines, whose messages are delivered step by step.
 //!
 //! - `clerk NAME..` creates clerks.
-//! - `want C SPAN MODE [wish SPAN] [try]` acquires, `wish C N,N MODE` hints, and `forget C tN`
-//!   cancels.
+//! - `acquire C SPAN MODE [extend SPAN] [try]` acquires, `prefetch C N,N MODE` hints, and
+//!   `cancel-acquire C tN` cancels.
 //! - `send C [lost]` sends a batch, `deliver C [N]` delivers events, and `reconnect C` reopens the
 //!   stream.
-//! - `flushed C rN` completes a revocation, `unpin C pN` drops a pin, and `giveup C SPAN` releases.
-//! - `time C SECONDS` sets the clock, and `tidy C SPAN SECONDS LIMIT` releases idle locks.
-//! - `claiming C ..` is like `claim`; `back C tN` cancels that request and `leave C tN` abandons
-//!   it.
-//! - `knows C` prints the held locks, `closing C` starts closing, and `end C` expires the session.
+//! - `flushed C rN` completes a revocation, `unpin C pN` drops a pin, and `evict C SPAN` releases.
+//! - `time C SECONDS` sets the clock, and `evict-idle C SPAN SECONDS LIMIT` releases idle locks.
+//! - `advisory-lock C ..` is like `advisory`; `advisory-cancel C tN` cancels that request and
+//!   `advisory-abandon C tN` abandons it.
+//! - `state C` prints the held locks, `closing C` starts closing, and `end C` expires the session.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -50,13 +50,13 @@ impl Interpreter {
         }
         let session = self.session(words[1]);
         match words[0] {
-            "want" => self.want(session, words),
-            "wish" => {
+            "acquire" => self.want(session, words),
+            "prefetch" => {
                 let names: Vec<Name> = words[2].split(',').map(syntax::name).collect();
                 let tickets = self.machine(session).hint(&names, syntax::mode(words[3]));
                 let asks: Vec<String> =
-                    tickets.iter().map(|t| format!("asks as t{}", t.0)).collect();
-                if asks.is_empty() { vec!["has nothing to ask".into()] } else { asks }
+                    tickets.iter().map(|t| format!("requested as t{}", t.0)).collect();
+                if asks.is_empty() { vec!["nothing to request".into()] } else { asks }
             }
             "send" => self.send(session, words.get(2) == Some(&"lost")),
             "deliver" => {
@@ -65,18 +65,20 @@ impl Interpreter {
             }
             "flushed" => self.act(session, |m| m.revoked(RevocationId(number(words[2])))),
             "unpin" => self.act(session, |m| m.unpin(PinId(number(words[2])))),
-            "giveup" => self.act(session, |m| m.revoke(syntax::span(words[2]), None)),
-            "forget" => self.act(session, |m| m.cancel(Ticket(number(words[2])))),
-            "claiming" => {
+            "evict" => self.act(session, |m| m.revoke(syntax::span(words[2]), None)),
+            "cancel-acquire" => self.act(session, |m| m.cancel(Ticket(number(words[2])))),
+            "advisory-lock" => {
                 let (claim, wait_mode) = syntax::claim(words);
                 let (ticket, effects) =
                     self.machine(session).request_advisory(claim, wait_mode).unwrap();
-                let mut output = vec![format!("claims as t{}", ticket.0)];
+                let mut output = vec![format!("requested as t{}", ticket.0)];
                 output.extend(self.format_effects(&effects));
                 output
             }
-            "back" => self.act(session, |m| m.cancel_advisory(Ticket(number(words[2])))),
-            "leave" => self.act(session, |m| m.abandon_advisory(Ticket(number(words[2])))),
+            "advisory-cancel" => self.act(session, |m| m.cancel_advisory(Ticket(number(words[2])))),
+            "advisory-abandon" => {
+                self.act(session, |m| m.abandon_advisory(Ticket(number(words[2]))))
+            }
             "closing" => self.act(session, Machine::close),
             "end" => self.act(session, |m| m.end(Error::Expired)),
             "reconnect" => {
@@ -87,13 +89,13 @@ impl Interpreter {
                 self.machine(session).now = Time(number(words[2]) * 1_000_000_000);
                 Vec::new()
             }
-            "tidy" => {
+            "evict-idle" => {
                 let within = syntax::span(words[2]);
                 let idle = Duration::from_secs(number(words[3]));
                 let limit = words[4].parse().unwrap();
                 self.act(session, |m| m.release_idle(within, idle, limit))
             }
-            "knows" => {
+            "state" => {
                 let machine = self.machine(session);
                 let line = syntax::all(&machine.held.all());
                 vec![format!(
@@ -125,20 +127,20 @@ impl Interpreter {
 
     fn want(&mut self, session: SessionId, words: &[&str]) -> Vec<String> {
         let need = syntax::span(words[2]);
-        let wish = words.iter().position(|word| *word == "wish");
-        let wish = wish.map_or(need, |at| syntax::span(words[at + 1]));
+        let extended = words.iter().position(|word| *word == "extend");
+        let extended = extended.map_or(need, |at| syntax::span(words[at + 1]));
         let wait = !words.contains(&"try");
         let (want, effects) =
-            self.machine(session).acquire((need, wish, syntax::mode(words[3])), wait);
+            self.machine(session).acquire((need, extended, syntax::mode(words[3])), wait);
         let first = match want {
             AcquireStatus::Have(pin, held) => {
-                format!("has it, p{}, {}", pin.0, syntax::held(&held))
+                format!("cached, p{}, {}", pin.0, syntax::held(&held))
             }
-            AcquireStatus::Asked(ticket) => format!("asks as t{}", ticket.0),
-            AcquireStatus::Revoking => "waits: it must be given up first".to_owned(),
-            AcquireStatus::Asking => "waits: an earlier question is open".to_owned(),
-            AcquireStatus::Straddles => "cannot: it lies in several groups".to_owned(),
-            AcquireStatus::Over(error) => format!("cannot: {error}"),
+            AcquireStatus::Asked(ticket) => format!("requested as t{}", ticket.0),
+            AcquireStatus::Revoking => "waits for a revocation".to_owned(),
+            AcquireStatus::Asking => "waits for an earlier request".to_owned(),
+            AcquireStatus::Straddles => "error: the range spans several groups".to_owned(),
+            AcquireStatus::Over(error) => format!("error: {error}"),
         };
         let mut output = vec![first];
         output.extend(self.format_effects(&effects));
@@ -148,7 +150,7 @@ impl Interpreter {
     fn send(&mut self, session: SessionId, lost: bool) -> Vec<String> {
         let shard = self.shard;
         let Some((seq, asks)) = self.machine(session).batch(shard) else {
-            return vec!["has nothing to send".to_owned()];
+            return vec!["nothing to send".to_owned()];
         };
         let batch = Command::Batch { session, seq, asks: asks.to_vec() };
         let mut output = vec![format!("batch {} of {}", seq.0, asks.len())];
@@ -178,7 +180,7 @@ impl Interpreter {
             let clerk = self.clerks.get_mut(&session).unwrap();
             let stream = clerk.streams.entry(self.shard).or_default();
             let Some(event) = stream.pop_front() else { break };
-            output.push(format!("hears: {}", syntax::event(&event, |s| self.name(s))));
+            output.push(format!("event: {}", syntax::event(&event, |s| self.name(s))));
             let shard = self.shard;
             let effects = self.machine(session).event(shard, event);
             output

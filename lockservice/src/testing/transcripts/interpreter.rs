@@ -1,15 +1,15 @@
 //! Runs transcript commands against lock tables. `clerks` and `shards` define further commands.
 //!
-//! - Sessions: `open NAME.. [unable|replace]`, `able S`, `expire S`, `close S`, `recovered DEAD by
-//!   S`.
-//! - Streams: `listen S` opens one, and `deafen S` closes it.
-//! - Locks: `get S SPAN MODE [wish SPAN] [try]`, `hint S N,N MODE`, `release S SPAN`, `downgrade S
-//!   SPAN`, `cancel S TICKET`.
-//! - Advisory locks: `claim S FILE BYTES MODE by N [try|test]`, where mode `none` unlocks.
+//! - Sessions: `open NAME.. [no-recovery|replace]`, `enable-recovery S`, `expire S`, `close S`,
+//!   `recovered DEAD by S`.
+//! - Streams: `listen S` opens one, and `disconnect S` closes it.
+//! - Locks: `get S SPAN MODE [extend SPAN] [try]`, `hint S N,N MODE`, `release S SPAN`, `downgrade
+//!   S SPAN`, `cancel S TICKET`.
+//! - Advisory locks: `advisory S FILE BYTES MODE by N [try|test]`, where mode `none` unlocks.
 //! - Registry: `create S PATH DATA [ephemeral] [sequential] [v=N]`, `set S PATH DATA [v=N]`,
-//!   `delete S PATH [v=N]`, `read PATH`. `hear` starts printing changes.
-//! - Listings: `held`, `waiting`, `claims`.
-//! - Faults: `restart` reloads the table from a checkpoint, and `again` repeats the last command.
+//!   `delete S PATH [v=N]`, `read PATH`. `watch` starts printing changes.
+//! - Listings: `held`, `waiting`, `advisory-locks`.
+//! - Faults: `restart` reloads the table from a checkpoint, and `retry` repeats the last command.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,27 +38,26 @@ impl Interpreter {
         let words: Vec<&str> = command.split_whitespace().collect();
         let mut output = match words[0] {
             "open" => self.open(&words[1..]),
-            "get" | "hint" | "release" | "downgrade" | "cancel" | "able" | "claim" => {
-                self.ask(&words)
-            }
+            "get" | "hint" | "release" | "downgrade" | "cancel" | "enable-recovery"
+            | "advisory" => self.ask(&words),
             "create" | "set" | "delete" => self.node(&words),
             "read" => self.read(words[1]),
-            "hear" => {
+            "watch" => {
                 self.table.tree_mut().start_recording();
                 Vec::new()
             }
             "held" => self.held(),
             "waiting" => self.waiting(),
-            "claims" => self.claims(),
+            "advisory-locks" => self.claims(),
             "expire" => self.run(Command::Expire(self.session(words[1]))),
             "close" => self.run(Command::Close(self.session(words[1]))),
             "recovered" => {
                 let (dead, by) = (self.session(words[1]), self.session(words[3]));
                 self.run(Command::Recovered { dead, by, seen: Grant(0) })
             }
-            "again" => self.last.clone().map(|last| self.run(last)).unwrap_or_default(),
+            "retry" => self.last.clone().map(|last| self.run(last)).unwrap_or_default(),
             "listen" => self.listen(words[1]),
-            "deafen" => {
+            "disconnect" => {
                 self.table.unlisten(self.session(words[1]));
                 Vec::new()
             }
@@ -66,8 +65,10 @@ impl Interpreter {
                 self.table = Table::load(&self.table.save()).unwrap();
                 Vec::new()
             }
-            "at" | "shards" | "move" | "place" | "where" | "probe" | "freeze" | "bring"
-            | "drop" | "placed" | "news" | "retire" | "estate" | "seen" => self.shards(&words),
+            "at" | "shards" | "move" | "place" | "where" | "probe" | "freeze" | "import"
+            | "drop" | "placed" | "announce" | "retire" | "recovery-locks" | "seen" => {
+                self.shards(&words)
+            }
             _ => self.clerk(&words),
         };
         self.table.check().unwrap();
@@ -113,13 +114,13 @@ impl Interpreter {
     fn open(&mut self, words: &[&str]) -> Vec<String> {
         let flag = |flag: &str| words.contains(&flag);
         let mut output = Vec::new();
-        for name in words.iter().filter(|word| !["unable", "replace"].contains(word)) {
+        for name in words.iter().filter(|word| !["no-recovery", "replace"].contains(word)) {
             self.next += 1;
             let client = Client {
                 owner: name.trim_end_matches('\'').to_string(),
                 host: String::new(),
                 kind: Kind::Mount,
-                able: !flag("unable"),
+                able: !flag("no-recovery"),
                 nonce: self.next,
             };
             let before: Vec<SessionId> = self.table.live_sessions().collect();
@@ -153,11 +154,11 @@ impl Interpreter {
         let asks = match words[0] {
             "get" => {
                 let need = syntax::span(words[2]);
-                let wish = words.iter().position(|word| *word == "wish");
-                let wish = wish.map_or(need, |at| syntax::span(words[at + 1]));
+                let extended = words.iter().position(|word| *word == "extend");
+                let extended = extended.map_or(need, |at| syntax::span(words[at + 1]));
                 let wait = !words.contains(&"try");
                 let mode = syntax::mode(words[3]);
-                vec![LockOp::Acquire(Acquire { ticket, need, wish, mode, wait })]
+                vec![LockOp::Acquire(Acquire { ticket, need, wish: extended, mode, wait })]
             }
             "hint" => {
                 let names = words[2].split(',').map(syntax::name).collect();
@@ -173,8 +174,8 @@ impl Interpreter {
                 .into_iter()
                 .map(LockOp::Downgrade)
                 .collect(),
-            "able" => vec![LockOp::Able],
-            "claim" => {
+            "enable-recovery" => vec![LockOp::Able],
+            "advisory" => {
                 let (claim, wait_mode) = syntax::claim(words);
                 vec![LockOp::Claim { ticket, claim, patience: wait_mode }]
             }
@@ -184,7 +185,7 @@ impl Interpreter {
         // Scripted sessions know every move.
         let known_moves = self.table.view().into_iter().flat_map(|view| view.here);
         let known_moves = known_moves.map(|(group, by)| LockOp::At(group, by));
-        let asks = known_moves.filter(|_| words[0] != "able").chain(asks).collect();
+        let asks = known_moves.filter(|_| words[0] != "enable-recovery").chain(asks).collect();
         self.run(Command::Batch { session, seq, asks })
     }
 
@@ -227,7 +228,7 @@ impl Interpreter {
             let state = match (row.live, row.recoverer) {
                 (true, _) => String::new(),
                 (false, Some(by)) => format!(" (dead, {} recovers it)", self.name(by)),
-                (false, None) => " (dead, nobody recovers it)".to_owned(),
+                (false, None) => " (dead, no recoverer)".to_owned(),
             };
             let all = syntax::all(&self.table.held_by(row.session));
             format!("{}{state}: {all}", self.name(row.session))

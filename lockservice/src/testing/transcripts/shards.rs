@@ -3,10 +3,11 @@
 //! - `shards N [later]` sets the shard count and, without `later`, completes the resulting moves.
 //! - `at K COMMAND` runs a command on shard K instead of the home shard.
 //! - `move SEG to K` starts a move, and `where SEG` prints the placement.
-//! - `probe SEG`, `freeze SEG`, `bring SEG PIECES`, `drop SEG` and `placed SEG` are the steps of a
+//! - `probe SEG`, `freeze SEG`, `import SEG PIECES`, `drop SEG` and `placed SEG` are the steps of a
 //!   move. `place SEG` runs all of them.
-//! - `news K` sends shard K a session update, and `retire` drops ended sessions.
-//! - `estate S` prints a dead session's locks on this shard, and `seen S N` reports a grant number.
+//! - `announce K` sends shard K a session update, and `retire` drops ended sessions.
+//! - `recovery-locks S` prints a dead session's locks on this shard, and `seen S N` reports a grant
+//!   number.
 
 use super::interpreter::Interpreter;
 use crate::{
@@ -34,16 +35,16 @@ impl Interpreter {
                     row.moving.map(|(to, by)| format!(", going to {} by move {}", to.0, by.0));
                 vec![format!("at {}{}", row.shard.0, going.unwrap_or_default())]
             }
-            "news" => self.news(Shard(words[1].parse().unwrap())),
+            "announce" => self.news(Shard(words[1].parse().unwrap())),
             "retire" => {
                 let ended = self.table.session_update(SessionId(0)).ended;
                 self.group(Shard::HOME, GroupCommand::Ended(ended)).1
             }
-            "estate" => {
-                let estate = self.table.locks_to_recover(self.session(words[1]));
-                vec![estate.map_or("it is not known to be dead".to_owned(), |estate| {
-                    let held = super::syntax::all(&estate.held);
-                    format!("{held} (newest #{})", estate.newest.0)
+            "recovery-locks" => {
+                let locks = self.table.locks_to_recover(self.session(words[1]));
+                vec![locks.map_or("not expired here".to_owned(), |locks| {
+                    let held = super::syntax::all(&locks.held);
+                    format!("{held} (newest #{})", locks.newest.0)
                 })]
             }
             "seen" => {
@@ -160,7 +161,7 @@ impl Interpreter {
                 self.group(to, GroupCommand::Adopt { group, by, part: GroupPart::probe() }).1
             }
             "freeze" => self.group(row.shard, GroupCommand::Freeze { group, by }).1,
-            "bring" => {
+            "import" => {
                 let part = GroupPart::probe();
                 let (reply, output) = self.group(to, GroupCommand::Adopt { group, by, part });
                 let GroupReply::Needs(name) = reply else { return output };

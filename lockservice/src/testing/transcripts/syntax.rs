@@ -126,7 +126,7 @@ fn claimed(claimed: &LockOutcome) -> String {
             let who = if *process == 0 { "another's".to_owned() } else { format!("{process}'s") };
             format!("busy: {} is {who}, {}", format_byte_range(*stretch), format_mode(*mode))
         }
-        LockOutcome::Deadlock => "would wait for itself".to_owned(),
+        LockOutcome::Deadlock => "deadlock".to_owned(),
         LockOutcome::Cancelled => "cancelled".to_owned(),
         LockOutcome::Full => "full".to_owned(),
     }
@@ -140,21 +140,21 @@ pub(super) fn effect(effect: &Effect, name: impl Fn(SessionId) -> String) -> Opt
                 Completion::Refused => "refused".to_owned(),
                 Completion::Full => "full".to_owned(),
                 Completion::Hinted => "hinted".to_owned(),
-                Completion::Over(error) => format!("over: {error}"),
+                Completion::Over(error) => format!("failed: {error}"),
             };
-            format!("answers t{}: {answer}", ticket.0)
+            format!("completes t{}: {answer}", ticket.0)
         }
         Effect::Revoke(id, span, kept) => {
-            format!("calls its holder r{}: {} down to {}", id.0, format_span(*span), keep(*kept))
+            format!("revocation r{}: {} down to {}", id.0, format_span(*span), keep(*kept))
         }
         Effect::Recover(dead, held) => format!("recovers {} with {}", name(*dead), all(held)),
-        Effect::Claimed(ticket, Ok(what)) => format!("answers t{}: {}", ticket.0, claimed(what)),
-        Effect::Claimed(ticket, Err(error)) => format!("answers t{}: {error}", ticket.0),
+        Effect::Claimed(ticket, Ok(what)) => format!("completes t{}: {}", ticket.0, claimed(what)),
+        Effect::Claimed(ticket, Err(error)) => format!("completes t{}: {error}", ticket.0),
         Effect::Renew => "renews".to_owned(),
-        Effect::Stale(_) => "listens again: that was the past".to_owned(),
-        Effect::Shards(shards) => format!("talks to {shards} shards"),
-        Effect::Over(error) => format!("is over: {error}"),
-        Effect::Changed => "lets its waiters look again".to_owned(),
+        Effect::Stale(_) => "reopens the stale stream".to_owned(),
+        Effect::Shards(shards) => format!("connects to {shards} shards"),
+        Effect::Over(error) => format!("session ended: {error}"),
+        Effect::Changed => "wakes its waiters".to_owned(),
         Effect::Send => return None,
     })
 }
@@ -167,14 +167,16 @@ pub(super) fn reply(reply: &Reply, name: impl Fn(SessionId) -> String) -> Option
         Reply::Refused => "refused".to_owned(),
         Reply::Malformed => "malformed".to_owned(),
         Reply::Tree(changed) => changes(changed),
-        Reply::Moved { by, .. } => format!("refused as a whole: see move {}", by.0),
-        Reply::Unmet => "not met yet".to_owned(),
+        Reply::Moved { by, .. } => format!("batch rejected by move {}", by.0),
+        Reply::Unmet => "session not announced yet".to_owned(),
         Reply::Group(GroupReply::Done) => return None,
         Reply::Group(GroupReply::Refused) => "refused".to_owned(),
         Reply::Group(GroupReply::Needs(from)) => {
             format!("needs all from {} on", format_name(*from))
         }
-        Reply::Group(GroupReply::Met(session)) => format!("has met all up to {}", name(*session)),
+        Reply::Group(GroupReply::Met(session)) => {
+            format!("knows sessions up to {}", name(*session))
+        }
     })
 }
 
@@ -211,7 +213,7 @@ pub(super) fn change(change: &Change) -> String {
         ChangeKind::Deleted => "deleted",
         ChangeKind::Resumed => "resumed",
     };
-    format!("told: {} {happened} ({})", change.path, change.revision.0)
+    format!("notified: {} {happened} ({})", change.path, change.revision.0)
 }
 
 /// `claim S FILE BYTES MODE by N [try|test]`.
