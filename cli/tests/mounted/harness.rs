@@ -198,6 +198,13 @@ pub(crate) fn eventually<T>(
     }
 }
 
+/// Whether the running kernel has this version or a later one.
+pub(crate) fn kernel_is_at_least(major: u32, minor: u32) -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let mut numbers = release.split(['.', '-']).map(|number| number.trim().parse::<u32>().ok());
+    (numbers.next().flatten(), numbers.next().flatten()) >= (Some(major), Some(minor))
+}
+
 /// The number of operations for a test: `default`, unless a soak test sets `PLUMERIA_OPERATIONS`.
 pub(crate) fn operations(default: u64) -> u64 {
     std::env::var("PLUMERIA_OPERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(default)

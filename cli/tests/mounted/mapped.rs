@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::{Cluster, describe, python};
+use crate::harness::{Cluster, describe, kernel_is_at_least, python};
 
 /// Increments counters in a mapping for two seconds, with one statement before and one after each
 /// round, and prints the number of rounds.
@@ -104,11 +104,22 @@ for number in range(3000):
     numbers[1] += 1
 ";
 
+/// Kernels before 6.6 cannot map a descriptor that bypasses the page cache.
+const UNCACHED_MAPPING_FAILS: &str = "
+import errno, mmap, os, sys
+file = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR | os.O_APPEND)
+os.write(file, bytes(16))
+try: mmap.mmap(file, 0)
+except OSError as error: assert error.errno == errno.ENODEV, error
+else: sys.exit('the mapping succeeded')
+";
+
 #[test]
 fn mapping_and_uncached_writes_agree() {
     let cluster = Cluster::new();
     cluster.start(&[]);
-    python(UNCACHED_WRITES, &[cluster.path("mnt/f")]);
+    let script = if kernel_is_at_least(6, 6) { UNCACHED_WRITES } else { UNCACHED_MAPPING_FAILS };
+    python(script, &[cluster.path("mnt/f")]);
 }
 
 /// Repeatedly truncates a file and stores to its last page, while another mount keeps calling stat.

@@ -44,9 +44,7 @@ fn namespace_umount_8_waits_for_write_back() {
 
 /// Whether the running kernel is recent enough to send SYNCFS to a `fuseblk` daemon.
 fn kernel_forwards_sync() -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let mut numbers = release.split(['.', '-']).map(|number| number.trim().parse::<u32>().ok());
-    (numbers.next().flatten(), numbers.next().flatten()) >= (Some(6), Some(18))
+    crate::harness::kernel_is_at_least(6, 18)
 }
 
 #[test]

@@ -4,6 +4,7 @@ Each input line is a JSON list of calls, `[call, four integers, name bytes]`. Ea
 `ok` or a description of the failure. The first output line is the number of calls that exist.
 """
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -67,7 +68,8 @@ class Calls:
         os.pread(self.file, n[1] % MAX_BUFFER, n[0])
 
     def call_append(self, n, _):
-        fd = os.open("file", os.O_WRONLY | os.O_APPEND, dir_fd=self.directory)
+        # Not by name: other calls may have put a FIFO or a device there.
+        fd = os.open(f"/proc/self/fd/{self.file}", os.O_WRONLY | os.O_APPEND)
         try:
             os.write(fd, b"z" * (n[0] % MAX_BUFFER))
         finally:
@@ -107,7 +109,8 @@ class Calls:
         os.link(b"file", name, src_dir_fd=self.directory, dst_dir_fd=self.directory)
 
     def call_rename(self, n, name):
-        os.close(os.open("source", os.O_CREAT, dir_fd=self.directory))
+        with contextlib.suppress(FileExistsError):
+            os.mknod("source", dir_fd=self.directory)
         checked(libc.renameat2(self.directory, b"source", self.directory, name, n[0] % 8))
 
     def call_unlink(self, n, name):

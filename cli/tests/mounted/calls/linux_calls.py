@@ -3,6 +3,7 @@
 import ctypes
 import fcntl
 import os
+import re
 import stat
 import struct
 import subprocess
@@ -96,7 +97,8 @@ def the_birth_time_stays(a, b):
     def birth(path):
         buffer = ctypes.create_string_buffer(256)
         checked(libc.statx(AT_FDCWD, path.encode(), 0, STATX_BTIME, buffer))
-        assert struct.unpack_from("I", buffer)[0] & STATX_BTIME, "no birth time is reported"
+        if not struct.unpack_from("I", buffer)[0] & STATX_BTIME:
+            return None
         seconds, nanoseconds = struct.unpack_from("qI", buffer, 80)
         return seconds * 10**9 + nanoseconds
 
@@ -104,6 +106,9 @@ def the_birth_time_stays(a, b):
     write(f"{a}/file")
     after = time.time_ns()
     born = birth(f"{a}/file")
+    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < (6, 6):
+        return equal(born, None)  # FUSE has no statx request yet.
+    assert born is not None, "no birth time is reported"
     assert before - 10**8 <= born <= after, (before, born, after)
     write(f"{b}/file", b"changed")
     os.utime(f"{b}/file", (1, 1))
