@@ -55,9 +55,11 @@ fn soak_file_system() -> Result<()> {
     let mut model = test("model");
     model.env("PLUMERIA_MODEL_RUNS", "3400");
     run(model)?;
-    for (filter, count) in
-        [("posix::", "200000"), ("memory::a_directory", "1000000"), ("memory::a_stream", "96000")]
-    {
+    for (filter, count) in [
+        ("posix::", "200000"),
+        ("memory::huge_directory", "1000000"),
+        ("memory::long_stream", "96000"),
+    ] {
         let mut mounted = test("mounted");
         mounted.arg(filter).env("PLUMERIA_OPERATIONS", count);
         run(mounted)?;

@@ -63,7 +63,7 @@ fn ten_million_ranges_fit_in_a_gibibyte() {
             |number: u64| acquire(number, span((batch * 1000 + number) * 2, 1), Mode::Exclusive);
         fixture.ask(batch % 4 + 1, (0..1000).map(one).collect());
     }
-    let each = (resident() - before) as u64 / RANGES;
+    let each = resident().saturating_sub(before) as u64 / RANGES;
     eprintln!("{each} bytes per range");
     assert!(each * 10_000_000 < 1 << 30, "{each} bytes per range");
 }
