@@ -8,6 +8,7 @@
 
 pub mod bulk;
 pub(crate) mod chain_record;
+mod chains;
 pub mod identity;
 pub mod inventory;
 pub mod link;

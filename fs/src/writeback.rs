@@ -5,7 +5,8 @@
 //! the writes through the `pipeline`. `backpressure` makes writers wait for it.
 
 mod backpressure;
+pub(crate) mod extent_pool;
 mod job;
 mod pipeline;
 pub(crate) mod plan;
-pub(crate) mod reserve;
+mod reserve;

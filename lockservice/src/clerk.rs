@@ -81,6 +81,10 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// One part in this many of the lease is reserved, so that an operation that starts under the lease
 /// also finishes under it.
 const MARGIN_DIVISOR: u32 = 10;
+/// The pause before retrying a failed call.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of one attempt of a call.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long, by the client's clock, locks may be used after sending a successful renewal.
 #[must_use]
@@ -212,7 +216,7 @@ impl Clerk {
                 }
                 Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {
-                    world.clock.sleep(tasks::RETRY_INTERVAL).await;
+                    world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Err(_)) | Err(_) => return Err(Error::Unreachable),
             }

@@ -13,6 +13,7 @@ mod checkpoint;
 mod chunks;
 mod directory;
 mod groups;
+mod hold;
 mod list;
 mod locks;
 mod owners;

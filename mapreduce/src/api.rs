@@ -13,8 +13,7 @@ pub(crate) mod raw;
 
 pub use datum::{Datum, Delimited, Key, Raw, Text};
 pub use format::{Fixed, InputFormat, KeyValueLines, Lines, OutputFormat, TextLines, WholeFile};
-pub use functions::{
-    Combiner, Emitter, Mapper, NextValue, Partitioner, Record, Reducer, Scratch, Values,
-};
+pub use functions::{Combiner, Emitter, Mapper, Partitioner, Record, Reducer, Scratch, Values};
 pub(crate) use job::Combine;
 pub use job::{IdentityReducer, Job, JobBuilder, JobFactory, JobRegistry, SumReducer};
+pub use raw::NextValue;

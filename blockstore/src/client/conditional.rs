@@ -18,19 +18,6 @@ use crate::{
 const IMPOSSIBLE_VERSION: BlockVersion =
     BlockVersion { chain: ChainVersion(u64::MAX), order: Order(u64::MAX) };
 
-/// Classifies the rejection of a conditional write that was first sent under chain version `first`.
-///
-/// If the chain is intact only since a later version, all members restarted and lost their
-/// deduplication records, but not their disks. The block's version `now` may then come from this
-/// very write.
-pub(super) fn classify_rejection(
-    now: BlockVersion,
-    first: ChainVersion,
-    intact: ChainVersion,
-) -> Error {
-    if first < intact && first <= now.chain { Error::Doubtful(now) } else { Error::Changed(now) }
-}
-
 impl ClientCore {
     pub(super) async fn write_if(
         self: &Arc<Self>,

@@ -13,14 +13,14 @@ use futures_util::{
 };
 
 use super::{
-    ClientCore, MutationOptions, conditional,
+    ClientCore, MutationOptions,
     detach::DetachOnDrop,
     group_state::{Content, GroupState, MutationId, Part},
     increment,
 };
 use crate::{
     error::Error,
-    ids::{ChainVersion, Sequence, ServerId},
+    ids::{BlockVersion, ChainVersion, Sequence, ServerId},
     protocol::{
         link::Chain,
         message::{Change, Discard, Refusal, Reply, Request, Ticket, Unanswered, Write, page_sums},
@@ -53,6 +53,15 @@ struct Mutation {
     /// The mutation's entry in the group's tracker, which stays valid in the children after a
     /// split.
     entry: Option<(MutationId, Sequence)>,
+}
+
+/// Classifies the rejection of a conditional write that was first sent under chain version `first`.
+///
+/// If the chain is intact only since a later version, all members restarted and lost their
+/// deduplication records, but not their disks. The block's version `now` may then come from this
+/// very write.
+fn classify_rejection(now: BlockVersion, first: ChainVersion, intact: ChainVersion) -> Error {
+    if first < intact && first <= now.chain { Error::Doubtful(now) } else { Error::Changed(now) }
 }
 
 impl ClientCore {
@@ -130,9 +139,9 @@ impl ClientCore {
                 let first_version = *mutation.first_version.get_or_insert(chain.version);
                 let outcome =
                     match self.attempt(state, &chain, sequence, mutation.change.clone()).await {
-                        Outcome::Failed(Error::Changed(now)) => Outcome::Failed(
-                            conditional::classify_rejection(now, first_version, chain.intact),
-                        ),
+                        Outcome::Failed(Error::Changed(now)) => {
+                            Outcome::Failed(classify_rejection(now, first_version, chain.intact))
+                        }
                         other => other,
                     };
                 let covers =

@@ -10,8 +10,11 @@ use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{Group, GroupBits, Incarnation, ServerId, Volume},
     protocol::{
-        identity::{Answer, Call, Checked, Claim, MapStatus},
-        link::{Chain, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        identity::{Claim, MapStatus},
+        link::{
+            Answer, Call, Chain, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate,
+            Registration,
+        },
     },
 };
 

@@ -13,8 +13,11 @@ use crate::{
     disk::{Fence, SpaceRequest},
     ids::{Incarnation, ServerId},
     protocol::{
-        identity::{Answer, Call, Checked, Claim, MapStatus},
-        link::{Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink, MapUpdate, Registration},
+        identity::{Claim, MapStatus},
+        link::{
+            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink,
+            MapUpdate, Registration,
+        },
     },
 };
 

@@ -24,8 +24,8 @@ use crate::{
         map_server::{Map as Rpc, MapServer as Server},
     },
     protocol::{
-        identity::{Call, Checked, Claim, MapStatus},
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        identity::{Claim, MapStatus},
+        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
     },
 };
 

@@ -39,8 +39,8 @@ use crate::{
     disk::{Fence, SpaceRequest},
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
     protocol::{
-        identity::{Call, Checked, Claim, MapStatus},
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        identity::{Claim, MapStatus},
+        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
     },
 };
 

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use crate::{
     ids::{ChainVersion, Group, GroupBits, ServerId},
-    protocol::link::{Chain, MapUpdate, ReplicaState},
+    protocol::chains::{Chain, MapUpdate, ReplicaState},
 };
 
 /// The number of epochs that a record keeps.

@@ -7,11 +7,8 @@
 use std::sync::Arc;
 
 use crate::{
-    ids::{ChainVersion, Incarnation, ServerId},
-    protocol::{
-        inventory::Inventory,
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
-    },
+    ids::{ChainVersion, ServerId},
+    protocol::inventory::Inventory,
 };
 
 /// One version of one volume map.
@@ -35,7 +32,7 @@ pub struct Sample {
     pub chain: ChainVersion,
 }
 
-/// What a block server requires of the map. The leader checks the claim before each [`Call`].
+/// What a block server requires of the map. The leader checks the claim before each call.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Claim {
     /// The random number of the server's data directory.
@@ -46,68 +43,10 @@ pub struct Claim {
     pub received: Option<Stamp>,
     /// Sent with the registration of a server that stores blocks but no stamp.
     pub samples: Vec<Sample>,
-    /// Sent after [`Answer::SendInventory`], once the server has listed its blocks.
+    /// Sent after `Answer::SendInventory`, once the server has listed its blocks.
     pub inventory: Option<Arc<Inventory>>,
     /// The part of the hash space that the server has listed so far, in units of 2^-16.
     pub scanned: u16,
-}
-
-/// A request of a block server that returns a lease, chains or an incarnation.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Call {
-    /// See [`crate::protocol::link::MapLink::register`].
-    Register(Registration),
-    /// See [`crate::protocol::link::MapLink::heartbeat`].
-    Heartbeat(Heartbeat),
-    /// See [`crate::protocol::link::MapLink::news`].
-    News(ServerId, Incarnation, KnownVersions),
-}
-
-impl Call {
-    /// The block server that calls.
-    #[must_use]
-    pub fn server(&self) -> ServerId {
-        match self {
-            Self::Register(registration) => registration.server,
-            Self::Heartbeat(heartbeat) => heartbeat.server,
-            Self::News(server, ..) => *server,
-        }
-    }
-}
-
-/// The result of a [`Call`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// The result of [`Call::Register`].
-    Registered(Incarnation),
-    /// The result of [`Call::Heartbeat`].
-    Granted(LeaseGrant),
-    /// The result of [`Call::News`].
-    News(Option<MapUpdate>),
-    /// The call was not executed, because the map contradicts the claim of this server or of
-    /// another one. The text gives the cause and the remedy.
-    WrongMap(String),
-    /// The call was not executed, because the map is being rebuilt and needs the server's
-    /// [`Inventory`].
-    SendInventory,
-}
-
-/// An [`Answer`], and the map that gave it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Checked {
-    /// The result.
-    pub answer: Answer,
-    /// At least as new as the answer. `None` until all coordinators run version 5.
-    pub stamp: Option<Stamp>,
-    /// The map is new and some of its servers have not registered. Those servers may hold the data
-    /// of another map, so an empty server must not record the stamp yet.
-    pub provisional: bool,
-}
-
-impl From<Answer> for Checked {
-    fn from(answer: Answer) -> Self {
-        Self { answer, stamp: None, provisional: false }
-    }
 }
 
 /// A running block server that refuses the map.

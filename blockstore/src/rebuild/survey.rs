@@ -15,9 +15,11 @@ use crate::{
     ids::{Incarnation, ServerId},
     map::{Change, MapError, MapService, MapView, ServerInfo},
     protocol::{
-        identity::{Answer, Call, Checked, Claim, Stamp},
+        identity::{Claim, Stamp},
         inventory::{Inventory, REBUILD_IN_PROGRESS},
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        link::{
+            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration,
+        },
     },
 };
 

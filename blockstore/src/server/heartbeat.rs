@@ -9,10 +9,7 @@ use world::Time;
 use super::{ServerCore, UNREGISTERED};
 use crate::{
     ids::{ChainVersion, Group, Incarnation, ServerId},
-    protocol::{
-        identity::{Answer, Call},
-        link::{Heartbeat, LinkError, RestartState},
-    },
+    protocol::link::{Answer, Call, Heartbeat, LinkError, RestartState},
 };
 
 /// Timeout of a request to the map.

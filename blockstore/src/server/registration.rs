@@ -8,10 +8,7 @@ use super::{
 };
 use crate::{
     ids::Incarnation,
-    protocol::{
-        identity::{Answer, Call},
-        link::{LinkError, Registration, RestartState},
-    },
+    protocol::link::{Answer, Call, LinkError, Registration, RestartState},
 };
 
 /// How long a server waits for its registration before it logs the reason.

@@ -15,9 +15,9 @@ use super::scan::InventoryScan;
 use crate::{
     protocol::{
         chain_record::ChainRecord,
-        identity::{Answer, Call, Checked, Claim, Sample, Stamp},
+        identity::{Claim, Sample, Stamp},
         inventory::REBUILD_IN_PROGRESS,
-        link::{LinkError, MapLink, MapUpdate},
+        link::{Answer, Call, Checked, LinkError, MapLink, MapUpdate},
         message::checksum,
     },
     store::{HashRange, Store, StoreError},

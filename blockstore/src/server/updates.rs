@@ -12,8 +12,7 @@ use crate::{
     ids::{BlockVersion, ChainVersion, Incarnation, Order},
     map::MAIN,
     protocol::{
-        identity::{Answer, Call},
-        link::{Chain, LinkError, MapUpdate},
+        link::{Answer, Call, Chain, LinkError, MapUpdate},
         message::{Change, Discard},
     },
 };

@@ -8,7 +8,7 @@ use crate::{
     fs::Fs,
     layout::geometry::InodeNo,
     txn::{Access, Effect, MAX_UNCOMMITTED_BYTES, Stop, Tx},
-    writeback::reserve::ExtentPool,
+    writeback::extent_pool::ExtentPool,
 };
 
 /// The most dirty bytes of a file that a record carries: 16 KiB plus the overhead of the pages.

@@ -1,6 +1,7 @@
 //! The cache of inodes, metadata pages and file pages, with its memory accounting.
 
 pub(crate) mod allocation;
+pub(crate) mod allocation_map;
 pub(crate) mod entry;
 pub(crate) mod evict;
 mod file_data;

@@ -14,7 +14,7 @@ use crate::{
     },
     state::cache::allocation::Edit,
     txn::{Effect, Need, Stop, Tx},
-    writeback::reserve::{ExtentPool, Reservation},
+    writeback::extent_pool::{ExtentPool, Reservation},
 };
 
 /// A dirty page and its destination.

@@ -7,7 +7,7 @@ use std::{
 
 use world::Time;
 
-use super::{Shared, tasks};
+use super::{RETRY_INTERVAL, Shared};
 use crate::protocol::{
     error::Error,
     name::{Name, Span},
@@ -58,7 +58,7 @@ impl Shared {
                 // An earlier attempt may have succeeded.
                 Ok(Ok(()) | Err(Error::Expired)) => return Ok(()),
                 Ok(Err(Error::Recovering)) if now < deadline => {
-                    self.world.clock.sleep(tasks::RETRY_INTERVAL).await;
+                    self.world.clock.sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_) => return Err(Error::Unreachable),

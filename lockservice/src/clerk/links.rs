@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::{Shared, tasks};
+use super::Shared;
 use crate::protocol::{group::Shard, service::Service};
 
 /// The connection to one shard.
@@ -18,28 +18,6 @@ pub(super) struct ShardLink {
 }
 
 impl Shared {
-    /// Starts the send and listen tasks for `shard`.
-    pub(super) fn open_link(self: &Arc<Self>, shard: Shard, service: Arc<dyn Service>) {
-        let (send, relisten) = (Notify::new(), Notify::new());
-        let link = Arc::new(ShardLink { shard, service, send, relisten });
-        let sends = tasks::send(Arc::clone(self), Arc::clone(&link));
-        let listens = tasks::listen(Arc::clone(self), Arc::clone(&link));
-        self.links.lock().push(link);
-        let mut tasks = self.tasks.lock();
-        tasks.push(self.world.spawn("lock-send", sends));
-        tasks.push(self.world.spawn("lock-listen", listens));
-    }
-
-    pub(super) fn open_links(self: &Arc<Self>, shards: u32) {
-        let known = u32::try_from(self.links.lock().len()).unwrap_or(u32::MAX);
-        for shard in (known..shards).map(Shard) {
-            match self.service.shard(shard) {
-                Some(service) => self.open_link(shard, service),
-                None => tracing::error!(?shard, "cannot reach a lock service shard"),
-            }
-        }
-    }
-
     /// Wakes the send task of every link.
     pub(super) fn wake_senders(&self) {
         for link in self.links.lock().iter() {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use world::Time;
 
-use super::{Shared, tasks};
+use super::{RETRY_INTERVAL, RPC_TIMEOUT, Shared};
 use crate::{
     bug::{self, Bug},
     protocol::{
@@ -33,7 +33,7 @@ pub(super) async fn dead_session_locks(
         if shared.end_reason().is_some() {
             return None;
         }
-        let deadline = shared.world.clock.now() + tasks::RPC_TIMEOUT;
+        let deadline = shared.world.clock.now() + RPC_TIMEOUT;
         match shared.world.until(deadline, collect(shared, dead, deadline)).await {
             Ok(Ok(Some(found))) => return Some(found),
             Ok(Ok(None)) => tracing::debug!(
@@ -45,7 +45,7 @@ pub(super) async fn dead_session_locks(
             }
             Err(_) => {}
         }
-        shared.world.clock.sleep(tasks::RETRY_INTERVAL).await;
+        shared.world.clock.sleep(RETRY_INTERVAL).await;
     }
 }
 

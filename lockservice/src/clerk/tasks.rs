@@ -6,26 +6,50 @@ use std::{
 };
 
 use futures_util::StreamExt;
+use tokio::sync::Notify;
 use world::{Time, World};
 
-use super::{Attached, ShardLink, Shared, machine::RevocationId, recovery, usable_lease};
+use super::{
+    Attached, RETRY_INTERVAL, RPC_TIMEOUT, ShardLink, Shared, machine::RevocationId, recovery,
+    usable_lease,
+};
 use crate::{
     bug::{self, Bug},
     protocol::{
         error::Error,
+        group::Shard,
         name::{Held, Mode, SessionId, Span},
         service::Service,
     },
     table::Table,
 };
 
-/// The pause before retrying a failed call.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The timeout of one attempt of a call.
-pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+impl Shared {
+    /// Starts the send and listen tasks for `shard`.
+    pub(super) fn open_link(self: &Arc<Self>, shard: Shard, service: Arc<dyn Service>) {
+        let link =
+            Arc::new(ShardLink { shard, service, send: Notify::new(), relisten: Notify::new() });
+        let sends = send(Arc::clone(self), Arc::clone(&link));
+        let listens = listen(Arc::clone(self), Arc::clone(&link));
+        self.links.lock().push(link);
+        let mut tasks = self.tasks.lock();
+        tasks.push(self.world.spawn("lock-send", sends));
+        tasks.push(self.world.spawn("lock-listen", listens));
+    }
+
+    pub(super) fn open_links(self: &Arc<Self>, shards: u32) {
+        let known = u32::try_from(self.links.lock().len()).unwrap_or(u32::MAX);
+        for shard in (known..shards).map(Shard) {
+            match self.service.shard(shard) {
+                Some(service) => self.open_link(shard, service),
+                None => tracing::error!(?shard, "cannot reach a lock service shard"),
+            }
+        }
+    }
+}
 
 /// Sends batches to one shard. Retries each batch until it is applied or rejected.
-pub(super) async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
+async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
     loop {
         let batch = {
             let mut state = shared.state.lock();
@@ -66,7 +90,7 @@ pub(super) async fn send(shared: Arc<Shared>, link: Arc<ShardLink>) {
 }
 
 /// Receives the session's events from one shard, and reopens the stream whenever it ends.
-pub(super) async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
+async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
     loop {
         {
             let mut state = shared.state.lock();

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use world::{Time, World};
 
-use super::watch::Watch;
 use crate::protocol::{
     error::Error,
     message::{
@@ -219,15 +218,6 @@ impl Registry {
         let query = Query { path: path.clone(), what: QueryKind::Children, version: None };
         let node = self.read(query);
         async move { Ok(optional_node(node.await)?.map(|node| node.children).unwrap_or_default()) }
-    }
-
-    /// Starts a watch, which lasts until dropped. The watch reports each later change before any
-    /// call of this client can observe it.
-    ///
-    /// # Errors
-    /// [`Error::Unreachable`] if no server accepts the watch.
-    pub async fn watch(&self, path: &NodePath, scope: Scope) -> Result<Watch, Error> {
-        Watch::open(Arc::clone(&self.core), path, scope).await
     }
 
     fn enqueue<T: Send + 'static>(

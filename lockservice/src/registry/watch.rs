@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::{Task, Time};
 
-use super::client::{Core, RETRY_INTERVAL};
+use super::client::{Core, RETRY_INTERVAL, Registry};
 use crate::protocol::{
     error::Error,
     message::registry::{Change, ChangeKind, Revision, Scope, WatchBatch},
@@ -49,12 +49,19 @@ impl Inbox {
     }
 }
 
+impl Registry {
+    /// Starts a watch, which lasts until dropped. The watch reports each later change before any
+    /// call of this client can observe it.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if no server accepts the watch.
+    pub async fn watch(&self, path: &NodePath, scope: Scope) -> Result<Watch, Error> {
+        Watch::open(Arc::clone(&self.core), path, scope).await
+    }
+}
+
 impl Watch {
-    pub(super) async fn open(
-        core: Arc<Core>,
-        path: &NodePath,
-        scope: Scope,
-    ) -> Result<Self, Error> {
+    async fn open(core: Arc<Core>, path: &NodePath, scope: Scope) -> Result<Self, Error> {
         let deadline = core.deadline();
         let call = || async {
             let store = core.reads.borrow().clone();

@@ -1,6 +1,6 @@
 //! The invariants that hold between any two commands.
 
-use super::{State, Table, pieces::Hold};
+use super::{State, Table, hold::Hold};
 
 /// Describes a violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

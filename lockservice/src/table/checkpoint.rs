@@ -10,7 +10,7 @@ use super::{
     advisory::AdvisoryRequest,
     chunks::Chunks,
     directory::Placement,
-    pieces::Hold,
+    hold::Hold,
     queue::Waiter,
     slots::{GroupState, Slot},
 };

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use super::pieces::Hold;
+use super::hold::Hold;
 use crate::protocol::name::Name;
 
 /// A range of names with identical holders.
@@ -164,7 +164,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{Chunks, MAX_CHUNK_LEN, Piece};
-    use crate::{Grant, Name, SessionId, table::pieces::Hold};
+    use crate::{Grant, Name, SessionId, table::hold::Hold};
 
     fn piece(start: u64) -> Piece {
         let hold = Hold::Exclusive(SessionId(1), Grant(start));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Session, State, Table,
-    pieces::Hold,
+    hold::Hold,
     queue::Waiter,
     slots::{GroupState, Slot},
 };

@@ -1,6 +1,6 @@
 //! Listings of sessions and locks for operators.
 
-use super::{State, Table, pieces::Hold};
+use super::{State, Table, hold::Hold};
 use crate::protocol::{
     message::{LockRow, LockRows, SessionRow, WaiterRow},
     name::Grant,

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::{
     Table,
     advisory::AdvisoryRequest,
-    pieces::Hold,
+    hold::Hold,
     queue::{WaitList, Waiter},
 };
 use crate::{

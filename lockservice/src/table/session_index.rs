@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::pieces::Hold;
+use super::hold::Hold;
 use crate::protocol::name::{Name, SessionId};
 
 /// A block has 2^10 names.

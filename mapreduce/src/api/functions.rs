@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use super::{
     datum::{Datum, Key},
     format::InputFormat,
-    raw::RawOutput,
+    raw::{NextValue, RawOutput},
 };
 use crate::error::Error;
 
@@ -71,15 +71,6 @@ impl<'a, K: Datum, V: Datum> Emitter<'a, K, V> {
     pub fn count(&mut self, group: &str, name: &str, amount: u64) {
         self.out.count(group, name, amount);
     }
-}
-
-/// A stream of encoded values.
-pub trait NextValue {
-    /// Returns the next value, or `None` at the end.
-    ///
-    /// # Errors
-    /// If the sorted records cannot be read.
-    fn next_value(&mut self) -> Result<Option<&[u8]>, Error>;
 }
 
 /// Streams the values of one key. Only the current value is held in memory.

@@ -6,10 +6,8 @@ use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 use super::{
     datum::{Datum, Key},
     format::{InputFormat as _, OutputFormat},
-    functions::{
-        Combiner, Emitter, Mapper, NextValue, Partitioner, Record, Reducer, Scratch, Values,
-    },
-    raw::{RawMapper, RawOutput, RawRecord, RawReducer},
+    functions::{Combiner, Emitter, Mapper, Partitioner, Record, Reducer, Scratch, Values},
+    raw::{NextValue, RawMapper, RawOutput, RawRecord, RawReducer},
 };
 use crate::{
     data::{

@@ -1,7 +1,15 @@
 //! The byte interface through which workers call the functions of a native job.
 
-use super::NextValue;
 use crate::error::Error;
+
+/// A stream of encoded values.
+pub trait NextValue {
+    /// Returns the next value, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the sorted records cannot be read.
+    fn next_value(&mut self) -> Result<Option<&[u8]>, Error>;
+}
 
 /// One record of the input.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,8 @@
-//! Finds import cycles between the top-level modules of a crate.
+//! Finds import cycles between sibling modules, at every level of a crate.
 //!
-//! A module depends on another if it has a `crate::` or `super::` path into it, directly or through
-//! a re-export in the crate root. Test code and `compat` modules are ignored.
+//! A module depends on a sibling if it or one of its submodules has a `crate::` or `super::` path
+//! into the sibling, directly or through a re-export in their parent. Test code and `compat`
+//! modules are ignored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +15,7 @@ use proc_macro2::{Delimiter, TokenTree};
 use super::tokens::{self, Sources, is_ident, is_punct};
 
 /// Groups of modules that may import each other, because they hold one type's `impl` split by role.
+/// Each entry starts with the path of their parent.
 const ALLOWED_CYCLES: &[(&str, &[&str])] = &[
     // `Node`
     (
@@ -29,31 +31,38 @@ const ALLOWED_CYCLES: &[(&str, &[&str])] = &[
             "transfer",
         ],
     ),
+    // `JobDriver`
+    ("mapreduce::coordinator::job", &["attempt", "driver", "feed", "standbys"]),
     // `Fs`
     ("fs", &["cache", "disk", "features", "fs", "journal", "space", "sync", "txn", "writeback"]),
 ];
 
-/// For each top-level module, the top-level modules that it imports.
+/// For each child of one module, the siblings that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// A path from the crate root.
+type ModulePath = Vec<String>;
 
 /// Reports the import cycles of the crate in folder `member`.
 pub(super) fn check(member: &str, sources: &Sources) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for root in ["src/lib.rs", "src/main.rs"] {
-        let graph = import_graph(&Path::new(member).join(root), sources)?;
-        for cycle in cycles(&graph) {
-            if !is_allowed(ALLOWED_CYCLES, member, &cycle) {
-                let imports = describe(&graph, &cycle);
-                findings.push(format!("{member}: modules import each other: {imports}"));
+        for (parent, graph) in import_graphs(&Path::new(member).join(root), sources)? {
+            let parent = [&[member.to_owned()], &parent[..]].concat().join("::");
+            for cycle in cycles(&graph) {
+                if !is_allowed(ALLOWED_CYCLES, &parent, &cycle) {
+                    let imports = describe(&graph, &cycle);
+                    findings.push(format!("{parent}: modules import each other: {imports}"));
+                }
             }
         }
     }
     Ok(findings)
 }
 
-fn is_allowed(allowed: &[(&str, &[&str])], member: &str, cycle: &BTreeSet<&str>) -> bool {
+fn is_allowed(allowed: &[(&str, &[&str])], parent: &str, cycle: &BTreeSet<&str>) -> bool {
     allowed.iter().any(|(name, modules)| {
-        *name == member && cycle.iter().all(|module| modules.contains(module))
+        *name == parent && cycle.iter().all(|module| modules.contains(module))
     })
 }
 
@@ -86,27 +95,33 @@ fn reachable<'a>(graph: &'a Graph, start: &'a str) -> BTreeSet<&'a str> {
     found
 }
 
-fn import_graph(root: &Path, sources: &Sources) -> Result<Graph> {
+/// Returns the graph of each module's children.
+fn import_graphs(root: &Path, sources: &Sources) -> Result<BTreeMap<ModulePath, Graph>> {
+    let mut graphs = BTreeMap::<ModulePath, Graph>::new();
     let (Some(tokens), Some(folder)) = (tokens::parse(root, sources)?, root.parent()) else {
-        return Ok(Graph::new());
+        return Ok(graphs);
     };
-    let mut walker = Walker { sources, used_names: Graph::new() };
-    walker.walk(&tokens, &[], folder)?;
-    let used_names = walker.used_names;
-    let origins = root_imports(&tokens::without_test_items(&tokens));
-    let resolve = |name: &String| {
-        let is_module = |name: &&String| used_names.contains_key(*name);
-        Some(name).filter(is_module).or(origins.get(name).filter(is_module)).cloned()
-    };
-    let imports = |(module, names): (&String, &BTreeSet<String>)| {
-        let others = names.iter().filter_map(resolve).filter(|other| other != module);
-        (module.clone(), others.collect())
-    };
-    Ok(used_names.iter().map(imports).collect())
+    let mut walker = Walker { sources, modules: BTreeMap::new(), references: Vec::new() };
+    walker.walk_module(&tokens, &[], folder)?;
+    for (name, parent) in walker.modules.keys().filter_map(|module| module.split_last()) {
+        graphs.entry(parent.to_vec()).or_default().entry(name.clone()).or_default();
+    }
+    for (module, path) in &walker.references {
+        let depth = module.iter().zip(path).take_while(|(ours, theirs)| ours == theirs).count();
+        let (Some(source), Some(name)) = (module.get(depth), path.get(depth)) else { continue };
+        let parent = &module[..depth];
+        let graph = graphs.entry(parent.to_vec()).or_default();
+        let candidates = [Some(name), walker.modules[parent].get(name)];
+        let target = candidates.into_iter().flatten().find(|name| graph.contains_key(*name));
+        if let Some(target) = target.filter(|target| *target != source) {
+            graph.entry(source.clone()).or_default().insert(target.clone());
+        }
+    }
+    Ok(graphs)
 }
 
-/// Maps each name in the crate root's `use` items to the first segment of its path.
-fn root_imports(tokens: &[TokenTree]) -> BTreeMap<String, String> {
+/// Maps each name in a module's `use` items to the first segment of its path.
+fn import_origins(tokens: &[TokenTree]) -> BTreeMap<String, String> {
     let mut origins = BTreeMap::new();
     for item in tokens.split(|token| is_punct(token, ';')) {
         let Some(start) = item.iter().position(|token| is_ident(token, "use")) else { continue };
@@ -136,11 +151,19 @@ fn branches(path: &[TokenTree]) -> Vec<Vec<TokenTree>> {
 /// Visits the module tree of a crate.
 struct Walker<'a> {
     sources: &'a Sources,
-    /// For each top-level module, the names in the crate root that it refers to.
-    used_names: Graph,
+    /// Each module with its [`import_origins`].
+    modules: BTreeMap<ModulePath, BTreeMap<String, String>>,
+    /// Each path that a module refers to, after that module.
+    references: Vec<(ModulePath, ModulePath)>,
 }
 
 impl Walker<'_> {
+    /// Visits the whole body of `module`.
+    fn walk_module(&mut self, body: &[TokenTree], module: &[String], folder: &Path) -> Result<()> {
+        self.modules.insert(module.to_vec(), import_origins(&tokens::without_test_items(body)));
+        self.walk(body, module, folder)
+    }
+
     /// Visits `tokens`, which are in the module at `module`. Its submodules are in `folder`.
     fn walk(&mut self, tokens: &[TokenTree], module: &[String], folder: &Path) -> Result<()> {
         let tokens = tokens::without_test_items(tokens);
@@ -156,9 +179,7 @@ impl Walker<'_> {
                     tail
                 }
                 _ => {
-                    if let Some(path) = path_from_root(rest, module.len()) {
-                        self.record(module, path);
-                    }
+                    self.record(module, rest);
                     tail
                 }
             };
@@ -178,35 +199,47 @@ impl Walker<'_> {
             return Ok(());
         }
         let module = [parent, &[name.to_owned()]].concat();
-        self.used_names.entry(module[0].clone()).or_default();
         let folder = folder.join(name);
         if let TokenTree::Group(group) = body {
-            return self.walk(&tokens::children(group), &module, &folder);
+            return self.walk_module(&tokens::children(group), &module, &folder);
         }
         for file in [folder.with_extension("rs"), folder.join("mod.rs")] {
             if let Some(tokens) = tokens::parse(&file, self.sources)? {
-                self.walk(&tokens, &module, &folder)?;
+                self.walk_module(&tokens, &module, &folder)?;
             }
         }
         Ok(())
     }
 
-    fn record(&mut self, module: &[String], path: &[TokenTree]) {
-        let Some(top_level) = module.first() else { return };
-        let start = match path.first() {
-            Some(TokenTree::Group(group)) if group.delimiter() != Delimiter::Brace => return,
-            Some(_) => &path[..1],
-            None => return,
-        };
-        let names = branches(start).into_iter().filter_map(|b| b.first().map(ToString::to_string));
-        self.used_names.entry(top_level.clone()).or_default().extend(names);
+    /// Records the paths at the start of `tokens`, if they begin with `crate::` or `super::`.
+    fn record(&mut self, module: &[String], tokens: &[TokenTree]) {
+        let (mut depth, mut rest) = (module.len(), tokens);
+        if let Some(path) = strip_segment(tokens, "crate") {
+            (depth, rest) = (0, path);
+        }
+        while let Some(path) = strip_segment(rest, "super") {
+            (depth, rest) = (depth.saturating_sub(1), path);
+        }
+        if rest.len() < tokens.len() {
+            let paths = expand(&module[..depth], rest);
+            self.references.extend(paths.into_iter().map(|path| (module.to_vec(), path)));
+        }
     }
 }
 
-/// If `tokens` start with `crate::`, or with `super::` repeated `depth` times, returns the rest.
-fn path_from_root(tokens: &[TokenTree], depth: usize) -> Option<&[TokenTree]> {
-    strip_segment(tokens, "crate")
-        .or_else(|| (0..depth).try_fold(tokens, |rest, _| strip_segment(rest, "super")))
+/// Expands the path or `use` tree at the start of `tokens` into full paths below `base`.
+fn expand(base: &[String], tokens: &[TokenTree]) -> Vec<ModulePath> {
+    match tokens.first() {
+        Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace => {
+            branches(tokens).iter().flat_map(|branch| expand(base, branch)).collect()
+        }
+        Some(TokenTree::Ident(name)) => {
+            let name = name.to_string();
+            let rest = strip_segment(tokens, &name).unwrap_or_default();
+            expand(&[base, &[name]].concat(), rest)
+        }
+        _ => vec![base.to_vec()],
+    }
 }
 
 fn strip_segment<'a>(tokens: &'a [TokenTree], segment: &str) -> Option<&'a [TokenTree]> {
@@ -254,6 +287,16 @@ mod tests {
         let files =
             [("b/mod.rs", "mod x;"), ("b/x.rs", "use crate::c::C;"), ("c.rs", "use crate::a;")];
         assert_eq!(findings(&files), ["demo: modules import each other: a -> b; b -> c; c -> a"]);
+    }
+
+    #[test]
+    fn cycle_within_a_folder_is_found() {
+        for text in ["use super::x::X;", "use crate::b::{x::X};", "use super::Exported;"] {
+            let parent = ("b.rs", "mod x; mod y; use x::Exported;");
+            let files = [parent, ("b/x.rs", "use super::y;"), ("b/y.rs", text)];
+            let expected = "demo::b: modules import each other: x -> y; y -> x";
+            assert_eq!(findings(&files), [expected], "{text}");
+        }
     }
 
     #[test]

@@ -12,8 +12,8 @@ use crate::{
     },
     pb::{self, checked_answer::Answer as ReplyBody, checked_ask::Call as CallBody},
     protocol::{
-        identity::{Answer, Call, Checked, Claim},
-        link::{Registration, RestartState},
+        identity::Claim,
+        link::{Answer, Call, Checked, Registration, RestartState},
     },
 };
 

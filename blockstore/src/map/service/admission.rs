@@ -15,7 +15,10 @@ use crate::{
         api::{MapError, call_unchecked},
         machine::Mismatch,
     },
-    protocol::identity::{Answer, Call, Checked, Claim, MapRefusal, MapStatus},
+    protocol::{
+        identity::{Claim, MapRefusal, MapStatus},
+        link::{Answer, Call, Checked},
+    },
 };
 
 /// How long a refusal counts after the server's last attempt.

@@ -7,7 +7,6 @@ use world::Time;
 use super::{
     admission, duplicates,
     monitor::{Backlog, DownServers},
-    space,
 };
 use crate::{
     disk::{Fence, Space},
@@ -52,12 +51,23 @@ pub(super) struct Lease {
     pub(super) confirmed: u64,
     /// `None` until a registration or heartbeat reports the space.
     pub(super) space: Option<Space>,
-    pub(super) report: space::Report,
+    pub(super) report: SpaceReport,
     pub(super) dirty: u64,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
+}
+
+/// How current a server's report of its space is.
+#[derive(Clone, Copy, Default)]
+pub(super) struct SpaceReport {
+    /// When the last heartbeat arrived.
+    pub(super) received: Time,
+    /// The deadline of the server's latest poll for news.
+    pub(super) polls_until: Time,
+    /// The poll should end, so that the server sends a heartbeat.
+    pub(super) requested: bool,
 }
 
 impl LeaderState {

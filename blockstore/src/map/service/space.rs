@@ -19,17 +19,6 @@ use crate::{
 /// How long a refusal waits for new heartbeats.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How current a server's report of its space is.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Report {
-    /// When the last heartbeat arrived.
-    pub(super) received: Time,
-    /// The deadline of the server's latest poll for news.
-    pub(super) polls_until: Time,
-    /// The poll should end, so that the server sends a heartbeat.
-    requested: bool,
-}
-
 impl LeaderState {
     /// Whether a heartbeat of `server` is wanted. Each request is returned once.
     pub(super) fn take_report_request(&mut self, server: ServerId) -> bool {

@@ -19,8 +19,8 @@ use crate::{
         machine::{Command, Map, Mismatch},
     },
     protocol::{
-        identity::{Answer, Call, Checked, Claim, Sample, Stamp},
-        link::{Registration, RestartState},
+        identity::{Claim, Sample, Stamp},
+        link::{Answer, Call, Checked, Registration, RestartState},
     },
     testing::SoloLog,
 };

@@ -7,10 +7,9 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::{ALLOCATION_MAP_BYTES, InodeNo},
-    state::cache::allocation::{
-        BLOCKS_PER_PAGE, CachedMap,
-        map::{AllocationMap, ENTRY_BYTES},
-        map_entries,
+    state::cache::{
+        allocation::{BLOCKS_PER_PAGE, map_entries},
+        allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES},
     },
     txn::Access,
 };

@@ -14,21 +14,22 @@
 //! word when it changes the inode, which invalidates the map. All of this describes data that was
 //! written back; [`super::file_pages::FilePages`] counts the dirty pages in holes.
 
-pub(crate) mod map;
-
 use std::ops::Range;
 
 use blockstore::{PAGE, SECTOR};
 use bytes::Bytes;
 
-use self::map::{AllocationMap, ENTRY_BYTES};
 use crate::{
     bug::{self, Bug},
     layout::{
         geometry::{InodeNo, extent_start},
         inode::InodeBlock,
     },
-    state::cache::{Cache, entry::CachedInode},
+    state::cache::{
+        Cache,
+        allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES, MAX_ENTRIES},
+        entry::CachedInode,
+    },
 };
 
 /// Units of `st_blocks` in a page.
@@ -38,24 +39,6 @@ pub(crate) const BLOCKS_PER_PAGE: u64 = PAGE / SECTOR;
 const UNRECORDED: u32 = 0;
 const PREFIX: u32 = 1;
 pub(crate) const MAP_WRITTEN: u32 = 1 << 31;
-
-/// The state of a file's allocation map in the cache.
-#[derive(Default)]
-pub(crate) enum CachedMap {
-    /// The map was not read, or the file has none.
-    #[default]
-    Absent,
-    Loaded(Box<AllocationMap>),
-    /// The map on disk does not match the inode.
-    Invalid,
-}
-
-impl CachedMap {
-    /// Approximate bytes of memory.
-    pub(crate) fn cost(&self) -> u64 {
-        if let Self::Loaded(map) = self { map.cost() } else { 0 }
-    }
-}
 
 /// What is known about the data pages of a file.
 enum Allocation<'a> {
@@ -182,7 +165,7 @@ impl CachedInode {
             Allocation::Prefix(_) | Allocation::Unknown => return 0,
         };
         // One more byte per entry covers the header that each page has in the record.
-        (entries + edit.max_new_entries()).min(map::MAX_ENTRIES) as u64 * (ENTRY_BYTES + 1)
+        (entries + edit.max_new_entries()).min(MAX_ENTRIES) as u64 * (ENTRY_BYTES + 1)
     }
 
     /// Applies `edit` to a file of `all` pages. Returns the new `blocks`, the new allocation word

@@ -22,6 +22,24 @@ const ENTRIES_PER_PAGE: usize = (PAGE / ENTRY_BYTES) as usize;
 /// Approximate bytes of memory for an entry and its key in the index.
 const ENTRY_COST: u64 = 48;
 
+/// The state of a file's allocation map in the cache.
+#[derive(Default)]
+pub(crate) enum CachedMap {
+    /// The map was not read, or the file has none.
+    #[default]
+    Absent,
+    Loaded(Box<AllocationMap>),
+    /// The map on disk does not match the inode.
+    Invalid,
+}
+
+impl CachedMap {
+    /// Approximate bytes of memory.
+    pub(crate) fn cost(&self) -> u64 {
+        if let Self::Loaded(map) = self { map.cost() } else { 0 }
+    }
+}
+
 /// Page ranges that are not empty, and neither overlap nor touch.
 #[derive(Default)]
 pub(crate) struct AllocationMap {

@@ -15,7 +15,7 @@ use crate::{
         inode::Inode,
     },
     state::cache::{
-        allocation::CachedMap,
+        allocation_map::CachedMap,
         stream::{ReadCursor, StreamBuffers},
     },
 };

@@ -4,11 +4,14 @@
 //! To keep all workers from adopting the same job, each worker scans at jittered times, confirms an
 //! orphan with a second scan, and adopts one job at a time.
 
-use std::{collections::BTreeMap, sync::Weak, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use world::{Time, World};
 
-use super::standby::Standbys;
 use crate::{
     bug::{self, Bug},
     protocol::election::{Election, Orphan},
@@ -69,13 +72,15 @@ impl Orphans {
     }
 }
 
-/// Scans for orphans until the worker is dropped. A secured worker also deletes the submitter
-/// records of finished jobs.
-pub(super) async fn watch(
+/// Scans for orphans until `worker` is dropped, and calls `adopt` with the job, its output
+/// directory and the time since which the job has been an orphan. A secured worker also deletes the
+/// submitter records of finished jobs.
+pub(super) async fn watch<W>(
     world: World,
-    standbys: Weak<Standbys>,
-    election: std::sync::Arc<dyn Election>,
+    worker: Weak<W>,
+    election: Arc<dyn Election>,
     is_secured: bool,
+    adopt: fn(&Arc<W>, u64, &str, Time),
 ) {
     let mut orphans = Orphans::default();
     let mut pause = RESCAN_INTERVAL;
@@ -93,7 +98,7 @@ pub(super) async fn watch(
         if is_secured && let Err(error) = election.prune_submitters().await {
             tracing::debug!(%error, "cannot delete the submitter records of finished jobs");
         }
-        let Some(standbys) = standbys.upgrade() else { return };
+        let Some(worker) = worker.upgrade() else { return };
         if bug::is_enabled(Bug::OrphansLeft) {
             continue;
         }
@@ -101,7 +106,7 @@ pub(super) async fn watch(
         if let Some((orphan, since)) = adopted {
             let Orphan { job, output } = orphan;
             tracing::warn!(job, output, "job has no coordinator; this worker is adopting it");
-            standbys.adopt(job, &output, since);
+            adopt(&worker, job, &output, since);
         }
         if rescan_soon {
             pause = RESCAN_INTERVAL;

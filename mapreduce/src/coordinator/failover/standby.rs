@@ -75,7 +75,8 @@ impl Standbys {
         });
         if let Some(election) = &cluster.ballots {
             let weak = Arc::downgrade(&standbys);
-            let watch = orphans::watch(world.clone(), weak, election.clone(), is_secured);
+            let watch =
+                orphans::watch(world.clone(), weak, election.clone(), is_secured, Self::adopt);
             // The task exits once the standbys are dropped.
             world.spawn("job-orphans", watch);
         }
@@ -84,7 +85,7 @@ impl Standbys {
 
     /// Starts a standby for a job that has been an orphan since `found`. The standby takes over
     /// unless another candidate is elected.
-    pub(super) fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
+    fn adopt(self: &Arc<Self>, job: u64, output: &str, found: Time) {
         let mut jobs = self.jobs.lock();
         jobs.entry(job).or_insert_with(|| {
             self.spawn_standby((job, Term::default()), output, Some(found), None)

@@ -3,7 +3,7 @@
 
 use world::Time;
 
-use super::{Effect, Lost, Scheduler, State, WorkerNo};
+use super::{Effect, Lost, Scheduler, State, WorkerNo, tasks::Blame};
 use crate::protocol::task::Task;
 
 /// The end of the failure reason of a task that keeps losing its workers. The journal digest covers
@@ -22,15 +22,6 @@ pub(super) struct FailureInfo {
     pub(super) record: Option<u64>,
     /// The attempt could not fetch a map's output.
     pub(super) lost: bool,
-}
-
-/// What an unsuccessful attempt counts against.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Blame {
-    Task,
-    /// The attempt's worker was lost.
-    Worker,
-    Excused,
 }
 
 /// How a worker left the job.

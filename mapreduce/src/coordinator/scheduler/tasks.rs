@@ -6,13 +6,22 @@ use std::{
     time::Duration,
 };
 
-use super::{Sizes, WorkerNo, failures::Blame};
+use super::{Sizes, WorkerNo};
 use crate::data::input::plan::NodeNo;
 
 /// A record or key group is skipped after this many failures on it.
 const SKIP_AFTER_FAILURES: u32 = 2;
 /// Number of recent task durations kept for detecting stragglers.
 const MAX_DURATIONS: usize = 128;
+
+/// What an unsuccessful attempt counts against.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blame {
+    Task,
+    /// The attempt's worker was lost.
+    Worker,
+    Excused,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {

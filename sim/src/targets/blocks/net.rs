@@ -17,8 +17,8 @@ use blockstore::{
     map::{Change, MapError, MapServer, MapService, MapView, ServerInfo},
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
-        identity::{Call, Checked, Claim, MapStatus},
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
+        identity::{Claim, MapStatus},
+        link::{Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration},
         message::{Dial, Reply, Request, Service, Unanswered},
     },
 };

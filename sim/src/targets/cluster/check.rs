@@ -14,6 +14,7 @@ pub(super) mod foreign;
 pub(super) mod fsck;
 pub(super) mod latest;
 pub(super) mod lock_held;
+mod sector_read;
 pub(super) mod synced;
 pub(super) mod write_once;
 

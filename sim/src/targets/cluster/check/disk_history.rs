@@ -11,7 +11,11 @@ use std::{
 
 use blockstore::{PAGE, SECTOR, protocol::message::checksum};
 
-use super::{CheckResults, disk_read, fenced, write_once};
+use super::{
+    CheckResults, disk_read, fenced,
+    sector_read::{MissedChange, SectorRead},
+    write_once,
+};
 
 /// A sector's checksum, or zero if the sector contains only zeros.
 type Value = u32;
@@ -35,25 +39,6 @@ struct Written {
     value: Value,
     /// Whether any read has returned this value.
     was_read: bool,
-}
-
-/// A change that a read missed although it completed before the read began.
-pub(in crate::targets::cluster) struct MissedChange {
-    pub(in crate::targets::cluster) session: u64,
-    pub(in crate::targets::cluster) began: Duration,
-    /// Whether an earlier read had returned it.
-    pub(in crate::targets::cluster) was_read: bool,
-}
-
-/// How a read's result relates to the history of one sector.
-pub(in crate::targets::cluster) struct SectorRead {
-    pub(in crate::targets::cluster) sector: u64,
-    /// When the read began.
-    pub(in crate::targets::cluster) began: Duration,
-    /// The latest time at which a write of this value can have taken effect; `None` if the value
-    /// was never written here.
-    pub(in crate::targets::cluster) as_of: Option<Duration>,
-    pub(in crate::targets::cluster) missing: Option<MissedChange>,
 }
 
 /// All writes to one virtual disk.

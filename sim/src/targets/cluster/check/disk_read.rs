@@ -1,7 +1,7 @@
 //! B2: a read of the virtual disk returns data that was written remote, and nothing older than the
 //! last write acknowledged before the read began.
 
-use super::disk_history::SectorRead;
+use super::sector_read::SectorRead;
 
 /// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B2 the disk shows what was written last";

@@ -1,7 +1,7 @@
 //! B6: a retried write is not applied twice. A second application would undo a later write that has
 //! already been read.
 
-use super::disk_history::SectorRead;
+use super::sector_read::SectorRead;
 
 /// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B6 what was replaced does not come back";
