@@ -24,6 +24,10 @@ pub trait KernelCache: Send + Sync {
     /// late to be cached, and the kernel must not keep a size that is older than the lock.
     async fn drop_pages(&self, ino: InodeNo, size: CurrentSize<'_>);
 
+    /// Follows `drop_pages` for a file that may be mapped for writing. Waits for write-back of
+    /// mapped pages that the kernel began earlier, if `drop_pages` does not.
+    async fn wait_for_mapped_writes(&self, _ino: InodeNo) {}
+
     /// Invalidates the cached names in `directory`, present and absent. A call of `drop_pages` for
     /// the directory follows, which drops its listing and attributes.
     async fn drop_names(&self, directory: InodeNo);

@@ -14,6 +14,7 @@ mod convert;
 mod error;
 mod filesystem;
 mod init;
+mod intake;
 mod interrupt;
 mod ioctl;
 mod loop_device;

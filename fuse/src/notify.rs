@@ -19,7 +19,7 @@ use std::{
 };
 
 use rustix::io::Errno;
-use world::World;
+use world::{Time, World};
 
 pub use self::names::StaleName;
 use self::{
@@ -27,7 +27,7 @@ use self::{
     queue::{Queue, Refused},
     version::KernelVersion,
 };
-use crate::{reply_barrier::ReplyBarrier, types::Ino};
+use crate::{readers::Readers, reply_barrier::ReplyBarrier, types::Ino};
 
 /// An invalidation timed out: the kernel holds a page or directory lock for a request that has no
 /// reply yet.
@@ -47,6 +47,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The oldest kernel on which the mount relies on pages being dropped before a direct write.
 const DROPS_PAGES_SINCE: KernelVersion = KernelVersion(6, 16);
+/// Older kernels write back a copy of a mapped page, and then treat the page itself as clean.
+const WAITS_FOR_WRITE_BACK_SINCE: KernelVersion = KernelVersion(6, 16);
 
 /// `FUSE_NOTIFY_INVAL_INODE`.
 const NOTIFY_INVAL_INODE: i32 = 2;
@@ -65,6 +67,7 @@ struct Shared {
     sizes: Queue<Ino, (SizeHint, Arc<AtomicBool>)>,
     names: Queue<Ino, Batches>,
     barrier: Arc<ReplyBarrier>,
+    readers: Arc<Readers>,
     kernel: KernelVersion,
 }
 
@@ -151,6 +154,7 @@ impl Notifier {
         world: &World,
         device: &OwnedFd,
         barrier: Arc<ReplyBarrier>,
+        readers: Arc<Readers>,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             world: world.clone(),
@@ -158,6 +162,7 @@ impl Notifier {
             sizes: Queue::new(MAX_QUEUED_INODES),
             names: Queue::new(MAX_QUEUED_INODES),
             barrier,
+            readers,
             kernel: KernelVersion::detect(),
         });
         for _ in 0..THREADS_PER_QUEUE {
@@ -175,6 +180,18 @@ impl Notifier {
     #[must_use]
     pub fn drops_pages_before_direct_write(&self) -> bool {
         self.shared.kernel >= DROPS_PAGES_SINCE
+    }
+
+    /// Whether an invalidation waits for the WRITEs of mapped pages that were sent before it began.
+    #[must_use]
+    pub fn waits_for_write_back(&self) -> bool {
+        self.shared.kernel >= WAITS_FOR_WRITE_BACK_SINCE
+    }
+
+    /// Waits until the file system has received every request that the kernel has queued by now, or
+    /// until `deadline`.
+    pub async fn wait_for_queued_requests(&self, deadline: Time) {
+        self.shared.readers.wait_for_queued_requests(deadline).await;
     }
 
     /// Raises the kernel's cached size of a file to at least `size`, waiting about `timeout`.

@@ -23,6 +23,8 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use world::{Time, World};
 
+use crate::intake::Intake;
+
 /// How long to busy-poll. Programs that work through files send their next request after 5 to 30
 /// microseconds.
 const SPIN_TIME: Duration = Duration::from_micros(50);
@@ -53,6 +55,7 @@ pub(crate) struct Readers {
     last_miss: AtomicU64,
     /// The ID of the last request that needs no reply.
     last_forget: AtomicU64,
+    intake: Intake,
 }
 
 /// The state of the threads that have handled at least one request. At least one is active, unless
@@ -113,6 +116,7 @@ impl Readers {
             spin_misses: AtomicU32::new(0),
             last_miss: AtomicU64::new(0),
             last_forget: AtomicU64::new(0),
+            intake: Intake::default(),
         })
     }
 
@@ -131,6 +135,13 @@ impl Readers {
     /// parked indefinitely would block the `umount` of a `fuseblk` mount.
     pub(crate) fn expect_destroy(&self) {
         self.threads.lock().expects_destroy = true;
+    }
+
+    /// See [`Intake::wait`].
+    pub(crate) async fn wait_for_queued_requests(&self, deadline: Time) {
+        if let Some(device) = self.device.get() {
+            self.intake.wait(&self.world, device, deadline).await;
+        }
     }
 
     fn queue_depth(&self) -> u32 {
@@ -171,6 +182,7 @@ impl Readers {
     /// Called after a request. Polls for the next one, and parks if there is none and another
     /// thread is active.
     pub(crate) fn after_request(self: &Arc<Self>) {
+        self.intake.request_started();
         let Some(device) = self.device.get() else { return };
         THREAD.with_borrow_mut(|thread| {
             let thread = thread.get_or_insert_with(|| {

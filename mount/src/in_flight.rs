@@ -115,6 +115,11 @@ impl InFlightIo {
         Self::of_inode(&requests, ino).filter(overlaps).map(|io| (io.id, io.range)).collect()
     }
 
+    /// Whether an [`IoKind::NonBlockingWrite`] to `ino` is in flight.
+    pub(crate) fn has_non_blocking_write(&self, ino: Ino) -> bool {
+        Self::of_inode(&self.requests.lock(), ino).any(|io| io.kind == IoKind::NonBlockingWrite)
+    }
+
     /// Defers the invalidation of request `id`'s pages until it completes. Returns `false` if the
     /// caller must invalidate them now: the request has completed, or never waits for a revocation.
     pub(crate) fn defer_invalidation(&self, ino: Ino, id: u64) -> bool {

@@ -30,6 +30,10 @@ const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
 const INSTANTIATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry interval during that wait.
 const INSTANTIATE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+/// How long to wait for write-back that the kernel began before an invalidation.
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The polling interval during that wait.
+const WRITE_BACK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of concurrent invalidations when all inodes are invalidated.
 const MAX_CONCURRENT_INVALIDATIONS: usize = 256;
 
@@ -134,6 +138,24 @@ impl fs::KernelCache for Invalidator {
     async fn drop_pages(&self, ino: fs::InodeNo, size: fs::CurrentSize<'_>) {
         // Invalidate even without a lookup count: the reply that creates one may be in flight.
         self.invalidate_inode(ino_out(ino), size).await;
+    }
+
+    /// A WRITE that arrived after the lock had moved would carry an old copy of its page, and undo
+    /// the changes of another mount.
+    async fn wait_for_mapped_writes(&self, ino: fs::InodeNo) {
+        if self.notifier.waits_for_write_back() {
+            return;
+        }
+        let (clock, ino) = (&self.world.clock, ino_out(ino));
+        let deadline = clock.now() + WRITE_BACK_TIMEOUT;
+        loop {
+            self.notifier.wait_for_queued_requests(deadline).await;
+            if !self.in_flight.has_non_blocking_write(ino) || clock.now() >= deadline {
+                return;
+            }
+            // The reply may make the kernel send a newer copy of the same page.
+            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
+        }
     }
 
     /// Only marks the directory. Removing a name needs the directory's kernel lock, whose holder

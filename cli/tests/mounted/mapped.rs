@@ -148,6 +148,40 @@ fn revocation_does_not_restore_old_size() {
     python(TRUNCATE, &[cluster.path("mnt/f"), cluster.path("mnt2/f")]);
 }
 
+/// Stops the threads of a daemon that read requests, starts write-back of a mapped page, and reads
+/// the page on another mount while that WRITE is queued.
+const QUEUED_WRITE_BACK: &str = "
+import ctypes, mmap, os, pathlib, sys, threading, time
+libc, (mapped, other, daemon) = ctypes.CDLL(None), sys.argv[1:]
+SEIZE, INTERRUPT, DETACH, WAIT_ALL, START_WRITE_BACK = 0x4206, 0x4207, 17, 0x40000000, 2
+file = os.open(mapped, os.O_CREAT | os.O_RDWR)
+os.ftruncate(file, 4096)
+page = mmap.mmap(file, 4096)
+page[0] = 7
+tasks = pathlib.Path(f'/proc/{daemon}/task').iterdir()
+threads = [int(task.name) for task in tasks if (task / 'comm').read_text().startswith('fuser-')]
+assert threads
+for thread in threads:
+    assert libc.ptrace(SEIZE, thread, None, None) == libc.ptrace(INTERRUPT, thread, None, None) == 0
+    os.waitpid(thread, WAIT_ALL)
+zero, seen = ctypes.c_int64(0), []
+assert libc.sync_file_range(file, zero, zero, START_WRITE_BACK) == 0
+reader = threading.Thread(target=lambda: seen.append(open(other, 'rb').read(1)))
+reader.start()
+time.sleep(1.5)
+for thread in threads: libc.ptrace(DETACH, thread, None, None)
+reader.join()
+assert seen == [bytes([7])], seen
+";
+
+#[test]
+fn revocation_waits_for_queued_write_back() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let daemon = cluster.mount_second().to_string();
+    python(QUEUED_WRITE_BACK, &[cluster.path("mnt2/f"), cluster.path("mnt/f"), daemon.into()]);
+}
+
 /// Sets the mtime of a mapped file after a store, and then once more before a store.
 const MTIME: &str = "
 import mmap, os, sys

@@ -93,6 +93,9 @@ impl Fs {
                 kernel.drop_names(ino).await;
             }
             kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
+            if self.may_have_dirty_mappings(ino) {
+                kernel.wait_for_mapped_writes(ino).await;
+            }
         };
         stream::iter(inos).for_each_concurrent(MAX_CONCURRENT_INVALIDATIONS, invalidate).await;
     }

@@ -1,0 +1,92 @@
+//! Waits until the requests that the kernel has queued have reached the file system.
+//!
+//! A request is first in the device's queue, then with an event-loop thread, and then started. The
+//! queue is first in, first out, and a thread holds one request at a time. So all earlier requests
+//! are started once the queue has been empty, and each thread has slept or started a request since.
+
+use std::{
+    collections::BTreeMap,
+    fs::{read_dir, read_to_string},
+    os::fd::OwnedFd,
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use world::{Time, World};
+
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// fuser names its event-loop threads with this prefix and a number.
+const THREAD_PREFIX: &str = "fuser-";
+
+/// The progress of the event-loop threads.
+#[derive(Default)]
+pub(crate) struct Intake {
+    /// The number of calls of [`Intake::wait`] in progress.
+    waiters: AtomicUsize,
+    /// For each thread ID, the requests that the thread started while there was a waiter.
+    started: Mutex<BTreeMap<i32, u64>>,
+    threads: OnceLock<Vec<i32>>,
+}
+
+/// Counts as a waiter until it is dropped.
+struct Waiter<'a>(&'a AtomicUsize);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Intake {
+    /// Called by an event-loop thread after it has started a request.
+    pub(crate) fn request_started(&self) {
+        if self.waiters.load(Ordering::SeqCst) > 0 {
+            let thread = rustix::thread::gettid().as_raw_nonzero().get();
+            *self.started.lock().entry(thread).or_default() += 1;
+        }
+    }
+
+    /// Waits until every request that is queued on `device` now has been started, or until
+    /// `deadline`.
+    pub(crate) async fn wait(&self, world: &World, device: &OwnedFd, deadline: Time) {
+        self.waiters.fetch_add(1, Ordering::SeqCst);
+        let _waiter = Waiter(&self.waiters);
+        while has_request(device) && world.clock.now() < deadline {
+            world.clock.sleep(POLL_INTERVAL).await;
+        }
+        let before = self.started.lock().clone();
+        for thread in self.threads.get_or_init(event_loop_threads) {
+            while is_running(*thread)
+                && self.started.lock().get(thread) == before.get(thread)
+                && world.clock.now() < deadline
+            {
+                world.clock.sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+fn has_request(device: &OwnedFd) -> bool {
+    let mut polled = [PollFd::new(device, PollFlags::IN)];
+    poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().contains(PollFlags::IN)
+}
+
+fn event_loop_threads() -> Vec<i32> {
+    let event_loop = |entry: std::fs::DirEntry| {
+        let name = read_to_string(entry.path().join("comm")).ok()?;
+        name.starts_with(THREAD_PREFIX).then(|| entry.file_name().to_str()?.parse().ok())?
+    };
+    read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(event_loop).collect()
+}
+
+/// Whether a thread exists and is not in an interruptible sleep, such as a `read` of the device.
+fn is_running(thread: i32) -> bool {
+    let stat = read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_some_and(|(_, fields)| !fields.starts_with('S'))
+}
