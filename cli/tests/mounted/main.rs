@@ -21,6 +21,7 @@ mod jobs;
 mod linux_calls;
 mod locks;
 mod mapped;
+mod members;
 mod memory;
 mod mount_options;
 mod name_cache;

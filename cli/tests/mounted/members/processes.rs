@@ -1,0 +1,135 @@
+//! Starts and stops the processes of a cluster whose configuration files list only seeds.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    process::{Child, Command},
+    time::Duration,
+};
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, eventually, program};
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The session lease in seconds. A slow machine needs a longer one, set by `PLUMERIA_TEST_LEASE`.
+pub(super) fn lease_seconds() -> u64 {
+    std::env::var("PLUMERIA_TEST_LEASE").ok().and_then(|text| text.parse().ok()).unwrap_or(6)
+}
+
+pub(super) struct Processes {
+    pub(super) cluster: Cluster,
+    /// The seeds in the files that are written from now on.
+    pub(super) seeds: Vec<(u64, String)>,
+    running: BTreeMap<String, Child>,
+}
+
+impl Processes {
+    pub(super) fn new() -> Self {
+        Self { cluster: Cluster::new(), seeds: Vec::new(), running: BTreeMap::new() }
+    }
+
+    pub(super) fn socket(&self, name: &str) -> String {
+        format!("unix:{}.sock", self.cluster.text(name))
+    }
+
+    fn client_keys(&self) -> String {
+        let seed =
+            |(node, address): &(u64, String)| format!("{{ node = {node}, address = {address:?} }}");
+        let seeds: Vec<_> = self.seeds.iter().map(seed).collect();
+        format!("cluster = \"{:032x}\"\ncoordinators = [{}]\n", 0x3e, seeds.join(", "))
+    }
+
+    /// Writes a client file, and returns its path.
+    pub(super) fn client(&self, name: &str) -> String {
+        fs::write(self.cluster.path(name), self.client_keys()).unwrap();
+        self.cluster.text(name)
+    }
+
+    /// Writes the file of a process. The first letter of `name` is that of its role.
+    pub(super) fn configure(&self, name: &str, keys: &str, client_keys: &str) {
+        let (dir, client) = (self.cluster.text(name), self.client_keys());
+        let dir_key = if name.starts_with('w') { "scratch" } else { "dir" };
+        let lease = format!("lease = \"{}s\"", lease_seconds());
+        let lease = if name.starts_with('c') { &lease } else { "" };
+        let text = format!("{dir_key} = {dir:?}\n{keys}\n[client]\n{client}{lease}\n{client_keys}");
+        fs::write(format!("{dir}.toml"), text).unwrap();
+    }
+
+    pub(super) fn start(&mut self, name: &str, keys: &str) {
+        self.configure(name, keys, "");
+        self.run(name);
+    }
+
+    /// Runs a process on its existing file.
+    pub(super) fn run(&mut self, name: &str) {
+        let roles = ["coordinator", "block", "worker"];
+        let role = roles.into_iter().find(|role| role[..1] == name[..1]).unwrap();
+        let path = self.cluster.text(name);
+        let log = fs::File::create(format!("{path}.log")).unwrap();
+        let arguments = [role, "--config", &format!("{path}.toml"), "--exposure", "insecure"];
+        let child = Command::new(program()).args(arguments).stderr(log).spawn().unwrap();
+        assert!(self.running.insert(name.to_owned(), child).is_none());
+    }
+
+    pub(super) fn kill(&mut self, name: &str) {
+        let mut child = self.running.remove(name).unwrap();
+        assert_eq!(child.try_wait().unwrap(), None, "{name} has exited: {}", self.log(name));
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    fn log(&self, name: &str) -> String {
+        fs::read_to_string(self.cluster.path(&format!("{name}.log"))).unwrap_or_default()
+    }
+
+    /// Waits until a process has exited with an error that contains `message`.
+    pub(super) fn assert_refused(&mut self, name: &str, message: &str) {
+        let child = self.running.get_mut(name).unwrap();
+        let exit = eventually(TIMEOUT, || child.try_wait().unwrap().ok_or(format!("{name} runs")));
+        self.running.remove(name);
+        assert!(!exit.success() && self.log(name).contains(message), "{exit}: {}", self.log(name));
+    }
+
+    /// Waits until the status satisfies `condition`, and returns it.
+    pub(super) fn await_status(&self, client: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        eventually(TIMEOUT, || {
+            let status = self.cluster.json(&["status", client, "--timeout", "60s"]).remove(0);
+            if condition(&status) { Ok(status) } else { Err(status.to_string()) }
+        })
+    }
+
+    pub(super) fn mount(&self, client: &str) {
+        let mountpoint = self.cluster.text("mnt");
+        self.cluster.run(&["mount", client, &mountpoint, "--detach", "--timeout", "60s"]);
+    }
+
+    pub(super) fn unmount(&self) {
+        self.cluster.run(&["umount", &self.cluster.text("mnt")]);
+    }
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        for (name, mut child) in std::mem::take(&mut self.running) {
+            let _ = child.kill();
+            let _ = child.wait();
+            if std::thread::panicking() {
+                eprintln!("--- {name}\n{}", self.log(&name));
+            }
+        }
+    }
+}
+
+/// The values of `key` in the rows of one of the status's tables, without repetitions.
+pub(super) fn column(status: &Value, table: &str, key: &str) -> Vec<Value> {
+    let mut values: Vec<_> =
+        status[table].as_array().unwrap().iter().map(|row| row[key].clone()).collect();
+    values.dedup();
+    values
+}
+
+pub(super) fn is_healthy(status: &Value) -> bool {
+    status["health"]["state"] == "healthy"
+}
