@@ -91,6 +91,7 @@ impl ClientCore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::send::classify_rejection;
 
     #[test]
     fn doubtful_only_if_write_may_have_applied() {

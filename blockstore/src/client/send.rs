@@ -60,7 +60,11 @@ struct Mutation {
 /// If the chain is intact only since a later version, all members restarted and lost their
 /// deduplication records, but not their disks. The block's version `now` may then come from this
 /// very write.
-fn classify_rejection(now: BlockVersion, first: ChainVersion, intact: ChainVersion) -> Error {
+pub(super) fn classify_rejection(
+    now: BlockVersion,
+    first: ChainVersion,
+    intact: ChainVersion,
+) -> Error {
     if first < intact && first <= now.chain { Error::Doubtful(now) } else { Error::Changed(now) }
 }
 

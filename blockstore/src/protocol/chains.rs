@@ -1,11 +1,22 @@
 //! The chains and fences of the volume map, as block servers and clients receive them.
 
+use std::collections::BTreeSet;
+
 use world::Address;
 
 use crate::{
     disk::Fence,
     ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
 };
+
+/// The versions of the map and the fence list that a server has applied.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct KnownVersions {
+    /// The version of the map, incremented by every change of a chain or server.
+    pub map: u64,
+    /// The version of the fence list, incremented by every fence and by pruning.
+    pub fences: u64,
+}
 
 /// The configuration of a chain: the servers that store one group.
 #[derive(Clone, PartialEq, Eq, Debug)]

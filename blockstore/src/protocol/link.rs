@@ -13,15 +13,15 @@
 //! - Only a leader grants leases, after a read barrier. The server counts its lease from before it
 //!   sent the request.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use world::{Address, Time};
 
-pub use super::chains::{Chain, FenceWatermark, MapUpdate, Member, ReplicaState};
+pub use super::chains::{Chain, FenceWatermark, KnownVersions, MapUpdate, Member, ReplicaState};
 use crate::{
-    disk::{Fence, Space},
-    ids::{ChainVersion, Group, GroupBits, Incarnation, ServerId},
+    disk::Space,
+    ids::{ChainVersion, Group, Incarnation, ServerId},
     protocol::identity::{Claim, Stamp},
 };
 
@@ -80,15 +80,6 @@ pub struct Heartbeat {
     pub ready: Vec<(Group, ChainVersion, ServerId)>,
     /// The estimated backfill backlog in bytes for each joiner of this head's chains.
     pub owed: Vec<(ServerId, u64)>,
-}
-
-/// The versions of the map and the fence list that a server has applied.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct KnownVersions {
-    /// The version of the map, incremented by every change of a chain or server.
-    pub map: u64,
-    /// The version of the fence list, incremented by every fence and by pruning.
-    pub fences: u64,
 }
 
 /// The reply to a heartbeat: a renewed lease.

@@ -125,7 +125,7 @@ pub(crate) async fn current_client(
 
 /// Lists each member's replica of each Raft group. Unreachable members are listed as down.
 pub(crate) fn coordinators(client: &Client, survey: &Survey) -> Vec<CoordinatorRow> {
-    let groups = super::coordinator::groups(survey.lock_shards().unwrap_or(client.lock_shards));
+    let groups = super::raft_groups::groups(survey.lock_shards().unwrap_or(client.lock_shards));
     let mut rows = Vec::new();
     for node in survey.members() {
         rows.extend(groups.iter().map(|(group, name)| CoordinatorRow {

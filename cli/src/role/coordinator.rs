@@ -12,34 +12,24 @@ use futures_util::{
     future::{join_all, select_all},
 };
 use lockservice::{Server, Service, Shard, Table, engine::Replicated};
-use replica::{GroupConfig, GroupId, Host, Mesh, Runtime, Transport};
+use replica::{GroupConfig, Host, Mesh, Runtime, Transport};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{File, OpenMode, World};
 
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::{coordinator_peers, endpoint::Endpoint, follower::Follower, members_file},
+    role::{
+        coordinator_peers,
+        endpoint::Endpoint,
+        follower::Follower,
+        members_file,
+        raft_groups::{MAP, group_of},
+    },
 };
 
-/// The Raft group of the lock service's home shard.
-pub(crate) const LOCKS: GroupId = GroupId(1);
-/// The Raft group of the volume map.
-pub(crate) const MAP: GroupId = GroupId(2);
 /// How long a shutdown waits for leadership transfers.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// All Raft groups of a cluster with `lock_shards` shards, with the names that `--group` accepts.
-pub(crate) fn groups(lock_shards: u32) -> Vec<(GroupId, String)> {
-    let other_shards =
-        (1..lock_shards).map(|shard| (group_of(Shard(shard)), format!("locks-{shard}")));
-    [(LOCKS, "locks".to_owned()), (MAP, "map".to_owned())].into_iter().chain(other_shards).collect()
-}
-
-/// The Raft group of a lock shard.
-pub(crate) fn group_of(shard: Shard) -> GroupId {
-    if shard == Shard::HOME { LOCKS } else { GroupId(MAP.0 + u64::from(shard.0)) }
-}
 
 /// A running coordinator.
 pub(crate) struct Coordinator {

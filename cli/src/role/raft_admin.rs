@@ -6,7 +6,7 @@ use replica::{AdminCommand, Change, GroupId, Status};
 use wire::{NodeId, Role, Version};
 use world::{Address, Time, World};
 
-use super::{Remote, coordinator::groups, survey::Survey};
+use super::{Remote, raft_groups::groups, survey::Survey};
 use crate::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},

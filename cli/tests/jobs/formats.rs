@@ -108,7 +108,7 @@ fn damaged_input_fails_by_name() {
             head -c -1 whole >cut.$codec
             { cat whole; echo trailing garbage; } >long.$codec
             cp whole flipped.$codec
-            printf XXXX | dd of=flipped.$codec bs=1 seek=999 conv=notrunc status=none
+            printf QQQQ | dd of=flipped.$codec bs=1 seek=999 conv=notrunc status=none
             for file in {cut,long,flipped}.$codec; do is_refused $file corrupt; done
         done
         # Cut between two blocks, before the end mark and the checksum.

@@ -1,7 +1,5 @@
 //! The held locks: disjoint pieces of the name space, with an index by session.
 
-use std::collections::BTreeMap;
-
 use super::{
     chunks::{Chunks, Piece},
     hold::Hold,
@@ -12,7 +10,7 @@ use crate::{
     protocol::{
         group::is_segment_start,
         message::Owner,
-        name::{Grant, Held, Mode, Name, SessionId, Span},
+        name::{Held, Mode, Name, SessionId, Span},
     },
 };
 
