@@ -26,7 +26,7 @@ pub(crate) fn text(seed: u64, bytes: usize) -> Vec<u8> {
         match word % 50 {
             // At the start of a file, these bytes would be a byte order mark.
             7 if !text.is_empty() => {
-                text.extend_from_slice(&[0xff, 0xfe, 0x80 | (word as u8 & 0x3f)])
+                text.extend_from_slice(&[0xff, 0xfe, 0x80 | (word as u8 & 0x3f)]);
             }
             8 => text.extend_from_slice(format!("long-{word}-").repeat(20).as_bytes()),
             _ => text.extend_from_slice(format!("w{word}").as_bytes()),
