@@ -73,8 +73,8 @@ proptest! {
             map.handle(Command::Register(registration(server, 1, true))).unwrap();
         }
         prop_assert!(map.rows.iter().all(|row| row.in_sync && row.chain.len() as u64 == disks[0]));
-        for machine in 1..3 {
-            for disk in 0..disks[machine] {
+        for (machine, count) in disks.iter().enumerate().skip(1) {
+            for disk in 0..*count {
                 add(&mut map, machine as u64 * 10 + disk, 100, &format!("m{machine}"));
                 if waits {
                     finish(&mut map);
