@@ -118,6 +118,7 @@ fn docs() -> Result<()> {
         "--workspace",
         "--no-deps",
         "--document-private-items",
+        "--keep-going",
         "--quiet",
     ]);
     command.env("RUSTDOCFLAGS", "-D warnings");
