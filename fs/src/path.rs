@@ -1,6 +1,6 @@
 //! Path-based helpers for library users, who have no kernel to resolve paths. Paths are absolute
 //! within the volume, and symbolic links are not followed. A name that is not UTF-8 is written with
-//! [`escape`].
+//! [`escape()`].
 
 mod escape;
 

@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Output},
     time::{Duration, Instant},
@@ -196,6 +197,11 @@ pub(crate) fn eventually<T>(
         }
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Closes a directory to other users. A worker refuses to start if its tasks could read its key.
+pub(crate) fn make_private(directory: &Path) {
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
 /// Whether the running kernel has this version or a later one.

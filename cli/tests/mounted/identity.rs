@@ -229,7 +229,7 @@ fn invalid_replica_count_is_rejected() {
     for replicas in [0, 9] {
         let settings = format!("node = {COORDINATOR}\nreplicas = {replicas}\nservers = [11]");
         roles.spawn("coordinator", "coordinator", &settings);
-        roles.await_log("coordinator", "a volume has one to five replicas");
+        roles.await_log("coordinator", "it must be between 1 and 5");
         roles.stop_all();
     }
 }

@@ -11,7 +11,9 @@ use std::{
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::World;
 
-use crate::harness::{Cluster, assert_rejected, describe, eventually, plumeria, program};
+use crate::harness::{
+    Cluster, assert_rejected, describe, eventually, make_private, plumeria, program,
+};
 
 const CLUSTER: ClusterId = ClusterId(0x715);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,6 +69,7 @@ impl SecureCluster {
 
     fn start(&mut self) {
         self.ca.write(&self.cluster.path("server"), 1, SERVER);
+        make_private(&self.cluster.path("server"));
         let listen = format!("node = 11\nlisten = \"{}\"", self.addresses[1]);
         for (role, dir_key, settings) in [
             ("coordinator", "dir", "node = 1\nreplicas = 1\nservers = [11]"),

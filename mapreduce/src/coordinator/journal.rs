@@ -438,7 +438,10 @@ mod tests {
         let json: Vec<_> =
             entries().iter().map(|entry| serde_json::to_string(entry).unwrap()).collect();
         let expected = [
-            r#"{"Begin":{"version":5,"job":9,"spec":[123,125],"splits":[],"workers":["w"]}}"#,
+            concat!(
+                r#"{"Begin":{"version":5,"job":9,"spec":[123,125],"splits":[],"workers":["w"],"#,
+                r#""discovers":false}}"#,
+            ),
             r#"{"Continued":{"after":3,"length":99}}"#,
             concat!(
                 r#"{"Told":{"at":5,"event":{"Done":{"worker":3,"task":{"Map":7},"attempt":1,"#,
@@ -446,6 +449,8 @@ mod tests {
             ),
         ];
         assert_eq!(json, expected);
+        let released = expected[0].replace(r#","discovers":false"#, "");
+        assert_eq!(serde_json::from_str::<Entry>(&released).unwrap(), entries()[0]);
     }
 
     #[test]

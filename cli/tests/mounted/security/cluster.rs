@@ -10,7 +10,7 @@ use std::{
 use wire::{ClusterId, NodeId, auth::Grant, tls::testing::TestCa};
 use world::{Address, World};
 
-use crate::harness::{Cluster, describe, eventually, plumeria, program};
+use crate::harness::{Cluster, describe, eventually, make_private, plumeria, program};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x5ec);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,6 +85,7 @@ impl SecuredCluster {
         let dir = self.files.path(&format!("tls-{node}"));
         fs::create_dir_all(&dir).unwrap();
         self.ca.write(&dir, node, &[grant]);
+        make_private(&dir);
         fs::write(dir.join("revoked"), format!("{REVOKED_NODE}\n")).unwrap();
         format!(
             "cluster = \"{CLUSTER}\"\nlease = \"{lease}\"\n[{prefix}tls]\ndir = {dir:?}\n\

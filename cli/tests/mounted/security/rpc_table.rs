@@ -6,8 +6,8 @@ use wire::Role;
 
 use super::{
     callers::{
-        ANY_NODE, ANY_NODE_OR_ANONYMOUS, Caller, Callers, JOB_RUNNERS, Mismatches, NOBODY, OPERATORS, READERS,
-        SESSION_HOLDERS, WRITERS,
+        ANY_NODE, ANY_NODE_OR_ANONYMOUS, Caller, Callers, JOB_RUNNERS, Mismatches, NOBODY,
+        OPERATORS, READERS, SESSION_HOLDERS, WRITERS,
     },
     cluster::BLOCK_SERVERS,
     grpc::{self, Message},
