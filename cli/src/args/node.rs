@@ -175,7 +175,7 @@ pub(crate) struct NodeTarget {
 pub(crate) enum CertCommand {
     /// Show a machine's certificate.
     Show {
-        /// A node directory, or the `dir` of a [tls] table.
+        /// A node directory, or the `dir` of a `[tls]` table.
         dir: PathBuf,
     },
     /// Renew this machine's certificate now.
@@ -190,7 +190,7 @@ pub(crate) enum CertCommand {
     },
     /// Create a key if there is none, and print a request for `plumeria cert sign`.
     Request {
-        /// A node directory, or the `dir` of a [tls] table.
+        /// A node directory, or the `dir` of a `[tls]` table.
         dir: PathBuf,
     },
     /// Sign a request, and print the certificates for `plumeria cert install`.
@@ -213,7 +213,7 @@ pub(crate) enum CertCommand {
     Issue {
         /// Directory with ca.pem and ca.key, or a coordinator's node directory.
         ca_dir: PathBuf,
-        /// A node directory, or the `dir` of a [tls] table.
+        /// A node directory, or the `dir` of a `[tls]` table.
         dir: PathBuf,
         #[command(flatten)]
         subject: Subject,
