@@ -18,8 +18,7 @@ use std::path::Path;
 
 #[test]
 fn transcripts_match() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    transcript::check(&folder, 10, || {
+    transcript::check(Path::new("tests/scripts"), 10, || {
         let mut cluster = cluster::Cluster::default();
         move |command: &str| cluster.play(command)
     });

@@ -94,6 +94,12 @@ fn check_source(file: &Path, text: &str, findings: &mut Vec<String>) {
                 "{name}:{number}: list the re-exported items instead of using a glob"
             ));
         }
+        // A cached test binary may have been compiled in a checkout that no longer exists.
+        if line.contains(concat!("env!(\"CARGO_", "MANIFEST_DIR")) {
+            findings.push(format!(
+                "{name}:{number}: use a relative path; tests run in their crate's directory"
+            ));
+        }
         if markers.iter().any(|marker| line.contains(marker)) {
             findings.push(format!(
                 "{name}:{number}: leftover marker comment; resolve it or open an issue"
@@ -137,6 +143,14 @@ mod tests {
         let mut findings = Vec::new();
         check_source(Path::new("x.rs"), &"fn f() {}\n".repeat(MAX_FILE_LINES + 1), &mut findings);
         assert_eq!(findings.len(), 2, "{findings:?}");
+    }
+
+    #[test]
+    fn compiled_in_checkout_path_is_reported() {
+        let mut findings = Vec::new();
+        let source = concat!("//! Head.\nenv!(\"CARGO_", "MANIFEST_DIR\")\n");
+        check_source(Path::new("x.rs"), source, &mut findings);
+        assert_eq!(findings.len(), 1, "{findings:?}");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{fmt::Write as _, fs, path::PathBuf};
 use model::Model;
 
 fn scripts() -> Vec<PathBuf> {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/testing/transcripts/scripts");
+    let dir = "src/testing/transcripts/scripts";
     let mut all: Vec<PathBuf> =
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     all.sort();

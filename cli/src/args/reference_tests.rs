@@ -4,10 +4,8 @@ use std::sync::LazyLock;
 
 use clap::Command;
 
-static REFERENCE: LazyLock<String> = LazyLock::new(|| {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
-    std::fs::read_to_string(path).unwrap()
-});
+static REFERENCE: LazyLock<String> =
+    LazyLock::new(|| std::fs::read_to_string("../docs/reference/commands.md").unwrap());
 
 /// The table rows whose first cell names `path`, such as `server add`.
 fn rows(path: &str) -> Vec<&'static str> {

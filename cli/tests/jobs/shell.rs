@@ -1,6 +1,6 @@
 //! Runs bash scripts that compare `plumeria mr` with independent tools.
 
-use std::{path::Path, process::Command};
+use std::{path, process::Command};
 
 /// Functions for the scripts. A job writes `out` and leaves its messages in `stderr`.
 const PRELUDE: &str = r#"
@@ -41,7 +41,7 @@ pub(crate) fn bash(script: &str) {
     let output = Command::new("bash")
         .args(["-c", &format!("{PRELUDE}set -E; trap 'fail \"$BASH_COMMAND\"' ERR\n{script}")])
         .env("PLUMERIA", env!("CARGO_BIN_EXE_plumeria"))
-        .env("SAMPLES", Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/jobs/samples.tar.xz"))
+        .env("SAMPLES", path::absolute("tests/jobs/samples.tar.xz").unwrap())
         .env_remove("PLUMERIA_LOG")
         .current_dir(dir.path())
         .output()

@@ -1,12 +1,12 @@
 //! Linux-specific file calls. The cases are in `calls/linux_calls.py`.
 
-use std::{ffi::OsStr, path::Path, process::Command};
+use std::{ffi::OsStr, path, process::Command};
 
 use crate::harness::{Cluster, describe};
 
 /// A command that runs the Python script `calls/NAME.py`.
 pub(crate) fn script(name: &str) -> Command {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mounted/calls");
+    let directory = path::absolute("tests/mounted/calls").unwrap();
     let mut command = Command::new("python3");
     command.arg("-B").arg(directory.join(name).with_extension("py"));
     command

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::harness::{Cluster, describe, program};
 
 fn project_file(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+    Path::new("..").join(path).canonicalize().unwrap()
 }
 
 fn stdout_of(command: &mut Command) -> String {

@@ -19,8 +19,7 @@ use interpreter::Interpreter;
 
 #[test]
 fn transcripts_match() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    transcript::check(&folder, 50, || {
+    transcript::check(Path::new("tests/scripts"), 50, || {
         let mut interpreter = Interpreter::default();
         move |command: &str| interpreter.play(command)
     });

@@ -1,6 +1,6 @@
 //! Calls any gRPC method with a hand-built message, and lists what the `.proto` files declare.
 
-use std::{collections::BTreeSet, error::Error as _, fs, path::Path};
+use std::{collections::BTreeSet, error::Error as _, fs};
 
 use bytes::{Buf as _, BufMut as _};
 use tonic::{
@@ -109,8 +109,7 @@ pub(super) async fn call(
 
 /// The words of each `.proto` file in the workspace, without comments and punctuation.
 fn proto_files() -> Vec<Vec<String>> {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let crates = fs::read_dir(workspace).unwrap().flatten();
+    let crates = fs::read_dir("..").unwrap().flatten();
     let files = crates.filter_map(|dir| fs::read_dir(dir.path().join("proto")).ok()).flatten();
     let words = |text: String| {
         let code = text.lines().flat_map(|line| line.split("//").take(1));
