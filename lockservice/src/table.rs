@@ -237,6 +237,14 @@ impl Table {
         self.sessions.get(&session).filter(|row| row.state == State::Live)
     }
 
+    /// Makes later grant numbers exceed one that a client has seen on another shard.
+    fn raise_grant_number(&mut self, seen: Grant) {
+        // Without a limit, one request could overflow the counter, and the log entry would then
+        // stop every coordinator at each restart. No real grant number is this large.
+        const LIMIT: Grant = Grant(u64::MAX - (1 << 54));
+        self.newest = self.newest.max(seen.min(LIMIT));
+    }
+
     fn notify(&mut self, session: SessionId, event: impl FnOnce() -> Event) {
         if self.listeners.contains(&session) {
             self.outbox.push((session, event()));

@@ -77,7 +77,7 @@ impl Table {
             LockOp::At(..) => {}
             LockOp::Seen(grant) => {
                 if !bug::is_enabled(Bug::SeenIgnored) {
-                    self.newest = self.newest.max(grant);
+                    self.raise_grant_number(grant);
                 }
             }
             LockOp::Claim { ticket, claim, patience: wait_mode } => {

@@ -68,7 +68,7 @@ impl Table {
             Some(State::Dead { recoverer: Some(recoverer) })
                 if recoverer == by && self.live(by).is_some() =>
             {
-                self.newest = self.newest.max(seen);
+                self.raise_grant_number(seen);
                 self.end_session(dead);
                 Reply::Done
             }

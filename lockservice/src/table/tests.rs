@@ -391,3 +391,16 @@ fn corrupt_checkpoint_never_panics() {
         }
     }
 }
+
+#[test]
+fn client_cannot_overflow_the_grant_numbers() {
+    let mut fixture = Fixture::new(2);
+    fixture.ask(A, vec![LockOp::Seen(Grant(u64::MAX))]);
+    fixture.get(A, span(1, 2), Exclusive);
+    fixture.run(Command::Expire(A));
+    let recovered = Command::Recovered { dead: A, by: B, seen: Grant(u64::MAX) };
+    let before = fixture.table.newest();
+    assert_eq!(fixture.run(recovered).0, Reply::Done);
+    fixture.get(B, span(1, 2), Exclusive);
+    assert!(fixture.table.held_by(B)[0].grant > before);
+}
