@@ -185,7 +185,10 @@ impl ServerCore {
         chain: ChainVersion,
         block: BlockId,
     ) -> Result<Reply, Refusal> {
-        self.replica(group)?.machine.lock().check_version(chain)?;
+        let replica = self.replica(group)?;
+        // The sender's rights were checked only for `group`.
+        replica.check(chain, block.hash())?;
+        replica.machine.lock().check_version(chain)?;
         let store = Arc::clone(&self.store);
         let fetched = self.world.blocking(move || store.fetch(block)).await;
         let content = fetched.map_err(|error| self.refuse(&error))?;

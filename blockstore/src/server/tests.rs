@@ -33,6 +33,31 @@ async fn write_is_readable_on_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn fetch_refuses_a_block_of_another_group() {
+    let cluster = Cluster::start().await;
+    let other = (1..).map(|chunk| chunk * CHUNK).find(|at| !cluster.same_group(0, *at)).unwrap();
+    let fetch = |offset| {
+        let block = BlockId::containing(VOLUME, offset);
+        cluster.call(
+            0,
+            0,
+            Request::Fetch { group: cluster.group(0), chain: cluster.chain(0), block },
+        )
+    };
+    assert!(matches!(fetch(0).await, Reply::Block { .. }));
+    assert!(matches!(fetch(other).await, Reply::Refused(Refusal::Invalid(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_page_of_the_address_space_is_usable() {
+    let cluster = Cluster::start().await;
+    let (offset, bytes) = (u64::MAX - PAGE + 1, pattern(PAGE, 1));
+    let done = cluster.write(1, offset, &bytes, true).await;
+    assert!(matches!(done, Reply::Done { .. }), "{done:?}");
+    assert_eq!(cluster.read(0, offset, 4096).await, bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retry_is_applied_once() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
