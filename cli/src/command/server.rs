@@ -191,6 +191,15 @@ pub(super) fn backlog_bytes(servers: &[ServerRow]) -> u64 {
     servers.iter().map(|row| row.0.owed).sum()
 }
 
+/// Describes the remaining work. Servers report no bytes for a group until its copy has begun.
+pub(super) fn describe_backlog(groups: u32, bytes: u64) -> String {
+    let left = output::count(groups, "chunk group");
+    match bytes {
+        0 => format!("{left} left"),
+        bytes => format!("{left} left, {} to copy", output::bytes(bytes)),
+    }
+}
+
 /// Polls `poll`, which returns the groups and bytes that remain, and prints the progress until no
 /// group remains. Returns the number of remaining groups.
 ///
@@ -208,8 +217,7 @@ pub(super) async fn wait_for_backfill(
         let (groups, backlog) = poll().await?;
         let Some(stall_timeout) = stall_timeout.filter(|_| groups > 0) else { return Ok(groups) };
         if last_state != Some((groups, backlog)) {
-            let left = output::count(groups, "chunk group");
-            output.line(&format!("{left} left, {} to copy", output::bytes(backlog)));
+            output.line(&describe_backlog(groups, backlog));
             (last_state, last_progress) = (Some((groups, backlog)), world.clock.now());
         }
         if world.clock.now().since(last_progress) > stall_timeout {

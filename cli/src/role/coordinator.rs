@@ -148,8 +148,10 @@ impl Coordinator {
             failure = superseded => return failure,
             _ = stopped => {}
         }
-        let message = format!("coordinator {} has stopped: see its log for the cause", self.node);
-        Failure::new(Kind::Failed, message)
+        let groups = self.lock_hosts.iter().map(Host::status).chain([self.map_host.status()]);
+        let cause = groups.filter_map(|status| status.stopped).next();
+        let cause = cause.as_deref().unwrap_or("see its log for the cause");
+        Failure::new(Kind::Failed, format!("coordinator {} has stopped: {cause}", self.node))
     }
 
     /// Shuts the coordinator down cleanly. Leadership is transferred before clients are

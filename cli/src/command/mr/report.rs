@@ -87,8 +87,8 @@ pub(super) fn print_summary(summary: &Summary, name: &str, path: &Path, output: 
         ),
         "grep" => format!("{} lines match", counted("grep", "matches")),
         _ => format!(
-            "{} records read, {} written",
-            counters.framework("Map input records"),
+            "{} read, {} written",
+            output::count(counters.framework("Map input records"), "record"),
             match summary.reduces {
                 0 => counters.framework("Map output records"),
                 _ => counters.framework("Reduce output records"),

@@ -11,6 +11,7 @@ use world::World;
 
 use super::state::is_up;
 use crate::{
+    command::server::describe_backlog,
     config::Client,
     failure::{Failure, Kind, Outcome},
     output::{self, Output},
@@ -54,8 +55,9 @@ pub(super) async fn remove_block_servers(
                 Kind::Failed,
                 format!(
                     "the drain made no progress for {} and continues in the background with \
-                     {groups} groups left: see `plumeria server ls`, then repeat this command",
-                    humantime::format_duration(timeout)
+                     {}: see `plumeria server ls`, then repeat this command",
+                    humantime::format_duration(timeout),
+                    describe_backlog(groups, bytes)
                 ),
             ));
         }
@@ -92,8 +94,8 @@ async fn step(
 }
 
 fn describe(groups: u32, bytes: u64, rate: u64) -> String {
-    let mut text = format!("draining: {groups} groups left, {} to copy", output::bytes(bytes));
-    if let Some(seconds) = bytes.checked_div(rate) {
+    let mut text = format!("draining: {}", describe_backlog(groups, bytes));
+    if let Some(seconds) = bytes.checked_div(rate).filter(|_| bytes > 0) {
         let left = HumanDuration(Duration::from_secs(seconds));
         text += &format!(" at {}/s, about {left} left", output::bytes(rate));
     }
