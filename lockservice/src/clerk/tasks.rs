@@ -208,7 +208,7 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
     if shared.abandoned.load(Ordering::Acquire) {
         return;
     }
-    shared.world.fault_point("clerk: a flushed lock goes").await;
+    shared.world.fault_point("clerk: before release").await;
     let effects = shared.state.lock().machine.revoked(id);
     shared.run(effects);
 }
@@ -242,7 +242,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
         }
         shared.world.clock.sleep(retry_interval).await;
     }
-    shared.world.fault_point("clerk: a recovery is told").await;
+    shared.world.fault_point("clerk: before reporting a recovery").await;
     while shared.end_reason().is_none() {
         shared.messages.fetch_add(1, Ordering::Relaxed);
         let deadline = shared.world.clock.now() + RPC_TIMEOUT;

@@ -246,7 +246,7 @@ impl Pieces {
         true
     }
 
-    /// Removes the pieces in `within` that satisfy `predicate`, whoever holds them.
+    /// Removes the pieces in `within` that satisfy `predicate`, of any session.
     pub(crate) fn remove(&mut self, within: Span, predicate: impl Fn(Span) -> bool) {
         let removed: Vec<Span> =
             self.overlaps(within).map(|(span, _)| span).filter(|span| predicate(*span)).collect();

@@ -1,5 +1,5 @@
-//! Property tests with random commands: the invariants hold, no two sessions are told that they
-//! hold conflicting locks, and a checkpoint preserves the state.
+//! Property tests with random commands: the invariants hold, no two sessions are granted
+//! conflicting locks, and a checkpoint preserves the state.
 
 use std::collections::BTreeMap;
 

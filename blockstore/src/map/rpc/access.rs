@@ -62,8 +62,8 @@ pub(super) async fn check(
     Err(Denied(format!("{principal} may not act as block server {server}")))
 }
 
-/// A client may fence only a session that the lock service has told its node to recover. The client
-/// may learn that before this coordinator does, so the check waits.
+/// A client may fence only a session whose recovery the lock service has assigned to its node. The
+/// client may learn that before this coordinator does, so the check waits.
 async fn check_fence(
     world: &World,
     principal: &Principal,

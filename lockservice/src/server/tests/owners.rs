@@ -149,10 +149,10 @@ async fn read_only_session_takes_only_the_locks_of_a_reader() {
     let reader = fixture.open(1, Access::ReadOnly).await;
     let hint =
         |kind, mode| LockOp::Hint { ticket: Ticket(1), names: vec![Name::new(kind, 0, 1)], mode };
-    let flock = |mode, patience| {
+    let flock = |mode, wait| {
         let (by, stretch, mode) = (LockOwner(1), ByteRange::FLOCK, Some(mode));
         let claim = LockRequest { file: 1, by, process: 1, stretch, mode };
-        LockOp::Claim { ticket: Ticket(2), claim, patience }
+        LockOp::Claim { ticket: Ticket(2), claim, patience: wait }
     };
     let segments = Span::new(Name::new(FILES, 0, 1), Name::new(FILES, 9, 0)).unwrap();
     let (ticket, need) = (Ticket(3), one(FILES));

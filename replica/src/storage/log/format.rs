@@ -57,7 +57,7 @@ pub(crate) fn header(owner: Owner, segment: u64) -> [u8; HEADER_SIZE] {
 }
 
 /// Writes the version and checksum into a file header. Their offsets are the same in every release,
-/// so that an unsupported version can be told apart from corruption.
+/// so that an unsupported version can be distinguished from corruption.
 pub(crate) fn seal_header(bytes: &mut [u8], version: Version) {
     bytes[8..12].copy_from_slice(&u32::from(version.0).to_le_bytes());
     let crc = header_crc(bytes);
