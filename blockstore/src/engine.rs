@@ -37,14 +37,14 @@ mod dir;
 mod files;
 mod handles;
 mod index;
-mod journal;
+pub(crate) mod journal;
 mod probe;
 mod queue;
 mod read;
 mod reclaim;
 #[cfg(feature = "engine")]
 mod rocks;
-mod rows;
+pub(crate) mod rows;
 mod slots;
 mod space;
 #[cfg(feature = "engine")]

@@ -18,6 +18,8 @@ mod compat;
 mod disk;
 pub mod engine;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod ids;
 pub mod map;
 #[allow(

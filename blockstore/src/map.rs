@@ -6,7 +6,7 @@
 
 mod api;
 mod client;
-mod codec;
+pub(crate) mod codec;
 pub(crate) mod log;
 pub(crate) mod machine;
 mod rpc;

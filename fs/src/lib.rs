@@ -40,6 +40,8 @@ mod disk;
 mod error;
 mod features;
 mod fs;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod journal;
 mod kernel;
 pub mod layout;

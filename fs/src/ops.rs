@@ -1,7 +1,7 @@
 //! The POSIX operations. Each is a transaction (see `txn`) that first reads and then changes, so
 //! other mounts see it entirely or not at all. The driver does the waiting and the disk I/O.
 
-mod acl;
+pub(crate) mod acl;
 mod attr;
 mod create;
 mod dir;

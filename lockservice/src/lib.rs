@@ -19,6 +19,8 @@
 pub mod bug;
 pub mod clerk;
 mod compat;
+#[doc(hidden)]
+pub mod fuzz;
 mod protocol;
 pub mod registry;
 pub mod server;

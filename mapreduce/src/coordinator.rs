@@ -3,7 +3,7 @@
 
 pub(crate) mod failover;
 pub(crate) mod job;
-mod journal;
+pub(crate) mod journal;
 mod locality;
 mod machine;
 pub(crate) mod output;

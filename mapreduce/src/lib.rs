@@ -27,6 +27,8 @@ mod compat;
 mod coordinator;
 mod data;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod protocol;
 mod ui;
 mod worker;

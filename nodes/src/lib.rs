@@ -15,6 +15,8 @@ mod agent;
 mod catalog;
 mod client;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod node_dir;
 mod proto;
 mod record;

@@ -57,6 +57,17 @@ impl Token {
         id_of(&self.secret)
     }
 
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let message = proto::Token {
+            cluster: self.cluster.0.to_be_bytes().to_vec(),
+            ca_fingerprint: self.ca.0.to_vec(),
+            secret: self.secret.to_vec(),
+            coordinators: self.coordinators.iter().map(ToString::to_string).collect(),
+            roles: self.roles.iter().map(ToString::to_string).collect(),
+        };
+        message.encode_to_vec()
+    }
+
     fn decode(text: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (body, checksum) = bytes.split_last_chunk::<CHECKSUM_LEN>()?;
@@ -75,19 +86,16 @@ impl Token {
     }
 }
 
+/// The text form of an encoded token.
+pub(crate) fn to_text(encoded: &[u8]) -> String {
+    let checksum = digest(&SHA256, encoded);
+    let bytes = [encoded, &checksum.as_ref()[..CHECKSUM_LEN]].concat();
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+}
+
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let message = proto::Token {
-            cluster: self.cluster.0.to_be_bytes().to_vec(),
-            ca_fingerprint: self.ca.0.to_vec(),
-            secret: self.secret.to_vec(),
-            coordinators: self.coordinators.iter().map(ToString::to_string).collect(),
-            roles: self.roles.iter().map(ToString::to_string).collect(),
-        };
-        let mut bytes = message.encode_to_vec();
-        let checksum = digest(&SHA256, &bytes);
-        bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_LEN]);
-        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        f.write_str(&to_text(&self.encode()))
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod apply;
 mod bootstrap;
-mod command;
+pub(crate) mod command;
 mod driver;
 pub(crate) mod generation;
 mod node;

@@ -32,6 +32,8 @@ mod client;
 mod compat;
 mod config;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod host;
 mod machine;
 mod membership;

@@ -14,7 +14,7 @@ use crate::{
 
 mod client;
 mod connection;
-mod frame;
+pub(crate) mod frame;
 mod serve;
 
 pub use client::Client;

@@ -19,6 +19,8 @@ pub mod bulk;
 mod channel;
 mod compat;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod identity;
 pub mod pki;
 pub mod rights;

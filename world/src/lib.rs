@@ -8,6 +8,8 @@
 pub mod bug;
 pub mod clock;
 pub mod disk;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod net;
 pub mod process;
 pub mod rng;

@@ -16,7 +16,7 @@ use crate::{
     store::overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, Page},
 };
 
-mod header;
+pub(crate) mod header;
 
 use header::{FIXED_BYTES, FixedHeader, Header, RecordId};
 

@@ -1,6 +1,6 @@
 //! Job input: finding files, planning splits, decoding them, and parsing records.
 
-mod bzip2;
+pub(crate) mod bzip2;
 mod decode;
 pub(crate) mod detect;
 pub(crate) mod find;

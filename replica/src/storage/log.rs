@@ -33,7 +33,7 @@ use crate::{
     error::Error,
 };
 
-mod format;
+pub(crate) mod format;
 mod recover;
 #[cfg(test)]
 mod tests;

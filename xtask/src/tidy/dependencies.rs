@@ -38,8 +38,9 @@ const ALLOWED: &[(&str, Allowed)] = &[
             "world",
         ]),
     ),
-    ("cli", Allowed::AllExcept(&["sim", "bench", "xtask"])),
-    ("sim", Allowed::AllExcept(&["cli", "bench", "xtask"])),
+    ("cli", Allowed::AllExcept(&["sim", "bench", "fuzz", "xtask"])),
+    ("sim", Allowed::AllExcept(&["cli", "bench", "fuzz", "xtask"])),
+    ("fuzz", Allowed::AllExcept(&["cli", "sim", "bench", "xtask"])),
     ("bench", Allowed::AllExcept(&[])),
     // `xtask` must build even when the product does not.
     ("xtask", Allowed::Only(&[])),

@@ -26,27 +26,27 @@ use crate::{
 };
 
 /// The size of a header's fixed part.
-pub(super) const FIXED_BYTES: usize = 32;
+pub(crate) const FIXED_BYTES: usize = 32;
 
 /// Identifies a record by generation, number and the checksum of the previous header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct RecordId {
-    pub(super) generation: u64,
-    pub(super) number: u64,
-    pub(super) previous_sum: u32,
+pub(crate) struct RecordId {
+    pub(crate) generation: u64,
+    pub(crate) number: u64,
+    pub(crate) previous_sum: u32,
 }
 
 /// The fixed part of a header, not yet validated.
 #[derive(Clone, Copy)]
-pub(super) struct FixedHeader {
-    pub(super) sum: u32,
-    pub(super) length: usize,
-    pub(super) id: RecordId,
+pub(crate) struct FixedHeader {
+    pub(crate) sum: u32,
+    pub(crate) length: usize,
+    pub(crate) id: RecordId,
     copied: usize,
 }
 
 impl FixedHeader {
-    pub(super) fn decode(bytes: &[u8; FIXED_BYTES]) -> Self {
+    pub(crate) fn decode(bytes: &[u8; FIXED_BYTES]) -> Self {
         let mut fields = &bytes[..];
         let (sum, length) = (fields.get_u32_le(), fields.get_u32_le() as usize);
         let (generation, number) = (fields.get_u64_le(), fields.get_u64_le());
@@ -55,20 +55,20 @@ impl FixedHeader {
     }
 
     /// The size of the header plus the copy that follows it.
-    pub(super) fn total_length(&self) -> usize {
+    pub(crate) fn total_length(&self) -> usize {
         self.length + self.copied
     }
 }
 
 /// A header with a valid checksum.
-pub(super) struct Header {
-    pub(super) fixed: FixedHeader,
-    pub(super) bytes: Bytes,
+pub(crate) struct Header {
+    pub(crate) fixed: FixedHeader,
+    pub(crate) bytes: Bytes,
 }
 
 impl Header {
     /// Encodes the header for `blocks`. `copied` is the length of the previous header's copy.
-    pub(super) fn new<'a>(
+    pub(crate) fn new<'a>(
         id: RecordId,
         blocks: impl Iterator<Item = &'a (Key, DirtyBlock)>,
         copied: usize,
@@ -100,7 +100,7 @@ impl Header {
 
     /// Decodes the changes. `next` reads the record's next page, and returns `None` unless the page
     /// has the given checksum.
-    pub(super) fn blocks(
+    pub(crate) fn blocks(
         &self,
         mut next: impl FnMut(u32) -> Option<Bytes>,
     ) -> Option<Vec<(Key, DirtyBlock)>> {
@@ -123,7 +123,7 @@ impl Header {
     }
 
     /// Splits a valid header off the start of `bytes`.
-    pub(super) fn take(bytes: &mut Bytes) -> Option<Self> {
+    pub(crate) fn take(bytes: &mut Bytes) -> Option<Self> {
         let fixed = FixedHeader::decode(bytes.first_chunk()?);
         let valid =
             fixed.length >= FIXED_BYTES && checksum(bytes.get(4..fixed.length)?) == fixed.sum;

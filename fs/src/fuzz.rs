@@ -1,0 +1,156 @@
+//! The decoders of the on-disk format, for fuzzing.
+
+use crc_fast::crc32_iscsi;
+use lockservice::{Grant, SessionId};
+use world::fuzz::{Decoder, resized};
+
+use crate::{
+    layout::{
+        bitmap::Bitmap,
+        dirpage::DirPage,
+        geometry::InodeNo,
+        hash::{HashKey, NameHash},
+        inode::{FileType, Inode, InodeBlock, Timestamp},
+        journal_header::JournalHeader,
+        record::{Change, Lsn, Record},
+        superblock::{self, Superblock},
+        text::TextPage,
+        xattrs::{self, Xattrs, overflow::Index},
+    },
+    ops::acl::Acl,
+    state::cache::allocation_map::AllocationMap,
+};
+
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[
+    Decoder { name: "superblock", decode: superblock, samples: superblocks },
+    Decoder { name: "journal header", decode: journal_header, samples: journal_headers },
+    Decoder { name: "journal record", decode: record, samples: records },
+    Decoder { name: "inode", decode: inode, samples: || vec![sample_inode().into()] },
+    Decoder { name: "directory page", decode: directory_page, samples: directory_pages },
+    Decoder {
+        name: "bitmap",
+        decode: |input| Bitmap::decode(&resized(input, PAGE)).ok().map(drop),
+        samples: || vec![Bitmap::blank().bytes()[..64].into()],
+    },
+    Decoder { name: "xattr page", decode: xattr_page, samples: xattr_pages },
+    Decoder {
+        name: "xattr index",
+        decode: |input| Index::decode(input).ok()?.find_free(1).map(drop),
+        samples: || vec![b"\x01\x20\0\0\x10\0\0a".into()],
+    },
+    Decoder { name: "ACL", decode: acl, samples: acls },
+    Decoder {
+        name: "allocation map",
+        decode: |input| AllocationMap::decode(input, 1 << 32).map(drop),
+        samples: || vec![[0, 3, 8, 9].map(u32::to_le_bytes).concat()],
+    },
+];
+
+const PAGE: usize = blockstore::PAGE as usize;
+const SECTOR: usize = blockstore::SECTOR as usize;
+const SESSION: SessionId = SessionId(9);
+const KEY: HashKey = HashKey([1, 2]);
+
+/// Stores the checksum of `bytes[covered]` at offset `at`.
+fn seal(bytes: &mut [u8], covered: std::ops::Range<usize>, at: usize) {
+    let crc = crc32_iscsi(&bytes[covered]);
+    bytes[at..at + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
+fn superblock(input: &[u8]) -> Option<()> {
+    let mut page = resized(input, PAGE);
+    seal(&mut page, 0..SECTOR - 4, SECTOR - 4);
+    superblock::features(&page).ok().map(drop)
+}
+
+fn superblocks() -> Vec<Vec<u8>> {
+    let (format, birth) = (superblock::FORMAT_WITH_FEATURES, Timestamp::default());
+    let superblock = Superblock { format, volume: 1, log_slots: 1, hash_key: KEY, birth };
+    vec![superblock.encode()[..SECTOR].into()]
+}
+
+fn journal_header(input: &[u8]) -> Option<()> {
+    let mut sector = resized(input, SECTOR);
+    seal(&mut sector, 8..40, 4);
+    JournalHeader::decode(&sector).ok()?.map(drop)
+}
+
+fn journal_headers() -> Vec<Vec<u8>> {
+    vec![JournalHeader { session: SESSION, ring: 1 << 20, tail: Lsn(0) }.encode().into()]
+}
+
+fn record(input: &[u8]) -> Option<()> {
+    let length = Record::length_at(input, SESSION, Lsn(0))?;
+    let mut bytes = input.get(..length)?.to_vec();
+    seal(&mut bytes, 8..length, 4);
+    let record = Record::decode(&bytes, SESSION, Lsn(0)).ok()??;
+    record.changes.iter().try_for_each(|change| change.apply(&mut [0; SECTOR]).ok())
+}
+
+fn records() -> Vec<Vec<u8>> {
+    let root = InodeNo::ROOT;
+    let inode = sample_inode();
+    let change = Change::between(root.address(), root.lock(), Grant(1), &[0; SECTOR], &inode);
+    let mut bytes = Vec::new();
+    Record { changes: vec![change], inline: Vec::new() }.encode(SESSION, Lsn(0), &mut bytes);
+    vec![bytes]
+}
+
+fn sample_inode() -> [u8; SECTOR] {
+    Inode { links: 1, ..Inode::new(0o100_644, 0, 0) }.encode()
+}
+
+fn inode(input: &[u8]) -> Option<()> {
+    let inode = InodeBlock::decode(&resized(input, SECTOR)).ok()??;
+    assert_eq!(InodeBlock::decode(&inode.encode()), Ok(Some(inode)));
+    Some(())
+}
+
+fn insert(page: &mut DirPage, name: &[u8]) -> Option<NameHash> {
+    page.insert(NameHash::of(name, KEY), name, InodeNo::ROOT, FileType::Directory).ok()
+}
+
+fn directory_page(input: &[u8]) -> Option<()> {
+    let mut page = DirPage::decode(&resized(input, PAGE)).ok().filter(|page| !page.is_split())?;
+    let _ = page.split(0);
+    let first =
+        page.entries_from(NameHash(0)).next().map(|entry| (entry.hash, entry.name.to_vec()));
+    if let Some((hash, name)) = first {
+        page.remove(hash, &name);
+    }
+    insert(&mut page, &[b'n'; 255]);
+    assert!(DirPage::decode(page.bytes()).is_ok(), "a change made a valid page invalid");
+    Some(())
+}
+
+fn directory_pages() -> Vec<Vec<u8>> {
+    let mut page = DirPage::blank();
+    let sample = |length| {
+        insert(&mut page, &vec![b'a'; length]);
+        page.bytes().to_vec()
+    };
+    (240..255).map(sample).step_by(7).collect()
+}
+
+fn xattr_page(input: &[u8]) -> Option<()> {
+    xattrs::decode(TextPage::decode(&resized(input, PAGE)).ok()?.text()).ok().map(drop)
+}
+
+fn xattr_pages() -> Vec<Vec<u8>> {
+    let text = xattrs::encode(&Xattrs::from([(b"user.a".into(), b"value".into())]));
+    text.into_iter().map(|text| TextPage::of(&text).bytes()[..64].into()).collect()
+}
+
+fn acl(input: &[u8]) -> Option<()> {
+    let mut acl = Acl::decode(input).ok()?;
+    acl.set_mode(0o750);
+    assert_eq!(acl.mode(), 0o750);
+    acl.inherit(0o640);
+    Some(())
+}
+
+/// The version, then entries for the owner, the group and others.
+fn acls() -> Vec<Vec<u8>> {
+    vec![[2, 0x7_0001, 0, 0x5_0004, 0, 0x4_0020, 0].map(u32::to_le_bytes).concat()]
+}

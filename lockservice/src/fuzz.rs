@@ -1,0 +1,111 @@
+//! The decoders of requests, replies, events and checkpoints, for fuzzing. Decoded requests are
+//! applied to a lock table, because a panic there would stop every coordinator.
+
+use prost::Message;
+use replica::fuzz::with_extremes;
+use world::fuzz::{Decoder, join, split};
+
+use crate::{
+    protocol::{
+        convert::{self, Decoded, groups, registry},
+        message::{Command, Reply},
+        proto::{self, ask::Ask, command::Command as Request},
+    },
+    table::Table,
+};
+
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[
+    Decoder { name: "requests", decode: requests, samples: || vec![join(sample_requests())] },
+    Decoder { name: "checkpoint", decode: checkpoint, samples: checkpoints },
+    Decoder {
+        name: "event",
+        decode: |input| converted(input, convert::decode_event),
+        samples: || vec![proto::Event::from(&crate::message::Event::Ended).encode_to_vec()],
+    },
+    Decoder { name: "reply", decode: reply, samples: || vec![Reply::Done.encode()] },
+];
+
+fn converted<M: Message + Default, T>(input: &[u8], convert: fn(M) -> Decoded<T>) -> Option<()> {
+    convert(M::decode(&with_extremes(input)[..]).ok()?).ok().map(drop)
+}
+
+fn requests(input: &[u8]) -> Option<()> {
+    let mut table = Table::new();
+    for request in split(input) {
+        let command = Command::decode(&with_extremes(request)).ok()?;
+        // Only coordinators send group commands, and the table trusts the locks in them.
+        if !matches!(command, Command::Group(_)) {
+            if let Reply::Opened(session) = table.handle(command) {
+                table.listen(session);
+            }
+            assert_eq!(table.check(), Ok(()));
+        }
+    }
+    let saved = table.save();
+    assert_eq!(Table::load(&saved).map(|loaded| loaded.save()), Ok(saved));
+    Some(())
+}
+
+/// Two sessions contend for a lock, an advisory lock and a registry node, and the first expires.
+fn sample_requests() -> Vec<Vec<u8>> {
+    let mut requests = Vec::new();
+    for session in 1..=2 {
+        let kind = proto::Kind::Mount.into();
+        let client = proto::Client { kind, able: true, nonce: session, ..Default::default() };
+        requests.push(Request::Open(proto::Open { client: Some(client), replace: false }));
+        let (span, mode) = (Some(proto::Span { start: 1, end: 9 }), proto::Mode::Exclusive.into());
+        let acquire = proto::Acquire { ticket: 1, need: span, wish: span, mode, wait: true };
+        let claim = proto::Claim { ticket: 2, file: 1, last: 9, mode, ..Default::default() };
+        let hint = proto::Hint { ticket: 3, mode, steps: vec![20, 1] };
+        let release = proto::Held { start: 1, end: 2, mode, grant: 1 };
+        let asks = [
+            Ask::Seen(0),
+            Ask::Acquire(acquire),
+            Ask::Claim(claim),
+            Ask::Hint(hint),
+            Ask::Release(release),
+        ];
+        let asks = asks.map(|ask| proto::Ask { ask: Some(ask) }).into();
+        requests.push(Request::Batch(proto::Batch { session, seq: 1, asks, shard: 0 }));
+        let create = proto::NodeCreate { path: "/a".into(), ephemeral: true, ..Default::default() };
+        let ops = vec![proto::NodeOp { op: Some(proto::node_op::Op::Create(create)) }];
+        requests.push(Request::Tree(proto::ChangeTree { session, seq: 1, ops }));
+    }
+    requests.push(Request::Expire(1));
+    let encode = |request| proto::Command { command: Some(request) }.encode_to_vec();
+    requests.into_iter().map(encode).collect()
+}
+
+fn checkpoint(input: &[u8]) -> Option<()> {
+    let mut table = Table::load(&with_extremes(input)).ok()?;
+    assert_eq!(table.check(), Ok(()));
+    for session in table.live_sessions().collect::<Vec<_>>() {
+        table.listen(session);
+    }
+    Table::load(&table.save()).ok().map(drop)
+}
+
+fn checkpoints() -> Vec<Vec<u8>> {
+    let mut table = Table::new();
+    for command in sample_requests().iter().filter_map(|request| Command::parse(request)) {
+        table.handle(command);
+    }
+    vec![table.save()]
+}
+
+/// Tries the input as each of the other messages that a client or a coordinator receives.
+fn reply(input: &[u8]) -> Option<()> {
+    let results = [
+        Reply::decode(input).ok().map(drop),
+        converted(input, convert::decode_session_row),
+        converted(input, convert::decode_lock_rows),
+        converted(input, groups::decode_assignment),
+        converted(input, groups::decode_part),
+        converted(input, registry::decode_query_results),
+        converted(input, registry::decode_watch_spec),
+        converted(input, registry::decode_watch_batch),
+        converted(input, |read: proto::ReadTree| registry::decode_queries(read.questions)),
+    ];
+    results.into_iter().flatten().next()
+}

@@ -1,0 +1,117 @@
+//! The decoders of job specs, journals, map output, program output and compressed input, for
+//! fuzzing.
+
+use std::io::{self, Read as _};
+
+use world::fuzz::Decoder;
+
+use crate::{
+    coordinator::journal::{Begin, Entry},
+    data::{
+        codec::{Codec, decode::decoder, encode::Encoder},
+        input::{bzip2::Blocks, detect::detect, record::RecordFormat},
+        shuffle::run::{Packer, Reader, Segment},
+    },
+    protocol::{
+        spec::JobSpec,
+        streaming::encoding::{BinarySplitter, Encoding},
+    },
+};
+
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "job spec",
+        decode: |input| JobSpec::decode(input).ok().map(|spec| drop(spec.encode())),
+        samples: || vec![JobSpec::default().encode(), JobSpec::default().with_raw_input().encode()],
+    },
+    Decoder { name: "journal entry", decode: journal_entry, samples: journal_entries },
+    Decoder { name: "map output", decode: map_output, samples: map_outputs },
+    Decoder {
+        name: "typed bytes",
+        decode: typed_bytes,
+        samples: || vec![b"\x07\0\0\0\x01k\x08\0\0\0\x01\x03\0\0\0\x05".into()],
+    },
+    Decoder { name: "compressed input", decode: compressed, samples: compressed_files },
+    Decoder {
+        name: "bzip2 split",
+        decode: bzip2_split,
+        samples: || compress(Codec::Bzip2).into_iter().collect(),
+    },
+];
+
+/// Limits the output of a decompression, so that each run is short.
+const MAX_PLAIN_BYTES: u64 = 1 << 20;
+
+fn journal_entry(text: &[u8]) -> Option<()> {
+    let header = [text.len() as u32, crc_fast::crc32_iscsi(text)].map(u32::to_le_bytes);
+    Entry::decode(&[header.as_flattened(), text].concat()).ok()?.map(drop)
+}
+
+fn journal_entries() -> Vec<Vec<u8>> {
+    let begin = Begin::new(1, b"{}".into(), Vec::new(), vec!["host:1".into()]);
+    let entries = [Entry::Begin(begin.into()), Entry::Worker { address: "host:2".into() }];
+    entries.iter().filter_map(|entry| serde_json::to_vec(entry).ok()).collect()
+}
+
+fn map_output(input: &[u8]) -> Option<()> {
+    let mut bytes = input.to_vec();
+    let stored = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
+    if let Some(block) = bytes.get(12..12 + stored) {
+        let crc = crc_fast::crc32_iscsi(block);
+        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+    }
+    let mut reader = Reader::new(Segment::Memory(bytes.into()));
+    while reader.advance().ok()? {
+        let _ = (reader.key(), reader.value());
+    }
+    Some(())
+}
+
+fn map_outputs() -> Vec<Vec<u8>> {
+    let sample = |compress| {
+        let mut packer = Packer::new(compress);
+        packer.put(b"key", &[b'v'; 64]);
+        packer.end_block();
+        packer.packed().clone()
+    };
+    vec![sample(false), sample(true)]
+}
+
+fn typed_bytes(input: &[u8]) -> Option<()> {
+    let mut emit = |key: &[u8], value: &[u8]| {
+        for field in [key, value] {
+            Encoding::TypedBytes.put_text(field, &mut Vec::new());
+        }
+        Ok(())
+    };
+    let mut splitter = BinarySplitter::new(Encoding::TypedBytes);
+    splitter.feed(input, &mut emit).ok()?;
+    splitter.finish(&mut emit).ok()?.is_none().then_some(())
+}
+
+/// The first byte selects the codec.
+fn compressed(input: &[u8]) -> Option<()> {
+    let (codec, file) = input.split_first()?;
+    detect(file, "input", &RecordFormat::Lines);
+    let codec = *Codec::ALL.get(usize::from(*codec))?;
+    let plain = decoder(codec, Box::new(io::Cursor::new(file.to_vec()))).ok()?;
+    io::copy(&mut plain.take(MAX_PLAIN_BYTES), &mut io::sink()).ok().map(drop)
+}
+
+fn compress(codec: Codec) -> io::Result<Vec<u8>> {
+    let mut encoder = Encoder::new(codec)?;
+    Ok([encoder.compress(b"one line\nand one line more\n")?, encoder.finish()?].concat())
+}
+
+fn compressed_files() -> Vec<Vec<u8>> {
+    let sample =
+        |(codec, index): (&Codec, u8)| Some([vec![index], compress(*codec).ok()?].concat());
+    Codec::ALL.iter().zip(0..).filter_map(sample).collect()
+}
+
+fn bzip2_split(input: &[u8]) -> Option<()> {
+    let mut blocks = Blocks::new(0);
+    input.chunks(7).try_for_each(|chunk| blocks.feed(chunk).ok().map(drop))?;
+    blocks.finish().ok()
+}

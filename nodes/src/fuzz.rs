@@ -1,0 +1,69 @@
+//! The decoders of join tokens and node records, for fuzzing.
+
+use prost::Message as _;
+use wire::{
+    ClusterId, NodeId,
+    auth::{Grant, GrantKind},
+    pki::Fingerprint,
+};
+use world::fuzz::Decoder;
+
+use crate::{
+    proto,
+    record::{Machine, NodeRecord},
+    token::{self, Token},
+};
+
+/// The decoders of this crate.
+pub const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "token",
+        decode: |input| token::to_text(input).parse::<Token>().ok().map(drop),
+        samples: tokens,
+    },
+    Decoder {
+        name: "machine",
+        decode: machine,
+        samples: || vec![sample_machine().encode().encode_to_vec()],
+    },
+    Decoder { name: "node record", decode: node_record, samples: node_records },
+];
+
+fn tokens() -> Vec<Vec<u8>> {
+    let addresses = ["host:7100", "[::1]:7100"].iter().filter_map(|address| address.parse().ok());
+    let token = Token {
+        cluster: ClusterId(7),
+        ca: Fingerprint([1; 32]),
+        coordinators: addresses.collect(),
+        roles: [GrantKind::Mount].into(),
+        secret: [2; 16],
+    };
+    vec![token.encode()]
+}
+
+fn sample_machine() -> Machine {
+    Machine { name: "a".into(), domain: "rack".into(), host: "host".into(), port: 7100 }
+}
+
+fn machine(input: &[u8]) -> Option<()> {
+    let machine = Machine::decode(proto::Machine::decode(input).ok()).ok()?;
+    machine.address_of(&Grant::Worker(NodeId(1))).ok().map(drop)
+}
+
+fn node_record(input: &[u8]) -> Option<()> {
+    let record: NodeRecord = serde_json::from_slice(input).ok()?;
+    record.grants.iter().try_for_each(|grant| record.machine.address_of(grant).ok().map(drop))
+}
+
+fn node_records() -> Vec<Vec<u8>> {
+    let record = NodeRecord {
+        node: 1,
+        machine: sample_machine(),
+        grants: [Grant::Block(NodeId(101))].into(),
+        key: String::new(),
+        issued_at: 0,
+        expires_at: 1,
+        removed: false,
+    };
+    serde_json::to_vec(&record).into_iter().collect()
+}
