@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use blockstore::{
     ids::ServerId,
-    map::{Change, ServerState},
+    map::{Change, ServerInfo, ServerState},
 };
 use world::World;
 
@@ -184,6 +184,11 @@ async fn undrain(world: &World, target: &ServerName, timeout: Duration, output: 
         target.server
     ));
     Ok(())
+}
+
+/// Whether a block server holds a lease.
+pub(super) fn is_up(server: &ServerInfo) -> bool {
+    matches!(server.state, ServerState::Up | ServerState::Equalizing | ServerState::Draining)
 }
 
 /// The number of bytes that remain to be copied.

@@ -2,10 +2,14 @@
 
 use std::{path::Path, time::Duration};
 
-use blockstore::map::{Change, MapView};
+use blockstore::{
+    ids::ServerId,
+    map::{Change, MapView},
+    protocol::link::{Chain, Member, ReplicaState},
+};
 use world::World;
 
-use super::server::{backlog_bytes, wait_for_backfill};
+use super::server::{self, backlog_bytes, wait_for_backfill};
 use crate::{
     args::{VolumeCommand, VolumeReplicas},
     config::Client,
@@ -35,7 +39,8 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let copies = u64::from(view.replication.max(1));
     let stored = copies.min(servers.len() as u64).max(1);
     let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / stored;
-    let (groups, incomplete) = (view.bits.groups(), count_incomplete(&view));
+    let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
+    let (groups, incomplete) = (view.bits.groups(), count_incomplete(&view, is_up));
     output.json(&serde_json::json!({"volumes": [{
         "name": "main",
         "copies": copies,
@@ -55,8 +60,19 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     Ok(())
 }
 
+/// The number of groups with too few current replicas on servers that are up. A group that is only
+/// being moved or split has all its replicas, although its chain resyncs.
+fn count_incomplete(view: &MapView, is_up: impl Fn(ServerId) -> bool) -> u32 {
+    let is_current =
+        |member: &&Member| member.standing == ReplicaState::Serving && is_up(member.server);
+    let is_complete = |chain: &&Chain| {
+        chain.members.iter().filter(is_current).count() >= usize::from(view.replication)
+    };
+    view.bits.groups().saturating_sub(view.chains.iter().filter(is_complete).count() as u32)
+}
+
 /// The number of groups that are out of sync or have too few or too many replicas.
-fn count_incomplete(view: &MapView) -> u32 {
+fn count_unsettled(view: &MapView) -> u32 {
     let copies = usize::from(view.replication);
     let complete = view.chains.iter().filter(|chain| chain.equal && chain.members.len() == copies);
     view.bits.groups().saturating_sub(complete.count() as u32)
@@ -73,7 +89,7 @@ async fn replicas(
     datadir::record_replicas(Path::new(&request.cluster), request.copies)?;
     let poll = async || {
         let view = role::map_view(world, &client, timeout).await?;
-        Ok((count_incomplete(&view), backlog_bytes(&role::servers(world, &client, timeout).await?)))
+        Ok((count_unsettled(&view), backlog_bytes(&role::servers(world, &client, timeout).await?)))
     };
     let replicas = output::count(request.copies, "replica");
     let stall_message = |left: u32| {
@@ -94,4 +110,46 @@ async fn replicas(
         ),
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use blockstore::ids::{ChainVersion, Group, GroupBits, Incarnation};
+
+    use super::*;
+
+    /// One group that needs two replicas, and whose chain is resyncing.
+    fn view(states: &[ReplicaState]) -> MapView {
+        let member = |(standing, server): (&ReplicaState, u64)| Member {
+            server: ServerId(server),
+            incarnation: Incarnation(1),
+            address: "host:1".parse().unwrap(),
+            standing: *standing,
+        };
+        let chain = Chain {
+            group: Group(0),
+            version: ChainVersion(2),
+            members: states.iter().zip(1..).map(member).collect(),
+            equal: false,
+            intact: ChainVersion(1),
+            joiner: None,
+            spare: Vec::new(),
+        };
+        MapView {
+            version: 1,
+            bits: GroupBits(0),
+            replication: 2,
+            chains: vec![chain],
+            absent: vec![],
+        }
+    }
+
+    #[test]
+    fn split_or_moving_group_lacks_no_copy() {
+        use ReplicaState::{Serving, Stale, Syncing};
+        assert_eq!(count_incomplete(&view(&[Serving, Serving]), |_| true), 0);
+        assert_eq!(count_incomplete(&view(&[Serving, Serving, Syncing]), |_| true), 0);
+        assert_eq!(count_incomplete(&view(&[Serving, Stale]), |_| true), 1);
+        assert_eq!(count_incomplete(&view(&[Serving, Serving]), |id| id == ServerId(1)), 1);
+    }
 }

@@ -9,9 +9,8 @@ use blockstore::{
 use indicatif::{HumanDuration, ProgressBar};
 use world::World;
 
-use super::state::is_up;
 use crate::{
-    command::server::describe_backlog,
+    command::server::{describe_backlog, is_up},
     config::Client,
     failure::{Failure, Kind, Outcome},
     output::{self, Output},

@@ -7,9 +7,10 @@ use serde_json::json;
 use wire::auth::Grant;
 use world::World;
 
-use super::state::{ClusterState, is_up};
+use super::state::ClusterState;
 use crate::{
     command::cert::{time_left, timestamp},
+    command::server::is_up,
     config::Client,
     failure::Outcome,
     output::Output,

@@ -12,6 +12,7 @@ use wire::{Role, rights::SessionOwner};
 use world::World;
 
 use crate::{
+    command::server::is_up,
     config::Client,
     failure::Outcome,
     role::{self, Remote, SessionRow},
@@ -23,11 +24,6 @@ pub(super) struct ClusterState {
     pub(super) servers: Vec<ServerInfo>,
     view: MapView,
     sessions: Vec<SessionRow>,
-}
-
-/// Whether a block server holds a lease.
-pub(super) fn is_up(server: &ServerInfo) -> bool {
-    matches!(server.state, ServerState::Up | ServerState::Equalizing | ServerState::Draining)
 }
 
 impl ClusterState {
