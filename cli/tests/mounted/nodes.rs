@@ -1,5 +1,7 @@
 //! Clusters made by `init`, `join` and `run`: their growth, certificates and revocations.
 
+mod administration;
+mod disaster;
 mod machines;
 mod migration;
 
