@@ -166,6 +166,7 @@ impl Agent {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot poll for revocations");
+                    self.apply_stored_revocations().await;
                     retry = (retry * 2).min(interval(lease));
                     retry
                 }
@@ -219,6 +220,16 @@ impl Agent {
         };
         if let Err(error) = self.with_dir(store).await {
             tracing::debug!(%error, "cannot store the revoked nodes and the coordinators");
+        }
+    }
+
+    /// Applies the revocations that other processes of this machine have learned.
+    async fn apply_stored_revocations(&self) {
+        let known = self.credentials.revoked();
+        if let Ok(stored) = self.with_dir(|dir| dir.revoked()).await
+            && !stored.is_subset(&known)
+        {
+            self.credentials.set_revoked(&known | &stored);
         }
     }
 

@@ -173,6 +173,9 @@ impl EnrollmentClient {
     }
 
     /// Tries each coordinator for `timeout`, and starts again until `deadline` if there is one.
+    ///
+    /// A refusal is returned only at the end of a round: a coordinator that was removed and still
+    /// runs refuses everything, because the others refuse it.
     async fn call<M: Clone, R, F>(
         &mut self,
         message: M,
@@ -186,6 +189,7 @@ impl EnrollmentClient {
         let world = self.world.clone();
         let mut reasons = BTreeMap::new();
         loop {
+            let mut refusal = None;
             for _ in 0..self.coordinators.len() {
                 let (address, stub) = self.coordinators[0].clone();
                 let until = (world.clock.now() + timeout).min(deadline.unwrap_or(Time::NEVER));
@@ -193,12 +197,10 @@ impl EnrollmentClient {
                 match wire::unary(&world, until, message.clone(), send).await {
                     Ok(reply) => return Ok(reply),
                     Err(wire::Error::Answered { message, happened: Happened::No, .. }) => {
-                        self.coordinators.rotate_left(1);
-                        return Err(Error::Refused(message));
+                        refusal.get_or_insert(message);
                     }
                     Err(error @ wire::Error::Refused { .. }) => {
-                        self.coordinators.rotate_left(1);
-                        return Err(Error::Refused(error.to_string()));
+                        refusal.get_or_insert_with(|| error.to_string());
                     }
                     Err(error @ wire::Error::Unreachable { .. }) => {
                         reasons.insert(address, error.to_string());
@@ -210,6 +212,9 @@ impl EnrollmentClient {
                     }
                 }
                 self.coordinators.rotate_left(1);
+            }
+            if let Some(refusal) = refusal {
+                return Err(Error::Refused(refusal));
             }
             if deadline.is_none_or(|deadline| world.clock.now() + RETRY_INTERVAL >= deadline) {
                 let reasons = reasons.into_values().collect::<Vec<_>>().join("; ");

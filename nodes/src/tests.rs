@@ -234,3 +234,23 @@ async fn node_admits_only_its_own_servers() {
     }
     assert_refused(cluster.client().admit(&own, &machine()).await, "denied");
 }
+
+/// A removed coordinator may be first in the list of every process on its own machine.
+#[tokio::test]
+async fn refusing_coordinator_does_not_hide_a_revocation() {
+    let cluster = Fixture::start().await;
+    let (world, dir) = (&cluster.world, cluster.scratch.path().join("coordinator"));
+    let secured = wire::tls::secure(world, Credentials::load(world, &dir, Mode::Require).unwrap());
+    let me = Identity::new(CLUSTER, NodeId(1), Role::Coordinator);
+    let refusing = wire::Server::new(&secured, me).serve(&"127.0.0.1:0".parse().unwrap()).await;
+    let refusing = refusing.unwrap();
+    cluster.catalog.revoke(5).await.unwrap();
+    let poll = async |addresses: &[Address]| {
+        let ca = cluster.authority.fingerprint();
+        let mut client = EnrollmentClient::anonymous(world, CLUSTER, ca, addresses);
+        client.poll(crate::proto::PollRequest::default(), TIMEOUT).await
+    };
+    let addresses = [refusing.address().clone(), cluster.server.address().clone()];
+    assert_refused(poll(&addresses[..1]).await, "does not serve");
+    assert_eq!(poll(&addresses).await.unwrap().revoked, [5]);
+}
