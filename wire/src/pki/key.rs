@@ -51,7 +51,10 @@ impl NodeKey {
     /// # Errors
     /// If the operating system supplies no randomness.
     pub fn generate() -> Result<Self, Error> {
-        KeyPair::generate().map(Self).map_err(Error::context("cannot generate a key"))
+        // P-256 is as strong as the key exchange and the cipher. A handshake with P-384 keys takes
+        // ten times as long.
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+        key.map(Self).map_err(Error::context("cannot generate a key"))
     }
 
     /// Parses an unencrypted PKCS #8 key: ECDSA, Ed25519 or RSA.
@@ -112,5 +115,14 @@ impl SigningRequest {
     #[must_use]
     pub fn key_fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.0.subject_public_key_info())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn generated_key_is_p256() {
+        let key = super::NodeKey::generate().unwrap();
+        assert_eq!(key.0.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 }
