@@ -16,6 +16,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
+use metrics::{Histogram, Snapshot, catalog};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
 use world::{World, disk::Sharers};
@@ -186,6 +187,10 @@ struct EngineCore {
     queue: Queue,
     /// Publishes the dirty bytes to throttled writers. Updated while `state` is locked.
     dirty: watch::Sender<u64>,
+    /// The time to write and sync each journal record.
+    journal_syncs: Histogram,
+    /// The time to sync the extent files at each checkpoint.
+    extent_syncs: Histogram,
     /// Declared last, so that the directory is unlocked only after the index is closed.
     dir: dir::Dir,
 }
@@ -259,6 +264,8 @@ impl Engine {
             state: Mutex::new(state),
             queue: Queue::default(),
             dirty: watch::channel(0).0,
+            journal_syncs: Histogram::default(),
+            extent_syncs: Histogram::default(),
         });
         let mut checkpointer = Checkpointer::new(Arc::clone(&core));
         // Checkpoint even an empty generation: recovery reads only the generation in the index and
@@ -277,6 +284,12 @@ impl Engine {
             CommitterMode::Stepped => Some(Arc::new(Mutex::new(committer))),
         };
         Ok(Self { core, stepped })
+    }
+
+    /// Adds the engine's metrics.
+    pub fn collect_metrics(&self, into: &mut Snapshot) {
+        into.set_histogram(&catalog::DISK_SYNC_DURATION, "journal", &self.core.journal_syncs);
+        into.set_histogram(&catalog::DISK_SYNC_DURATION, "extents", &self.core.extent_syncs);
     }
 
     /// Schedules a step of a committer that has no thread.

@@ -32,6 +32,7 @@ use backfill::Backfill;
 use fences::FenceState;
 use heartbeat::Reports;
 use lease::{Lease, UNREGISTERED};
+use monitoring::ServerMetrics;
 use replica::ChainReplica;
 use space::SpaceState;
 use stamps::Stamps;
@@ -40,6 +41,7 @@ mod backfill;
 mod fences;
 mod heartbeat;
 mod lease;
+mod monitoring;
 mod mutate;
 mod registration;
 mod repair;
@@ -114,6 +116,7 @@ struct ServerCore {
     resync_permits: Semaphore,
     /// Damaged blocks that are being repaired.
     repairing: Mutex<BTreeSet<BlockId>>,
+    metrics: ServerMetrics,
 
     /// The server is shutting down, and refuses new writes.
     draining: AtomicBool,
@@ -168,6 +171,7 @@ impl Server {
             space: SpaceState::default(),
             resync_permits: Semaphore::new(resync::MAX_CONCURRENT_RESYNCS),
             repairing: Mutex::default(),
+            metrics: ServerMetrics::default(),
             draining: AtomicBool::new(false),
             failed: watch::channel(None).0,
         });
@@ -308,7 +312,10 @@ impl ServerCore {
     /// Converts a store error into a refusal. If the store has stopped, the server fails too.
     fn refuse(&self, error: &StoreError) -> Refusal {
         match error {
-            StoreError::Damaged { offset } => Refusal::Damaged { offset: *offset },
+            StoreError::Damaged { offset } => {
+                self.metrics.checksum_errors.add(1);
+                Refusal::Damaged { offset: *offset }
+            }
             StoreError::Stopped(reason) | StoreError::Unusable(reason) => {
                 if !self.lease.is_stopped() {
                     self.fail(reason);
@@ -343,7 +350,12 @@ impl ServerCore {
 #[async_trait]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let answer = self.core.handle(request, deadline).await;
+        let (core, clock) = (&self.core, &self.core.world.clock);
+        let (histogram, started) = (core.metrics.count(&request), clock.now());
+        let answer = core.handle(request, deadline).await;
+        if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
+            histogram.record(clock.now().since(started));
+        }
         Ok(answer.unwrap_or_else(Reply::Refused))
     }
 

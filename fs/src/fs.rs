@@ -8,6 +8,7 @@ use std::{
 
 use blockstore::{SpaceRequest, VirtualDisk};
 use lockservice::{Locks, Mode, Span};
+use metrics::{Histogram, waits::Cause};
 use parking_lot::{Mutex, RwLock};
 use world::World;
 
@@ -54,6 +55,16 @@ pub struct Fs {
     pub(crate) updates_atime: AtomicBool,
     /// Whether a mount that started read-only may claim a journal at its first change.
     pub(crate) may_upgrade: AtomicBool,
+    pub(crate) latencies: Latencies,
+}
+
+/// The latency histograms of a mount.
+#[derive(Default)]
+pub(crate) struct Latencies {
+    /// The waits of operations, indexed by [`Cause`].
+    pub waits: [Histogram; Cause::ALL.len()],
+    pub revocations: Histogram,
+    pub commits: Histogram,
 }
 
 impl Fs {
@@ -79,6 +90,7 @@ impl Fs {
             journal: OnceLock::new(),
             updates_atime: AtomicBool::new(true),
             may_upgrade: AtomicBool::new(false),
+            latencies: Latencies::default(),
         })
     }
 

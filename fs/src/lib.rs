@@ -19,6 +19,7 @@
 //! | `space` | Allocation, space grants and reclaim |
 //! | `coherence` | Lock revocation, kernel invalidation, open files and advisory locks |
 //! | [`salvage`] | Journal replay and damage reports after the lock service was lost |
+//! | `monitoring` | Metrics, contended files and file layouts, for operators |
 //! | `background` | The periodic tasks |
 //!
 //! # Terms for writing
@@ -46,6 +47,7 @@ pub mod journal;
 mod kernel;
 pub mod layout;
 pub mod mkfs;
+mod monitoring;
 mod ops;
 pub mod path;
 mod remount;
@@ -67,6 +69,7 @@ pub use lockservice::{
     Mode,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
+pub use monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, InodeFlags, InodeNo, Kind, Lookup, Node,
     RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,

@@ -10,6 +10,7 @@
 pub(crate) mod advisory;
 pub(crate) mod allocator;
 pub(crate) mod cache;
+pub(crate) mod contention;
 pub(crate) mod credit;
 pub(crate) mod gates;
 pub(crate) mod journal;
@@ -28,6 +29,7 @@ use self::{
     advisory::AdvisoryLocks,
     allocator::Allocator,
     cache::{Cache, file_pages::FilePages},
+    contention::Contention,
     credit::SpaceCredit,
     gates::Gates,
     journal::JournalState,
@@ -49,6 +51,8 @@ use crate::{
 pub(crate) struct Counters {
     pub operations: u64,
     pub waits: u64,
+    /// The operations that waited for a read from the disk.
+    pub cache_misses: u64,
     pub commits: u64,
     pub revocations: u64,
 }
@@ -68,6 +72,7 @@ pub(crate) struct State {
     pub open_files: OpenFiles,
     pub gates: Gates,
     pub scans: ScanDetector,
+    pub contention: Contention,
     pub advisory: AdvisoryLocks,
     pub prefetch: Prefetch,
     pub counters: Counters,
@@ -88,6 +93,7 @@ impl State {
             open_files: OpenFiles::default(),
             gates: Gates::default(),
             scans: ScanDetector::default(),
+            contention: Contention::default(),
             advisory: AdvisoryLocks::default(),
             prefetch: Prefetch::default(),
             counters: Counters::default(),

@@ -21,11 +21,12 @@ use crate::{
     },
     filesystem::FileSystem,
     ioctl::Command,
+    operation::Operation as Op,
     readdir::RawDevice,
     response::{
         Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
     },
-    runner::{CallKind, Runner},
+    runner::Runner,
     types::{FileLock, Found, Ino, Kind, LockKind, RenameFlags, SetAttributes},
 };
 
@@ -61,7 +62,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Lookup, parent.0, request, reply, |fs| async move {
             // The kernel looks up `.` and `..` only to resolve a file handle.
             match name.as_slice() {
                 b"." => Box::pin(fs.lookup_inode(parent)).await.map(Found::Entry),
@@ -80,7 +81,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr,
     ) {
         let handle = handle.map(|handle| handle.0);
-        self.run(request, reply, |fs| async move { fs.getattr(Ino(ino.0), handle).await });
+        self.run(Op::Getattr, ino.0, request, reply, |fs| async move {
+            fs.getattr(Ino(ino.0), handle).await
+        });
     }
 
     fn statx(
@@ -88,7 +91,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _: fuser::StatxMask, reply: fuser::ReplyStatx,
     ) {
         let handle = handle.map(|handle| handle.0);
-        self.run(request, reply, |fs| async move { fs.statx(Ino(ino.0), handle).await });
+        self.run(Op::Getattr, ino.0, request, reply, |fs| async move {
+            fs.statx(Ino(ino.0), handle).await
+        });
     }
 
     fn setattr(
@@ -102,13 +107,13 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let (atime, mtime) = (atime.map(time_in), mtime.map(time_in));
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
         let process = process(request);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Setattr, ino.0, request, reply, |fs| async move {
             fs.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
         });
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Readlink, ino.0, request, reply, |fs| async move {
             Ok(vec![fs.readlink(Ino(ino.0)).await?])
         });
     }
@@ -130,12 +135,16 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |fs| async move { fs.unlink(Ino(parent.0), &name).await });
+        self.run(Op::Unlink, parent.0, request, reply, |fs| async move {
+            fs.unlink(Ino(parent.0), &name).await
+        });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |fs| async move { fs.rmdir(Ino(parent.0), &name).await });
+        self.run(Op::Rmdir, parent.0, request, reply, |fs| async move {
+            fs.rmdir(Ino(parent.0), &name).await
+        });
     }
 
     fn symlink(
@@ -144,7 +153,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
         let caller = caller(request);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Symlink, parent.0, request, reply, |fs| async move {
             fs.symlink(Ino(parent.0), &name, &target, caller).await
         });
     }
@@ -159,7 +168,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
             exchange: flags.contains(fuser::RenameFlags::RENAME_EXCHANGE),
         };
         let (name, new_name) = (name.as_bytes().to_vec(), new_name.as_bytes().to_vec());
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Rename, parent.0, request, reply, |fs| async move {
             let (from, to) = ((Ino(parent.0), &name[..]), (Ino(new_parent.0), &new_name[..]));
             match whiteout {
                 Some(caller) => fs.rename_whiteout(from, to, flags, caller).await,
@@ -172,7 +181,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry,
     ) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Link, ino.0, request, reply, |fs| async move {
             fs.link(Ino(ino.0), Ino(parent.0), &name).await
         });
     }
@@ -184,7 +193,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyOpen,
     ) {
         let (ino, flags) = (Ino(ino.0), flags_in(flags.0));
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Open, ino.0, request, reply, |fs| async move {
             Ok(OpenFile(ino, fs.open(ino, flags).await?, flags))
         });
     }
@@ -195,7 +204,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let (name, flags) = (name.as_bytes().to_vec(), flags_in(flags));
         let new = new_node(request, Kind::File, mode, umask, 0);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Create, parent.0, request, reply, |fs| async move {
             Ok(Created(fs.create(Ino(parent.0), &name, new, flags).await?, flags))
         });
     }
@@ -205,7 +214,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
         let (new, flags) = (new_node(request, Kind::File, mode, umask, 0), flags_in(flags));
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Create, parent.0, request, reply, |fs| async move {
             Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
         });
     }
@@ -215,7 +224,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         owner: Option<LockOwner>, _flush: bool, reply: ReplyEmpty,
     ) {
         let (ino, flags, owner) = (Ino(ino.0), flags_in(flags.0), owner.map(|owner| owner.0));
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Release, ino.0, request, reply, |fs| async move {
             // If the unlock fails, the locks are released when the session ends.
             let _ = fs.unlock(ino, owner, Some(handle.0)).await;
             fs.release(ino, handle.0, flags).await
@@ -227,7 +236,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         _: OpenFlags, _: Option<LockOwner>, reply: ReplyData,
     ) {
         self.runner.readers().before_copy(size as usize);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Read, ino.0, request, reply, |fs| async move {
             fs.read(Ino(ino.0), handle.0, offset, size).await
         });
     }
@@ -240,7 +249,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         // Copy the data, because the event loop reuses its buffer for the next request.
         let (bytes, written) = (Bytes::copy_from_slice(data), Written(data.len() as u32));
         let (options, process) = (write_options_in(write_flags, flags.0), process(request));
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Write, ino.0, request, reply, |fs| async move {
             fs.write_by(Ino(ino.0), handle.0, offset, bytes, options, process).await?;
             Ok(written)
         });
@@ -250,7 +259,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        self.run_as(CallKind::Close, request, reply, |fs| async move {
+        self.run(Op::Flush, ino.0, request, reply, |fs| async move {
             let unlocked = fs.unlock(Ino(ino.0), Some(owner.0), None).await;
             fs.flush(Ino(ino.0), handle.0).await.and(unlocked)
         });
@@ -261,7 +270,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         last: u64, kind: i32, pid: u32, reply: ReplyLock,
     ) {
         let lock = lock_in(owner, pid, (first, last), kind);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Lock, ino.0, request, reply, |fs| async move {
             let lock = lock.ok_or(Errno::INVAL)?;
             let conflict = fs.getlk(Ino(ino.0), lock).await?;
             Ok(conflict.unwrap_or(FileLock { kind: LockKind::Unlock, ..lock }))
@@ -287,15 +296,17 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn fsync(
         &self, request: &Request, ino: INodeNo, _: FileHandle, datasync: bool, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |fs| async move { fs.fsync(Ino(ino.0), datasync).await });
+        self.run(Op::Fsync, ino.0, request, reply, |fs| async move {
+            fs.fsync(Ino(ino.0), datasync).await
+        });
     }
 
     fn syncfs(&self, request: &Request, _: INodeNo, reply: ReplyEmpty) {
-        self.run(request, reply, |fs| async move { fs.syncfs().await });
+        self.run(Op::Syncfs, Ino::ROOT.0, request, reply, |fs| async move { fs.syncfs().await });
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Opendir, ino.0, request, reply, |fs| async move {
             Ok(OpenDirectory(Ino(ino.0), fs.opendir(Ino(ino.0)).await?))
         });
     }
@@ -303,7 +314,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn readdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory,
     ) {
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
             fs.readdir(Ino(ino.0), offset, READDIR_BATCH, false).await
         });
     }
@@ -313,7 +324,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyDirectoryPlus,
     ) {
         let (raw, id) = (self.raw.clone(), request.request_id().0);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
             let entries = fs.readdir(Ino(ino.0), offset, READDIRPLUS_BATCH, true).await?;
             Ok(Listing { entries, raw, request: id })
         });
@@ -322,7 +333,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn releasedir(
         &self, request: &Request, ino: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Releasedir, ino.0, request, reply, |fs| async move {
             fs.releasedir(Ino(ino.0), handle.0).await
         });
     }
@@ -330,24 +341,26 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn fsyncdir(
         &self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty,
     ) {
-        self.run(request, reply, |fs| async move { fs.fsyncdir(Ino(ino.0)).await });
+        self.run(Op::Fsync, ino.0, request, reply, |fs| async move {
+            fs.fsyncdir(Ino(ino.0)).await
+        });
     }
 
     fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
-        self.run(request, reply, |fs| async move { fs.space().await });
+        self.run(Op::Statfs, Ino::ROOT.0, request, reply, |fs| async move { fs.space().await });
     }
 
     fn getxattr(
         &self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr,
     ) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Getxattr, ino.0, request, reply, |fs| async move {
             Ok(Xattr(fs.getxattr(Ino(ino.0), &name).await?, size))
         });
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Listxattr, ino.0, request, reply, |fs| async move {
             let names = fs.listxattr(Ino(ino.0)).await?;
             let list = names.into_iter().flat_map(|name| name.into_iter().chain([0]));
             Ok(Xattr(list.collect(), size))
@@ -360,14 +373,14 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let Some(mode) = xattr_mode_in(flags) else { return reply.fail(Errno::INVAL) };
         let (name, value, process) = (name.as_bytes().to_vec(), value.to_vec(), process(request));
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Setxattr, ino.0, request, reply, |fs| async move {
             fs.setxattr_by(Ino(ino.0), &name, &value, mode, process).await
         });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Removexattr, ino.0, request, reply, |fs| async move {
             fs.removexattr(Ino(ino.0), &name).await
         });
     }
@@ -378,7 +391,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let Some(whence) = whence_in(whence) else { return reply.fail(Errno::INVAL) };
         let Ok(offset) = u64::try_from(offset) else { return reply.fail(Errno::NXIO) };
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Lseek, ino.0, request, reply, |fs| async move {
             fs.seek(Ino(ino.0), offset, whence).await.map(Offset)
         });
     }
@@ -394,7 +407,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     ) {
         let Some(operation) = allocate_in(mode) else { return reply.fail(Errno::OPNOTSUPP) };
         let process = process(request);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Fallocate, ino.0, request, reply, |fs| async move {
             fs.allocate_by(Ino(ino.0), offset, length, operation, process).await
         });
     }
@@ -404,7 +417,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         input: &[u8], _output_size: u32, reply: fuser::ReplyIoctl,
     ) {
         let command = Command::decode(command, input);
-        self.run(request, reply, |fs| async move {
+        self.run(Op::Ioctl, ino.0, request, reply, |fs| async move {
             command?.run(&*fs, Ino(ino.0)).await.map(IoctlOutput)
         });
     }

@@ -32,6 +32,10 @@ pub trait FileSystem: Send + Sync + 'static {
         0
     }
 
+    /// Called after each reply, in the request's task, where [`metrics::waits::current`] returns the
+    /// request's waits.
+    fn completed(&self, _request: &crate::Completed) {}
+
     /// Looks up `name` in `parent`.
     fn lookup(&self, parent: Ino, name: &[u8]) -> impl Future<Output = Result<Found>> + Send;
 

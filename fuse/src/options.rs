@@ -68,4 +68,6 @@ pub struct ExtraOptions {
     pub no_dir_atime: bool,
     /// `lazytime`.
     pub lazy_time: bool,
+    /// Log the requests that take at least this long. The file system must implement this.
+    pub log_slower_than: Option<Duration>,
 }

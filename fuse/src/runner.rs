@@ -25,7 +25,7 @@ use tokio::{runtime::Handle, sync::Notify};
 use world::World;
 
 use crate::{
-    FileSystem, Interrupted, Process, Result,
+    Completed, FileSystem, Ino, Interrupted, Operation, Process, Result,
     interrupt::Interrupts,
     readers::Readers,
     reply_barrier::ReplyBarrier,
@@ -52,21 +52,13 @@ struct Shared {
     timeout: Duration,
 }
 
-/// The identity of a request, and the rules for waiting on it.
+/// The identity of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) id: u64,
     pub(crate) process: Process,
-    pub(crate) kind: CallKind,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CallKind {
-    Ordinary,
-    /// Waits for an advisory lock, without a timeout.
-    LockWait,
-    /// Closes a descriptor. A process that is already exiting may cause no further interrupt.
-    Close,
+    pub(crate) operation: Operation,
+    pub(crate) ino: Ino,
 }
 
 /// Counts the operations that were still pending after their first poll.
@@ -171,7 +163,7 @@ impl Runner {
                 let guard = PendingGuard::new(&self.0.pending);
                 self.0.world.spawn("fuse-operation", async move {
                     let _guard = guard;
-                    job.await;
+                    metrics::waits::track(job).await;
                 });
             }
             Err(_) => tracing::error!("FUSE operation panicked; failing its request with EIO"),
@@ -188,22 +180,33 @@ impl Runner {
         let mut operation = pin!(operation);
         let mut reply = Some(reply);
         let mut early_error = None;
+        let started = self.0.world.clock.now();
+        let completed = |error| {
+            let took = self.0.world.clock.now().since(started);
+            fs.completed(&Completed { operation: call.operation, ino: call.ino, took, error });
+        };
         let late_result = std::future::poll_fn(|context| {
             let reply_guard = self.0.barrier.enter();
             let Some(unsent) = reply.take() else {
                 return fs.poll_cancelled(|| operation.as_mut().poll(context)).map(Result::ok);
             };
             if let Poll::Ready(result) = operation.as_mut().poll(context) {
+                let error = result.as_ref().err().copied();
                 match result {
                     Ok(response) => response.send(unsent, &*fs),
                     Err(error) => unsent.fail(error),
                 }
+                drop(reply_guard);
+                completed(error);
                 return Poll::Ready(None);
             }
             drop(reply_guard);
             let early = early_error.get_or_insert_with(|| Box::pin(self.early_error(&*fs, call)));
             match early.as_mut().poll(context) {
-                Poll::Ready(error) => unsent.fail(error),
+                Poll::Ready(error) => {
+                    unsent.fail(error);
+                    completed(Some(error));
+                }
                 Poll::Pending => reply = Some(unsent),
             }
             Poll::Pending
@@ -222,7 +225,8 @@ impl Runner {
     }
 
     async fn killed(&self, call: Call, interrupted: Interrupted) -> Errno {
-        if call.kind != CallKind::Close {
+        // A process that closes a descriptor may be exiting, and then causes no further interrupt.
+        if call.operation != Operation::Flush {
             interrupted.wait().await;
         }
         loop {
@@ -235,7 +239,7 @@ impl Runner {
     }
 
     async fn timed_out(&self, fs: &impl FileSystem, call: Call) -> Errno {
-        if call.kind == CallKind::LockWait {
+        if call.operation == Operation::LockWait {
             return std::future::pending().await;
         }
         loop {

@@ -7,6 +7,7 @@ pub mod engine;
 mod groups;
 pub mod leases;
 mod marks;
+mod monitoring;
 mod nodes;
 mod read_only;
 mod registry;
@@ -25,6 +26,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
+use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -93,6 +95,10 @@ pub struct Server {
     request_counts: Vec<AtomicU64>,
     read_only_locks: OnceLock<ReadOnlyLocks>,
     revoked_nodes: Mutex<BTreeSet<u64>>,
+    /// The time to commit each batch of lock requests.
+    request_durations: Histogram,
+    /// The sessions that this server has ended because their lease expired.
+    expirations: Counter,
 }
 
 #[derive(Default)]
@@ -141,6 +147,8 @@ impl Server {
             request_counts: LockGroup::all().map(|_| AtomicU64::new(0)).collect(),
             read_only_locks: OnceLock::new(),
             revoked_nodes: Mutex::default(),
+            request_durations: Histogram::default(),
+            expirations: Counter::default(),
         });
         let monitor = Self::monitor(Arc::downgrade(&server), server.world.clone());
         *server.monitor.lock() = Some(server.world.spawn("lock-server", monitor));
@@ -207,13 +215,18 @@ impl Server {
             return;
         }
         for session in inner.leases.sweep(now, self.config.lease, &live) {
-            let server = Arc::clone(self);
-            self.world.spawn("lock-expire", async move {
-                tracing::warn!(session = session.0, "lease expired; ending the session");
-                let deadline = server.world.clock.now() + server.config.lease;
-                // On failure the next sweep retries, here or on the next leader.
-                let _ = server.propose(Command::Expire(session), deadline).await;
-            });
+            self.world.spawn("lock-expire", Arc::clone(self).expire(session));
+        }
+    }
+
+    /// Ends a session whose lease has expired. After a failure the next sweep retries, here or on
+    /// the next leader.
+    async fn expire(self: Arc<Self>, session: SessionId) {
+        let client = self.client_of(session).map(|client| monitoring::describe(&client));
+        tracing::warn!(session = session.0, client, "lease expired; ending the session");
+        let deadline = self.world.clock.now() + self.config.lease;
+        if self.propose(Command::Expire(session), deadline).await.is_ok() {
+            self.expirations.add(1);
         }
     }
 
@@ -326,6 +339,7 @@ impl Server {
             Reply::Opened(session) => {
                 let until = self.world.clock.now() + self.config.lease;
                 self.inner.lock().leases.begin(session, until);
+                monitoring::log_session(session, self.client_of(session), "client joined");
                 Ok(Opened { session, lease: self.config.lease })
             }
             other => {
@@ -366,7 +380,10 @@ impl Service for Server {
     ) -> Result<(), Error> {
         self.count_requests(asks)?;
         let command = Command::Batch { session, seq, asks: self.admit(session, asks)? };
-        self.propose(command, deadline).await.map(|_| ())
+        let started = self.world.clock.now();
+        self.propose(command, deadline).await?;
+        self.request_durations.record(self.world.clock.now().since(started));
+        Ok(())
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
@@ -425,10 +442,12 @@ impl Service for Server {
     }
 
     async fn close(&self, session: SessionId, deadline: Time) -> Result<(), Error> {
-        match self.propose(Command::Close(session), deadline).await? {
-            Reply::Refused => Err(Error::Recovering),
-            _ => Ok(()),
+        let client = self.client_of(session);
+        if self.propose(Command::Close(session), deadline).await? == Reply::Refused {
+            return Err(Error::Recovering);
         }
+        monitoring::log_session(session, client, "client left");
+        Ok(())
     }
 
     async fn recovered(
@@ -438,12 +457,12 @@ impl Service for Server {
         seen: Grant,
         deadline: Time,
     ) -> Result<(), Error> {
-        match self.propose(Command::Recovered { dead, by, seen }, deadline).await? {
-            Reply::Refused => {
-                Err(Error::Protocol(format!("{by:?} is not the recoverer of {dead:?}")))
-            }
-            _ => Ok(()),
+        let client = self.client_of(dead);
+        if self.propose(Command::Recovered { dead, by, seen }, deadline).await? == Reply::Refused {
+            return Err(Error::Protocol(format!("{by:?} is not the recoverer of {dead:?}")));
         }
+        monitoring::log_session(dead, client, "dead client was recovered; its locks are free");
+        Ok(())
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {

@@ -79,7 +79,7 @@ pub use protocol::{
     spec::{JobSpec, Program, Shuffle, weight},
     streaming::{ShippedFile, Streaming, pack::pack_directory},
 };
-pub use ui::server::StatusPage;
+pub use ui::{pages::JobPages, server::StatusPage};
 pub use worker::{
     Config, Worker,
     options::WorkerOptions,

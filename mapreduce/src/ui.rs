@@ -1,4 +1,5 @@
 //! The read-only status page of a job.
 
 mod html;
+pub(crate) mod pages;
 pub(crate) mod server;

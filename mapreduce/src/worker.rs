@@ -3,6 +3,7 @@
 
 mod abandoned;
 mod admission;
+mod attempt_metrics;
 mod execute;
 mod monitor;
 pub(crate) mod options;
@@ -43,6 +44,7 @@ use crate::{
     },
     worker::{
         abandoned::UserThreads,
+        attempt_metrics::AttemptMetrics,
         options::WorkerOptions,
         slots::{Slot, Slots},
         store::{JobStore, Store},
@@ -108,6 +110,8 @@ pub struct Worker {
     leaving: watch::Sender<bool>,
     /// Random per start, so coordinators can detect a restart and the loss of map output.
     incarnation: u64,
+    maps: AttemptMetrics,
+    reduces: AttemptMetrics,
 }
 
 impl Worker {
@@ -138,9 +142,19 @@ impl Worker {
             threads,
             leaving: watch::Sender::default(),
             incarnation: world.rng().next_u64(),
+            maps: AttemptMetrics::default(),
+            reduces: AttemptMetrics::default(),
         });
         cluster.peers.add(&place, Arc::<Self>::downgrade(&worker));
         Ok(worker)
+    }
+
+    /// Adds the worker's metrics, without those of its file system.
+    pub fn collect_metrics(&self, into: &mut metrics::Snapshot) {
+        into.set(&metrics::catalog::WORKER_SLOTS, self.config.slots.into());
+        into.set(&metrics::catalog::WORKER_JOBS, self.store.rows().len() as u64);
+        self.maps.collect("map", into);
+        self.reduces.collect("reduce", into);
     }
 
     /// The worker's address.
@@ -337,9 +351,12 @@ impl Service for Worker {
     async fn map(&self, request: MapRequest) -> Result<MapReply, Error> {
         let (job, task, attempt) =
             ((request.job, request.term), Task::Map(request.map), request.attempt);
+        let started = self.world.clock.now();
         let Some(done) = self.run_unless_leaving(self.run_map(request)).await else {
             return Ok(MapReply { left: true, ..MapReply::default() });
         };
+        let succeeded = done.as_ref().is_ok_and(|reply| reply.failed.is_empty());
+        self.maps.record(self.world.clock.now().since(started), succeeded);
         self.save_log(job, task, attempt).await;
         Ok(done.unwrap_or_else(|error| MapReply {
             failed: error.to_string(),
@@ -355,9 +372,12 @@ impl Service for Worker {
     async fn reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Error> {
         let (job, task, attempt) =
             ((request.job, request.term), Task::Reduce(request.reduce), request.attempt);
+        let started = self.world.clock.now();
         let Some(done) = self.run_unless_leaving(self.run_reduce(request)).await else {
             return Ok(ReduceReply { left: true, ..ReduceReply::default() });
         };
+        let succeeded = done.as_ref().is_ok_and(|reply| reply.failed.is_empty());
+        self.reduces.record(self.world.clock.now().since(started), succeeded);
         self.save_log(job, task, attempt).await;
         Ok(match done {
             Ok(reply) => reply,

@@ -4,6 +4,8 @@
 //! the mount point needs no cluster lock and works across network and PID namespaces. The
 //! attributes exist on every file and are never listed.
 
+use fs::{ExtentInfo, FileLayout};
+
 /// The common prefix of the names below.
 pub(crate) const PREFIX: &[u8] = b"system.plumeria.";
 
@@ -14,3 +16,26 @@ pub const SYNC: &str = "system.plumeria.sync";
 
 /// The value is the description that was given to [`serve_with`](crate::serve_with).
 pub const DAEMON: &str = "system.plumeria.daemon";
+
+/// The value says where the file is stored; see [`decode_layout`]. Reading it takes the file's lock
+/// in shared mode.
+pub const LAYOUT: &str = "system.plumeria.layout";
+
+/// Decimal numbers between spaces: the dirty bytes, then the offset, length and address of each
+/// extent.
+pub(crate) fn encode_layout(layout: &FileLayout) -> String {
+    let extents = layout.extents.iter().flat_map(|it| [it.offset, it.length, it.address]);
+    let numbers = std::iter::once(layout.dirty_bytes).chain(extents);
+    numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// Decodes the value of [`LAYOUT`].
+#[must_use]
+pub fn decode_layout(value: &[u8]) -> Option<FileLayout> {
+    let numbers = str::from_utf8(value).ok()?.split(' ').map(|word| word.parse().ok());
+    let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
+    let (dirty_bytes, rest) = numbers.split_first()?;
+    let (extents, []) = rest.as_chunks() else { return None };
+    let extent = |&[offset, length, address]: &[u64; 3]| ExtentInfo { offset, length, address };
+    Some(FileLayout { extents: extents.iter().map(extent).collect(), dirty_bytes: *dirty_bytes })
+}

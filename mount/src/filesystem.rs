@@ -34,6 +34,7 @@ use crate::{
     in_flight::{InFlightIo, IoKind},
     lock_owners::LockOwners,
     lookups::LookupCounts,
+    monitoring::Monitor,
     names::{Names, Target},
     size_hints::SizeHints,
     teardown::Teardown,
@@ -54,6 +55,7 @@ pub(crate) struct MountedFs {
     pub(crate) attached: AtomicBool,
     /// The names that the kernel caches.
     pub(crate) names: Arc<Mutex<Names>>,
+    pub(crate) monitor: Arc<Monitor>,
     /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,
     pub(crate) teardown: Teardown,
@@ -122,6 +124,10 @@ impl FileSystem for MountedFs {
 
     fn progress(&self) -> u64 {
         self.fs().last_write_back_progress().map_or(0, |time| time.0)
+    }
+
+    fn completed(&self, request: &fuse::Completed) {
+        self.monitor.record(request);
     }
 
     async fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found> {
@@ -251,21 +257,29 @@ impl FileSystem for MountedFs {
 
     async fn unlink(&self, parent: Ino, name: &[u8]) -> Result<()> {
         self.commit_if_sync(self.fs().unlink(ino_in(parent), name).await).await?;
-        self.names.lock().removed((parent, name), self.world.clock.now());
+        self.name_removed((parent, name));
         Ok(())
     }
 
     async fn rmdir(&self, parent: Ino, name: &[u8]) -> Result<()> {
         self.commit_if_sync(self.fs().rmdir(ino_in(parent), name).await).await?;
-        self.names.lock().removed((parent, name), self.world.clock.now());
+        self.name_removed((parent, name));
         Ok(())
     }
 
     async fn rename(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), flags: RenameFlags) -> Result<()> {
         let mode = rename_mode_in(flags)?;
         let (old, new) = (ino_in(from.0), ino_in(to.0));
-        self.commit_if_sync(self.fs().rename(old, from.1, new, to.1, mode).await).await?;
+        let renamed = self.fs().rename_inodes((old, from.1), (new, to.1), mode).await;
+        let inodes = self.commit_if_sync(renamed).await?;
         self.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
+        if let Some((source, target)) = inodes {
+            let mut paths = self.monitor.paths.lock();
+            paths.renamed(ino_out(source), to);
+            if let Some(target) = target.filter(|_| flags.exchange) {
+                paths.renamed(ino_out(target), from);
+            }
+        }
         Ok(())
     }
 
@@ -304,6 +318,7 @@ impl FileSystem for MountedFs {
             self.in_flight.begin(self.world.clock.now(), ino, offset, length, IoKind::Read);
         let (fs, ino) = (self.fs(), ino_in(ino));
         let buffers = fs.read(ino, offset, length).await.map_err(error_out)?;
+        self.monitor.read_bytes.add(buffers.iter().map(|buffer| buffer.len() as u64).sum());
         if !open::is_direct(handle) {
             fs.drop_behind(ino, offset, length);
         }
@@ -330,6 +345,7 @@ impl FileSystem for MountedFs {
         options: WriteOptions,
         process: Process,
     ) -> Result<u64> {
+        self.monitor.written_bytes.add(bytes.len() as u64);
         if open::is_direct(handle) && !options.mapped {
             self.write_direct(ino, offset, bytes, options, process).await
         } else {
@@ -438,7 +454,7 @@ impl FileSystem for MountedFs {
 
     async fn getxattr(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
         if name.starts_with(control::PREFIX) {
-            return self.read_control_attribute(name).await;
+            return self.read_control_attribute(ino, name).await;
         }
         self.check_stale(self.fs().getxattr(ino_in(ino), name).await)
     }

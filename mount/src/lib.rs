@@ -14,7 +14,9 @@ mod invalidate;
 mod lifecycle;
 mod lock_owners;
 mod lookups;
+mod monitoring;
 mod names;
+mod paths;
 mod size_hints;
 mod teardown;
 
@@ -23,3 +25,4 @@ pub use compat::*;
 pub use error::Error;
 pub use fuse::{Ended, ExtraOptions, Options, Restriction, abort, mounted, mounts, unmount};
 pub use lifecycle::{Mount, Stats, serve, serve_with};
+pub use monitoring::Monitor;

@@ -11,7 +11,7 @@ use world::World;
 
 use crate::{
     error::Error, filesystem::MountedFs, in_flight::InFlightIo, invalidate::Invalidator,
-    lock_owners::LockOwners, lookups::LookupCounts, teardown::Teardown,
+    lock_owners::LockOwners, lookups::LookupCounts, monitoring::Monitor, teardown::Teardown,
 };
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
@@ -68,6 +68,7 @@ pub async fn serve_with(
         estale_retry_until: world.clock.now().into(),
         attached: false.into(),
         names: Arc::default(),
+        monitor: Arc::new(Monitor::new(extra.log_slower_than)),
         notifier: None.into(),
         synchronous: options.synchronous,
         teardown: Teardown::new(extra.fuseblk),
@@ -220,6 +221,12 @@ impl Mount {
         next.inherit(&failed);
         *fs = next;
         Ok(())
+    }
+
+    /// The metrics and the recent paths of the mount.
+    #[must_use]
+    pub fn monitor(&self) -> Arc<Monitor> {
+        Arc::clone(&self.mounted.monitor)
     }
 
     /// Statistics of the kernel interface.

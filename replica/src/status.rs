@@ -1,5 +1,6 @@
 //! The role and status of a host, for services and operators.
 
+use metrics::{Snapshot, catalog};
 use raft::{Index, Term};
 use wire::{NodeId, Version, Versions};
 
@@ -73,6 +74,22 @@ pub struct Status {
     pub followers: Vec<Follower>,
     /// Why the node has stopped, if it has.
     pub stopped: Option<String>,
+}
+
+impl Status {
+    /// Adds the metrics of the group, which operators know as `name`.
+    pub fn collect_metrics(&self, name: &str, into: &mut Snapshot) {
+        let lags = self.followers.iter().map(|peer| self.last.0.saturating_sub(peer.matched.0));
+        for (metric, value) in [
+            (catalog::RAFT_TERM, self.term.0),
+            (catalog::RAFT_IS_LEADER, matches!(self.role, Role::Leader { .. }).into()),
+            (catalog::RAFT_COMMIT_INDEX, self.commit.0),
+            (catalog::RAFT_APPLY_LAG, self.commit.0.saturating_sub(self.applied.0)),
+            (catalog::RAFT_FOLLOWER_LAG, lags.max().unwrap_or(0)),
+        ] {
+            into.set_labeled(&metric, name, value);
+        }
+    }
 }
 
 /// The leader's view of one follower.

@@ -201,7 +201,9 @@ impl Checkpointer {
     /// Makes the checkpoint durable, and then visible to readers.
     fn finish(&self, mut writes: CheckpointWrites<'_>) -> Result<(), StoreError> {
         writes.flush()?;
+        let started = self.core.world.clock.now();
         writes.writer.sync().map_err(|error| disk_error(&error))?;
+        self.core.extent_syncs.record(self.core.world.clock.now().since(started));
         self.core.files.uncache(&writes.installed).map_err(|error| disk_error(&error))?;
         for (unit, bits) in self.core.slots.lock().rows() {
             writes.batch.put(&rows::unit_key(unit), rows::unit_value(&bits).to_vec());

@@ -234,7 +234,12 @@ impl Committer {
             changes.push((*key, whole));
         }
         let journaled = changes.iter().filter(|(_, dirty)| dirty.journaled != 0);
-        self.journal.append(journaled).map_err(|error| disk_error(&error))?;
+        if journaled.clone().next().is_some() {
+            let (clock, syncs) = (&self.core.world.clock, &self.core.journal_syncs);
+            let started = clock.now();
+            self.journal.append(journaled).map_err(|error| disk_error(&error))?;
+            syncs.record(clock.now().since(started));
+        }
         Ok(changes)
     }
 

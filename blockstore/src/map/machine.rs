@@ -137,6 +137,11 @@ impl Map {
         Self::default()
     }
 
+    /// The block servers that have registered, with their latest addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = (ServerId, &Address)> {
+        self.servers.iter().filter_map(|(id, server)| Some((*id, server.address.as_ref()?)))
+    }
+
     /// Applies a command. The result is an incarnation, a fence version, a grant or the map's
     /// version, depending on the command.
     pub(crate) fn handle(&mut self, command: Command) -> Result<u64, MapError> {

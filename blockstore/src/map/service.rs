@@ -140,6 +140,8 @@ impl MapServer {
             monitor::log_command(&command);
             self.propose(&command, deadline).await?;
         }
+        let unsettled = self.with_map(monitor::unsettled_groups);
+        self.leader.lock().repair.update(unsettled, self.world.clock.now());
         if let Some(bits) = self.with_map(|map| map.next_split(self.config.spread)) {
             tracing::info!(
                 groups = bits.groups(),
@@ -381,8 +383,10 @@ impl MapService for MapServer {
         }
         self.check_not_running(&registration)?;
         let (server, space) = (registration.server, registration.space);
+        let address = registration.address.clone();
         let number = self.propose(&Command::Register(registration), deadline).await?;
         let incarnation = Incarnation(number);
+        tracing::info!(%server, %address, incarnation = number, "block server joined");
         self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
         Ok(incarnation)
     }

@@ -25,8 +25,10 @@ impl ServerCore {
                 let repaired = core.repair_block(&replica, block).await;
                 let server = core.config.server.0;
                 if repaired {
+                    core.metrics.repaired_blocks.add(1);
                     tracing::info!(server, at = block.start(), "repaired a damaged block");
                 } else {
+                    core.metrics.failed_repairs.add(1);
                     tracing::error!(
                         server,
                         at = block.start(),

@@ -41,7 +41,9 @@ impl Holder for Fs {
             return;
         }
         let started = self.world.clock.now();
-        let Some(revocation) = self.state.lock().begin_revocation(span, keep) else { return };
+        let Some(revocation) = self.state.lock().begin_revocation(span, keep, started) else {
+            return;
+        };
         let is_downgrade = keep.is_some();
         if revocation.scan_detected && !revocation.is_closing {
             self.start_flush_for_scan();
@@ -72,6 +74,7 @@ impl Holder for Fs {
             state.gates.advance(revocation.gate, Stage::Finished);
         }
         let took = self.world.clock.now().since(started);
+        self.latencies.revocations.record(took);
         tracing::debug!(?span, ?keep, ?took, "revocation finished");
         self.signals.state_changed.notify_waiters();
     }

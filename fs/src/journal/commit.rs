@@ -222,9 +222,11 @@ impl Fs {
 
     /// Makes the journal durable up to `end`, retrying while the disk is unavailable or full.
     async fn commit_with_retries(&self, journal: &Journal, end: Lsn) -> Result<(), Error> {
+        let started = self.world.clock.now();
         loop {
             match journal.commit(end).await {
                 Ok(()) => {
+                    self.latencies.commits.record(self.world.clock.now().since(started));
                     self.state.lock().journal.set_disk_full(false);
                     return Ok(());
                 }

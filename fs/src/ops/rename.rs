@@ -34,12 +34,26 @@ impl Fs {
         new_name: &[u8],
         mode: RenameMode,
     ) -> Result<(), Error> {
+        self.rename_inodes((parent, name), (new_parent, new_name), mode).await.map(drop)
+    }
+
+    /// As [`Fs::rename`]. Returns the inodes that the old and the new name had, or `None` if both
+    /// had the same inode and nothing changed.
+    ///
+    /// # Errors
+    /// As [`Fs::rename`].
+    pub async fn rename_inodes(
+        &self,
+        (parent, name): (InodeNo, &[u8]),
+        (new_parent, new_name): (InodeNo, &[u8]),
+        mode: RenameMode,
+    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, Error> {
         check_name(name)?;
         check_name(new_name)?;
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };
         let mut written_back = Vec::new();
-        self.run(|tx| tx.rename(from, to, mode, &mut written_back).map(drop)).await
+        self.run(|tx| tx.rename(from, to, mode, &mut written_back)).await
     }
 
     /// As [`Fs::rename`], and in the same atomic step leaves a whiteout under the old name: a
@@ -66,7 +80,7 @@ impl Fs {
         let whiteout = Node { kind: Kind::CharDevice, ..Node::file(0) };
         let mut written_back = Vec::new();
         self.run_with_feature(Features::LARGE_XATTRS, |tx| {
-            if tx.rename(from, to, mode, &mut written_back)? {
+            if tx.rename(from, to, mode, &mut written_back)?.is_some() {
                 tx.make(parent, name, &whiteout, caller)?;
             }
             Ok(())
@@ -76,14 +90,14 @@ impl Fs {
 }
 
 impl Tx<'_> {
-    /// Returns `false`, and changes nothing, if both names refer to the same inode.
+    /// See [`Fs::rename_inodes`].
     fn rename(
         &mut self,
         from: EntryName<'_>,
         to: EntryName<'_>,
         mode: RenameMode,
         written_back: &mut Vec<InodeNo>,
-    ) -> Result<bool, Stop> {
+    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, Stop> {
         self.prepare_change()?;
         self.hold(from.dir.min(to.dir).lock(), Mode::Exclusive)?;
         self.hold(from.dir.max(to.dir).lock(), Mode::Exclusive)?;
@@ -95,7 +109,7 @@ impl Tx<'_> {
         match (mode, target) {
             (RenameMode::NoReplace, Some(_)) => return Err(Error::Exists.into()),
             (RenameMode::Exchange, None) => return Err(Error::NotFound.into()),
-            (_, Some(target)) if target.0 == source.0 => return Ok(false),
+            (_, Some(target)) if target.0 == source.0 => return Ok(None),
             _ => {}
         }
         if source.1 == FileType::Directory {
@@ -117,7 +131,7 @@ impl Tx<'_> {
             }
             (_, target) => self.replace(from, source, to, target)?,
         }
-        Ok(true)
+        Ok(Some((source.0, target.map(|(ino, _)| ino))))
     }
 
     /// Ensures that the data of `moved` is durable before the record with its new name, so that no

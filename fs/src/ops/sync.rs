@@ -1,6 +1,8 @@
 //! `fsync` and its relatives, and the reporting of write-back errors.
 
 use lockservice::Mode;
+use metrics::waits::Cause;
+use world::Time;
 
 use crate::{
     bug::{self, Bug},
@@ -20,12 +22,12 @@ impl Fs {
         let write_back = async {
             if self.try_inline(ino).await? { Ok(()) } else { self.write_back(vec![ino]).await }
         };
-        self.while_progressing(&mut deadline, "the virtual disk", write_back).await?;
+        self.wait_for_data(&mut deadline, write_back).await?;
         self.take_writeback_error(ino)?;
         if bug::is_enabled(Bug::SyncUnlogged) {
             return Ok(());
         }
-        self.while_progressing(&mut deadline, "the journal", self.commit_journal()).await
+        self.wait_for_commit(&mut deadline).await
     }
 
     /// Makes the directory and its ancestors durable, whichever mount changed them.
@@ -43,7 +45,7 @@ impl Fs {
     /// If the disk fails.
     pub async fn sync_metadata(&self) -> Result<(), Error> {
         let mut deadline = self.new_deadline();
-        self.while_progressing(&mut deadline, "the journal", self.commit_journal()).await
+        self.wait_for_commit(&mut deadline).await
     }
 
     /// Acquires the shared lock of `ino`, which makes any other mount flush its changes to the
@@ -72,14 +74,27 @@ impl Fs {
     pub async fn sync(&self) -> Result<(), Error> {
         let dirty: Vec<InodeNo> = self.state.lock().writeback.files().collect();
         let mut deadline = self.new_deadline();
-        self.while_progressing(&mut deadline, "the virtual disk", self.write_back(dirty.clone()))
-            .await?;
-        self.while_progressing(&mut deadline, "the journal", self.commit_journal()).await?;
+        self.wait_for_data(&mut deadline, self.write_back(dirty.clone())).await?;
+        self.wait_for_commit(&mut deadline).await?;
         let state = self.state.lock();
         let files = dirty.iter().filter_map(|ino| state.cache.inode(*ino));
         let mut failed = files
             .filter(|cached| cached.needs_write_back())
             .filter_map(|cached| cached.error.as_ref());
         failed.next().map_or(Ok(()), |error| Err(error.clone()))
+    }
+
+    async fn wait_for_data(
+        &self,
+        deadline: &mut Time,
+        write_back: impl Future<Output = Result<(), Error>> + Send,
+    ) -> Result<(), Error> {
+        let _timer = self.time_wait(Cause::WriteBack, None);
+        self.while_progressing(deadline, "the virtual disk", write_back).await
+    }
+
+    async fn wait_for_commit(&self, deadline: &mut Time) -> Result<(), Error> {
+        let _timer = self.time_wait(Cause::Journal, None);
+        self.while_progressing(deadline, "the journal", self.commit_journal()).await
     }
 }

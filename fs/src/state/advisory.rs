@@ -90,6 +90,11 @@ pub(crate) struct AdvisoryLocks {
 }
 
 impl AdvisoryLocks {
+    /// The files on which this mount has or awaits a lock.
+    pub(crate) fn files(&self) -> impl Iterator<Item = InodeNo> {
+        self.files.keys().copied()
+    }
+
     /// Decides a request locally, or says what the caller must do first.
     pub(crate) fn request(
         &mut self,

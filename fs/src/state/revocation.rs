@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use lockservice::{Mode, Name, Span};
+use world::Time;
 
 use crate::{
     layout::geometry::InodeNo,
@@ -57,11 +58,17 @@ impl State {
         &mut self,
         span: Span,
         keep: Option<Mode>,
+        now: Time,
     ) -> Option<Revocation> {
         if self.status.is_stopped() {
             return None;
         }
         self.counters.revocations += 1;
+        if let Some(ino) = InodeNo::of_lock(span.start())
+            && span == Span::one(ino.lock())
+        {
+            self.contention.record_revocation(ino, now);
+        }
         self.prefetch.entry_locks.reset();
         if self.open_files.any_open_in(span) {
             self.prefetch.open_file_locks.reset();

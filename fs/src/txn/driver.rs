@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, future::Future};
 
 use lockservice::{Mode, Name, Pin, Span};
+use metrics::waits::Cause;
 use world::Time;
 
 use crate::{
@@ -40,6 +41,8 @@ struct RetryState<'a> {
     has_prefetched: bool,
     /// The throttle has admitted this write.
     admitted: bool,
+    /// The operation has waited for a read from the disk.
+    is_cache_miss: bool,
     pause: Option<WriteBackPause<'a>>,
 }
 
@@ -91,7 +94,11 @@ impl Fs {
         let mut retry = RetryState::default();
         loop {
             retry.attempts += 1;
+            let (cause, file) = cause_of(&need);
+            retry.is_cache_miss |= cause == Cause::Read;
+            let timer = self.time_wait(cause, file);
             self.provide(need, access, &mut retry).await?;
+            drop(timer);
             match self.attempt(access, op, Some(&mut retry))? {
                 Ok(result) => return Ok(result),
                 Err(missing) => need = missing,
@@ -122,6 +129,7 @@ impl Fs {
             Ok(result) => {
                 tx.apply();
                 state.counters.operations += 1;
+                state.counters.cache_misses += u64::from(retry.is_some_and(|it| it.is_cache_miss));
                 state.evict(self.config.cache_bytes);
                 self.signal_due_work(state);
                 Ok(Ok(result))
@@ -311,5 +319,20 @@ impl Fs {
     /// The time until which a reply that was computed under the current locks may be cached.
     pub(crate) fn valid_until(&self) -> Time {
         self.locks.valid_until().min(self.world.clock.now() + self.config.keep_at_most)
+    }
+}
+
+/// How the wait for `need` is reported, and the file whose lock it awaits.
+fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
+    match need {
+        Need::Lock(name, _) => (Cause::Lock, InodeNo::of_lock(*name)),
+        Need::Entry(found, _) => (Cause::Lock, Some(found.ino)),
+        Need::IoResumed(_) => (Cause::Kernel, None),
+        Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
+        Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
+        Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
+        Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
+            (Cause::Space, None)
+        }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{pin::pin, time::Duration};
 
+use metrics::waits::Cause;
 use world::Time;
 
 use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, state::State};
@@ -24,7 +25,35 @@ impl Drop for WriteBackPause<'_> {
     }
 }
 
+/// Times one wait until it is dropped.
+pub(crate) struct WaitTimer<'a> {
+    fs: &'a Fs,
+    cause: Cause,
+    /// The file whose lock is awaited.
+    file: Option<InodeNo>,
+    started: Time,
+}
+
+impl Drop for WaitTimer<'_> {
+    fn drop(&mut self) {
+        let waited = self.fs.world.clock.now().since(self.started);
+        self.fs.latencies.waits[self.cause as usize].record(waited);
+        metrics::waits::record(self.cause, waited, self.file.map(|ino| ino.0));
+        if let Some(ino) = self.file {
+            self.fs.state.lock().contention.end_wait(ino);
+        }
+    }
+}
+
 impl Fs {
+    /// Begins a wait. The state mutex must not be held while the result is created or dropped.
+    pub(crate) fn time_wait(&self, cause: Cause, file: Option<InodeNo>) -> WaitTimer<'_> {
+        if let Some(ino) = file {
+            self.state.lock().contention.begin_wait(ino);
+        }
+        WaitTimer { fs: self, cause, file, started: self.world.clock.now() }
+    }
+
     pub(crate) fn pause_write_back(&self, inos: &[InodeNo]) -> WriteBackPause<'_> {
         let mut state = self.state.lock();
         for ino in inos {

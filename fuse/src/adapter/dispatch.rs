@@ -6,10 +6,10 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyEntry, Request};
 
 use super::Adapter;
 use crate::{
-    Errno, FileLock, FileSystem, Ino, NewNode, Process, Result,
+    Errno, FileLock, FileSystem, Ino, Kind, NewNode, Operation, Process, Result,
     convert::caller,
     response::{Destroyed, Reply as _, Response},
-    runner::{Call, CallKind},
+    runner::Call,
 };
 
 /// The system call that asked for an advisory lock.
@@ -24,24 +24,18 @@ pub(super) fn process(request: &Request) -> Process {
 }
 
 impl<F: FileSystem> Adapter<F> {
+    /// Runs `work`, which serves a request about the inode number `ino`.
     pub(super) fn run<T: Response, W: Future<Output = Result<T>> + Send + 'static>(
         &self,
+        operation: Operation,
+        ino: u64,
         request: &Request,
         reply: T::Reply,
-        operation: impl FnOnce(Arc<F>) -> W,
+        work: impl FnOnce(Arc<F>) -> W,
     ) {
-        self.run_as(CallKind::Ordinary, request, reply, operation);
-    }
-
-    pub(super) fn run_as<T: Response, W: Future<Output = Result<T>> + Send + 'static>(
-        &self,
-        kind: CallKind,
-        request: &Request,
-        reply: T::Reply,
-        operation: impl FnOnce(Arc<F>) -> W,
-    ) {
-        let call = Call { id: request.request_id().0, process: process(request), kind };
-        self.runner.run(&self.fs, call, reply, operation(self.fs.clone()));
+        let (id, process) = (request.request_id().0, process(request));
+        let call = Call { id, process, operation, ino: Ino(ino) };
+        self.runner.run(&self.fs, call, reply, work(self.fs.clone()));
     }
 
     pub(super) fn make(
@@ -53,7 +47,11 @@ impl<F: FileSystem> Adapter<F> {
         reply: ReplyEntry,
     ) {
         let (parent, name) = (Ino(parent.0), name.as_bytes().to_vec());
-        self.run(request, reply, |fs| async move { fs.make(parent, &name, new).await });
+        let operation =
+            if new.kind == Kind::Directory { Operation::Mkdir } else { Operation::Mknod };
+        self.run(operation, parent.0, request, reply, |fs| async move {
+            fs.make(parent, &name, new).await
+        });
     }
 
     pub(super) fn lock(
@@ -68,8 +66,8 @@ impl<F: FileSystem> Adapter<F> {
         let Some(lock) = lock else { return reply.fail(Errno::INVAL) };
         let id = request.request_id().0;
         let wait = sleep.then(|| self.runner.interrupts().register(id, process(request)));
-        let kind = if sleep { CallKind::LockWait } else { CallKind::Ordinary };
-        self.run_as(kind, request, reply, |fs| async move {
+        let operation = if sleep { Operation::LockWait } else { Operation::Lock };
+        self.run(operation, ino.0, request, reply, |fs| async move {
             match api {
                 LockApi::Fcntl => fs.setlk(Ino(ino.0), handle.0, lock, wait).await,
                 LockApi::Flock => fs.flock(Ino(ino.0), handle.0, lock, wait).await,
@@ -81,7 +79,12 @@ impl<F: FileSystem> Adapter<F> {
     pub(super) fn destroy_and_wait(&self) {
         let (reply, result) = std::sync::mpsc::sync_channel(1);
         // The kernel never uses request id 0.
-        let call = Call { id: 0, process: Process::UNKNOWN, kind: CallKind::Ordinary };
+        let call = Call {
+            id: 0,
+            process: Process::UNKNOWN,
+            operation: Operation::Unmount,
+            ino: Ino::ROOT,
+        };
         let fs = self.fs.clone();
         let destroy = async move { fs.destroy().await.map(|()| Destroyed) };
         self.runner.start(&self.fs, call, reply, destroy);

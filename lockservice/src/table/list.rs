@@ -2,14 +2,19 @@
 
 use super::{State, Table, hold::Hold};
 use crate::protocol::{
-    message::{LockRow, LockRows, SessionRow, WaiterRow},
-    name::Grant,
+    message::{Client, LockRow, LockRows, SessionRow, WaiterRow},
+    name::{Grant, SessionId},
 };
 use std::time::Duration;
 
 impl Table {
     /// The maximum number of rows of each kind that [`Table::list_locks`] returns.
     pub const MAX_LISTED_ROWS: usize = 10_000;
+
+    /// The client that opened `session`.
+    pub(crate) fn client(&self, session: SessionId) -> Option<&Client> {
+        self.sessions.get(&session).map(|row| &row.client)
+    }
 
     /// Lists live and dead sessions. The lease and stats fields are left for the leader to fill in.
     #[must_use]

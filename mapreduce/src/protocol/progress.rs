@@ -24,6 +24,21 @@ pub enum Phase {
     Failed,
 }
 
+impl Phase {
+    /// The name in tables and progress lines.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Planning => "planning",
+            Self::Map => "map",
+            Self::Reduce => "reduce",
+            Self::Finishing => "finishing",
+            Self::Done => "done",
+            Self::Failed => "failed",
+        }
+    }
+}
+
 /// A summary of a job's progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {

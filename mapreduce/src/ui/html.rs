@@ -1,5 +1,6 @@
 //! Renders the status and log pages. The pages contain no scripts, and the status page reloads
-//! itself every second while the job runs.
+//! itself every second while the job runs. Links start with `base`, the URL path of the job's page,
+//! which ends with a slash.
 
 use std::fmt::Write as _;
 
@@ -14,7 +15,10 @@ use crate::{
 const STYLE: &str = "body{font:14px/1.5 system-ui,sans-serif;margin:2rem auto;max-width:60rem;padding:0 1rem;color:#222}\
 h1{font-size:1.3rem}h2{font-size:1rem;margin-top:1.6rem}table{border-collapse:collapse;width:100%}\
 td,th{text-align:left;padding:.2rem .6rem;border-bottom:1px solid #ddd;vertical-align:top}\
-pre{white-space:pre-wrap;margin:0}progress{width:100%;height:.8rem}svg{width:100%;height:8rem;background:#f6f6f6}";
+pre{white-space:pre-wrap;margin:0}progress{width:100%;height:.8rem}svg{width:100%;height:8rem;background:#f6f6f6}\
+body{overflow-wrap:anywhere}.n{white-space:nowrap;text-align:right}\
+@media(prefers-color-scheme:dark){:root{color-scheme:dark}body{color:#e6e6e6}\
+td,th{border-color:#333}svg{background:#1e1e1e}polyline{stroke:#e58cc5}}";
 
 /// Escapes text for HTML element content and double-quoted attributes.
 fn escape(raw: &str) -> String {
@@ -33,12 +37,12 @@ fn format_bytes(bytes: u64) -> String {
 fn head(view: &JobStatus, refresh: &str) -> String {
     let title = format!("{} {}", escape(&view.name), escape(&view.id));
     format!(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">{refresh}<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
+        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">{refresh}<title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
     )
 }
 
 /// The page with a job's standard error logs, or with one attempt's if `label` is not empty.
-pub(super) fn logs(view: &JobStatus, label: &str, logs: &[Log]) -> String {
+pub(super) fn logs(view: &JobStatus, base: &str, label: &str, logs: &[Log]) -> String {
     let mut page = head(view, "");
     if logs.is_empty() {
         let who = if label.is_empty() { "The programs".to_owned() } else { escape(label) };
@@ -49,27 +53,26 @@ pub(super) fn logs(view: &JobStatus, label: &str, logs: &[Log]) -> String {
         let stderr = escape(&String::from_utf8_lossy(&log.text));
         let _ = write!(page, "<h2 id=\"{label}\">{label} on {place}</h2><pre>{stderr}</pre>");
     }
-    page.push_str("<p><a href=\"/\">Back to the job</a></p></body></html>");
-    page
+    page + &back_link(base)
 }
 
 /// The page shown when the logs cannot be fetched.
-pub(super) fn failed(view: &JobStatus, error: &Error) -> String {
-    let error = escape(&error.to_string());
-    format!(
-        "{}<p>{error}</p><p><a href=\"/\">Back to the job</a></p></body></html>",
-        head(view, "")
-    )
+pub(super) fn failed(view: &JobStatus, base: &str, error: &Error) -> String {
+    format!("{}<p>{}</p>{}", head(view, ""), escape(&error.to_string()), back_link(base))
+}
+
+/// The end of a log page.
+fn back_link(base: &str) -> String {
+    format!("<p><a href=\"{base}\">Back to the job</a></p></body></html>")
 }
 
 /// A link to an attempt's log.
-fn log(label: &str) -> String {
-    let label = escape(label);
-    format!("<a href=\"/logs/{label}\">log</a>")
+fn log(base: &str, label: &str) -> String {
+    format!("<a href=\"{base}logs/{}\">log</a>", escape(label))
 }
 
 /// The status page of a job.
-pub(super) fn page(view: &JobStatus) -> String {
+pub(super) fn page(view: &JobStatus, base: &str) -> String {
     let progress = &view.progress;
     let mut page = String::new();
     let over = matches!(progress.phase, Phase::Done | Phase::Failed);
@@ -100,13 +103,14 @@ pub(super) fn page(view: &JobStatus) -> String {
         view.skipped_groups
     );
     rates(view, &mut page);
-    attempts(view, &mut page);
-    failures(view, &mut page);
+    attempts(view, base, &mut page);
+    failures(view, base, &mut page);
     lost(view, &mut page);
     skips(view, &mut page);
     counters(view, &mut page);
-    page.push_str(
-        "<p><a href=\"/logs\">All logs</a>, <a href=\"/view.json\">Status as JSON</a></p></body></html>",
+    let _ = write!(
+        page,
+        "<p><a href=\"{base}logs\">All logs</a>, <a href=\"{base}view.json\">Status as JSON</a></p></body></html>",
     );
     page
 }
@@ -142,7 +146,7 @@ fn rates(view: &JobStatus, page: &mut String) {
     );
 }
 
-fn attempts(view: &JobStatus, page: &mut String) {
+fn attempts(view: &JobStatus, base: &str, page: &mut String) {
     if view.attempts.is_empty() {
         return;
     }
@@ -159,13 +163,13 @@ fn attempts(view: &JobStatus, page: &mut String) {
             f64::from(attempt.thousandths) / 10.0,
             attempt.since.as_secs_f64(),
             escape(&attempt.status),
-            log(&attempt.label)
+            log(base, &attempt.label)
         );
     }
     page.push_str("</table>");
 }
 
-fn failures(view: &JobStatus, page: &mut String) {
+fn failures(view: &JobStatus, base: &str, page: &mut String) {
     if view.failures.is_empty() {
         return;
     }
@@ -180,7 +184,7 @@ fn failures(view: &JobStatus, page: &mut String) {
             failure.attempt,
             escape(&failure.worker),
             escape(&failure.reason),
-            log(&failure.label)
+            log(base, &failure.label)
         );
     }
     page.push_str("</table>");
@@ -217,7 +221,7 @@ fn skips(view: &JobStatus, page: &mut String) {
 fn counters(view: &JobStatus, page: &mut String) {
     page.push_str("<h2>Counters</h2><table>");
     for (group, name, value) in view.counters.iter() {
-        let _ = write!(page, "<tr><td>{}<td>{}<td>{value}</tr>", escape(group), escape(name));
+        let _ = write!(page, "<tr><td>{}<td>{}<td class=n>{value}</tr>", escape(group), escape(name));
     }
     page.push_str("</table>");
 }

@@ -17,11 +17,11 @@ use tokio::sync::{Semaphore, watch};
 use wire::{Acceptor, Handshake};
 use world::{Address, Stream, Task, World};
 
-use super::html;
+use super::pages::JobPages;
 use crate::{
     coordinator::job::{Watch, WorkerSet},
     error::Error,
-    protocol::{progress::JobStatus, query},
+    protocol::progress::JobStatus,
 };
 
 /// Maximum size of a request's headers.
@@ -30,7 +30,6 @@ const MAX_REQUEST_BYTES: usize = 8 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of pages rendered concurrently.
 const MAX_CONCURRENT_RENDERS: usize = 16;
-const HTML: &str = "text/html; charset=utf-8";
 /// Blocks scripts and external resources. The pages need only their inline style sheet.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
@@ -125,38 +124,12 @@ impl Site {
             let body = "only GET is supported\n".to_owned();
             return response(StatusCode::METHOD_NOT_ALLOWED, "text/plain", body);
         }
-        let status = self.status.borrow().clone();
-        let path = request.uri().path_and_query().map_or("", |path| path.as_str());
-        let (content_type, body) = match (path, path.strip_prefix("/logs/")) {
-            ("/", _) => (HTML, html::page(&status)),
-            ("/view.json", _) => {
-                ("application/json", serde_json::to_string(&status).unwrap_or_default())
-            }
-            ("/logs", _) => (HTML, self.logs(&status, "").await),
-            (_, Some(label)) => (HTML, self.logs(&status, label).await),
-            _ => {
-                return response(
-                    StatusCode::NOT_FOUND,
-                    "text/plain",
-                    "page not found\n".to_owned(),
-                );
-            }
-        };
-        response(StatusCode::OK, content_type, body)
-    }
-
-    /// Renders the log of the attempt `label`, or all logs if `label` is empty.
-    async fn logs(&self, status: &JobStatus, label: &str) -> String {
-        let workers = self.workers.borrow().clone();
-        let Some(WorkerSet { job, peers, workers }) = workers else {
-            return html::logs(status, label, &[]);
-        };
-        match query::logs(&peers, &workers, job).await {
-            Ok(mut logs) => {
-                logs.retain(|log| label.is_empty() || log.label == label);
-                html::logs(status, label, &logs)
-            }
-            Err(error) => html::failed(status, &error),
+        let (status, workers) = (self.status.borrow().clone(), self.workers.borrow().clone());
+        let logs = workers.as_ref().map(|set| (set.job, &set.peers, &set.workers[..]));
+        let path = request.uri().path().trim_start_matches('/');
+        match (JobPages { base: "/", status: &status, logs }).render(path).await {
+            Some((content_type, body)) => response(StatusCode::OK, content_type, body),
+            None => response(StatusCode::NOT_FOUND, "text/plain", "page not found\n".to_owned()),
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use fuse::{Entry, Ino, Result, StaleName};
+use metrics::waits::Cause;
 use world::Time;
 
 use super::MountedFs;
@@ -40,6 +41,8 @@ impl MountedFs {
     pub(super) fn named_entry(&self, request: NameRequest<'_>, found: &fs::Entry) -> Entry {
         let mut entry = self.entry(found);
         let target = Target::Inode(entry.attributes.ino, entry.attributes.kind);
+        let name = (request.directory, request.name);
+        self.monitor.paths.lock().record(name, entry.attributes.ino, target.is_directory());
         entry.name_for = self.name_lifetime(request, target, found.valid_until);
         entry
     }
@@ -48,6 +51,12 @@ impl MountedFs {
     pub(super) fn created_entry(&self, request: NameRequest<'_>, made: &fs::Entry) -> Entry {
         self.names.lock().modified(request.directory, request.received);
         self.named_entry(request, made)
+    }
+
+    /// Notes that this mount has removed a name.
+    pub(super) fn name_removed(&self, name: (Ino, &[u8])) {
+        self.names.lock().removed(name, self.world.clock.now());
+        self.monitor.paths.lock().removed(name);
     }
 
     /// How long the kernel may cache the name.
@@ -81,7 +90,9 @@ impl MountedFs {
             let _exclusive = verification.lock().await;
             let Some(mut snapshot) = self.names.lock().snapshot(directory) else { return Ok(()) };
             self.keep_changed(directory, &mut snapshot).await?;
+            let started = self.world.clock.now();
             self.remove_names(directory, &snapshot).await;
+            metrics::waits::record(Cause::Kernel, self.world.clock.now().since(started), None);
             self.names.lock().verified(directory, &snapshot, self.world.clock.now());
             Ok(())
         })

@@ -1,11 +1,14 @@
-//! Write-back of the whole mount, for `sync` and for unmounting.
+//! Write-back of the whole mount, for `sync` and for unmounting, and the other requests of tools.
 
 use bytes::Bytes;
-use fuse::{Errno, Result};
+use fuse::{Errno, Ino, Result};
 use futures_util::FutureExt as _;
 
 use super::MountedFs;
-use crate::{control, convert::error_out};
+use crate::{
+    control,
+    convert::{error_out, ino_in},
+};
 
 impl MountedFs {
     pub(crate) async fn sync_mount(&self) -> Result<()> {
@@ -27,7 +30,11 @@ impl MountedFs {
         Ok(())
     }
 
-    pub(super) async fn read_control_attribute(&self, name: &[u8]) -> Result<Bytes> {
+    pub(super) async fn read_control_attribute(&self, ino: Ino, name: &[u8]) -> Result<Bytes> {
+        if name == control::LAYOUT.as_bytes() {
+            let layout = self.check_stale(self.fs().file_layout(ino_in(ino)).await)?;
+            return Ok(control::encode_layout(&layout).into());
+        }
         if name == control::DAEMON.as_bytes() {
             return Ok(self.description.clone());
         }

@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use metrics::{Histogram, Snapshot, catalog};
 use parking_lot::{Condvar, Mutex};
 use raft::{Checkpoint, HardState, Index, Persist, Position, Sequence};
 use tokio::sync::{Notify, oneshot};
@@ -106,6 +107,8 @@ struct Inner {
     /// Set once the writer thread has closed its files.
     ended: AtomicBool,
     closed: Notify,
+    /// The duration of each append to the log.
+    syncs: Histogram,
 }
 
 impl Runtime {
@@ -136,12 +139,19 @@ impl Runtime {
             rearm: Notify::new(),
             ended: AtomicBool::new(false),
             closed: Notify::new(),
+            syncs: Histogram::default(),
         });
         let thread = inner.clone();
         world.tasks.thread("raft log", Box::new(move || thread.run(log, lock)));
         let timer = inner.clone();
         world.spawn("raft timer", async move { timer.run_timer().await });
         Ok(Self(Arc::new(Handle(inner))))
+    }
+
+    /// Adds the metrics of the log.
+    pub fn collect_metrics(&self, into: &mut Snapshot) {
+        into.set(&catalog::RAFT_LOG_BYTES, self.bytes());
+        into.set_histogram(&catalog::RAFT_SYNC_DURATION, "", &self.0.0.syncs);
     }
 
     /// Stops the writer thread and waits until the files are closed. The groups must be stopped
@@ -296,18 +306,18 @@ impl Inner {
                     retention_changed = true;
                 }
                 Work::Bootstrap(voters, hard, reply) => {
-                    batch.flush(log)?;
+                    batch.flush(self, log)?;
                     // Sending fails if the opener was cancelled.
                     let _ = reply.send(log.bootstrap(group, voters, hard));
                 }
                 Work::Reset(position, reply) => {
-                    batch.flush(log)?;
+                    batch.flush(self, log)?;
                     let _ = reply.send(log.reset(group, position));
                 }
                 Work::Persist(persist) => self.persist(log, &mut batch, group, persist)?,
             }
         }
-        batch.flush(log)?;
+        batch.flush(self, log)?;
         for (group, sequence) in batch.done {
             if let Some(callbacks) = self.callbacks(group) {
                 callbacks.persisted(sequence);
@@ -336,7 +346,7 @@ impl Inner {
         if !persist.chunks.is_empty() || persist.checkpoint.is_some() {
             let hard = persist.hard.take();
             batch.waiting.push((group, Persist { hard, ..Persist::default() }));
-            batch.flush(log)?;
+            batch.flush(self, log)?;
             let chunks = std::mem::take(&mut persist.chunks);
             if !checkpoints.receive(&chunks)?
                 && let Some(chunk) = chunks.last()
@@ -412,11 +422,13 @@ struct Batch {
 }
 
 impl Batch {
-    fn flush(&mut self, log: &mut Log) -> Result<(), Error> {
+    fn flush(&mut self, runtime: &Inner, log: &mut Log) -> Result<(), Error> {
         if self.waiting.is_empty() {
             return Ok(());
         }
+        let started = runtime.world.clock.now();
         log.append(self.waiting.iter().map(|(group, persist)| (*group, persist)))?;
+        runtime.syncs.record(runtime.world.clock.now().since(started));
         self.waiting.clear();
         Ok(())
     }

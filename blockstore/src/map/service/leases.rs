@@ -6,7 +6,7 @@ use world::Time;
 
 use super::{
     admission, duplicates,
-    monitor::{Backlog, DownServers},
+    monitor::{Backlog, DownServers, RepairLog},
 };
 use crate::{
     disk::{Fence, Space},
@@ -34,6 +34,7 @@ pub(super) struct LeaderState {
     pub(super) fences: BTreeMap<u64, Time>,
     pub(super) down: DownServers,
     pub(super) backlog: Backlog,
+    pub(super) repair: RepairLog,
     /// Bytes that sessions recently wrote, each with the time until which the servers' reports may
     /// omit them.
     pub(super) unreported: Vec<(Time, u64)>,

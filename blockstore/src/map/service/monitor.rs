@@ -24,6 +24,8 @@ const ABANDON_AFTER_LEASES: u32 = 4;
 const FIRST_CONTACT_LEASES: u32 = 2;
 /// The shortest interval over which a backfill rate is measured.
 const RATE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two log lines about the progress of a repair.
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Checks the servers four times per lease, until the service is dropped.
 pub(super) async fn run(map: Weak<MapServer>, world: World) {
@@ -169,6 +171,46 @@ impl Backlog {
     /// The joiner's backfill rate in bytes per second.
     pub(super) fn rate(&self, joiner: ServerId) -> u64 {
         self.rates.get(&joiner).map_or(0, |(_, _, rate)| *rate)
+    }
+}
+
+/// The number of groups that are resyncing, or have a replica that is down or being backfilled.
+pub(super) fn unsettled_groups(map: &Map) -> usize {
+    map.rows.iter().filter(|row| !row.in_sync || !row.spare.is_empty()).count()
+}
+
+/// Logs the beginning, the progress and the end of a repair.
+#[derive(Default)]
+pub(super) struct RepairLog(Option<Repair>);
+
+struct Repair {
+    began: Time,
+    logged_at: Time,
+    logged_groups: usize,
+}
+
+impl RepairLog {
+    /// Takes the current result of [`unsettled_groups`].
+    pub(super) fn update(&mut self, groups: usize, now: Time) {
+        match &mut self.0 {
+            None if groups > 0 => {
+                tracing::info!(groups, "placement groups need repair or rebalancing");
+                self.0 = Some(Repair { began: now, logged_at: now, logged_groups: groups });
+            }
+            Some(repair) if groups == 0 => {
+                let seconds = now.since(repair.began).as_secs();
+                tracing::info!(seconds, "repair finished: all replicas are in sync");
+                self.0 = None;
+            }
+            Some(repair)
+                if groups != repair.logged_groups
+                    && now.since(repair.logged_at) >= PROGRESS_LOG_INTERVAL =>
+            {
+                tracing::info!(groups, "repair continues");
+                (repair.logged_at, repair.logged_groups) = (now, groups);
+            }
+            Some(_) | None => {}
+        }
     }
 }
 

@@ -102,4 +102,14 @@ async fn bit_flips_are_detected_and_repaired() {
     }
     // Pages of one block are repaired together, often before they are read.
     assert!(damaged >= ROUNDS * BLOCKS / 2, "only {damaged} damaged pages were seen");
+    let total = |metric, label| -> f64 {
+        let of_server = |server| {
+            let mut snapshot = metrics::Snapshot::default();
+            cluster.server(server).collect_metrics(&mut snapshot);
+            snapshot.number(metric, label).unwrap()
+        };
+        (1..=3).map(of_server).sum()
+    };
+    assert!(total(&metrics::catalog::CHECKSUM_ERRORS, "") >= damaged as f64);
+    assert!(total(&metrics::catalog::BLOCK_REPAIRS, "repaired") > 0.0);
 }

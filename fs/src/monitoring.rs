@@ -1,0 +1,105 @@
+//! What a mount tells operators: metrics, contended files, and where a file is stored.
+
+use metrics::{Snapshot, catalog, waits::Cause};
+
+use crate::{
+    error::Error,
+    fs::Fs,
+    layout::geometry::{InodeNo, extent_start},
+};
+
+/// One extent of a file or directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ExtentInfo {
+    /// The offset within the file.
+    pub offset: u64,
+    /// The length in bytes. Only the pages that were written take space.
+    pub length: u64,
+    /// The address on the virtual disk.
+    pub address: u64,
+}
+
+/// Where a file is stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileLayout {
+    /// The extents, by offset.
+    pub extents: Vec<ExtentInfo>,
+    /// The bytes that this mount has not written back. They may have no extent yet.
+    pub dirty_bytes: u64,
+}
+
+/// The files whose locks matter to an operator.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LockActivity {
+    /// The files whose locks were revoked most often in the last five to ten minutes.
+    pub most_revoked: Vec<(InodeNo, u64)>,
+    /// The files whose locks are awaited, and those with advisory locks.
+    pub in_use: Vec<InodeNo>,
+}
+
+impl Fs {
+    /// Adds the metrics of the cache, the locks, the journal and the virtual disk.
+    pub fn collect_metrics(&self, into: &mut Snapshot) {
+        let (hits, misses) = {
+            let counters = &self.state.lock().counters;
+            (counters.operations - counters.cache_misses, counters.cache_misses)
+        };
+        let (stats, traffic) = (self.stats(), self.disk.traffic());
+        for (metric, label, value) in [
+            (catalog::CACHE_HITS, "", hits),
+            (catalog::CACHE_MISSES, "", misses),
+            (catalog::CACHE_USED, "", stats.cached_bytes),
+            (catalog::CACHE_LIMIT, "", self.config.cache_bytes),
+            (catalog::CACHE_DIRTY, "data", stats.dirty_bytes),
+            (catalog::CACHE_DIRTY, "metadata", stats.dirty_metadata),
+            (catalog::LOCK_REVOCATIONS, "", stats.revocations),
+            (catalog::LOCK_MESSAGES, "", stats.lock_messages),
+            (catalog::VOLUME_BYTES, "read", traffic.read_bytes),
+            (catalog::VOLUME_BYTES, "write", traffic.written_bytes),
+        ] {
+            into.set_labeled(&metric, label, value);
+        }
+        let latencies = &self.latencies;
+        for (cause, histogram) in Cause::ALL.iter().zip(&latencies.waits) {
+            into.set_histogram(&catalog::WAIT_DURATION, cause.name(), histogram);
+        }
+        into.set_histogram(&catalog::REVOCATION_DURATION, "", &latencies.revocations);
+        into.set_histogram(&catalog::JOURNAL_COMMIT_DURATION, "", &latencies.commits);
+    }
+
+    /// The error with which every call fails, if the file system has failed or is closed.
+    #[must_use]
+    pub fn failure(&self) -> Option<Error> {
+        self.state.lock().status.check().err()
+    }
+
+    /// At most `limit` files of each kind.
+    #[must_use]
+    pub fn lock_activity(&self, limit: usize) -> LockActivity {
+        let mut state = self.state.lock();
+        let most_revoked = state.contention.most_revoked(limit, self.world.clock.now());
+        let awaited = state.contention.awaited().take(limit);
+        let in_use = awaited.chain(state.advisory.files().take(limit)).collect();
+        LockActivity { most_revoked, in_use }
+    }
+
+    /// Returns where `ino` is stored.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] and the general errors.
+    pub async fn file_layout(&self, ino: InodeNo) -> Result<FileLayout, Error> {
+        self.run(|tx| {
+            let inode = tx.live(ino)?;
+            let extents = inode.extents().map(|(index, extent)| ExtentInfo {
+                offset: extent_start(inode.first_class, index),
+                length: extent.bytes(),
+                address: extent.address().0,
+            });
+            let extents = extents.collect();
+            let cached = tx.state.cache.inode(ino);
+            let dirty_bytes = cached.map_or(0, |cached| cached.data.dirty_bytes());
+            Ok(FileLayout { extents, dirty_bytes })
+        })
+        .await
+    }
+}

@@ -1,0 +1,36 @@
+//! The server's metrics, and its log of sessions that begin and end.
+
+use metrics::{Snapshot, catalog};
+
+use super::Server;
+use crate::protocol::{
+    group::Shard,
+    message::{Client, Kind},
+    name::SessionId,
+};
+
+impl Server {
+    /// Adds the metrics of this shard, whose Raft group operators know as `name`.
+    pub fn collect_metrics(&self, name: &str, into: &mut Snapshot) {
+        into.set_histogram(&catalog::LOCK_REQUEST_DURATION, name, &self.request_durations);
+        if self.shard == Shard::HOME {
+            into.set(&catalog::LEASE_EXPIRATIONS, self.expirations.get());
+        }
+    }
+
+    pub(super) fn client_of(&self, session: SessionId) -> Option<Client> {
+        self.look(|table| table.client(session).cloned())
+    }
+}
+
+/// For example, `mount /mnt/shared on laptop`.
+pub(super) fn describe(client: &Client) -> String {
+    format!("{} on {}", client.owner, client.host)
+}
+
+/// Logs an event of a mount or worker. The sessions of commands are too frequent to be of interest.
+pub(super) fn log_session(session: SessionId, client: Option<Client>, event: &str) {
+    if let Some(client) = client.filter(|client| client.kind != Kind::Tool) {
+        tracing::info!(session = session.0, client = describe(&client), "{event}");
+    }
+}

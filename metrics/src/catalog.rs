@@ -1,0 +1,183 @@
+//! The definitions of all metrics. `docs/reference/metrics.md` lists them for operators.
+//!
+//! A metric has at most one label, whose values come from a fixed list or name a server or a Raft
+//! group. Paths, users, sessions and jobs are never label values.
+
+/// The Prometheus type of a metric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A number that only increases, until its process restarts or reconnects.
+    Counter,
+    /// A number that may decrease.
+    Gauge,
+    /// Durations in seconds.
+    Histogram,
+}
+
+/// The definition of a metric.
+#[derive(Debug)]
+pub struct Metric {
+    /// The exported name.
+    pub name: &'static str,
+    /// The type.
+    pub kind: Kind,
+    /// The name of the label; empty if there is none.
+    pub label: &'static str,
+    /// What the metric measures.
+    pub help: &'static str,
+}
+
+macro_rules! define {
+    ($($id:ident: $kind:ident $name:literal $({$label:ident})? $help:literal;)*) => {
+        $(
+            #[doc = $help]
+            pub const $id: Metric = Metric {
+                name: $name,
+                kind: Kind::$kind,
+                label: stringify!($($label)?),
+                help: $help,
+            };
+        )*
+
+        /// Every metric.
+        pub const ALL: &[Metric] = &[$($id),*];
+    };
+}
+
+define! {
+    // Every role
+    BUILD_INFO: Gauge "plumeria_build_info" {version}
+        "Always 1. The label is the release that the process runs.";
+    READY: Gauge "plumeria_ready"
+        "1 if the role can serve, otherwise 0.";
+    CERTIFICATE_EXPIRY: Gauge "plumeria_certificate_expiry_timestamp_seconds"
+        "When the node's certificate expires.";
+    CERTIFICATE_RENEWAL: Gauge "plumeria_certificate_renewal_timestamp_seconds"
+        "When the node's certificate is due for renewal.";
+    PROCESS_CPU: Counter "process_cpu_seconds_total"
+        "Processor time of the process.";
+    PROCESS_MEMORY: Gauge "process_resident_memory_bytes"
+        "Resident memory of the process.";
+
+    // Mounts
+    OPERATION_DURATION: Histogram "plumeria_operation_duration_seconds" {operation}
+        "Duration of the kernel's requests. Calls that the kernel answers from its cache send \
+         none.";
+    OPERATION_ERRORS: Counter "plumeria_operation_errors_total" {errno}
+        "Requests that failed with EIO or ENOSPC.";
+    SLOW_OPERATIONS: Counter "plumeria_slow_operations_total"
+        "Requests that were logged as slow.";
+    FILE_BYTES: Counter "plumeria_file_bytes_total" {direction}
+        "File data that the kernel has read or written.";
+
+    // Mounts and workers
+    CACHE_HITS: Counter "plumeria_cache_hits_total"
+        "File system transactions that completed without a read from the block servers.";
+    CACHE_MISSES: Counter "plumeria_cache_misses_total"
+        "File system transactions that waited for a read from the block servers.";
+    CACHE_USED: Gauge "plumeria_cache_used_bytes"
+        "Memory that the cache uses.";
+    CACHE_LIMIT: Gauge "plumeria_cache_limit_bytes"
+        "The configured size of the cache.";
+    CACHE_DIRTY: Gauge "plumeria_cache_dirty_bytes" {kind}
+        "Cached data or metadata that awaits write-back.";
+    WAIT_DURATION: Histogram "plumeria_wait_duration_seconds" {cause}
+        "Waits for a lock, a read, write-back, the journal, space or the kernel.";
+    LOCK_REVOCATIONS: Counter "plumeria_lock_revocations_total"
+        "Locks that the client has released or downgraded.";
+    REVOCATION_DURATION: Histogram "plumeria_lock_revocation_duration_seconds"
+        "Time to write back and invalidate what a revoked lock covers.";
+    LOCK_MESSAGES: Counter "plumeria_lock_messages_total"
+        "Messages exchanged with the lock service, without lease renewals.";
+    JOURNAL_COMMIT_DURATION: Histogram "plumeria_journal_commit_duration_seconds"
+        "Time to make a journal record durable on the block servers.";
+    VOLUME_BYTES: Counter "plumeria_volume_bytes_total" {direction}
+        "Data read from or written to the block servers, counted once for all copies.";
+
+    // Workers
+    WORKER_SLOTS: Gauge "plumeria_worker_slots"
+        "The number of tasks that the worker runs at once.";
+    WORKER_JOBS: Gauge "plumeria_worker_jobs"
+        "Running jobs that the worker takes part in.";
+    TASK_DURATION: Histogram "plumeria_task_duration_seconds" {kind}
+        "Duration of map and reduce attempts, including the wait for a slot.";
+    TASK_FAILURES: Counter "plumeria_task_failures_total" {kind}
+        "Map and reduce attempts that failed or were cancelled.";
+
+    // Coordinators
+    RAFT_TERM: Gauge "plumeria_raft_term" {group}
+        "The current term, which increases with every election.";
+    RAFT_IS_LEADER: Gauge "plumeria_raft_is_leader" {group}
+        "1 on the leader of the group, otherwise 0.";
+    RAFT_COMMIT_INDEX: Gauge "plumeria_raft_commit_index" {group}
+        "The index of the last committed entry.";
+    RAFT_APPLY_LAG: Gauge "plumeria_raft_apply_lag_entries" {group}
+        "Committed entries that this coordinator has not applied.";
+    RAFT_FOLLOWER_LAG: Gauge "plumeria_raft_follower_lag_entries" {group}
+        "On the leader, the entries that its slowest follower lacks.";
+    RAFT_LOG_BYTES: Gauge "plumeria_raft_log_bytes"
+        "The size of the Raft log on disk.";
+    RAFT_SYNC_DURATION: Histogram "plumeria_raft_log_sync_duration_seconds"
+        "Time to write and sync a batch of the Raft log.";
+    LOCK_REQUEST_DURATION: Histogram "plumeria_lock_request_duration_seconds" {group}
+        "Time to commit a client's batch of lock requests.";
+    LEASE_EXPIRATIONS: Counter "plumeria_lease_expirations_total"
+        "Sessions that this coordinator ended because their lease expired.";
+
+    // Block servers
+    BLOCK_REQUEST_DURATION: Histogram "plumeria_block_request_duration_seconds" {request}
+        "Duration of requests. A write or flush includes the rest of its chain.";
+    BLOCK_BYTES: Counter "plumeria_block_bytes_total" {direction}
+        "Data that the server was asked to read or write, including replication.";
+    BLOCK_DIRTY: Gauge "plumeria_block_dirty_bytes"
+        "Acknowledged data that is not yet on the disk.";
+    DISK_SYNC_DURATION: Histogram "plumeria_disk_sync_duration_seconds" {file}
+        "Time to write and sync a journal record, or to sync the extent files.";
+    CHECKSUM_ERRORS: Counter "plumeria_checksum_errors_total"
+        "Requests that found a damaged or unreadable page.";
+    BLOCK_REPAIRS: Counter "plumeria_block_repairs_total" {result}
+        "Attempts to repair a damaged block from other replicas.";
+
+    // The cluster
+    CLUSTER_HEALTH: Gauge "plumeria_cluster_health" {state}
+        "1 for the current verdict, and 0 for the other two.";
+    COORDINATOR_UP: Gauge "plumeria_coordinator_up" {node}
+        "1 if the coordinator answers, otherwise 0.";
+    WORKER_UP: Gauge "plumeria_worker_up" {node}
+        "1 if the worker is registered, otherwise 0.";
+    BLOCK_SERVER_UP: Gauge "plumeria_block_server_up" {node}
+        "1 if the block server has a lease, otherwise 0.";
+    BLOCK_SERVER_SIZE: Gauge "plumeria_block_server_size_bytes" {node}
+        "The space that the block server offers.";
+    BLOCK_SERVER_FREE: Gauge "plumeria_block_server_free_bytes" {node}
+        "The free part of that space.";
+    REPLICATION_BACKLOG: Gauge "plumeria_replication_backlog_bytes" {node}
+        "Data that remains to be copied to the block server.";
+    VOLUME_SIZE: Gauge "plumeria_volume_size_bytes"
+        "Space for files, after replication.";
+    VOLUME_FREE: Gauge "plumeria_volume_free_bytes"
+        "Free space for files, after replication.";
+    PLACEMENT_GROUPS: Gauge "plumeria_placement_groups" {state}
+        "Placement groups that are complete, degraded or unavailable.";
+    SESSIONS: Gauge "plumeria_sessions" {state}
+        "Mounts and workers whose session is live, silent or expired.";
+    JOBS_RUNNING: Gauge "plumeria_jobs_running"
+        "Running MapReduce jobs.";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ALL;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the reference is a file of the repository")]
+    fn reference_describes_every_metric() {
+        let reference = std::fs::read("../docs/reference/metrics.md").unwrap();
+        let reference = String::from_utf8(reference).unwrap();
+        for metric in ALL {
+            let start = format!("| `{}` |", metric.name);
+            let row = reference.lines().find(|line| line.starts_with(&start));
+            assert!(row.is_some_and(|row| row.contains(metric.help)), "{}", metric.name);
+        }
+    }
+}
