@@ -19,6 +19,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "fs", decoders: fs::fuzz::DECODERS },
     Target { name: "mapreduce", decoders: mapreduce::fuzz::DECODERS },
     Target { name: "nodes", decoders: nodes::fuzz::DECODERS },
+    Target { name: "monitor", decoders: monitor::fuzz::DECODERS },
 ];
 
 impl Target {

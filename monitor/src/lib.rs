@@ -1,0 +1,31 @@
+//! Shows operators what a cluster is doing: the health verdict, live rates, the HTTP endpoints for
+//! Prometheus and probes, and the dashboard.
+//!
+//! Every role produces a [`Report`]. Servers send theirs on request, over their usual listener
+//! ([`rpc`]), and mounts with their lease renewals ([`ClientReport`]). A [`Source`] fetches them
+//! together with the [`ClusterState`], from which everything else is computed.
+
+mod cluster;
+mod dashboard;
+pub mod format;
+#[doc(hidden)]
+pub mod fuzz;
+mod health;
+mod http;
+mod load;
+mod probes;
+mod proto;
+mod report;
+pub mod rpc;
+mod sampler;
+
+pub use cluster::{
+    ClusterState, ContendedFile, Job, Repair, Server, Session, SessionState, Storage, Volume,
+};
+pub use dashboard::{Access, Dashboard, Identity};
+pub use health::{Health, Problem, Verdict};
+pub use http::HttpServer;
+pub use load::Load;
+pub use probes::Probes;
+pub use report::{ClientReport, Peer, Report, Reporter, Role};
+pub use sampler::{Overview, Process, Sampler, Source};

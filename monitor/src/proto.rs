@@ -1,0 +1,9 @@
+//! The gRPC messages and service generated from `proto/monitor.proto`.
+#![expect(
+    unreachable_pub,
+    unused_qualifications,
+    clippy::allow_attributes_without_reason,
+    reason = "generated"
+)]
+
+tonic::include_proto!("plumeria.monitor");
