@@ -2,6 +2,7 @@
 
 mod legend;
 mod manual;
+pub(crate) mod monitor;
 mod mount;
 mod mr;
 pub(crate) mod node;
@@ -27,7 +28,7 @@ pub(crate) use self::recover::{Recover, RecoverOptions};
 /// one data directory. For several machines, start with `plumeria init`. Commands that take CLUSTER
 /// accept the directory of either, a client configuration file, or a path inside a mount. CLUSTER
 /// can also be given as `--cluster CLUSTER`, or omitted if PLUMERIA_CLUSTER is set. PLUMERIA_LOG
-/// sets the log level (default: warn).
+/// sets the log level (default: info for daemons, otherwise warn).
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage error, 3 cluster unreachable, 4 damage found, 130
 /// interrupted.
@@ -99,9 +100,26 @@ pub(crate) enum Command {
     /// input. Started by the daemon.
     #[command(hide = true)]
     Watchdog(Watchdog),
-    /// Show coordinators, block servers, mounts and workers.
+    /// Show the cluster's health, capacity and repairs, and all servers and mounts.
     #[command(after_long_help = legend::STATUS)]
-    Status(Status),
+    Status(Cluster),
+    /// Check the cluster's health, for scripts and monitors.
+    ///
+    /// Exit codes: 0 healthy, 1 degraded, 3 unavailable. Waits at most 4s for a leader.
+    Health(Cluster),
+    /// Show live rates and latencies of every mount and server.
+    #[command(after_long_help = legend::TOP)]
+    Top(monitor::Top),
+    /// Serve the web dashboard, and the metrics of all roles for Prometheus.
+    Dashboard(monitor::Dashboard),
+    /// Show a file's extents, their replicas, and who holds its lock.
+    Info(monitor::Info),
+    /// Check this machine and a cluster, and write a support bundle.
+    ///
+    /// Changes nothing. Exits with 1 if a check finds an error, and with 0 after warnings.
+    Doctor(monitor::Doctor),
+    /// Measure the speed of a directory in about a minute.
+    Bench(monitor::Bench),
     /// List, add, configure, drain and remove block servers.
     #[command(subcommand)]
     Server(ServerCommand),
@@ -120,7 +138,7 @@ pub(crate) enum Command {
     /// Bring the cluster back after most or all coordinators were lost for good.
     #[command(subcommand)]
     Recover(Recover),
-    /// Show held and awaited locks, or manage lock groups.
+    /// Show contended files, and held and awaited locks; or manage lock groups.
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     #[command(after_long_help = legend::LOCKS)]
     Locks(Locks),
@@ -142,6 +160,17 @@ pub(crate) enum Command {
     /// Run and manage MapReduce jobs.
     #[command(subcommand)]
     Mr(Mr),
+}
+
+impl Command {
+    /// Whether the command serves until it is stopped.
+    pub(crate) const fn is_daemon(&self) -> bool {
+        match self {
+            Self::Dev(Dev { detach, .. }) | Self::Mount(Mount { detach, .. }) => !*detach,
+            Self::Run(_) | Self::Coordinator(_) | Self::Block(_) | Self::Worker(_) => true,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -171,6 +200,12 @@ pub(crate) struct Dev {
     /// Run in the background and return once the mount is ready. Stop with `plumeria stop DIR`.
     #[arg(long)]
     pub(crate) detach: bool,
+    /// Loopback address of the dashboard [default: 127.0.0.1:9470, or the next free port].
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) dashboard: Option<world::Address>,
+    /// Serve no dashboard.
+    #[arg(long, conflicts_with = "dashboard")]
+    pub(crate) no_dashboard: bool,
 }
 
 #[derive(Args, Debug)]
@@ -180,6 +215,9 @@ pub(crate) struct Locks {
     /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
     #[arg(env = "PLUMERIA_CLUSTER", required = true)]
     pub(crate) cluster: Option<String>,
+    /// List every lock by its number, instead of files by their paths.
+    #[arg(long)]
+    pub(crate) ranges: bool,
 }
 
 #[derive(Subcommand, Debug)]
@@ -222,13 +260,6 @@ pub(crate) struct Role {
 pub(crate) struct Watchdog {
     /// ID of the kernel connection, as listed in /sys/fs/fuse/connections.
     pub(crate) connection: u32,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Status {
-    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
-    #[arg(env = "PLUMERIA_CLUSTER")]
-    pub(crate) cluster: PathBuf,
 }
 
 #[derive(Args, Debug)]

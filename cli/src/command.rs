@@ -1,9 +1,13 @@
 //! The implementations of the subcommands.
 
+pub(crate) mod bench;
 pub(crate) mod cert;
+pub(crate) mod dashboard;
 pub(crate) mod default_cluster;
 pub(crate) mod dev;
+pub(crate) mod doctor;
 pub(crate) mod fsck;
+pub(crate) mod info;
 pub(crate) mod lock_groups;
 pub(crate) mod locks;
 pub(crate) mod manual;
@@ -16,11 +20,13 @@ pub(crate) mod registry;
 pub(crate) mod roles;
 pub(crate) mod run;
 pub(crate) mod server;
+pub(crate) mod sessions;
 pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod sync;
 pub(crate) mod token;
+pub(crate) mod top;
 pub(crate) mod umount;
 pub(crate) mod volume;
 pub(crate) mod watchdog;

@@ -161,6 +161,9 @@ pub(crate) struct Coordinator {
     /// coordinator has stored Raft state. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) joining: bool,
+    /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<Address>,
     /// The description of the cluster.
     pub(crate) client: Client,
 }
@@ -181,6 +184,9 @@ pub(crate) struct Block {
     /// address in place of a wildcard.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
     pub(crate) advertise: Option<Address>,
+    /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<Address>,
     /// The description of the cluster.
     pub(crate) client: Client,
 }
@@ -213,6 +219,9 @@ pub(crate) struct Worker {
     /// root and `client.tls` is set, otherwise the worker's own user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) task_user: Option<String>,
+    /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
+    #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<Address>,
     /// The description of the cluster.
     pub(crate) client: Client,
 }

@@ -8,7 +8,7 @@ use std::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-/// Large enough for a [`Daemon`] as JSON.
+/// Large enough for a [`Daemon`] as JSON, and for the layout of a file.
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// Why a request failed.
@@ -83,6 +83,17 @@ pub(crate) fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Err
 /// Makes the daemon of `mountpoint` write back its whole cache.
 pub(crate) fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
     read_attribute(mountpoint, mount::control::SYNC, timeout).map(drop)
+}
+
+/// Asks where the file `path` is stored. A symbolic link is not followed.
+pub(crate) fn layout(path: &Path, timeout: Duration) -> Result<fs::FileLayout, Error> {
+    let path = path.to_owned();
+    let value = with_timeout(timeout, move || {
+        let mut value = vec![0; MAX_VALUE_BYTES];
+        let length = rustix::fs::lgetxattr(&path, mount::control::LAYOUT, &mut value[..])?;
+        Ok::<_, Errno>(mount::control::decode_layout(&value[..length]))
+    });
+    value??.ok_or(Error::Unsupported)
 }
 
 fn read_attribute(path: &Path, name: &'static str, timeout: Duration) -> Result<Vec<u8>, Error> {

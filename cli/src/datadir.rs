@@ -146,6 +146,7 @@ impl DataDir {
             domain: None,
             repair_rate: 0,
             joining: false,
+            http: None,
             client: client.clone(),
         };
         client.coordinators.iter().map(to_config).collect()
@@ -159,6 +160,7 @@ impl DataDir {
             dir: self.root.join(format!("block-{node}")),
             listen: self.socket("b", node),
             advertise: None,
+            http: None,
             client: client.clone(),
         };
         servers(&self.root).into_iter().map(to_config).collect()
@@ -175,6 +177,7 @@ impl DataDir {
             slots: config::one(),
             task_mib: config::task_mib(),
             task_user: None,
+            http: None,
             client: client.clone(),
         };
         client.workers.iter().map(to_config).collect()

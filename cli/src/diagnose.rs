@@ -54,6 +54,22 @@ pub(crate) async fn explain_failure<T>(
     client: &Client,
     command: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
+    let result = warn_if_rejected(world, client, command).await;
+    let Err(failure @ Failure { kind: Kind::Unreachable, .. }) = result else { return result };
+    match verdict::explain(&probe_cluster(world, client).await) {
+        Some(cause) => {
+            Err(Failure::new(Kind::Unreachable, format!("the cluster is unreachable: {cause}")))
+        }
+        None => Err(failure),
+    }
+}
+
+/// Runs a command, and logs a warning if it is waiting although no coordinator accepts it.
+pub(crate) async fn warn_if_rejected<T>(
+    world: &World,
+    client: &Client,
+    command: impl Future<Output = T>,
+) -> T {
     let warn = async {
         world.clock.sleep(WARNING_DELAY).await;
         let probes = probe_cluster(world, client).await;
@@ -64,17 +80,10 @@ pub(crate) async fn explain_failure<T>(
         }
         std::future::pending().await
     };
-    let result = tokio::select! {
+    tokio::select! {
         biased;
         result = Box::pin(command) => result,
         result = Box::pin(warn) => result,
-    };
-    let Err(failure @ Failure { kind: Kind::Unreachable, .. }) = result else { return result };
-    match verdict::explain(&probe_cluster(world, client).await) {
-        Some(cause) => {
-            Err(Failure::new(Kind::Unreachable, format!("the cluster is unreachable: {cause}")))
-        }
-        None => Err(failure),
     }
 }
 

@@ -24,6 +24,10 @@ pub(crate) struct Failure {
     pub(crate) error: anyhow::Error,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("see the command's output")]
+struct Reported;
+
 /// The result of a command.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
@@ -36,6 +40,16 @@ impl Failure {
     /// A usage error.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Kind::Usage, message)
+    }
+
+    /// A failure that the command has described in its output, and that only sets the exit code.
+    pub(crate) fn reported(kind: Kind) -> Self {
+        Self { kind, error: Reported.into() }
+    }
+
+    /// Whether this comes from [`Failure::reported`].
+    pub(crate) fn is_reported(&self) -> bool {
+        self.error.is::<Reported>()
     }
 
     /// Prefixes the message with `prefix`.

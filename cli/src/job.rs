@@ -105,7 +105,11 @@ pub fn main(programs: JobRegistry) -> ExitCode {
     };
     let output = Output::new(arguments.global.json);
     let runtime = tokio::runtime::Builder::new_multi_thread();
-    crate::finish(crate::start(runtime, || dispatch(arguments, programs, output)), output)
+    let is_daemon = matches!(arguments.command, Command::Worker(_));
+    crate::finish(
+        crate::start(runtime, is_daemon, || dispatch(arguments, programs, output)),
+        output,
+    )
 }
 
 async fn dispatch(arguments: Arguments, programs: JobRegistry, output: Output) -> Outcome {

@@ -60,6 +60,8 @@ pub(crate) fn start(
         .or_fail(Kind::Failed, || format!("cannot open the log {shown}"))?;
     let mut command = own_command().or_fail(Kind::Failed, || "cannot find this program".into())?;
     command.args(arguments).env(REPORT_ENV, "1").stdout(Stdio::piped()).stderr(file);
+    // With the file's name, the child can limit its size.
+    command.env(crate::logging::FILE_ENV, log);
     match lifetime {
         // The child stays in this process group until it is ready. While an automount is pending,
         // autofs blocks access to the mount point from every group but the automounter's.

@@ -19,6 +19,7 @@ mod diagnose;
 mod failure;
 mod job;
 mod launch;
+mod logging;
 mod logs;
 mod mount_helper;
 mod mount_options;
@@ -31,11 +32,7 @@ mod signals;
 mod tls;
 mod units;
 
-use std::{
-    ffi::OsString,
-    io::{IsTerminal as _, Write as _},
-    process::ExitCode,
-};
+use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use tokio::runtime::Builder;
 use world::World;
@@ -67,7 +64,8 @@ pub fn plumeria() -> ExitCode {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         runtime.worker_threads(processors.div_ceil(2));
     }
-    finish(start(runtime, || run(arguments, cluster, output)), output)
+    let is_daemon = arguments.command.is_daemon();
+    finish(start(runtime, is_daemon, || run(arguments, cluster, output)), output)
 }
 
 /// Prints help, the version or a usage error, and returns the exit code.
@@ -82,8 +80,13 @@ fn finish_parsing(error: &clap::Error, words: &[OsString]) -> ExitCode {
 fn finish(result: Outcome, output: Output) -> ExitCode {
     let Err(failure) = result else { return ExitCode::SUCCESS };
     launch::report_failure(&failure);
+    if failure.is_reported() {
+        return failure.code();
+    }
     if output.json && !launch::is_background() {
         output.json(&failure.json());
+    } else if logging::is_json() && tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!("{:#}", failure.error);
     } else {
         let _ = writeln!(std::io::stderr(), "error: {:#}", failure.error);
     }
@@ -93,19 +96,11 @@ fn finish(result: Outcome, output: Output) -> ExitCode {
 /// Sets up logging and runs a command on a new runtime.
 fn start<F: Future<Output = Outcome>>(
     mut runtime: Builder,
+    is_daemon: bool,
     command: impl FnOnce() -> F,
 ) -> Outcome {
     launch::exit_with_parent();
-    let filter = tracing_subscriber::EnvFilter::try_from_env("PLUMERIA_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,fuser=off"));
-    let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal() && !no_color)
-        // Reporting a failed write would panic once the terminal is closed, and end the shutdown.
-        .log_internal_errors(false)
-        .init();
+    logging::init(is_daemon)?;
     let runtime =
         runtime.enable_all().build().or_fail(Kind::Failed, || "cannot start the runtime".into())?;
     let result = runtime.block_on(async { command().await });
@@ -125,6 +120,7 @@ async fn run(arguments: Arguments, cluster: Option<std::path::PathBuf>, output: 
     };
     let explains_itself = match &arguments.command {
         Command::Mount(mount) => mount.detach,
+        Command::Status(_) | Command::Health(_) | Command::Top(_) | Command::Doctor(_) => true,
         other => matches!(other, Command::Mr(Mr::Run(_))),
     };
     let command = Box::pin(dispatch(world.clone(), arguments, output));
@@ -156,17 +152,29 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
             let programs = JobRegistry::builtin();
             command::roles::worker(&world, &role, programs, (exposed, timeout)).await
         }
-        Command::Mount(mount) => command::mount::run(&world, &mount, timeout, output).await,
+        Command::Mount(mount) => {
+            command::mount::run(&world, &mount, (exposed, timeout), output).await
+        }
         Command::Umount(umount) => command::umount::run(&umount, timeout, output),
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),
         Command::Watchdog(watchdog) => command::watchdog::run(&watchdog),
-        Command::Status(status) => command::status::run(&world, &status, timeout, output).await,
+        Command::Status(cluster) => {
+            command::status::status(&world, &cluster, timeout, output).await
+        }
+        Command::Health(cluster) => {
+            command::status::health(&world, &cluster, timeout, output).await
+        }
+        Command::Top(top) => command::top::run(&world, &top, output).await,
+        Command::Dashboard(dashboard) => command::dashboard::run(&world, &dashboard, output).await,
+        Command::Info(info) => command::info::run(&world, &info, timeout, output).await,
+        Command::Doctor(doctor) => command::doctor::run(&world, &doctor, timeout, output).await,
+        Command::Bench(bench) => command::bench::run(&world, &bench, output).await,
         Command::Fsck(cluster) => command::fsck::run(&world, &cluster, timeout, output).await,
         Command::Raft(raft) => command::raft::run(&world, &raft, timeout, output).await,
         Command::Locks(locks) => command::lock_groups::run(&world, locks, timeout, output).await,
         Command::Sessions(cluster) => {
-            command::locks::sessions(&world, &cluster, timeout, output).await
+            command::sessions::run(&world, &cluster, timeout, output).await
         }
         Command::Recover(recover) => {
             command::recover::run(&world, &recover, (exposed, timeout), output).await

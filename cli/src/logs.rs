@@ -40,7 +40,8 @@ pub(crate) fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
     })
 }
 
-fn fallbacks() -> Vec<PathBuf> {
+/// The directories for logs that cannot be beside the configuration file.
+pub(crate) fn fallbacks() -> Vec<PathBuf> {
     let variable =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let defaults = if geteuid().is_root() {

@@ -1,13 +1,17 @@
 //! Parses mount options in the syntax of `mount(8)` and `/etc/fstab`.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use mount::{ExtraOptions, Restriction};
+use world::Address;
 
 use crate::{
-    failure::{Failure, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
+
+/// The default of the option `log_slow`.
+const SLOW_OPERATION: Duration = Duration::from_secs(1);
 
 /// The parsed options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +22,8 @@ pub(crate) struct MountOptions {
     pub(crate) remount: bool,
     /// Do not warn about a mount point that is not empty.
     pub(crate) nonempty: bool,
+    /// Where to serve `/metrics`, `/livez` and `/readyz`.
+    pub(crate) http: Option<Address>,
     /// The features that `nosuid`, `nodev` and `noexec` disable.
     without: Vec<Restriction>,
     extra: ExtraOptions,
@@ -27,11 +33,13 @@ impl Default for MountOptions {
     fn default() -> Self {
         let mut extra = ExtraOptions::default();
         extra.fuseblk = true;
+        extra.log_slower_than = Some(SLOW_OPERATION);
         Self {
             read_only: false,
             synchronous: false,
             remount: false,
             nonempty: false,
+            http: None,
             without: Vec::new(),
             extra,
         }
@@ -44,7 +52,11 @@ impl MountOptions {
     pub(crate) fn read(options: &[String], sloppy: bool) -> Outcome<Self> {
         let mut read = Self::default();
         for option in options {
-            if !read.apply(option) && !has_no_effect(option) && !sloppy {
+            if !read.apply(option)
+                && !read.apply_value(option)?
+                && !has_no_effect(option)
+                && !sloppy
+            {
                 return Err(Failure::usage(format!(
                     "unknown mount option {option:?}; `plumeria mount --help` lists the options, and -s ignores unknown ones"
                 )));
@@ -93,6 +105,23 @@ impl MountOptions {
         true
     }
 
+    /// Returns whether `option` is one that has a value.
+    fn apply_value(&mut self, option: &str) -> Outcome<bool> {
+        let invalid = || format!("invalid mount option {option:?}");
+        match option.split_once('=') {
+            Some(("http", address)) => {
+                self.http = Some(address.parse::<Address>().or_fail(Kind::Usage, invalid)?);
+            }
+            Some(("log_slow", "off")) => self.extra.log_slower_than = None,
+            Some(("log_slow", limit)) => {
+                let limit = humantime::parse_duration(limit).or_fail(Kind::Usage, invalid)?;
+                self.extra.log_slower_than = Some(limit);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     fn deny(&mut self, feature: Restriction, denied: bool) {
         self.without.retain(|other| *other != feature);
         if denied {
@@ -130,6 +159,8 @@ mod tests {
         assert_eq!(strict.without, [Restriction::Devices]);
         assert_eq!(read("ro,sync,rw,async"), Some(MountOptions::default()));
         assert_eq!(read("quota"), None);
+        assert_eq!(read("log_slow=off,log_slow=1s"), Some(MountOptions::default()));
+        assert_eq!((read("log_slow=5"), read("http=9100")), (None, None));
     }
 
     #[test]

@@ -1,8 +1,15 @@
 //! Command output: colored tables on a terminal, plain text in a pipe, or JSON.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::{
+    io::{IsTerminal as _, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use comfy_table::{Cell, Color, Table, presets};
+pub(crate) use monitor::format::bytes;
+
+/// Set once a write to standard output has failed.
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Where and how to print.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +75,7 @@ impl Output {
             if self.terminal { cell.fg(Color::DarkGrey) } else { cell }
         }));
         for row in rows {
-            table.add_row(row.into_iter().map(|text| self.cell(text)));
+            table.add_row(row.into_iter().map(|text| self.cell(printable(&text))));
         }
         print(&table.to_string());
     }
@@ -90,13 +97,21 @@ impl Output {
 /// Writes a line to standard output. Errors are ignored, because the reader may close the pipe.
 fn print(text: &str) {
     let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{text}");
-    let _ = out.flush();
+    if writeln!(out, "{text}").and_then(|()| out.flush()).is_err() {
+        IS_CLOSED.store(true, Ordering::Relaxed);
+    }
 }
 
-/// Formats a size, for example `1.5 GiB`.
-pub(crate) fn bytes(count: u64) -> String {
-    indicatif::BinaryBytes(count).to_string()
+/// Whether nobody reads standard output any more, so that an endless command should end.
+pub(crate) fn is_closed() -> bool {
+    IS_CLOSED.load(Ordering::Relaxed)
+}
+
+/// Escapes the control characters in text from users, which a terminal would execute.
+pub(crate) fn printable(text: &str) -> String {
+    let escape =
+        |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(escape).collect()
 }
 
 /// Formats a number and a noun, for example `1 file` or `2 directories`.

@@ -43,10 +43,21 @@ Columns:
 States: live; silent (its lease has run out); expired; recovering (its journal is being replayed).";
 
 pub(super) const LOCKS: &str = "\
+Paths count from the root of the mount. A file that no mount has used lately appears as `inode N`,
+with the number that `ls -i` shows.
 Columns:
-  from, to  the first and the last lock of a range
-  grant     a number that increases with each acquisition
-  file      the inode number, as `ls -i` shows it";
+  moves     how often a client had to give the lock up, in the last five to ten minutes
+  from, to  with --ranges, the first and the last lock of a range
+  grant     with --ranges, a number that increases with each acquisition";
+
+pub(super) const TOP: &str = "\
+Columns, for the time since the previous sample:
+  ops/s      a mount's file operations, a server's requests, or a worker's task attempts
+  p50, p99   their median and 99th percentile latency, estimated from histogram buckets
+  sync       the mean time of a server's disk sync, or of a client's journal commit
+  dirty      data that is not written back, or not on the disk yet
+  cached     the share of operations that needed no read from the block servers
+  waits for  what operations waited for longest, as a share of the time; concurrent waits add up";
 
 pub(super) const LOCK_GROUPS: &str = "\
 Locks are divided into 100 lock groups. Each is served by one shard, which is a Raft group.

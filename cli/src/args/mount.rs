@@ -14,6 +14,8 @@ Mount options (-o):
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   nonempty               do not warn if the mount point is not empty
+  http=ADDRESS           serve /metrics, /livez and /readyz there
+  log_slow=D             log operations that take D or longer (default 1s), or `off`
   remount                replace the flags of an existing mount with the given ones
 Also accepted: defaults, default_permissions, relatime, auto, noauto, nofail, _netdev, x-*.";
 

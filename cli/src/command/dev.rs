@@ -9,9 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use monitor::HttpServer;
 use world::World;
 
 use self::supervisor::Supervisor;
+use super::dashboard;
 use crate::{
     args::Dev,
     config,
@@ -24,6 +26,9 @@ use crate::{
     role::{ClientIdentity, Embedded, Mounted},
     signals::Shutdown,
 };
+
+/// The file in the data directory that has the URL of the dashboard.
+const DASHBOARD_FILE: &str = "run/dashboard.url";
 
 /// Starts the same command in the background and returns when the mount is ready.
 pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output) -> Outcome {
@@ -39,12 +44,14 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
     if dev.processes {
         arguments.push("--processes".into());
     }
+    arguments.extend(dev.dashboard.as_ref().map(|address| format!("--dashboard={address}").into()));
+    arguments.extend(dev.no_dashboard.then(|| "--no-dashboard".into()));
     arguments.extend(["--timeout".into(), humantime::format_duration(timeout).to_string().into()]);
     let pid =
         launch::start(&arguments, &run.join("dev.log"), Lifetime::Independent, timeout)?.detach();
     print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
     output.line(&format!("stop:    plumeria stop {}", dev.dir.display()));
-    output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid}));
+    output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root)}));
     Ok(())
 }
 
@@ -53,6 +60,7 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
     let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
     let dir = DataDir::open(world, dev)?;
+    let _dashboard = start_dashboard(world, dev, &dir).await?;
     let pid_file = write_run_files(&dir)?;
     let embedded = Embedded::start(world, &dir).await?;
     let identity = ClientIdentity::mount(&mountpoint, true);
@@ -107,6 +115,31 @@ fn check_mountpoint(dev: &Dev) -> Outcome<PathBuf> {
     Ok(mountpoint)
 }
 
+/// Starts the dashboard, and stores its URL. The cluster runs without one if it cannot have the
+/// default address, as in a container without a loopback interface.
+async fn start_dashboard(world: &World, dev: &Dev, dir: &DataDir) -> Outcome<Option<HttpServer>> {
+    let file = dir.root.join(DASHBOARD_FILE);
+    let _ = std::fs::remove_file(&file);
+    if dev.no_dashboard {
+        return Ok(None);
+    }
+    let server = match dashboard::serve_locally(world, &dir.client(), dev.dashboard.as_ref()).await
+    {
+        Err(failure) if dev.dashboard.is_none() => {
+            tracing::warn!("{:#}", failure.error);
+            return Ok(None);
+        }
+        server => server?,
+    };
+    std::fs::write(&file, server.url())
+        .or_fail(Kind::Failed, || format!("cannot write {}", file.display()))?;
+    Ok(Some(server))
+}
+
+fn dashboard_url(root: &Path) -> Option<String> {
+    std::fs::read_to_string(root.join(DASHBOARD_FILE)).ok()
+}
+
 /// Writes the files through which other processes find the cluster. Returns the pid file.
 fn write_run_files(dir: &DataDir) -> Outcome<PathBuf> {
     config::write(&dir.client_file(), &dir.client())?;
@@ -135,6 +168,9 @@ fn print_summary(
         "roles:   {}, 3 block servers, 1 mount, 2 workers",
         output::count(coordinators, "coordinator")
     ));
+    if let Some(url) = dashboard_url(root) {
+        output.line(&format!("dashboard:       {url}"));
+    }
     output.line(&format!("mount again:     plumeria mount {dir} OTHER_MOUNTPOINT"));
     output.line(&format!("show status:     plumeria status {dir}"));
     output.line(&format!(
@@ -153,6 +189,7 @@ pub(crate) async fn processes(
     let started_at = Instant::now();
     let mountpoint = check_mountpoint(dev)?;
     let dir = DataDir::open(world, dev)?;
+    let _dashboard = start_dashboard(world, dev, &dir).await?;
     let pid_file = write_run_files(&dir)?;
     let mut supervisor = Supervisor::default();
     let started = supervisor.start(&dir, &mountpoint, timeout);

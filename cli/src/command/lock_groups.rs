@@ -26,7 +26,8 @@ pub(crate) async fn run(world: &World, args: Locks, timeout: Duration, output: O
         (Some(LockGroups::Groups(cluster)), _) => show(world, &cluster, timeout, output).await,
         (Some(LockGroups::Move(request)), _) => start_move(world, &request, timeout, output).await,
         (None, Some(cluster)) => {
-            locks::locks(world, &Cluster { cluster: cluster.into() }, timeout, output).await
+            locks::locks(world, &Cluster { cluster: cluster.into() }, args.ranges, timeout, output)
+                .await
         }
         (None, None) => Err(Failure::usage("the CLUSTER argument is required")),
     }

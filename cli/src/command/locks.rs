@@ -1,15 +1,18 @@
-//! `plumeria locks` and `plumeria sessions`: show the lock table and the sessions.
+//! `plumeria locks`: shows the lock table.
 
-use std::time::Duration;
+mod names;
+
+use std::{sync::Arc, time::Duration};
 
 use lockservice::{
-    Mode, Span,
+    Mode, SessionId, Span,
     advisory::{AdvisoryLockRow, ByteRange},
-    message::{LockRow, SessionRow, WaiterRow},
+    message::{LockRow, LockRows, WaiterRow},
 };
 use serde_json::{Value, json};
-use world::World;
+use world::{Time, World};
 
+pub(super) use self::names::Names;
 use crate::{
     args::Cluster,
     config::Client,
@@ -20,23 +23,91 @@ use crate::{
 
 pub(super) const UNREACHABLE: &str = "the lock service is unreachable";
 
-/// Prints the held locks, their waiters, and the advisory locks.
+/// The number of contended files in the table.
+const MAX_CONTENDED_FILES: usize = 20;
+
+/// Prints the contended files, the waiters, the holders and the advisory locks.
 pub(crate) async fn locks(
     world: &World,
     cluster: &Cluster,
+    by_number: bool,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let service = service(world, cluster)?;
-    let rows = lockservice::shards::locks(service, world.clock.now() + timeout)
-        .await
-        .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let (rows, names) = list(service(world, cluster)?, world.clock.now() + timeout).await?;
     output.json(&json!({
-        "locks": rows.locks.iter().map(lock_json).collect::<Vec<_>>(),
-        "waiters": rows.waiters.iter().map(waiter_json).collect::<Vec<_>>(),
-        "advisory": rows.claims.iter().map(advisory_json).collect::<Vec<_>>(),
+        "locks": rows.locks.iter().map(|row| lock_json(row, &names)).collect::<Value>(),
+        "waiters": rows.waiters.iter().map(|row| waiter_json(row, &names)).collect::<Value>(),
+        "advisory": rows.claims.iter().map(|row| advisory_json(row, &names)).collect::<Value>(),
+        "contended": names.contended_files(),
         "more": rows.cut,
     }));
+    if by_number {
+        print_ranges(&rows, output);
+    } else {
+        print_files(&rows, &names, output);
+    }
+    output.heading("advisory");
+    output.table(
+        &["path", "client", "process", "call", "from byte", "to byte", "mode", "state"],
+        rows.claims.iter().map(|row| advisory_cells(row, &names)).collect(),
+    );
+    if rows.cut {
+        output.line("  (list truncated)");
+    }
+    Ok(())
+}
+
+/// Lists the locks of all shards, and the names of their files and holders.
+pub(super) async fn list(
+    service: Arc<dyn lockservice::Service>,
+    deadline: Time,
+) -> Outcome<(LockRows, Names)> {
+    let rows = lockservice::shards::locks(service.clone(), deadline).await;
+    let rows = rows.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let sessions = service.sessions(deadline).await;
+    Ok((rows, Names::new(sessions.or_fail(Kind::Unreachable, || UNREACHABLE.into())?)))
+}
+
+fn print_files(rows: &LockRows, names: &Names, output: Output) {
+    let clients = |sessions: Vec<SessionId>| {
+        let all: Vec<String> = sessions.into_iter().map(|session| names.client(session)).collect();
+        if all.is_empty() { "-".to_owned() } else { all.join(", ") }
+    };
+    let contended = names.contended_files().into_iter().take(MAX_CONTENDED_FILES);
+    let contended =
+        contended.map(|file| vec![file.path, file.moves.to_string(), file.clients.join(", ")]);
+    output.heading("contended");
+    output.table(&["path", "moves", "between"], contended.collect());
+    let waiter = |row: &WaiterRow| {
+        let (path, client) = (names.describe(row.need), names.client(row.session));
+        vec![
+            path,
+            client,
+            mode(row.mode).to_owned(),
+            clients(row.on.clone()),
+            output::seconds(row.waited),
+        ]
+    };
+    output.heading("waiting");
+    output.table(
+        &["path", "client", "mode", "blocked by", "waited"],
+        rows.waiters.iter().map(waiter).collect(),
+    );
+    let mut held = Vec::new();
+    for row in &rows.locks {
+        for path in names.held_paths(row) {
+            let holders = clients(row.owners.iter().map(|owner| owner.session).collect());
+            let mode = row.owners.first().map_or("-", |owner| mode(owner.mode));
+            held.push(vec![path, mode.to_owned(), holders]);
+        }
+    }
+    held.sort();
+    output.heading("held, of the files that were used last (`plumeria info PATH` shows any other)");
+    output.table(&["path", "mode", "held by"], held);
+}
+
+fn print_ranges(rows: &LockRows, output: Output) {
     output.heading("held");
     output.table(
         &["from", "to", "mode", "sessions", "grant", "held for"],
@@ -47,55 +118,14 @@ pub(crate) async fn locks(
         &["session", "from", "to", "mode", "blocked by", "waited"],
         rows.waiters.iter().map(waiter_cells).collect(),
     );
-    output.heading("advisory");
-    output.table(
-        &["session", "file", "process", "call", "from byte", "to byte", "mode", "state"],
-        rows.claims.iter().map(advisory_cells).collect(),
-    );
-    if rows.cut {
-        output.line("  (list truncated)");
-    }
-    Ok(())
 }
 
-/// Prints the sessions, including expired ones that have not been recovered yet.
-pub(crate) async fn sessions(
-    world: &World,
-    cluster: &Cluster,
-    timeout: Duration,
-    output: Output,
-) -> Outcome {
-    let service = service(world, cluster)?;
-    let rows = lockservice::shards::sessions(service, world.clock.now() + timeout)
-        .await
-        .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
-    output.json(&json!({ "sessions": rows.iter().map(session_json).collect::<Vec<_>>() }));
-    output.table(
-        &[
-            "session",
-            "kind",
-            "state",
-            "lease left",
-            "lock ranges",
-            "locks",
-            "waiting",
-            "revoking",
-            "owner",
-        ],
-        rows.iter().map(session_cells).collect(),
-    );
-    Ok(())
-}
-
-pub(super) fn service(
-    world: &World,
-    cluster: &Cluster,
-) -> Outcome<std::sync::Arc<dyn lockservice::Service>> {
+pub(super) fn service(world: &World, cluster: &Cluster) -> Outcome<Arc<dyn lockservice::Service>> {
     let client = Client::find(&cluster.cluster)?;
     Ok(role::Remote::new(world, &client, wire::Role::Tool, 0)?.access(world).services.locks)
 }
 
-const fn mode(mode: Mode) -> &'static str {
+pub(super) const fn mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Shared => "shared",
         Mode::Exclusive => "exclusive",
@@ -144,11 +174,11 @@ const fn call(range: ByteRange) -> &'static str {
     }
 }
 
-fn advisory_cells(row: &AdvisoryLockRow) -> Vec<String> {
+fn advisory_cells(row: &AdvisoryLockRow, names: &Names) -> Vec<String> {
     let claim = &row.claim;
     vec![
-        row.session.0.to_string(),
-        claim.file.to_string(),
+        names.path(claim.file),
+        names.client(row.session),
         claim.process.to_string(),
         call(claim.stretch).to_owned(),
         claim.stretch.shown().first().to_string(),
@@ -158,11 +188,13 @@ fn advisory_cells(row: &AdvisoryLockRow) -> Vec<String> {
     ]
 }
 
-fn advisory_json(row: &AdvisoryLockRow) -> Value {
+fn advisory_json(row: &AdvisoryLockRow, names: &Names) -> Value {
     let claim = &row.claim;
     json!({
         "session": row.session.0,
+        "client": names.client(row.session),
         "file": claim.file,
+        "path": names.path(claim.file),
         "process": claim.process,
         "call": call(claim.stretch),
         "first": claim.stretch.shown().first(),
@@ -172,37 +204,15 @@ fn advisory_json(row: &AdvisoryLockRow) -> Value {
     })
 }
 
-const fn state(row: &SessionRow) -> &'static str {
-    match (row.live, row.lease_left.is_zero(), row.recoverer.is_some()) {
-        (true, false, _) => "live",
-        (true, true, _) => "silent",
-        (false, _, true) => "recovering",
-        (false, _, false) => "expired",
-    }
-}
-
-fn session_cells(row: &SessionRow) -> Vec<String> {
-    vec![
-        row.session.0.to_string(),
-        row.client.kind.to_string(),
-        state(row).to_owned(),
-        output::seconds(row.lease_left),
-        row.spans.to_string(),
-        row.names.to_string(),
-        row.waiting.to_string(),
-        row.flushing.to_string(),
-        format!("{}:{}", row.client.host, row.client.owner),
-    ]
-}
-
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn lock_json(row: &LockRow) -> Value {
+fn lock_json(row: &LockRow, names: &Names) -> Value {
     let owner = |owner: &lockservice::message::Owner| {
         json!({
             "session": owner.session.0,
+            "client": names.client(owner.session),
             "mode": mode(owner.mode),
             "grant": owner.grant.0,
         })
@@ -211,33 +221,20 @@ fn lock_json(row: &LockRow) -> Value {
         "start": row.span.start().0,
         "end": row.span.end().0,
         "owners": row.owners.iter().map(owner).collect::<Vec<_>>(),
+        "paths": names.held_paths(row),
         "held_ms": row.held.map(millis),
     })
 }
 
-fn waiter_json(row: &WaiterRow) -> Value {
+fn waiter_json(row: &WaiterRow, names: &Names) -> Value {
     json!({
         "session": row.session.0,
+        "client": names.client(row.session),
+        "path": names.describe(row.need),
         "start": row.need.start().0,
         "end": row.need.end().0,
         "mode": mode(row.mode),
         "for": row.on.iter().map(|session| session.0).collect::<Vec<_>>(),
         "waited_ms": millis(row.waited),
-    })
-}
-
-fn session_json(row: &SessionRow) -> Value {
-    json!({
-        "session": row.session.0,
-        "kind": row.client.kind.to_string(),
-        "owner": row.client.owner,
-        "host": row.client.host,
-        "state": state(row),
-        "recoverer": row.recoverer.map(|by| by.0),
-        "lease_left_ms": millis(row.lease_left),
-        "spans": row.spans,
-        "names": row.names,
-        "waiting": row.waiting,
-        "flushing": row.flushing,
     })
 }

@@ -20,7 +20,7 @@ use crate::{
     mount_options::MountOptions,
     mountpoint,
     output::Output,
-    role::{ClientIdentity, Mounted, Remote},
+    role::{ClientIdentity, Endpoints, Mounted, Remote},
 };
 
 /// After `--timeout`, a background mount gets this long to find and report the cause.
@@ -33,12 +33,14 @@ struct Plan {
     source: PathBuf,
     client: Client,
     mountpoint: PathBuf,
+    /// `--exposure insecure` was given.
+    exposed: bool,
 }
 
 pub(crate) async fn run(
     world: &World,
     mount: &Mount,
-    timeout: Duration,
+    (exposed, timeout): (bool, Duration),
     output: Output,
 ) -> Outcome {
     let options = MountOptions::read(&mount.options, mount.sloppy)?;
@@ -55,7 +57,7 @@ pub(crate) async fn run(
     if !options.nonempty && !mount.quiet {
         mountpoint::warn_if_not_empty(&mountpoint);
     }
-    let plan = Plan { options, source, client, mountpoint };
+    let plan = Plan { options, source, client, mountpoint, exposed };
     if mount.fake {
         report_fake(&plan.mountpoint, output);
         Ok(())
@@ -77,6 +79,7 @@ fn detach(mount: &Mount, plan: &Plan, timeout: Duration, output: Output) -> Outc
         vec!["mount".into(), plan.source.clone().into(), plan.mountpoint.clone().into()];
     arguments.extend(mount.options.iter().map(|option| format!("-o={option}").into()));
     arguments.extend(mount.sloppy.then(|| "--sloppy".into()));
+    arguments.extend(plan.exposed.then(|| "--exposure=insecure".into()));
     arguments.push(format!("--timeout={}", humantime::format_duration(timeout)).into());
     let log = logs::for_mount(&plan.source, &plan.mountpoint)?;
     let limit = timeout.saturating_add(DIAGNOSIS_GRACE);
@@ -100,13 +103,15 @@ async fn serve(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let Plan { options, source, client, mountpoint } = plan;
+    let Plan { options, source, client, mountpoint, exposed } = plan;
+    let endpoints = Endpoints::start(world, options.http.as_ref(), *exposed).await?;
     world::raise_descriptor_limit();
     let remote = Remote::new(world, client, wire::Role::Mount, 0)?;
     let access = remote.access(world);
     let identity = ClientIdentity::mount(mountpoint, of_dev);
     let (mounted, mut shutdown) =
         Mounted::start(world, &access, source, mountpoint, identity, options, timeout).await?;
+    endpoints.attach(&mounted.reporter());
     launch::report_ready();
     if !launch::is_background() {
         output.line(&format!("mounted on {}; Ctrl-C unmounts", mountpoint.display()));

@@ -10,13 +10,15 @@ use crate::{
     config, diagnose,
     failure::Outcome,
     launch,
-    role::{BlockServer, Coordinator, Remote, Worker, stored_in},
+    role::{BlockServer, Coordinator, Endpoints, Remote, Worker, stored_in},
     signals::Shutdown,
 };
 
 pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Outcome {
     let config: config::Coordinator = config::load(&role.config)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
     let coordinator = Coordinator::start_serving(world, &config, exposed).await?;
+    endpoints.attach(&coordinator.reporter);
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
     tokio::select! {
@@ -30,11 +32,13 @@ pub(crate) async fn coordinator(world: &World, role: &Role, exposed: bool) -> Ou
 
 pub(crate) async fn block(world: &World, role: &Role, exposed: bool) -> Outcome {
     let config: config::Block = config::load(&role.config)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
     let client = stored_in(&config.client, &config.dir);
     let remote = Remote::new(world, &client, wire::Role::Block, config.node)?;
     let block_pool = blockstore::protocol::bulk::ConnectionPool::new(world, remote.me);
     let server =
         BlockServer::start(world, &config, remote.link(world), &block_pool, exposed).await?;
+    endpoints.attach(&server.reporter);
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
     tokio::select! {
@@ -52,11 +56,13 @@ pub(crate) async fn worker(
     (exposed, timeout): (bool, Duration),
 ) -> Outcome {
     let config: config::Worker = config::load(&role.config)?;
+    let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
     let client = stored_in(&config.client, &config.scratch);
     let remote = Remote::new(world, &client, wire::Role::Worker, config.node)?;
     let access = remote.access(world);
     let start = Worker::start(world, &config, &access, programs, (exposed, timeout));
     let worker = diagnose::explain_failure(world, &config.client, start).await?;
+    endpoints.attach(&worker.reporter);
     let mut shutdown = Shutdown::listen()?;
     launch::report_ready();
     tokio::select! {

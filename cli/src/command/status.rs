@@ -1,139 +1,174 @@
-//! `plumeria status`: shows the state of every coordinator, block server, mount and worker.
+//! `plumeria status` and `plumeria health`: the verdict on a cluster, and the state of every
+//! coordinator, block server, mount and worker.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use blockstore::protocol::identity::{MapRefusal, MapStatus};
+use monitor::{ClusterState, Health, Role, Server, Verdict};
 use serde_json::{Value, json};
 use world::World;
 
 use crate::{
-    args::Status,
+    args::Cluster,
     config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
+    diagnose,
+    failure::{Failure, Kind, Outcome},
+    output::{self, Output},
     role::{
-        self, CoordinatorRow, KnownWorker, Registration, Remote, ServerRow, SessionRow, Survey,
+        Contents, CoordinatorRow, LEADER_TIMEOUT, Observation, Observer, Registration, ServerRow,
+        SessionRow,
     },
 };
 
-/// The part of the status that needs a majority of the coordinators.
-struct Report {
-    servers: Vec<ServerRow>,
-    map: MapStatus,
-    sessions: Vec<SessionRow>,
-    registered: Vec<Registration>,
-    workers: Vec<KnownWorker>,
-    /// Why the cluster is degraded; empty if it is healthy.
-    problems: Vec<String>,
-}
-
-pub(crate) async fn run(
+/// Prints everything. Fails only if the coordinators have no leader within `timeout`.
+pub(crate) async fn status(
     world: &World,
-    status: &Status,
+    cluster: &Cluster,
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let client = Client::find(&status.cluster)?;
-    let remote = Remote::new(world, &client, wire::Role::Tool, 0)?;
-    let survey = remote.survey(world.clock.now() + timeout).await;
-    let coordinators = role::coordinators(&client, &survey);
+    let client = Client::find(&cluster.cluster)?;
+    let observer = Observer::new(world, &client)?;
+    let hint = async {
+        world.clock.sleep(2 * LEADER_TIMEOUT).await;
+        tracing::warn!("no leader yet; waiting until --timeout (`plumeria health` does not wait)");
+        std::future::pending().await
+    };
+    let (observation, result) = tokio::select! {
+        biased;
+        observed = observe(world, &observer, &cluster.cluster, timeout) => observed,
+        never = hint => never,
+    };
+    print_status(&observation, output);
+    let mut json = status_json(&client, &observation);
+    match result {
+        Err(failure) if output.json => {
+            merge(&mut json, failure.json());
+            output.json(&json);
+            Err(Failure::reported(failure.kind))
+        }
+        result => result.inspect(|()| output.json(&json)),
+    }
+}
+
+/// Prints the verdict and the problems, and fails unless the cluster is healthy.
+pub(crate) async fn health(
+    world: &World,
+    cluster: &Cluster,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let observer = Observer::new(world, &Client::find(&cluster.cluster)?)?;
+    let health = Health::of(&observer.observe(timeout.min(LEADER_TIMEOUT)).await.state);
+    print_health(&health, output);
+    output.json(&json!(health));
+    match health.state {
+        Verdict::Healthy => Ok(()),
+        Verdict::Degraded => Err(Failure::reported(Kind::Failed)),
+        Verdict::Unavailable => Err(Failure::reported(Kind::Unreachable)),
+    }
+}
+
+/// Observes the cluster that `name` refers to. The result says why it has no leader, if it has none.
+pub(super) async fn observe(
+    world: &World,
+    observer: &Observer,
+    name: &Path,
+    timeout: Duration,
+) -> (Observation, Outcome) {
+    let observation =
+        diagnose::warn_if_rejected(world, observer.client(), observer.observe(timeout)).await;
+    let Err(failure) = &observation.contents else { return (observation, Ok(())) };
+    let failure = Failure::new(failure.kind, format!("{:#}", failure.error));
+    (observation, diagnose::explain_failure_of(world, name, async { Err(failure) }).await)
+}
+
+/// Prints the verdict, and each problem with its remedy.
+pub(super) fn print_health(health: &Health, output: Output) {
+    output.heading(&output::printable(&format!("{}: {}", health.state, health.summary)));
+    for problem in &health.problems {
+        output.line(&format!("  - {}", output::printable(&problem.summary)));
+        output.line(&format!("    remedy: {}", problem.remedy));
+    }
+}
+
+fn print_status(observation: &Observation, output: Output) {
+    let state = &observation.state;
+    print_health(&Health::of(state), output);
+    if let Some(volume) = state.volume {
+        output.line(&format!("capacity: {volume}"));
+    }
+    state.repairs().iter().for_each(|repair| output.line(&format!("repair: {repair}")));
+    output.line("");
     output.heading("coordinators");
     output.table(
         &["node", "group", "state", "term", "applied", "address"],
-        coordinators.iter().map(CoordinatorRow::cells).collect(),
+        observation.coordinators.iter().map(CoordinatorRow::cells).collect(),
     );
-    let report = Report::fetch(world, &client, (&remote, &survey), timeout).await;
-    let report = report.map_err(|failure| match role::down_coordinators(&survey) {
-        Some(down) if failure.kind == Kind::Unreachable && survey.has_replies() => {
-            Failure { error: failure.error.context(down), ..failure }
-        }
-        _ => failure,
-    })?;
-    let mut json = report.json(&client);
-    json["coordinators"] = coordinators.iter().map(CoordinatorRow::json).collect();
-    json["lease_ms"] = json!(survey.lease().map(|lease| lease.as_millis() as u64));
-    json["lock_shards"] = json!(survey.lock_shards());
-    output.json(&json);
-    report.print(output);
-    Ok(())
+    output.heading("block servers");
+    let Ok(contents) = &observation.contents else {
+        print_servers(state, Role::Block, output);
+        output.heading("workers");
+        return print_servers(state, Role::Worker, output);
+    };
+    output.table(
+        &["node", "state", "free", "total", "lease left", "incarnation", "address"],
+        contents.servers.iter().map(ServerRow::cells).collect(),
+    );
+    output.heading("mounts");
+    output.table(
+        &["session", "state", "lease left", "dirty", "locks", "location"],
+        sessions_of(contents, "mount").map(SessionRow::cells).collect(),
+    );
+    output.heading("workers");
+    print_servers(state, Role::Worker, output);
+    output.heading("registered clients");
+    output.table(
+        &["node", "host", "process", "location"],
+        contents.registered.iter().map(Registration::cells).collect(),
+    );
 }
 
-impl Report {
-    async fn fetch(
-        world: &World,
-        client: &Client,
-        (remote, survey): (&Remote, &Survey),
-        timeout: Duration,
-    ) -> Outcome<Self> {
-        let servers = role::servers(world, client, timeout).await?;
-        let map = remote.access(world).services.map.status(world.clock.now() + timeout).await;
-        let map = map.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?;
-        let problems = match role::map_view(world, client, timeout).await {
-            Ok(view) => role::problems(survey, &servers, &view),
-            Err(failure) if failure.kind == Kind::Unreachable => return Err(failure),
-            Err(_) => vec!["the volume map is suspended".to_owned()],
-        };
-        let sessions = role::sessions(world, client, timeout).await?;
-        // The rest of the status is useful even without the registry.
-        let registered = role::registered(world, client, timeout).await.unwrap_or_else(|failure| {
-            tracing::warn!(error = %failure.error, "cannot read the registry; omitting the registered clients");
-            Vec::new()
+fn print_servers(state: &ClusterState, role: Role, output: Output) {
+    let cells = |server: &Server| {
+        vec![server.node.to_string(), server.state.clone(), server.address.clone()]
+    };
+    output.table(&["node", "state", "address"], state.servers_of(role).map(cells).collect());
+}
+
+fn sessions_of<'a>(contents: &'a Contents, kind: &str) -> impl Iterator<Item = &'a SessionRow> {
+    contents.sessions.iter().filter(move |session| session.kind == kind)
+}
+
+pub(super) fn status_json(client: &Client, observation: &Observation) -> Value {
+    let Observation { state, survey, coordinators, contents } = observation;
+    let mut json = json!({
+        "cluster": state.id,
+        "health": Health::of(state),
+        "volume": state.volume,
+        "repairs": state.repairs(),
+        "coordinators": coordinators.iter().map(CoordinatorRow::json).collect::<Value>(),
+        "lease_ms": survey.lease().map(|lease| lease.as_millis() as u64),
+        "lock_shards": survey.lock_shards(),
+        "configured_workers": client.workers.iter().map(|peer| peer.address.to_string()).collect::<Value>(),
+    });
+    if let Ok(contents) = contents {
+        let more = json!({
+            "block_servers": contents.servers.iter().map(ServerRow::json).collect::<Value>(),
+            "volume_map": map_json(&contents.map),
+            "mounts": sessions_of(contents, "mount").map(SessionRow::json).collect::<Value>(),
+            "workers": sessions_of(contents, "worker").map(SessionRow::json).collect::<Value>(),
+            "registered": contents.registered.iter().map(Registration::json).collect::<Value>(),
         });
-        let workers = role::known_workers(client, &registered);
-        Ok(Self { servers, map, sessions, registered, workers, problems })
+        merge(&mut json, more);
     }
+    json
+}
 
-    fn sessions_of(&self, kind: &str) -> impl Iterator<Item = &SessionRow> {
-        self.sessions.iter().filter(move |session| session.kind == kind)
-    }
-
-    fn health(&self) -> &'static str {
-        if self.problems.is_empty() { "healthy" } else { "degraded" }
-    }
-
-    fn json(&self, client: &Client) -> Value {
-        json!({
-            "cluster": format!("{:032x}", client.cluster),
-            "health": { "state": self.health(), "problems": self.problems },
-            "block_servers": self.servers.iter().map(ServerRow::json).collect::<Vec<_>>(),
-            "volume_map": map_json(&self.map),
-            "mounts": self.sessions_of("mount").map(SessionRow::json).collect::<Vec<_>>(),
-            "workers": self.sessions_of("worker").map(SessionRow::json).collect::<Vec<_>>(),
-            "registered": self.registered.iter().map(Registration::json).collect::<Vec<_>>(),
-            "configured_workers": client.workers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>(),
-        })
-    }
-
-    fn print(&self, output: Output) {
-        output.heading("block servers");
-        output.table(
-            &["node", "state", "free", "total", "lease left", "incarnation", "address"],
-            self.servers.iter().map(ServerRow::cells).collect(),
-        );
-        output.heading("mounts");
-        output.table(
-            &["session", "state", "lease left", "dirty", "locks", "location"],
-            self.sessions_of("mount").map(SessionRow::cells).collect(),
-        );
-        output.heading("workers");
-        let worker = |worker: &KnownWorker| {
-            let state = if worker.is_registered { "up" } else { "down" };
-            vec![worker.node.to_string(), state.to_owned(), worker.address.to_string()]
-        };
-        output.table(&["node", "state", "address"], self.workers.iter().map(worker).collect());
-        output.heading("registered clients");
-        output.table(
-            &["node", "host", "process", "location"],
-            self.registered.iter().map(Registration::cells).collect(),
-        );
-        if self.map.suspension().is_some() {
-            output.heading("the volume map is suspended: all reads and writes are blocked");
-        } else if !self.map.refusals.is_empty() {
-            output.heading("refused block servers");
-        }
-        self.map.refusals.iter().for_each(|refusal| output.line(&format!("  {}", refusal.reason)));
-        output.heading(&format!("the cluster is {}", self.health()));
-        self.problems.iter().for_each(|problem| output.line(&format!("  {problem}")));
+/// Adds the members of one JSON object to another.
+fn merge(object: &mut Value, more: Value) {
+    if let (Value::Object(object), Value::Object(more)) = (object, more) {
+        object.extend(more);
     }
 }
 

@@ -32,7 +32,7 @@ impl Check for Client {
 impl Check for Coordinator {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("dir", &mut self.dir)?;
-        check_endpoint([&mut self.listen, &mut self.advertise], paths)?;
+        check_endpoint([&mut self.listen, &mut self.advertise, &mut self.http], paths)?;
         check_range("replicas", self.replicas, 1..=MAX_REPLICAS)?;
         if let Some(server) = duplicate(&self.servers, |server| server) {
             return Err(format!("servers lists block server {server} twice"));
@@ -52,7 +52,7 @@ impl Check for Block {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("dir", &mut self.dir)?;
         paths.resolve_socket("listen", &mut self.listen)?;
-        check_endpoint([&mut None, &mut self.advertise], paths)?;
+        check_endpoint([&mut None, &mut self.advertise, &mut self.http], paths)?;
         check_client(&mut self.client, "client.", paths)
     }
 }
@@ -60,7 +60,7 @@ impl Check for Block {
 impl Check for Worker {
     fn check(&mut self, paths: &Paths) -> Result<(), String> {
         paths.resolve_dir("scratch", &mut self.scratch)?;
-        check_endpoint([&mut self.listen, &mut self.advertise], paths)?;
+        check_endpoint([&mut self.listen, &mut self.advertise, &mut self.http], paths)?;
         check_range("slots", self.slots, 1..=MAX_SLOTS)?;
         check_range("task_mib", self.task_mib, 1..=MAX_MIB)?;
         check_client(&mut self.client, "client.", paths)
@@ -87,9 +87,9 @@ fn check_client(client: &mut Client, table: &str, paths: &Paths) -> Result<(), S
     check_duration(&key("cache.data_after"), client.cache.data_after, Duration::ZERO)
 }
 
-/// Resolves the optional keys `listen` and `advertise`.
-fn check_endpoint(values: [&mut Option<world::Address>; 2], paths: &Paths) -> Result<(), String> {
-    let mut keys = ["listen", "advertise"].into_iter().zip(values);
+/// Resolves the optional keys `listen`, `advertise` and `http`.
+fn check_endpoint(values: [&mut Option<world::Address>; 3], paths: &Paths) -> Result<(), String> {
+    let mut keys = ["listen", "advertise", "http"].into_iter().zip(values);
     keys.try_for_each(|(key, value)| {
         value.as_mut().map_or(Ok(()), |to| paths.resolve_socket(key, to))
     })

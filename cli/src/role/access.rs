@@ -51,9 +51,14 @@ impl Remote {
     /// The cluster that `client` describes, contacted as `role`. A `node` of 0 picks a random ID.
     pub(crate) fn new(world: &World, client: &Client, role: Role, node: u64) -> Outcome<Self> {
         crate::tls::enable_as(world, client, role, node)?;
+        Ok(Self::with_tls_enabled(world, client, role, node))
+    }
+
+    /// As [`Remote::new`], after the caller has applied the client's `[tls]` table.
+    pub(super) fn with_tls_enabled(world: &World, client: &Client, role: Role, node: u64) -> Self {
         let node = NodeId(if node == 0 { world.rng().next_u64() >> 1 } else { node });
         let me = super::identity(client, node, role);
-        Ok(Self { me, cache: client.cache.clone(), follower: Follower::start(world, me, client) })
+        Self { me, cache: client.cache.clone(), follower: Follower::start(world, me, client) }
     }
 
     /// Queries the status of all coordinators.

@@ -10,13 +10,14 @@ use blockstore::{
     server::{Server, ServerConfig},
     store::Store,
 };
+use monitor::{Reporter, rpc::WithReport};
 use wire::{NodeId, Role};
 use world::World;
 
 use crate::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    role::endpoint::Endpoint,
+    role::{endpoint::Endpoint, reporting},
 };
 
 /// How long a shutdown waits for writes in flight.
@@ -28,6 +29,7 @@ pub(crate) struct BlockServer {
     server: Arc<Server>,
     serving: wire::ServerHandle,
     world: World,
+    pub(crate) reporter: Arc<dyn Reporter>,
 }
 
 impl BlockServer {
@@ -49,7 +51,8 @@ impl BlockServer {
         world::raise_descriptor_limit();
         let engine_world = world.clone();
         let opened = world.blocking(move || Engine::open(&engine_world, settings)).await;
-        let store: Arc<dyn Store> = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
+        let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
+        let store: Arc<dyn Store> = engine.clone();
         if store.usage().space.total == 0 {
             let dir = config.dir.display();
             let reason = format!("the file system of {dir} reports a size of zero to statvfs");
@@ -57,19 +60,20 @@ impl BlockServer {
         }
         // Bind before registering, because the map advertises the bound port.
         let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
-        let settings = ServerConfig::new(id, endpoint.advertised(&listener.address()));
+        let address = endpoint.advertised(&listener.address());
+        let settings = ServerConfig::new(id, address.clone());
         let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
             .await
             .or_fail(Kind::Failed, cannot)?;
         block_pool.attach(id, server.clone());
         let me = super::identity(&config.client, NodeId(config.node), Role::Block);
-        let serving = wire::bulk::serve(
-            world,
-            me,
-            listener,
-            Arc::new(BulkService::new(world, server.clone())),
-        );
-        Ok(Self { node: config.node, server, serving, world: world.clone() })
+        let reporter = reporter(world.clone(), server.clone(), engine);
+        let service = BulkService::new(world, server.clone());
+        let service = Arc::new(WithReport { service, reporter: reporter.clone() });
+        let serving = wire::bulk::serve(world, me, listener, service);
+        let (node, version) = (config.node, reporting::VERSION);
+        tracing::info!(node, %address, dir = ?config.dir, version, "block server started");
+        Ok(Self { node, server, serving, world: world.clone(), reporter })
     }
 
     /// Waits until the server has stopped because of an error.
@@ -90,6 +94,17 @@ impl BlockServer {
                 self.node
             );
         }
+        tracing::info!(node = self.node, "block server stopped");
         Ok(())
     }
+}
+
+fn reporter(world: World, server: Arc<Server>, engine: Arc<Engine>) -> Arc<dyn Reporter> {
+    reporting::reporter(move || {
+        let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
+        reporting::report(&world, not_ready, |into| {
+            server.collect_metrics(into);
+            engine.collect_metrics(into);
+        })
+    })
 }

@@ -1,7 +1,11 @@
 //! Configures the `client` crate for this process: its identity at the lock service, its registry
 //! entry, and the stats that `plumeria status` shows.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
@@ -11,13 +15,13 @@ use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
 use serde_json::json;
 use world::{Task, World};
 
-use crate::role::{Access, membership};
+use crate::role::{Access, client_report, membership};
 
 /// How often the stats for `plumeria status` are refreshed.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Identifies the client that opens a session.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct ClientIdentity {
     kind: SessionKind,
     /// The session owner. It stays the same across restarts of a mount or worker.
@@ -29,6 +33,8 @@ pub(crate) struct ClientIdentity {
     replace_sessions: bool,
     /// The host in this client's address. Reads prefer replicas on that host.
     local_host: Option<String>,
+    /// Set once a mount is in the kernel. Its requests are then reported too.
+    pub(super) kernel_monitor: Arc<OnceLock<Arc<mount::Monitor>>>,
 }
 
 impl ClientIdentity {
@@ -44,6 +50,7 @@ impl ClientIdentity {
             managed_by_dev,
             replace_sessions: managed_by_dev,
             local_host: None,
+            kernel_monitor: Arc::default(),
         }
     }
 
@@ -56,6 +63,7 @@ impl ClientIdentity {
             managed_by_dev: true,
             replace_sessions: true,
             local_host,
+            kernel_monitor: Arc::default(),
         }
     }
 
@@ -68,6 +76,7 @@ impl ClientIdentity {
             managed_by_dev: false,
             replace_sessions: false,
             local_host: None,
+            kernel_monitor: Arc::default(),
         }
     }
 
@@ -162,7 +171,11 @@ impl StatusPublisher {
                 "flushes": traffic.flushes,
                 "discards": traffic.discards,
             });
-            clerk.report(report.to_string());
+            let kernel = self.identity.kernel_monitor.get().map(Arc::as_ref);
+            clerk.report(client_report::encode(
+                report,
+                client_report::collect(&self.world, &fs, kernel),
+            ));
             self.world.clock.sleep(REPORT_INTERVAL).await;
         }
     }

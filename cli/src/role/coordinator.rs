@@ -21,10 +21,12 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     role::{
         coordinator_peers,
+        coordinator_report::CoordinatorReporter,
         endpoint::Endpoint,
         follower::Follower,
         members_file,
         raft_groups::{MAP, group_of},
+        reporting::VERSION,
     },
 };
 
@@ -46,6 +48,7 @@ pub(crate) struct Coordinator {
     /// Follows the membership of all coordinators.
     pub(super) follower: Arc<Follower>,
     mesh: Arc<Mesh>,
+    pub(crate) reporter: Arc<dyn monitor::Reporter>,
     _lock: Arc<dyn File>,
 }
 
@@ -92,22 +95,18 @@ impl Coordinator {
             .await
             .or_fail(Kind::Failed, cannot)?;
         let locks = serve_locks(world, me, config, &follower, &lock_hosts);
-        let domain = config.domain.clone().unwrap_or_default();
-        let map = MapServer::open_for_growth(world, map_host.clone(), map_config(config), domain);
-        let home = lock_hosts[0].clone();
-        map.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
-            home.with(|table| client::fence_watermark(table))
-        });
-        let service: Arc<dyn Service> = locks[0].clone();
-        let serving = super::enrollment::server(world, me, config, (&follower, &locks[0]))?
+        let map = serve_map(world, config, &map_host, &lock_hosts[0]);
+        let reporter =
+            CoordinatorReporter::start(world, &runtime, (&lock_hosts, &locks), &map_host);
+        let server = super::enrollment::server(world, me, config, (&follower, &locks[0]))?;
+        let server = add_services(world, server, (&lock_hosts[0], &locks[0]), &map);
+        let serving = monitor::rpc::add_to(server, reporter.clone())
             .service(mesh.service())
-            .service(lockservice::adapter(world, service))
-            .service(lockservice::registry::adapter(world, locks[0].clone()))
-            .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(&lock_hosts[0])))
-            .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
             .serve(&endpoint.listen)
             .await
             .or_fail(Kind::Failed, cannot)?;
+        let address = &endpoint.advertise;
+        tracing::info!(node = config.node, %address, version = VERSION, "coordinator started");
         Ok(Self {
             world: world.clone(),
             node: config.node,
@@ -119,6 +118,7 @@ impl Coordinator {
             serving,
             follower,
             mesh,
+            reporter,
             _lock: lock,
         })
     }
@@ -175,6 +175,7 @@ impl Coordinator {
         }
         self.map_host.stop().await;
         self.runtime.stop().await;
+        tracing::info!(node = self.node, "coordinator stopped");
     }
 }
 
@@ -217,6 +218,35 @@ fn serve_locks(
         Server::join(&servers, &coordinator_peers::shard_routers(world, me, follower, &servers));
     }
     servers
+}
+
+/// Starts the volume map's service. The home shard of the locks says which fences are still needed.
+fn serve_map(
+    world: &World,
+    config: &config::Coordinator,
+    host: &Host<Map>,
+    home: &Host<Table>,
+) -> Arc<MapServer> {
+    let (domain, home) = (config.domain.clone().unwrap_or_default(), home.clone());
+    let map = MapServer::open_for_growth(world, host.clone(), map_config(config), domain);
+    map.enable_fence_pruning(MapServer::FENCE_PRUNE_BATCH, move || {
+        home.with(|table| client::fence_watermark(table))
+    });
+    map
+}
+
+/// Adds the lock service, the registry and the volume map, and the rules of these and of Raft.
+fn add_services(
+    world: &World,
+    server: wire::Server,
+    (home, locks): (&Host<Table>, &Arc<Server>),
+    map: &Arc<MapServer>,
+) -> wire::Server {
+    server
+        .service(lockservice::adapter(world, locks.clone()))
+        .service(lockservice::registry::adapter(world, locks.clone()))
+        .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(home)))
+        .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
 }
 
 /// Looks up in the home shard which node may fence a session.

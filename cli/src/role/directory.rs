@@ -124,8 +124,11 @@ impl Directory {
         self.current.send_if_modified(|current| {
             let is_new = *current != coordinators && !coordinators.is_empty();
             if is_new {
-                let nodes: Vec<u64> = coordinators.iter().map(|peer| peer.node).collect();
-                tracing::info!(?nodes, "the list of coordinators has changed");
+                let numbers = |peers: &[Peer]| peers.iter().map(|peer| peer.node).collect();
+                let nodes: BTreeSet<u64> = numbers(&coordinators);
+                if nodes != numbers(current) {
+                    tracing::info!(?nodes, "the list of coordinators has changed");
+                }
                 *current = coordinators;
             }
             is_new

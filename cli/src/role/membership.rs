@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockservice::{
     Registry,
-    registry::{NodePath, Query, QueryKind, QueryResults, Revision, recipes::Members},
+    registry::{NodePath, Query, QueryKind, QueryResults, Revision, Tree, recipes::Members},
 };
 use serde_json::{Value, json};
 use wire::Role;
@@ -82,7 +82,7 @@ impl Registration {
 }
 
 /// Lists all registered clients.
-pub(crate) async fn registered(
+pub(super) async fn registered(
     world: &World,
     client: &Client,
     timeout: Duration,
@@ -91,6 +91,20 @@ pub(crate) async fn registered(
     let deadline = world.clock.now() + timeout;
     let read = read(&*locks, deadline);
     read.await.or_fail(Kind::Unreachable, || "the registry is unreachable".to_owned())
+}
+
+/// The workers in one coordinator's copy of the registry, which may be out of date.
+pub(super) fn workers_in(tree: &Tree) -> Vec<(u64, Address)> {
+    let read = |node: &str, what| {
+        tree.read(&Query { path: NodePath::new(node).ok()?, what, version: None }).ok()
+    };
+    let worker = |name: String| {
+        let node = format!("{WORKERS}/{name}");
+        let info = serde_json::from_slice(&read(&node, QueryKind::Data)?.data).ok()?;
+        Registration { node, info }.worker()
+    };
+    let names = read(WORKERS, QueryKind::Children).into_iter().flat_map(|node| node.children);
+    names.filter_map(worker).collect()
 }
 
 /// The address under which worker `node` is registered, if it is.
@@ -112,7 +126,8 @@ pub(super) async fn worker_address(
     Ok(Registration { node, info }.worker().map(|(_, address)| address))
 }
 
-async fn read(
+/// Lists all registered clients in `store`.
+pub(super) async fn read(
     store: &dyn lockservice::Service,
     deadline: Time,
 ) -> Result<Vec<Registration>, lockservice::Error> {

@@ -6,7 +6,8 @@ use std::{path::Path, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use client::{Connection, Frontend};
 use fs::Fs;
-use lockservice::Registry;
+use lockservice::{Locks as _, Registry};
+use monitor::Reporter;
 use mount::Mount;
 use parking_lot::Mutex;
 use world::{Task, World};
@@ -16,7 +17,7 @@ use crate::{
     failure::{Kind, OrFail as _, Outcome},
     mount_options::MountOptions,
     mountpoint::remove_dead_mounts,
-    role::{Access, ClientIdentity, watchdog},
+    role::{Access, ClientIdentity, client_report, reporting, watchdog},
     signals::Shutdown,
 };
 
@@ -83,6 +84,7 @@ impl Mounted {
         options: &MountOptions,
         timeout: Duration,
     ) -> Outcome<(Self, Shutdown)> {
+        let kernel_monitor = Arc::clone(&identity.kernel_monitor);
         let connector = identity.connector(world, access, options.read_only, timeout);
         let connection = connector.connect().await?;
         let serve = async {
@@ -104,7 +106,9 @@ impl Mounted {
                 return Err(failure);
             }
         };
-        let registry = connection.clerk().registry();
+        kernel_monitor.get_or_init(|| mount.monitor());
+        let (registry, session) = (connection.clerk().registry(), connection.clerk().session().0);
+        tracing::info!(?mountpoint, session, version = reporting::VERSION, "mount started");
         let frontend =
             Arc::new(FuseFrontend { world: world.clone(), mount, session: Mutex::new(None) });
         frontend.replace_connection(connection);
@@ -118,6 +122,14 @@ impl Mounted {
     /// The file system, for workers that use it as a library in this process.
     pub(crate) fn fs(&self) -> Arc<Fs> {
         self.frontend.fs()
+    }
+
+    /// Reports on the mount, whichever session it uses.
+    pub(crate) fn reporter(&self) -> Arc<dyn Reporter> {
+        let frontend = Arc::clone(&self.frontend);
+        reporting::reporter(move || {
+            client_report::of_mount(&frontend.world, &frontend.fs(), &frontend.mount.monitor())
+        })
     }
 
     /// The registry handle of this mount's first session.
@@ -138,6 +150,8 @@ impl Mounted {
         if let Some(session) = session {
             session.end().detach();
         }
-        unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())
+        unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into())?;
+        tracing::info!(mountpoint = ?self.frontend.mount.path(), "mount stopped");
+        Ok(())
     }
 }

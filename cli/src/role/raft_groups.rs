@@ -10,9 +10,17 @@ pub(crate) const MAP: GroupId = GroupId(2);
 
 /// All Raft groups of a cluster with `lock_shards` shards, with the names that `--group` accepts.
 pub(crate) fn groups(lock_shards: u32) -> Vec<(GroupId, String)> {
-    let other_shards =
-        (1..lock_shards).map(|shard| (group_of(Shard(shard)), format!("locks-{shard}")));
-    [(LOCKS, "locks".to_owned()), (MAP, "map".to_owned())].into_iter().chain(other_shards).collect()
+    let other_shards = (1..lock_shards).map(|shard| group_of(Shard(shard)));
+    [LOCKS, MAP].into_iter().chain(other_shards).map(|group| (group, name(group))).collect()
+}
+
+/// The name by which operators know a group.
+pub(super) fn name(group: GroupId) -> String {
+    match group {
+        LOCKS => "locks".to_owned(),
+        MAP => "map".to_owned(),
+        GroupId(number) => format!("locks-{}", number.saturating_sub(MAP.0)),
+    }
 }
 
 /// The Raft group of a lock shard.

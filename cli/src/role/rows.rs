@@ -4,9 +4,13 @@
 use std::time::Duration;
 
 use blockstore::map::{ServerInfo, ServerState};
+use monitor::{ClientReport, SessionState};
 use serde_json::{Value, json};
 
 use crate::output;
+
+/// The key of the [`ClientReport`] in the stats of a lease renewal.
+pub(super) const MONITOR_KEY: &str = "monitor";
 
 /// A coordinator's replica of one group.
 pub(crate) struct CoordinatorRow {
@@ -18,7 +22,7 @@ pub(crate) struct CoordinatorRow {
 }
 
 impl CoordinatorRow {
-    fn state(&self) -> &'static str {
+    pub(super) fn state(&self) -> &'static str {
         match self.status.as_ref().map(|status| status.role) {
             Some(replica::Role::Leader { .. }) => "leader",
             Some(_) if self.status.as_ref().is_some_and(|status| status.rebuilding) => "rebuilding",
@@ -76,7 +80,7 @@ impl ServerRow {
     }
 
     /// JSON keeps the name that release 0.1.0 had for a resync.
-    fn state_cell(&self) -> String {
+    pub(super) fn state_cell(&self) -> String {
         let is_resyncing = self.0.state == ServerState::Equalizing;
         if is_resyncing { "resyncing" } else { self.state() }.to_owned()
     }
@@ -157,11 +161,15 @@ pub(crate) struct SessionRow {
     pub(crate) locks: u64,
     /// The stats from the session's latest lease renewal.
     pub(crate) stats: Value,
+    /// The metrics and paths from that renewal.
+    pub(super) latest: ClientReport,
 }
 
 impl From<lockservice::message::SessionRow> for SessionRow {
     fn from(row: lockservice::message::SessionRow) -> Self {
-        let stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
+        let mut stats: Value = serde_json::from_str(&row.report).unwrap_or(Value::Null);
+        let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
+        let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
         let name = stats["mountpoint"].as_str().unwrap_or(&row.client.owner);
         Self {
             session: row.session.0,
@@ -171,16 +179,17 @@ impl From<lockservice::message::SessionRow> for SessionRow {
             lease_left: row.lease_left,
             locks: row.spans,
             stats,
+            latest: latest.unwrap_or_default(),
         }
     }
 }
 
 impl SessionRow {
-    fn state(&self) -> &'static str {
+    pub(super) fn state(&self) -> SessionState {
         match (self.live, self.lease_left.is_zero()) {
-            (true, false) => "live",
-            (true, true) => "silent",
-            (false, _) => "expired",
+            (true, false) => SessionState::Live,
+            (true, true) => SessionState::Silent,
+            (false, _) => SessionState::Expired,
         }
     }
 
@@ -198,7 +207,7 @@ impl SessionRow {
         let dirty = self.stats["dirty_bytes"].as_u64();
         vec![
             self.session.to_string(),
-            self.state().to_owned(),
+            self.state().name().to_owned(),
             output::seconds(self.lease_left),
             dirty.map_or_else(|| "-".to_owned(), output::bytes),
             self.locks.to_string(),
@@ -211,7 +220,7 @@ impl SessionRow {
             "session": self.session,
             "kind": self.kind,
             "place": self.location,
-            "state": self.state(),
+            "state": self.state().name(),
             "lease_left_ms": millis(self.lease_left),
             "locks": self.locks,
             "numbers": self.stats,

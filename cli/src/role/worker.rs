@@ -7,6 +7,7 @@ use client::Connection;
 use fs::Fs;
 use lockservice::Registry;
 use mapreduce::{JobRegistry, WorkerOptions};
+use monitor::Reporter;
 use serde_json::json;
 use wire::{NodeId, Role, ServerHandle};
 use world::{File, World};
@@ -16,8 +17,8 @@ use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
     role::{
-        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, task_user,
-        workers,
+        Access, ClientIdentity, coordinator::lock_dir, endpoint::Endpoint, membership, reporting,
+        task_user, workers,
     },
 };
 
@@ -32,6 +33,7 @@ pub(crate) struct Worker {
     worker: Arc<mapreduce::Worker>,
     /// `None` if the worker shares the file system of this process's mount.
     connection: Option<Connection>,
+    pub(crate) reporter: Arc<dyn Reporter>,
     _lock: Arc<dyn File>,
 }
 
@@ -51,12 +53,14 @@ impl Worker {
         let connection = identity.connector(world, access, false, timeout).connect().await?;
         let registry = connection.clerk().registry();
         let client = (connection.fs().clone(), &registry);
-        let (worker, serving) = serve(world, config, access, client, (programs, exposed)).await?;
+        let settings = Settings { programs, exposed, has_own_fs: true };
+        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
         Ok(Self {
             world: world.clone(),
             serving,
             worker,
             connection: Some(connection),
+            reporter,
             _lock: lock,
         })
     }
@@ -70,9 +74,9 @@ impl Worker {
         exposed: bool,
     ) -> Outcome<Self> {
         let lock = lock_dir(world, &config.scratch)?;
-        let settings = (JobRegistry::builtin(), exposed);
-        let (worker, serving) = serve(world, config, access, client, settings).await?;
-        Ok(Self { world: world.clone(), serving, worker, connection: None, _lock: lock })
+        let settings = Settings { programs: JobRegistry::builtin(), exposed, has_own_fs: false };
+        let (worker, serving, reporter) = serve(world, config, access, client, settings).await?;
+        Ok(Self { world: world.clone(), serving, worker, connection: None, reporter, _lock: lock })
     }
 
     /// Waits until the worker has lost its lease. It does not reconnect, because a restart loses
@@ -109,13 +113,20 @@ impl Worker {
     }
 }
 
+struct Settings {
+    programs: JobRegistry,
+    exposed: bool,
+    /// The file system is not a mount's, so the worker reports its metrics.
+    has_own_fs: bool,
+}
+
 async fn serve(
     world: &World,
     config: &config::Worker,
     access: &Access,
     (fs, registry): (Arc<Fs>, &Registry),
-    (programs, exposed): (JobRegistry, bool),
-) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle)> {
+    Settings { programs, exposed, has_own_fs }: Settings,
+) -> Outcome<(Arc<mapreduce::Worker>, ServerHandle, Arc<dyn Reporter>)> {
     let endpoint = Endpoint::of_worker(config).await?;
     endpoint.check_exposure(world, "worker", exposed)?;
     world::raise_descriptor_limit();
@@ -132,20 +143,39 @@ async fn serve(
         memory: config.task_mib << 20,
         programs,
     };
-    let (cluster, options) = (access.cluster(fs, registry.clone()), options(world, config).await?);
+    let (cluster, options) =
+        (access.cluster(fs.clone(), registry.clone()), options(world, config).await?);
     let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
         .await
         .or_fail(Kind::Failed, cannot)?;
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));
     let server =
         wire::Server::new(world, me).service(mapreduce::server(&worker)).rules(mapreduce::rules());
-    let serving = server.serve_on(listener);
+    let reporter = reporter(world.clone(), worker.clone(), fs, has_own_fs);
+    let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
     let info = json!({ "what": address.to_string() });
     let node = config.node.to_string();
     // Jobs find the worker only through its registration.
     let registered = membership::try_register(world, registry, (membership::WORKERS, &node), info);
     registered.await.or_fail(Kind::Unreachable, cannot)?;
-    Ok((worker, serving))
+    tracing::info!(node = config.node, %address, version = reporting::VERSION, "worker started");
+    Ok((worker, serving, reporter))
+}
+
+fn reporter(
+    world: World,
+    worker: Arc<mapreduce::Worker>,
+    fs: Arc<Fs>,
+    has_own_fs: bool,
+) -> Arc<dyn Reporter> {
+    reporting::reporter(move || {
+        reporting::report(&world, fs.failure().map(|error| error.to_string()), |into| {
+            worker.collect_metrics(into);
+            if has_own_fs {
+                fs.collect_metrics(into);
+            }
+        })
+    })
 }
 
 async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOptions> {

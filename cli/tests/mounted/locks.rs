@@ -58,7 +58,7 @@ fn shows_holders_and_waiters() {
     });
     let table = cluster.run(&["locks", &data]).stdout;
     let table = String::from_utf8(table).unwrap();
-    for word in ["held\n", "waiting\n", "exclusive", "blocked by"] {
+    for word in ["held by", "waiting\n", "exclusive", "blocked by"] {
         assert!(table.contains(word), "no {word:?} in {table}");
     }
     drop(frozen);

@@ -3,4 +3,5 @@
 
 mod coordinators;
 mod growth;
+mod health;
 mod processes;

@@ -6,7 +6,7 @@ use mapreduce::{JobInfo, Peers, WorkerAddress};
 use serde_json::json;
 use world::World;
 
-use super::{kind, report::phase};
+use super::kind;
 use crate::{
     args::{JobName, Mr},
     config::Client,
@@ -95,7 +95,7 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
         let mut row = vec![
             format!("{:016x}", job.id),
             job.view.name.clone(),
-            phase(progress.phase).to_owned(),
+            progress.phase.name().to_owned(),
             format!("{}/{}", progress.maps.0, progress.maps.1),
             format!("{}/{}", progress.reduces.0, progress.reduces.1),
             output::bytes(progress.bytes.0),
@@ -125,7 +125,7 @@ async fn list(workers: &Workers, finished: bool, output: Output) -> Outcome {
 fn status(job: &JobInfo, output: Output) {
     let view = &job.view;
     let progress = &view.progress;
-    output.heading(&format!("{:016x} {} ({})", job.id, view.name, phase(progress.phase)));
+    output.heading(&format!("{:016x} {} ({})", job.id, view.name, progress.phase.name()));
     if !view.reason.is_empty() {
         output.line(&format!("failure reason: {}", view.reason));
     }

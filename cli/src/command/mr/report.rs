@@ -18,18 +18,6 @@ const SKIP_COUNTERS: [(&str, &str, &str); 5] = [
     ("Map-Reduce Framework", "Reduce skipped groups", "key(s) on which the reducer failed"),
 ];
 
-/// The display name of a phase.
-pub(super) fn phase(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Planning => "planning",
-        Phase::Map => "map",
-        Phase::Reduce => "reduce",
-        Phase::Finishing => "finishing",
-        Phase::Done => "done",
-        Phase::Failed => "failed",
-    }
-}
-
 /// Updates a progress bar until the job ends.
 pub(super) async fn show_progress(mut progress: watch::Receiver<Progress>, output: Output) {
     if output.json {
@@ -48,7 +36,7 @@ pub(super) async fn show_progress(mut progress: watch::Receiver<Progress>, outpu
         };
         bar.set_length(total);
         bar.set_position(done);
-        bar.set_prefix(phase(now.phase));
+        bar.set_prefix(now.phase.name());
         bar.set_message(progress_text(&now));
     }
     bar.finish_and_clear();

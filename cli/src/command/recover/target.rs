@@ -208,6 +208,8 @@ fn open_dev(world: &World, dir: &Path) -> Outcome<DataDir> {
         lock_shards: None,
         processes: false,
         detach: false,
+        dashboard: None,
+        no_dashboard: true,
     };
     DataDir::open(world, &dev)
 }

@@ -60,7 +60,7 @@ fn one_machine_grows_into_a_cluster() {
     // The copies on the later machines are complete, and the dead worker is no longer listed.
     processes.unmount();
     processes.kill("b11");
-    processes.await_status(&client, |status| has_problem(status, "block servers down: 11"));
+    processes.await_status(&client, |status| has_problem(status, "block server 11 ("));
     let workers = |status: &Value| column(status, "registered", "node") == ["/workers/22"];
     processes.await_status(&client, workers);
     processes.mount(&client);

@@ -80,7 +80,7 @@ impl Processes {
         child.wait().unwrap();
     }
 
-    fn log(&self, name: &str) -> String {
+    pub(super) fn log(&self, name: &str) -> String {
         fs::read_to_string(self.cluster.path(&format!("{name}.log"))).unwrap_or_default()
     }
 

@@ -115,6 +115,15 @@ pub(super) async fn check_table(callers: &Callers) {
             }
             mismatches.record(name, allowed, caller.name, outcome);
         }
+        let request = Message::new(monitor::rpc::BULK_KIND, Bytes::new(), Bytes::new());
+        let mut outcome = Err(String::new());
+        for client in &clients {
+            if outcome.is_err() {
+                let reply = client.call(request.clone(), caller.deadline()).await;
+                outcome = reply.map(drop).or_else(|error| classify(caller, &error));
+            }
+        }
+        mismatches.record("report", ANY_NODE, caller.name, outcome);
     }
     mismatches.assert_none();
     let admin = callers.get("admin");

@@ -1,0 +1,85 @@
+//! The arguments of `plumeria top`, `dashboard`, `info`, `doctor` and `bench`.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+use world::Address;
+
+use super::node::DefaultCluster;
+
+/// The default port of the dashboard.
+pub(crate) const DASHBOARD_PORT: u16 = 9470;
+/// Mounts refresh their reports five times a second, so shorter intervals would give uneven rates.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Args, Debug)]
+pub(crate) struct Top {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// Time between two samples, at least 500ms.
+    #[arg(long, value_name = "D", value_parser = parse_interval, default_value = "2s")]
+    pub(crate) interval: Duration,
+    /// Exit after this many samples [default: run until Ctrl-C].
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u64>,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if interval < MIN_INTERVAL { Err("the minimum is 500ms".to_owned()) } else { Ok(interval) }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Dashboard {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Address to listen on. One that other machines can reach needs TLS and a password [default:
+    /// 127.0.0.1:9470].
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) listen: Option<Address>,
+    /// Serve HTTPS with this certificate chain, in PEM form.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// The certificate's private key, in PEM form.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Require the password in this file, with any user name.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+    /// Also answer under this host name. IP addresses, localhost, this machine's name and the names
+    /// in the certificate always work. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) allow_host: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Info {
+    /// A file or directory inside a mount.
+    pub(crate) path: PathBuf,
+    /// List all extents, not only the first 20 rows.
+    #[arg(long)]
+    pub(crate) all: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Doctor {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Also write a new ZIP file with the results, the status, metrics, configuration and logs. It
+    /// has no keys, tokens or file contents.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) bundle: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Bench {
+    /// A directory, in a mount or on any other file system. The files are deleted afterwards.
+    pub(crate) path: PathBuf,
+    /// Time for all workloads together. A fast file system finishes sooner.
+    #[arg(long, value_name = "D", value_parser = humantime::parse_duration, default_value = "1m")]
+    pub(crate) duration: Duration,
+    /// Size of the large file. The time and half of the free space limit it too.
+    #[arg(long, value_name = "SIZE", value_parser = crate::units::parse_bytes, default_value = "2GiB")]
+    pub(crate) size: u64,
+}

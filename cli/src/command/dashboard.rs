@@ -1,0 +1,101 @@
+//! `plumeria dashboard`, and the dashboard of `plumeria dev`.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    sync::Arc,
+};
+
+use monitor::{Access, Dashboard, HttpServer, Identity};
+use world::{Address, Listener, World};
+
+use super::default_cluster;
+use crate::{
+    args::monitor::{self as args, DASHBOARD_PORT},
+    config::Client,
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    launch,
+    output::Output,
+    renewal,
+    role::Observer,
+    signals::Shutdown,
+};
+
+/// How many ports after the default one `plumeria dev` tries, before it takes any free port.
+const ALTERNATIVE_PORTS: u16 = 10;
+
+pub(crate) async fn run(world: &World, args: &args::Dashboard, output: Output) -> Outcome {
+    let client = Client::find(default_cluster::locate(args.cluster.cluster.as_deref())?)?;
+    let address = args.listen.clone().unwrap_or_else(|| loopback(DASHBOARD_PORT));
+    let access = access(args, &address)?;
+    let server = serve(world, &client, listen(world, &address, &access).await?, access)?;
+    let mut shutdown = Shutdown::listen()?;
+    launch::report_ready();
+    let url = server.url();
+    output.line(&format!("dashboard: {url}\nPrometheus finds its targets at {url}targets"));
+    output.json(&serde_json::json!({ "url": url, "targets": format!("{url}targets") }));
+    shutdown.requested().await;
+    Ok(())
+}
+
+/// Serves the dashboard of a `dev` cluster on `address`, or else on a free loopback port.
+pub(super) async fn serve_locally(
+    world: &World,
+    client: &Client,
+    address: Option<&Address>,
+) -> Outcome<HttpServer> {
+    let access = Access::default();
+    if let Some(address) = address {
+        return serve(world, client, listen(world, address, &access).await?, access);
+    }
+    for port in DASHBOARD_PORT..DASHBOARD_PORT + ALTERNATIVE_PORTS {
+        if let Ok(listener) = world.net.listen(&loopback(port)).await {
+            return serve(world, client, listener, access);
+        }
+    }
+    serve(world, client, listen(world, &loopback(0), &access).await?, access)
+}
+
+fn loopback(port: u16) -> Address {
+    Address::Tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port))
+}
+
+async fn listen(world: &World, address: &Address, access: &Access) -> Outcome<Box<dyn Listener>> {
+    access.check(address).map_err(Failure::usage)?;
+    wire::listen(world, address).await.or_fail(Kind::Failed, || "cannot serve the dashboard".into())
+}
+
+fn serve(
+    world: &World,
+    client: &Client,
+    listener: Box<dyn Listener>,
+    access: Access,
+) -> Outcome<HttpServer> {
+    let server = Dashboard::serve(world, listener, access, Arc::new(Observer::new(world, client)?));
+    tracing::info!(url = server.url(), "dashboard started");
+    Ok(server)
+}
+
+fn access(args: &args::Dashboard, address: &Address) -> Outcome<Access> {
+    let read = |path: &Path| {
+        std::fs::read(path).or_fail(Kind::Usage, || format!("cannot read {}", path.display()))
+    };
+    let mut access = Access { hosts: args.allow_host.clone(), ..Access::default() };
+    access.hosts.extend([address.host(), renewal::host_name()]);
+    if let Some((certificate, key)) = args.tls_cert.as_ref().zip(args.tls_key.as_ref()) {
+        let identity = Identity::from_pem(&read(certificate)?, &read(key)?).map_err(|reason| {
+            Failure::usage(format!(
+                "cannot use {} and {}: {reason}",
+                certificate.display(),
+                key.display()
+            ))
+        })?;
+        access.tls = Some(identity);
+    }
+    if let Some(file) = &args.password_file {
+        let text = String::from_utf8(read(file)?)
+            .or_fail(Kind::Usage, || format!("{} is not UTF-8 text", file.display()))?;
+        access.password = Some(text.trim_start_matches('\u{feff}').trim().to_owned());
+    }
+    Ok(access)
+}

@@ -1,0 +1,74 @@
+//! `plumeria doctor`: checks this machine and a cluster, and writes a support bundle.
+
+mod bundle;
+mod check;
+mod cluster;
+mod machine;
+
+use std::time::Duration;
+
+use serde_json::json;
+use world::World;
+
+use self::check::{Check, Level};
+use super::default_cluster;
+use crate::{
+    args::monitor::Doctor,
+    failure::{Failure, Kind, Outcome},
+    output::{self, Output},
+};
+
+pub(crate) async fn run(
+    world: &World,
+    doctor: &Doctor,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let mut checks = machine::checks();
+    print("this machine", &checks, output);
+    let name = default_cluster::locate(doctor.cluster.cluster.as_deref()).ok();
+    let mut evidence = Vec::new();
+    if let Some(name) = &name {
+        let examined = cluster::examine(world, name, timeout).await;
+        print("the cluster", &examined.checks, output);
+        checks.extend(examined.checks);
+        evidence = examined.evidence;
+    } else {
+        output.line("no cluster was checked: pass CLUSTER, or set PLUMERIA_CLUSTER");
+    }
+    let mut json = json!({ "checks": checks });
+    if let Some(file) = &doctor.bundle {
+        evidence.push(("doctor.json".to_owned(), format!("{json:#}")));
+        let entries = bundle::write(file, name.as_deref(), evidence)?;
+        output.line(&format!(
+            "wrote {} with {}; it has host names, addresses and paths, but no keys, tokens or file contents",
+            file.display(),
+            output::count(entries.len() as u64, "file"),
+        ));
+        json["bundle"] = json!({ "path": file.to_string_lossy(), "files": entries });
+    }
+    output.json(&json);
+    let count = |level| checks.iter().filter(|check| check.level == level).count() as u64;
+    let (errors, warnings) = (count(Level::Error), count(Level::Warning));
+    output.heading(&format!(
+        "{}, {}",
+        output::count(errors, "error"),
+        output::count(warnings, "warning")
+    ));
+    if errors == 0 { Ok(()) } else { Err(Failure::reported(Kind::Failed)) }
+}
+
+fn print(title: &str, checks: &[Check], output: Output) {
+    output.heading(title);
+    for check in checks {
+        let level = match check.level {
+            Level::Ok => "ok",
+            Level::Warning => "warning",
+            Level::Error => "error",
+        };
+        output.line(&format!("  {level:8} {}: {}", check.name, output::printable(&check.detail)));
+        if let Some(remedy) = &check.remedy {
+            output.line(&format!("  {:8} remedy: {}", "", output::printable(remedy)));
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The checks of a cluster, as this machine sees it.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use futures_util::future::join_all;
+use metrics::catalog;
+use monitor::{ClusterState, Health, Process, Report, Server, Verdict, format};
+use world::World;
+
+use super::check::Check;
+use crate::{
+    command::{cert, status},
+    config::Client,
+    failure::Failure,
+    role::{self, LEADER_TIMEOUT, Observer},
+};
+
+/// A larger difference between clocks confuses `make` and similar tools.
+const MAX_CLOCK_SKEW_SECONDS: f64 = 2.0;
+/// A slower mean sync makes every `fsync` and lock transfer slow.
+const MAX_SYNC_SECONDS: f64 = 0.05;
+
+#[derive(Default)]
+pub(super) struct Examination {
+    pub(super) checks: Vec<Check>,
+    /// Names and contents of files for the support bundle.
+    pub(super) evidence: Vec<(String, String)>,
+}
+
+/// A server's answer, and this machine's wall time before and after the request.
+struct Answer<'a> {
+    server: &'a Server,
+    report: Result<Option<Report>, String>,
+    between: (f64, f64),
+}
+
+pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Examination {
+    let unusable = |failure: Failure| {
+        let check = Check::ok("configuration", format!("{:#}", failure.error));
+        Examination { checks: vec![check.error("correct this first")], evidence: Vec::new() }
+    };
+    let observer = match Client::find(name).and_then(|client| Observer::new(world, &client)) {
+        Ok(observer) => observer,
+        Err(failure) => return unusable(failure),
+    };
+    let mut checks = vec![Check::ok("configuration", format!("{} is valid", name.display()))];
+    checks.extend(certificate(world));
+    let (observation, reached) =
+        status::observe(world, &observer, name, timeout.min(LEADER_TIMEOUT)).await;
+    if let Err(failure) = reached {
+        let check = Check::ok("coordinators", format!("{:#}", failure.error));
+        checks.push(check.error("see \"An unreachable cluster\" in the troubleshooting guide"));
+    }
+    checks.extend(health(&observation.state));
+    let running = observation.state.servers.iter().filter(|server| server.up);
+    let answers = join_all(running.map(async |server| {
+        let before = role::wall_seconds(world);
+        let report = observer.fetch_report(server.role, &server.address).await;
+        Answer { server, report, between: (before, role::wall_seconds(world)) }
+    }))
+    .await;
+    if !answers.is_empty() {
+        checks.extend(connections(&answers));
+        checks.extend([releases(&answers), clocks(&answers)]);
+        checks.extend(disks(&answers));
+    }
+    let status = status::status_json(observer.client(), &observation);
+    let mut evidence = vec![("status.json".to_owned(), format!("{status:#}"))];
+    let file = |id: &str, report: &Report| (format!("metrics/{id}.txt"), report.metrics.to_text());
+    for (server, report, _) in reports(&answers) {
+        evidence.push(file(&format!("{}-{}", server.role.key(), server.node), report));
+    }
+    let mounts = Process::all(&observation.state);
+    evidence.extend(mounts.iter().filter_map(|mount| Some(file(&mount.id, mount.mount_report()?))));
+    Examination { checks, evidence }
+}
+
+fn reports<'a>(
+    answers: &'a [Answer<'_>],
+) -> impl Iterator<Item = (&'a Server, &'a Report, (f64, f64))> {
+    answers
+        .iter()
+        .filter_map(|it| Some((it.server, it.report.as_ref().ok()?.as_ref()?, it.between)))
+}
+
+fn certificate(world: &World) -> Option<Check> {
+    let certificate = wire::tls::credentials(world)?.certificate();
+    let expiry = cert::timestamp(certificate.expires_at.seconds);
+    let check =
+        Check::ok("certificate", format!("{}, valid until {expiry}", certificate.principal));
+    let is_overdue = certificate.renew_at() <= world.clock.wall();
+    Some(check.warning_if(is_overdue, "its renewal is overdue: `plumeria cert renew` says why"))
+}
+
+fn health(cluster: &ClusterState) -> Vec<Check> {
+    let health = Health::of(cluster);
+    if health.problems.is_empty() {
+        return vec![Check::ok("health", health.summary)];
+    }
+    let check = |problem: monitor::Problem| match (
+        Check::ok("health", problem.summary),
+        problem.severity,
+    ) {
+        (check, Verdict::Unavailable) => check.error(problem.remedy),
+        (check, _) => check.warning(problem.remedy),
+    };
+    health.problems.into_iter().map(check).collect()
+}
+
+fn connections(answers: &[Answer<'_>]) -> Vec<Check> {
+    let failed = answers.iter().filter_map(|answer| {
+        let check =
+            Check::ok("network", format!("{}: {}", answer.server, answer.report.as_ref().err()?));
+        Some(
+            check.error(
+                "unless the server has just stopped, check its `advertise` and the firewall",
+            ),
+        )
+    });
+    let failed: Vec<Check> = failed.collect();
+    if !failed.is_empty() {
+        return failed;
+    }
+    vec![Check::ok("network", format!("all {} running servers answer this machine", answers.len()))]
+}
+
+fn releases(answers: &[Answer<'_>]) -> Check {
+    let reports = answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+    let versions = reports.map(|report| report.as_ref().map_or("an earlier one", |it| &it.version));
+    let versions: BTreeSet<&str> = versions.chain([role::VERSION]).collect();
+    let is_mixed = versions.len() > 1;
+    Check::ok("releases", Vec::from_iter(versions).join(", "))
+        .warning_if(is_mixed, "finish the upgrade; some features wait for it")
+}
+
+fn clocks(answers: &[Answer<'_>]) -> Check {
+    let skews = reports(answers).map(|(server, report, (before, after))| {
+        (server, (before - report.time).max(report.time - after))
+    });
+    match skews.max_by(|a, b| a.1.total_cmp(&b.1)) {
+        Some((server, skew)) if skew > MAX_CLOCK_SKEW_SECONDS => {
+            Check::ok("clocks", format!("{server} differs from this machine by {skew:.0} s"))
+                .warning("run NTP on all machines; file times and certificates depend on it")
+        }
+        _ => Check::ok("clocks", format!("all within {MAX_CLOCK_SKEW_SECONDS} s of this machine")),
+    }
+}
+
+fn disks(answers: &[Answer<'_>]) -> Vec<Check> {
+    let mut checks = Vec::new();
+    let mut syncs = Vec::new();
+    for (server, report, _) in reports(answers) {
+        let errors = report.metrics.number(&catalog::CHECKSUM_ERRORS, "").unwrap_or(0.0);
+        if errors > 0.0 {
+            let check = Check::ok("disks", format!("{server} has found {errors} damaged pages"));
+            checks.push(
+                check.warning("they are repaired from other copies; check the disk with smartctl"),
+            );
+        }
+        let journal = report.metrics.distributions(&catalog::DISK_SYNC_DURATION);
+        let logs = journal.filter(|(file, _)| *file == "journal");
+        let logs = logs.chain(report.metrics.distributions(&catalog::RAFT_SYNC_DURATION));
+        syncs.extend(logs.filter_map(|(_, times)| Some((server, times.mean()?))));
+    }
+    if let Some((server, mean)) = syncs.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)) {
+        let detail =
+            format!("the slowest mean sync is {}, on {server}", format::latency(Some(mean)));
+        let remedy = "give the server a faster disk, or one that it does not share";
+        checks.push(Check::ok("disks", detail).warning_if(mean > MAX_SYNC_SECONDS, remedy));
+    }
+    checks
+}

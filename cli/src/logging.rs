@@ -1,0 +1,69 @@
+//! Sets up this process's log: the level, the format, the destination and the rate limit.
+
+mod file;
+mod rate_limit;
+
+use std::{io::IsTerminal as _, path::Path, sync::Arc};
+
+use tracing_subscriber::{
+    EnvFilter,
+    fmt::{format, writer::BoxMakeWriter},
+};
+
+use self::{file::RotatingFile, rate_limit::RateLimited};
+use crate::failure::{Failure, Kind, OrFail as _, Outcome};
+
+/// Environment variable: the file to log to instead of standard error.
+pub(crate) const FILE_ENV: &str = "PLUMERIA_LOG_FILE";
+const FORMAT_ENV: &str = "PLUMERIA_LOG_FORMAT";
+const MAX_SIZE_ENV: &str = "PLUMERIA_LOG_MAX_SIZE";
+const DEFAULT_MAX_BYTES: u64 = 16 << 20;
+
+/// Installs the logger. A daemon also logs ordinary events by default, a command only warnings.
+pub(crate) fn init(is_daemon: bool) -> Outcome {
+    let default = if is_daemon { "info,fuser=off" } else { "warn,fuser=off" };
+    let filter = EnvFilter::try_from_env("PLUMERIA_LOG").unwrap_or_else(|_| default.into());
+    let is_json = match variable(FORMAT_ENV).as_deref() {
+        None | Some("text") => false,
+        Some("json") => true,
+        Some(other) => {
+            return Err(Failure::usage(format!(
+                "{FORMAT_ENV} must be text or json, not {other:?}"
+            )));
+        }
+    };
+    let (writer, is_terminal) = match std::env::var_os(FILE_ENV).filter(|path| !path.is_empty()) {
+        Some(path) => (BoxMakeWriter::new(Arc::new(open(Path::new(&path))?)), false),
+        None => (BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal()),
+    };
+    let logger = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(writer)
+        .with_ansi(is_terminal && !is_json && variable("NO_COLOR").is_none())
+        // Reporting a failed write would panic once the terminal is closed, and end the shutdown.
+        .log_internal_errors(false);
+    if is_json {
+        let format = format().json().flatten_event(true);
+        logger.json().event_format(RateLimited::new(format, true)).init();
+    } else {
+        logger.event_format(RateLimited::new(format(), false)).init();
+    }
+    Ok(())
+}
+
+/// Whether this process's log is JSON, to which no plain text may be added.
+pub(crate) fn is_json() -> bool {
+    variable(FORMAT_ENV).is_some_and(|format| format == "json")
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn open(path: &Path) -> Outcome<RotatingFile> {
+    let max_bytes = variable(MAX_SIZE_ENV).map(|size| crate::units::parse_bytes(&size)).transpose();
+    let max_bytes =
+        max_bytes.map_err(|reason| Failure::usage(format!("{MAX_SIZE_ENV}: {reason}")))?;
+    RotatingFile::open(path, max_bytes.unwrap_or(DEFAULT_MAX_BYTES))
+        .or_fail(Kind::Usage, || format!("cannot open the log {} ({FILE_ENV})", path.display()))
+}

@@ -1,0 +1,57 @@
+//! `plumeria doctor` and its support bundle.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
+
+use serde_json::Value;
+
+use crate::harness::{Cluster, assert_rejected, describe, eventually, is_running, kill, plumeria};
+
+/// Returns the exit code, and the names of the checks that found an error.
+fn errors(cluster: &Cluster) -> (Option<i32>, Vec<String>) {
+    let output = plumeria(&["doctor", &cluster.text("data"), "--json"]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let failed = report["checks"].as_array().unwrap().iter().filter(|it| it["level"] == "error");
+    (output.status.code(), failed.map(|it| it["name"].as_str().unwrap().to_owned()).collect())
+}
+
+#[test]
+fn doctor_finds_a_dead_mount_and_an_unreachable_server() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let second = cluster.mount_second();
+    assert_eq!(errors(&cluster), (Some(0), Vec::new()));
+    kill(second);
+    eventually(super::TIMEOUT, || (!is_running(second)).then_some(()).ok_or_else(String::new));
+    // The server keeps its lease, but no new client can connect.
+    fs::remove_file(cluster.path("data/run/b12.sock")).unwrap();
+    assert_eq!(errors(&cluster), (Some(1), vec!["mount".to_owned(), "network".to_owned()]));
+}
+
+#[test]
+fn bundle_has_logs_and_metrics_but_no_secrets() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes"]);
+    let run = cluster.path("data/run");
+    let client = fs::read_to_string(run.join("client.toml")).unwrap();
+    fs::write(run.join("client.toml"), format!("# hunter2\n{client}")).unwrap();
+    fs::write(run.join("other.toml"), "password = \"hunter2\"\n").unwrap();
+    fs::write(run.join("node.key"), "hunter2").unwrap();
+    std::os::unix::fs::symlink("node.key", run.join("mount-link.log")).unwrap();
+    fs::write(run.join("mount-old.log"), "error: token plm1-hunter2 was refused\n").unwrap();
+    fs::write(cluster.path("mnt/file"), "hunter2").unwrap();
+
+    let (data, bundle) = (cluster.text("data"), cluster.text("bundle.zip"));
+    cluster.run(&["doctor", &data, "--bundle", &bundle]);
+    assert_eq!(fs::metadata(&bundle).unwrap().permissions().mode() & 0o777, 0o600);
+    let print_all = "import sys, zipfile\nz = zipfile.ZipFile(sys.argv[1])\n\
+                     for name in z.namelist(): print(name, z.read(name))";
+    let output = Command::new("python3").args(["-c", print_all, &bundle]).output().unwrap();
+    let contents = describe(&output);
+    for part in
+        ["config/block-11.toml", "metrics/mount-", "plumeria_raft_term", "token [redacted] was"]
+    {
+        assert!(contents.contains(part), "no {part} in {contents}");
+    }
+    assert!(!contents.contains("hunter2"), "{contents}");
+    assert_rejected(&["doctor", &data, "--bundle", &bundle], 1, "File exists");
+}
