@@ -80,8 +80,8 @@ impl Cluster {
     }
 
     /// Mounts only Plumeria, from servers on loopback TCP, under the new directory `root`.
-    pub(crate) fn start_tcp(root: PathBuf, tls: bool) -> Result<Self> {
-        let (program, data) = (find_program()?, root.join("data"));
+    pub(crate) fn start_tcp(root: PathBuf, program: PathBuf, tls: bool) -> Result<Self> {
+        let data = root.join("data");
         fs::create_dir_all(root.join("mnt"))
             .with_context(|| format!("create {}", root.display()))?;
         let servers = Some(TcpServers::start(&program, &data, tls)?);
@@ -207,7 +207,7 @@ impl Drop for Cluster {
 }
 
 /// Returns the `plumeria` binary beside this program.
-fn find_program() -> Result<PathBuf> {
+pub(crate) fn find_program() -> Result<PathBuf> {
     let this_program = std::env::current_exe().context("find this program")?;
     let program = this_program.with_file_name("plumeria");
     if !program.is_file() {

@@ -4,8 +4,8 @@
 //! medians next to their goals.
 
 mod multi_mount;
+pub(crate) mod paired;
 mod single_mount;
-pub(crate) mod tls;
 mod workloads;
 
 use std::path::PathBuf;

@@ -36,6 +36,8 @@ enum Command {
     Compare(compare::Options),
     /// Compare TLS with plain TCP, on two clusters of separate processes on loopback.
     Tls(compare::Options),
+    /// Compare this build with another in the same way, and measure an idle mount.
+    Overhead(compare::paired::OverheadOptions),
     /// Measure the Raft state machine alone, in one thread.
     RaftCore(raft_core::Options),
     /// Measure replicated commands, follower catch-up and idle groups.
@@ -78,7 +80,8 @@ fn main() -> ExitCode {
 fn run(command: Option<Command>) -> Result<()> {
     match command.unwrap_or(Command::Compare(compare::Options::default())) {
         Command::Compare(options) => compare::run(&options),
-        Command::Tls(options) => compare::tls::run(&options),
+        Command::Tls(options) => compare::paired::tls(&options),
+        Command::Overhead(options) => compare::paired::overhead(&options),
         Command::RaftCore(options) => raft_core::run(&options),
         Command::Raft(options) => replication::run(&options),
         Command::Locks(options) => locks::run(&options),

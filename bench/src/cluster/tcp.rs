@@ -40,7 +40,9 @@ impl TcpServers {
             let config = dir.with_extension("toml");
             let text = format!("node = {node}\ndir = {dir:?}\n{settings}\n[client]\n{client}");
             fs::write(&config, text)?;
-            let child = Command::new(program).args([role, "--config"]).arg(config).spawn();
+            let mut command = Command::new(program);
+            let child =
+                command.args([role, "--config"]).arg(config).env("PLUMERIA_LOG", "warn").spawn();
             servers.0.push(child.with_context(|| format!("start {role} {node}"))?);
             Ok(())
         };

@@ -1,0 +1,204 @@
+//! Compares two clusters on loopback TCP, which run each workload in turns: TLS with plain TCP, or
+//! this build with another.
+//!
+//! The result is the median of the ratios within each round, because the machine's speed drifts
+//! more than the two clusters differ.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+
+use super::{
+    Input, Options, Series, add, format_value, median,
+    workloads::{Row, Run, WORKLOADS, Workload},
+};
+use crate::{
+    cluster::{Cluster, Target, TestDir, find_program},
+    measure::Scratch,
+    tree,
+};
+
+/// Both clusters are replaced after this many rounds. Two starts of one build differ by a few
+/// percent for as long as they run.
+const ROUNDS_PER_START: usize = 6;
+/// The time over which the processor use of an idle mount is measured.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// The most that an idle mount may use, in percent of a core.
+const IDLE_GOAL: f64 = 0.5;
+/// The unit of the times in `/proc/PID/stat`.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Options of the comparison with another build.
+#[derive(Args)]
+pub(crate) struct OverheadOptions {
+    /// The `plumeria` binary to compare with.
+    #[arg(long)]
+    baseline: PathBuf,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// One of the two clusters.
+struct Side<'a> {
+    name: &'static str,
+    program: &'a Path,
+    tls: bool,
+}
+
+struct Comparison<'a> {
+    options: &'a Options,
+    /// The baseline, and the cluster under test.
+    sides: [Side<'a>; 2],
+    /// The workloads that run unless `--only` names others.
+    workloads: &'a [&'a str],
+    /// The least speed of a workload, relative to the baseline.
+    goal: fn(&Workload) -> f64,
+}
+
+pub(crate) fn tls(options: &Options) -> Result<()> {
+    let program = &find_program()?;
+    let comparison = Comparison {
+        options,
+        sides: [("plain", false), ("tls", true)].map(|(name, tls)| Side { name, program, tls }),
+        workloads: &["create", "synced", "tree", "names", "append", "stream"],
+        goal: |workload| if workload.name == "stream" { 0.75 } else { 0.9 },
+    };
+    comparison.run()
+}
+
+pub(crate) fn overhead(OverheadOptions { baseline, options }: &OverheadOptions) -> Result<()> {
+    let program = find_program()?;
+    let sides = [("baseline", baseline), ("current", &program)];
+    let comparison = Comparison {
+        options,
+        sides: sides.map(|(name, program)| Side { name, program, tls: false }),
+        workloads: &["create", "tree"],
+        goal: |_| 0.97,
+    };
+    comparison.run()?;
+    comparison.idle()
+}
+
+impl Comparison<'_> {
+    fn run(&self) -> Result<()> {
+        let options = self.options;
+        let scratch = Scratch::new(&options.dir)?;
+        let tar = scratch.0.join("tree.tar");
+        tree::pack(&tar, 3_300)?;
+        let input = Input { files: options.files, mib: options.mib, tar };
+        if !options.json {
+            let [first, second] = self.sides.each_ref().map(|side| side.name);
+            println!("{:48} {first:>10} {second:>10} {:>10}  goal", "medians", "speed");
+        }
+        let wanted = |workload: &&Workload| match &options.only[..] {
+            [] => self.workloads.contains(&workload.name),
+            only => only.iter().any(|name| name == workload.name),
+        };
+        for workload in WORKLOADS.iter().filter(wanted) {
+            self.measure(&input, workload)
+                .with_context(|| format!("the workload `{}`", workload.name))?;
+        }
+        Ok(())
+    }
+
+    fn start(&self) -> Result<[Cluster; 2]> {
+        let start = |side: &Side<'_>| {
+            let name = format!("plumeria-bench-{}-{}", std::process::id(), side.name);
+            Cluster::start_tcp(self.options.dir.join(name), side.program.to_owned(), side.tls)
+        };
+        Ok([start(&self.sides[0])?, start(&self.sides[1])?])
+    }
+
+    fn measure(&self, input: &Input, workload: &Workload) -> Result<()> {
+        let mut series: [Series; 2] = Default::default();
+        for rounds in Vec::from_iter(0..self.options.rounds).chunks(ROUNDS_PER_START) {
+            let clusters = self.start()?;
+            for (round, index) in rounds.iter().flat_map(|it| [(it, it % 2), (it, (it + 1) % 2)]) {
+                let (cluster, name) = (&clusters[index], format!("{}-{round}", workload.name));
+                let results = match workload.run {
+                    Run::Everywhere(run) => {
+                        run(input, &TestDir::new(cluster, Target::Plumeria, &name)?)?
+                    }
+                    Run::Mounts(run) => run(input, cluster, &name)?,
+                };
+                // Otherwise this cluster's write-back would slow the other one.
+                cluster.sync()?;
+                add(&mut series[index], workload, results)?;
+            }
+        }
+        for (number, row) in workload.rows.iter().enumerate() {
+            let [first, second] = series.each_ref().map(|results| median(results, number));
+            let medians = first.zip(second).context("no runs: `--rounds` is zero")?;
+            let speed = median_speed(row, &series, number);
+            let goal = (self.goal)(workload);
+            self.print(row.name, medians, Some(speed), (goal, speed >= goal));
+        }
+        Ok(())
+    }
+
+    /// Measures a mount that has done some work, and so has caches and statistics.
+    fn idle(&self) -> Result<()> {
+        let clusters = self.start()?;
+        let mounts = [clusters[0].mount("idle")?, clusters[1].mount("idle")?];
+        for mount in &mounts {
+            super::single_mount::fill(&mount.path, self.options.files)?;
+        }
+        // Until the files are written back and checkpointed.
+        std::thread::sleep(IDLE_TIME + IDLE_TIME / 4);
+        let read =
+            || Ok::<_, anyhow::Error>([cpu_seconds(mounts[0].pid)?, cpu_seconds(mounts[1].pid)?]);
+        let (before, started) = (read()?, Instant::now());
+        std::thread::sleep(IDLE_TIME);
+        let (after, seconds) = (read()?, started.elapsed().as_secs_f64());
+        let [first, second] = [0, 1].map(|index| (after[index] - before[index]) / seconds * 100.0);
+        self.print(
+            "idle mount, % of a core",
+            (first, second),
+            None,
+            (IDLE_GOAL, second < IDLE_GOAL),
+        );
+        Ok(())
+    }
+
+    fn print(
+        &self,
+        what: &str,
+        values: (f64, f64),
+        speed: Option<f64>,
+        (goal, reached): (f64, bool),
+    ) {
+        if self.options.json {
+            let line = serde_json::json!({
+                "what": what, self.sides[0].name: values.0, self.sides[1].name: values.1,
+                "speed": speed, "goal": goal, "reached": reached,
+            });
+            return println!("{line}");
+        }
+        let verdict = if reached { "reached" } else { "missed" };
+        let (first, second) = (format_value(values.0), format_value(values.1));
+        let speed = speed.map_or("-".to_owned(), |speed| format!("{speed:.3}"));
+        println!("{what:48} {first:>10} {second:>10} {speed:>10}  {goal}: {verdict}");
+    }
+}
+
+fn median_speed(row: &Row, [baseline, tested]: &[Series; 2], number: usize) -> f64 {
+    let speed = |(baseline, tested): (&Vec<f64>, &Vec<f64>)| {
+        let (baseline, tested) = (baseline[number], tested[number]);
+        // Rows that count errors are zero on both clusters.
+        vec![if baseline == tested { 1.0 } else { row.speed(tested, baseline) }]
+    };
+    median(&baseline.iter().zip(tested).map(speed).collect(), 0).unwrap_or(f64::NAN)
+}
+
+/// The user and system time of a process.
+fn cpu_seconds(pid: u32) -> Result<f64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    let ticks = fields.skip(11).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()?;
+    Ok(ticks / TICKS_PER_SECOND)
+}
