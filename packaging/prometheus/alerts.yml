@@ -1,0 +1,94 @@
+# Alert rules for a cluster whose targets come from `plumeria dashboard`.
+# The monitoring guide has the scrape configuration.
+groups:
+  - name: plumeria
+    rules:
+      - alert: PlumeriaUnavailable
+        expr: plumeria_cluster_health{state="unavailable"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Some or all files cannot be read or written"
+          description: "`plumeria health` names the cause and the remedy."
+      - alert: PlumeriaNotMonitored
+        expr: up{role="cluster"} == 0 or absent(up{role="cluster"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot read the cluster's metrics"
+          description: "Start `plumeria dashboard`. Until then no other alert fires."
+      - alert: PlumeriaCoordinatorDown
+        expr: plumeria_coordinator_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Coordinator {{ $labels.node }} is down"
+          description: "Start it. The cluster stops if a majority is down."
+      - alert: PlumeriaBlockServerDown
+        expr: plumeria_block_server_up == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Block server {{ $labels.node }} is down"
+          description: "Start it. After ten minutes its data is copied to other servers."
+      - alert: PlumeriaWorkerDown
+        expr: plumeria_worker_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.node }} is down"
+          description: "Start it. Meanwhile jobs use the other workers."
+      - alert: PlumeriaUnderReplicated
+        expr: plumeria_placement_groups{state="degraded"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Placement groups lack a copy"
+          description: "`plumeria status` shows the repair, or why there is none."
+      - alert: PlumeriaDiskFilling
+        expr: plumeria_block_server_free_bytes < 0.15 * plumeria_block_server_size_bytes
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Block server {{ $labels.node }} has less than 15% free"
+          description: "Delete files, or add a block server."
+      - alert: PlumeriaChecksumErrors
+        expr: increase(plumeria_checksum_errors_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data"
+          description: "The data is repaired from other copies. Check the disk."
+      - alert: PlumeriaSlowDisk
+        expr: histogram_quantile(0.9, rate(plumeria_disk_sync_duration_seconds_bucket{file="journal"}[10m])) > 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Syncs on {{ $labels.instance }} take more than 250 ms"
+          description: "Check the disk, and what else uses it."
+      - alert: PlumeriaFrequentElections
+        expr: max by (job, group) (delta(plumeria_raft_term[15m])) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} keeps changing its leader"
+          description: "Check the network between the coordinators, and their disks."
+      - alert: PlumeriaCertificateNotRenewed
+        expr: time() > plumeria_certificate_renewal_timestamp_seconds
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} is overdue for renewal"
+          description: "`plumeria cert renew` on that machine says why."
+      - alert: PlumeriaMountErrors
+        expr: increase(plumeria_operation_errors_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls on {{ $labels.instance }} have failed with {{ $labels.errno }}"
+          description: "The mount's log has the cause."
+      - alert: PlumeriaSessionNotRecovered
+        expr: plumeria_sessions{state="expired"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A dead client still has its locks"
+          description: "Any mount that may write recovers it. Start one if there is none."
