@@ -41,6 +41,12 @@ fn shows_holders_and_waiters() {
         held.unwrap_or_else(|| panic!("session {holder} holds no exclusive lock in {locks}"));
     assert!(held["held_ms"].is_u64() && held["owners"][0]["grant"].as_u64() > Some(0), "{held}");
 
+    // A mount reports its paths a moment after it has used them.
+    eventually(Duration::from_secs(30), || {
+        let locks = cluster.json(&["locks", &data]).remove(0).to_string();
+        if locks.contains("\"/file\"") { Ok(()) } else { Err(locks) }
+    });
+
     let frozen = Frozen::new(pid);
     let file = cluster.path("mnt/file");
     let reader = thread::spawn(move || fs::read_to_string(file));

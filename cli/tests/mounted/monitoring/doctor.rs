@@ -41,6 +41,11 @@ fn bundle_has_logs_and_metrics_but_no_secrets() {
     fs::write(cluster.path("mnt/file"), "hunter2").unwrap();
 
     let (data, bundle) = (cluster.text("data"), cluster.text("bundle.zip"));
+    // A new mount sends its first metrics a moment after it has started.
+    eventually(super::TIMEOUT, || {
+        let locks = cluster.json(&["locks", &data]).remove(0).to_string();
+        if locks.contains("\"/file\"") { Ok(()) } else { Err(locks) }
+    });
     cluster.run(&["doctor", &data, "--bundle", &bundle]);
     assert_eq!(fs::metadata(&bundle).unwrap().permissions().mode() & 0o777, 0o600);
     let print_all = "import sys, zipfile\nz = zipfile.ZipFile(sys.argv[1])\n\
