@@ -221,7 +221,8 @@ fn skips(view: &JobStatus, page: &mut String) {
 fn counters(view: &JobStatus, page: &mut String) {
     page.push_str("<h2>Counters</h2><table>");
     for (group, name, value) in view.counters.iter() {
-        let _ = write!(page, "<tr><td>{}<td>{}<td class=n>{value}</tr>", escape(group), escape(name));
+        let _ =
+            write!(page, "<tr><td>{}<td>{}<td class=n>{value}</tr>", escape(group), escape(name));
     }
     page.push_str("</table>");
 }
