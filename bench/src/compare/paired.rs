@@ -15,7 +15,7 @@ use clap::Args;
 
 use super::{
     Input, Options, Series, add, format_value, median,
-    workloads::{Row, Run, WORKLOADS, Workload},
+    workloads::{Row, Run, UNPACK, WORKLOADS, Workload},
 };
 use crate::{
     cluster::{Cluster, Target, TestDir, find_program},
@@ -26,6 +26,10 @@ use crate::{
 /// Both clusters are replaced after this many rounds. Two starts of one build differ by a few
 /// percent for as long as they run.
 const ROUNDS_PER_START: usize = 6;
+/// The workloads whose size follows `--files` are cut into [`SLICES`] shorter rounds, so that both
+/// clusters run at nearly the same moment.
+const SLICED_WORKLOADS: [&str; 4] = ["create", "synced", "names", "append"];
+const SLICES: usize = 5;
 /// The time over which the processor use of an idle mount is measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 /// The most that an idle mount may use, in percent of a core.
@@ -77,7 +81,7 @@ pub(crate) fn overhead(OverheadOptions { baseline, options }: &OverheadOptions) 
     let comparison = Comparison {
         options,
         sides: sides.map(|(name, program)| Side { name, program, tls: false }),
-        workloads: &["create", "tree"],
+        workloads: &["create", "unpack"],
         goal: |_| 0.97,
     };
     comparison.run()?;
@@ -99,7 +103,7 @@ impl Comparison<'_> {
             [] => self.workloads.contains(&workload.name),
             only => only.iter().any(|name| name == workload.name),
         };
-        for workload in WORKLOADS.iter().filter(wanted) {
+        for workload in WORKLOADS.iter().chain([&UNPACK]).filter(wanted) {
             self.measure(&input, workload)
                 .with_context(|| format!("the workload `{}`", workload.name))?;
         }
@@ -116,7 +120,11 @@ impl Comparison<'_> {
 
     fn measure(&self, input: &Input, workload: &Workload) -> Result<()> {
         let mut series: [Series; 2] = Default::default();
-        for rounds in Vec::from_iter(0..self.options.rounds).chunks(ROUNDS_PER_START) {
+        let slices = if SLICED_WORKLOADS.contains(&workload.name) { SLICES } else { 1 };
+        let input =
+            &Input { files: input.files.div_ceil(slices), tar: input.tar.clone(), ..*input };
+        let rounds = Vec::from_iter(0..self.options.rounds * slices);
+        for rounds in rounds.chunks(ROUNDS_PER_START * slices) {
             let clusters = self.start()?;
             for (round, index) in rounds.iter().flat_map(|it| [(it, it % 2), (it, (it + 1) % 2)]) {
                 let (cluster, name) = (&clusters[index], format!("{}-{round}", workload.name));

@@ -16,8 +16,8 @@ use crate::{
     measure::median,
 };
 
-/// The number of operations in the fsync workloads.
-const FSYNC_OPERATIONS: usize = 1_000;
+/// The workloads with fsync do one operation for this many files of the others.
+const FILES_PER_FSYNC: usize = 5;
 /// The number of directories that the mkdir workload creates.
 const DIRECTORIES: usize = 2_000;
 /// The contents of a small file.
@@ -62,11 +62,11 @@ pub(super) fn create(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     Ok(vec![rate(input.files, || fill(&test_dir.dir(), input.files))?])
 }
 
-pub(super) fn create_synced(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
-    let dir = test_dir.dir();
+pub(super) fn create_synced(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let (dir, count) = (test_dir.dir(), input.files.div_ceil(FILES_PER_FSYNC));
     let parent = fs::File::open(&dir)?;
     let create = || {
-        for number in 0..FSYNC_OPERATIONS {
+        for number in 0..count {
             let mut file = fs::File::create_new(dir.join(format!("file-{number:06}")))?;
             file.write_all(&SMALL_FILE)?;
             file.sync_all()?;
@@ -74,7 +74,7 @@ pub(super) fn create_synced(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64
         }
         Ok(())
     };
-    Ok(vec![rate(FSYNC_OPERATIONS, create)?])
+    Ok(vec![rate(count, create)?])
 }
 
 /// Unpacks the tar file `tar` into `dir`.
@@ -102,6 +102,11 @@ fn grep(dir: &Path) -> Result<f64> {
     let mut grep = Command::new("grep");
     grep.args(["-r", "--exclude-dir=.git", "-c", "struct"]).arg(dir);
     timed(|| run_checked(grep.stdout(Stdio::null())))
+}
+
+/// Only unpacks the source tree.
+pub(super) fn unpack(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    Ok(vec![timed(|| untar(&input.tar, &test_dir.dir()))?])
 }
 
 /// Unpacks, commits, scans and removes a source tree.
@@ -134,7 +139,7 @@ pub(super) fn names(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     ])
 }
 
-pub(super) fn append(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+pub(super) fn append(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
     let mut file = fs::File::create_new(test_dir.dir().join("log"))?;
     let mut one = || {
         let started = Instant::now();
@@ -142,7 +147,8 @@ pub(super) fn append(_: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
         file.sync_all()?;
         Ok(started.elapsed())
     };
-    let times: Vec<Duration> = (0..FSYNC_OPERATIONS).map(|_| one()).collect::<Result<_>>()?;
+    let count = input.files.div_ceil(FILES_PER_FSYNC);
+    let times: Vec<Duration> = (0..count).map(|_| one()).collect::<Result<_>>()?;
     Ok(vec![median(times).as_secs_f64() * 1e6])
 }
 

@@ -53,6 +53,13 @@ const fn lower_is_better(name: &'static str, goal: Goal) -> Row {
     Row { name, lower_is_better: true, goal }
 }
 
+/// The first row of `tree` alone, which is short enough for many rounds.
+pub(super) const UNPACK: Workload = Workload {
+    name: "unpack",
+    rows: &[lower_is_better("unpack the tree, s", Goal::Bindfs(4.0))],
+    run: Run::Everywhere(single_mount::unpack),
+};
+
 /// All workloads, in the order in which they run.
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
