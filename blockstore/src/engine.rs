@@ -444,6 +444,13 @@ impl Store for Engine {
         self.core.fetch(block)
     }
 
+    fn uncache(&self, blocks: &[BlockId]) {
+        // Errors are ignored, because the next read reports them.
+        let slot = |block: &BlockId| index::entry(&*self.core.index, Key::of(*block)).ok()?;
+        let slots: Vec<_> = blocks.iter().filter_map(slot).map(|entry| entry.slot).collect();
+        let _ = self.core.files.uncache(&slots);
+    }
+
     fn install(&self, block: BlockId, content: &BlockContent) -> Result<(), StoreError> {
         self.change(|layer| layer.install(Key::of(block), content))
     }

@@ -27,6 +27,7 @@ use crate::{
         link::{KnownVersions, Registration, RestartState},
         message::{Reply, Request, checksum},
     },
+    scrub,
 };
 
 /// The decoders of this crate.
@@ -48,6 +49,11 @@ pub const DECODERS: &[Decoder] = &[
         samples: || {
             vec![b"bits 1\nseen ab versions 3 9\nchain 1 version 4 synced 7:spare\n".into()]
         },
+    },
+    Decoder {
+        name: "scrub status",
+        decode: |input| scrub::Status::decode(input).map(|status| drop(status.encode())),
+        samples: || vec![br#"{"last":{"lost":[{"volume":1,"offset":0,"pages":3}]}}"#.into()],
     },
 ];
 

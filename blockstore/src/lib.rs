@@ -9,6 +9,7 @@
 //! - [`store`] is the block server's storage interface, and [`engine`] implements it on disk.
 //! - [`protocol`] defines the messages between these parts, and [`ids`] their identifiers.
 //! - [`rebuild`] makes a new volume map from the block servers after the coordinators are lost.
+//! - [`scrub`] verifies and repairs a server's data in the background.
 //! - [`testing`] has in-memory test doubles.
 
 pub mod bug;
@@ -38,6 +39,7 @@ pub(crate) mod pb {
 }
 pub mod protocol;
 pub mod rebuild;
+pub mod scrub;
 pub mod server;
 pub mod store;
 pub mod testing;

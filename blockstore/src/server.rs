@@ -36,6 +36,7 @@ use monitoring::ServerMetrics;
 use replica::ChainReplica;
 use space::SpaceState;
 use stamps::Stamps;
+pub(crate) use verify::{Batch, Defect};
 
 mod backfill;
 mod fences;
@@ -55,6 +56,7 @@ mod stamps;
 #[cfg(test)]
 mod tests;
 mod updates;
+mod verify;
 
 /// The configuration of a [`Server`].
 #[derive(Clone, Debug)]

@@ -137,6 +137,10 @@ pub trait Store: Send + Sync {
     /// [`StoreError::Damaged`] if the block's index entry is damaged, or [`StoreError::Stopped`].
     fn fetch(&self, block: BlockId) -> Result<BlockContent, StoreError>;
 
+    /// Drops the blocks from the host's page cache, so that the next read reaches the disk. May
+    /// block.
+    fn uncache(&self, _blocks: &[BlockId]) {}
+
     /// Replaces a block in memory. `content` must pass [`BlockContent::check`].
     ///
     /// # Errors

@@ -134,9 +134,15 @@ define! {
     DISK_SYNC_DURATION: Histogram "plumeria_disk_sync_duration_seconds" {file}
         "Time to write and sync a journal record, or to sync the extent files.";
     CHECKSUM_ERRORS: Counter "plumeria_checksum_errors_total"
-        "Requests that found a damaged or unreadable page.";
+        "Requests and scrubs that found a damaged or unreadable page.";
     BLOCK_REPAIRS: Counter "plumeria_block_repairs_total" {result}
         "Attempts to repair a damaged block from other replicas.";
+    SCRUB_BYTES: Counter "plumeria_scrub_bytes_total"
+        "Data that scrubs have verified.";
+    SCRUB_FINISHED: Gauge "plumeria_scrub_finished_timestamp_seconds"
+        "When the last scrub ended.";
+    SCRUB_LOST_BLOCKS: Gauge "plumeria_scrub_lost_blocks"
+        "Blocks without an intact copy, according to the last or the running scrub.";
 
     // The cluster
     CLUSTER_HEALTH: Gauge "plumeria_cluster_health" {state}

@@ -58,6 +58,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damaged data"
           description: "The data is repaired from other copies. Check the disk."
+      - alert: PlumeriaDataLost
+        expr: plumeria_scrub_lost_blocks > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} blocks without an intact copy"
+          description: "`plumeria server scrub --status` names the files."
       - alert: PlumeriaSlowDisk
         expr: histogram_quantile(0.9, rate(plumeria_disk_sync_duration_seconds_bucket{file="journal"}[10m])) > 0.25
         for: 15m

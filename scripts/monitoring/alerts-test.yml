@@ -100,6 +100,18 @@ tests:
               description: "The data is repaired from other copies. Check the disk."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_scrub_lost_blocks{instance="2"}', values: 0x10 3x10}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaDataLost}
+      - eval_time: 12m
+        alertname: PlumeriaDataLost
+        exp_alerts:
+          - exp_labels: {"instance": "2", "severity": "critical"}
+            exp_annotations:
+              summary: "2 has 3 blocks without an intact copy"
+              description: "`plumeria server scrub --status` names the files."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_disk_sync_duration_seconds_bucket{instance="2",file="journal",le="0.25"}', values: 0+1x10 10x120}
       - {series: 'plumeria_disk_sync_duration_seconds_bucket{instance="2",file="journal",le="1"}', values: 0+1x130}
       - {series: 'plumeria_disk_sync_duration_seconds_bucket{instance="2",file="journal",le="+Inf"}', values: 0+1x130}

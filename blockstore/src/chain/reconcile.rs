@@ -208,7 +208,7 @@ mod tests {
         let transfer = plan(&all_stale, &inventories).remove(0);
         assert_eq!(fallback_sources(&all_stale, &inventories, &transfer), [2, 0]);
         let one_up_to_date = [ReplicaState::Stale, ReplicaState::Serving, ReplicaState::Stale];
-        assert_eq!(fallback_sources(&one_up_to_date, &inventories, &transfer), []);
+        assert_eq!(fallback_sources(&one_up_to_date, &inventories, &transfer), [0_usize; 0]);
     }
 
     #[test]

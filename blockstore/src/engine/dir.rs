@@ -14,7 +14,7 @@ use crate::bug::{self, Bug};
 use crate::store::StoreError;
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 14] = [
+const ENTRIES: [&str; 16] = [
     "clean",
     "clean.new",
     "extents",
@@ -29,6 +29,8 @@ const ENTRIES: [&str; 14] = [
     "map",
     "map.new",
     "members.json",
+    "scrub",
+    "scrub.new",
 ];
 
 /// A locked data directory.

@@ -3,6 +3,8 @@
 #[cfg(feature = "engine")]
 mod damage;
 mod harness;
+mod scrub;
+
 #[cfg(feature = "engine")]
 use std::time::Duration;
 

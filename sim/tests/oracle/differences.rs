@@ -131,7 +131,7 @@ fn only_oracle_forwards_proposals() {
         [Op::ExpireAndCampaign(1), Op::Heartbeat(1), Op::Propose(2, vec![7]), Op::Heartbeat(1)];
     let (ours, theirs) = after(&ops, 1);
     assert!(ours.leads && theirs.leads);
-    assert_eq!(ours.applied, []);
+    assert_eq!(ours.applied, [0_u64; 0]);
     assert_eq!(theirs.applied, [7]);
 }
 
@@ -156,7 +156,7 @@ fn ours_uses_config_when_appended() {
     let (ours, theirs) = after(&undone, 1);
     assert_eq!(ours.leader, Some(2));
     assert_eq!(ours, theirs);
-    assert_eq!(ours.learners, []);
+    assert_eq!(ours.learners, [0_u64; 0]);
 }
 
 /// Our first log entry holds the initial configuration, whereas the oracle's is empty. A member
@@ -166,7 +166,7 @@ fn ours_uses_config_when_appended() {
 fn our_joiner_learns_voters_from_log() {
     let ops = [Op::ExpireAndCampaign(1), Op::Heartbeat(1), Op::Change(1, Change::Learner(4))];
     let founding = Ours::new(4, &[1, 2, 3]).view();
-    assert_eq!(founding.voters, [], "a joiner starts without a configuration");
+    assert_eq!(founding.voters, [0_u64; 0], "a joiner starts without a configuration");
     let (ours, theirs) = after(&ops, 4);
     assert_eq!(ours, theirs);
     assert_eq!((ours.voters, ours.learners), (vec![1, 2, 3], vec![4]));

@@ -98,6 +98,10 @@ impl Cluster {
         &self.servers[&server]
     }
 
+    pub(super) fn handle(&self, server: u64) -> Arc<Server> {
+        Arc::clone(&self.servers[&server])
+    }
+
     pub(super) fn chain_config(&self, offset: u64) -> Chain {
         let group = self.group(offset);
         self.view(|view| view.chain(group).unwrap().clone())

@@ -1,0 +1,161 @@
+//! Scrubs of three servers, with damaged pages and lost writes.
+#![expect(clippy::disallowed_methods, reason = "tests use the real clock and disk")]
+
+use std::{sync::Arc, time::Duration};
+
+use super::harness::{Cluster, VOLUME, pattern};
+use crate::{
+    disk::{BLOCK, CHUNK, PAGE},
+    ids::BlockId,
+    protocol::message::{BlockContent, Change, Discard, Reply},
+    scrub::{Command, DamagedBlock, Pass, ScrubConfig, Scrubber, Status},
+    store::{HashRange, Store},
+};
+
+const BLOCKS: u64 = 40;
+
+/// The blocks lie in four chunks.
+fn offset(block: u64) -> u64 {
+    block % 4 * CHUNK + block * BLOCK
+}
+
+async fn filled() -> Cluster {
+    let cluster = Cluster::start().await;
+    for block in 0..BLOCKS {
+        let done =
+            cluster.write(block + 1, offset(block), &pattern(BLOCK, block as u8), true).await;
+        assert!(matches!(done, Reply::Done { .. }), "{done:?}");
+    }
+    cluster
+}
+
+async fn scrubber(cluster: &Cluster, server: u64, config: ScrubConfig) -> (Arc<Scrubber>, Guard) {
+    let scrubber = Scrubber::new(&world::World::real(), cluster.handle(server), config).await;
+    (Arc::clone(&scrubber), Guard(tokio::spawn(scrubber.run())))
+}
+
+/// Stops a scrubber's task.
+struct Guard(tokio::task::JoinHandle<()>);
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+async fn await_status(scrubber: &Scrubber, condition: impl Fn(&Status) -> bool) -> Status {
+    for _ in 0..30_000 {
+        let status = scrubber.execute(Command::Status);
+        if condition(&status) {
+            return status;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    panic!("timed out at {:?}", scrubber.execute(Command::Status));
+}
+
+async fn scrub(cluster: &Cluster, server: u64) -> Pass {
+    let dir = tempfile::tempdir().unwrap();
+    let config = ScrubConfig { period: Duration::ZERO, rate: 0, file: dir.path().join("scrub") };
+    let (scrubber, _guard) = scrubber(cluster, server, config).await;
+    scrubber.execute(Command::Start);
+    await_status(&scrubber, |status| status.last.is_some()).await.last.unwrap()
+}
+
+fn copy(cluster: &Cluster, server: u64, block: u64) -> BlockContent {
+    cluster.store(server).fetch(BlockId::containing(VOLUME, offset(block))).unwrap()
+}
+
+async fn replace(cluster: &Cluster, server: u64, block: u64, content: &BlockContent) {
+    let store = cluster.store(server);
+    store.install(BlockId::containing(VOLUME, offset(block)), content).unwrap();
+    store.commit(vec![HashRange::ALL]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_pages_are_repaired_or_reported() {
+    let cluster = filled().await;
+    for (server, block, page) in [(1, 3, 0), (1, 3, 5), (2, 3, 0), (3, 3, 5), (1, 38, 15)] {
+        assert!(cluster.store(server).damage(VOLUME, offset(block) + page * PAGE));
+    }
+    for server in 1..=3 {
+        assert!(cluster.store(server).damage(VOLUME, offset(9) + 2 * PAGE));
+    }
+    let pass = scrub(&cluster, 1).await;
+    assert_eq!((pass.blocks, pass.repaired_blocks, pass.lost_blocks), (BLOCKS, 2, 1));
+    assert_eq!(pass.lost, [DamagedBlock { volume: VOLUME.0, offset: offset(9), pages: 0b100 }]);
+    for block in [3, 38] {
+        assert_eq!(copy(&cluster, 1, block).body, pattern(BLOCK, block as u8));
+    }
+    assert_eq!(scrub(&cluster, 1).await.repaired_blocks, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_writes_are_found_by_comparison() {
+    let cluster = filled().await;
+    let old = copy(&cluster, 2, 7);
+    cluster.write(100, offset(7), &pattern(BLOCK, 77), true).await;
+    replace(&cluster, 2, 7, &old).await;
+    for (server, block) in [(2, 8), (2, 9), (3, 9)] {
+        replace(&cluster, server, block, &BlockContent::default()).await;
+    }
+    let pass = scrub(&cluster, 2).await;
+    assert_eq!(pass.repaired_blocks, 2);
+    assert_eq!(copy(&cluster, 2, 7).body, pattern(BLOCK, 77));
+    assert_eq!(copy(&cluster, 2, 8), copy(&cluster, 1, 8));
+    assert_eq!(pass.conflicts.iter().map(|it| it.offset).collect::<Vec<_>>(), [offset(9)]);
+    assert_eq!(scrub(&cluster, 1).await.repaired_blocks, 0);
+    assert_eq!(copy(&cluster, 1, 9).body, pattern(BLOCK, 9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mutations_in_flight_are_not_taken_for_damage() {
+    let cluster = Arc::new(Cluster::start().await);
+    let writer = tokio::spawn({
+        let cluster = Arc::clone(&cluster);
+        async move {
+            for sequence in 1..=1500 {
+                let offset = sequence % 5 * BLOCK;
+                let done = if sequence % 3 == 0 {
+                    let discard = Discard { volume: VOLUME, offset, length: BLOCK };
+                    cluster.mutate(sequence, cluster.group(offset), Change::Discard(discard)).await
+                } else {
+                    let bytes = pattern(PAGE, sequence as u8);
+                    cluster.write(sequence, offset, &bytes, sequence % 2 == 0).await
+                };
+                assert!(matches!(done, Reply::Done { .. }), "{done:?}");
+                if sequence % 4 == 0 {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            }
+        }
+    });
+    for server in [1, 2, 3].into_iter().cycle() {
+        let pass = scrub(&cluster, server).await;
+        assert_eq!((pass.repaired_blocks, pass.lost_blocks, pass.conflicts), (0, 0, vec![]));
+        if writer.is_finished() {
+            break;
+        }
+    }
+    writer.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_pass_resumes_after_a_restart() {
+    let (cluster, dir) = (filled().await, tempfile::tempdir().unwrap());
+    let file = dir.path().join("scrub");
+    let overdue = Status { period_start: Some(0), ..Status::default() };
+    std::fs::write(&file, overdue.encode()).unwrap();
+    let config = ScrubConfig { period: Duration::from_secs(3600), rate: 1, file };
+    let (slow, guard) = scrubber(&cluster, 1, config.clone()).await;
+    let has_begun = |status: &Status| status.running.as_ref().is_some_and(|pass| pass.blocks > 0);
+    let before = await_status(&slow, has_begun).await.running.unwrap();
+    assert!(before.blocks < BLOCKS && !before.is_requested, "{before:?}");
+    drop(guard);
+    slow.save().await;
+
+    let (fast, _guard) = scrubber(&cluster, 1, ScrubConfig { rate: 0, ..config }).await;
+    let after = await_status(&fast, |status| status.last.is_some()).await.last.unwrap();
+    assert_eq!((after.number, after.started), (before.number, before.started));
+    assert!(after.blocks >= BLOCKS, "{after:?}");
+}

@@ -1,0 +1,226 @@
+//! Verifies this server's replica of one group for a scrub: reads every block from the disk,
+//! compares its version with those of the other members, and repairs what is damaged or outdated.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::try_join_all;
+
+use super::{ChainReplica, Server, ServerCore};
+use crate::{
+    chain::{
+        Phase,
+        judge::{Judgement, judge},
+        listing::ListMerger,
+        reconcile::Inventory,
+    },
+    ids::{BlockId, BlockVersion, ChainVersion},
+    protocol::{
+        link::Member,
+        message::{BlockContent, Refusal, Reply, Request},
+    },
+    store::{HashRange, StoreError, overlay::Key},
+};
+
+/// Blocks that are read at a time: 2 MiB.
+const BATCH_BLOCKS: usize = 32;
+/// How often a block that is being changed is looked at.
+const MAX_ATTEMPTS: u32 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What was wrong with a block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Defect {
+    /// The block was damaged or outdated, and is intact now.
+    Repaired,
+    /// These pages could not be repaired.
+    Lost(u16),
+    /// See [`Judgement::Conflict`].
+    Conflict,
+}
+
+/// The result of verifying consecutive blocks.
+pub(crate) struct Batch {
+    /// The hash of the last block's chunk.
+    pub(crate) hash: u64,
+    pub(crate) blocks: u64,
+    pub(crate) bytes: u64,
+    pub(crate) defects: Vec<(BlockId, Defect)>,
+}
+
+/// The verification of one group. A change of the chain's version fails it.
+pub(crate) struct GroupVerifier {
+    core: Arc<ServerCore>,
+    replica: Arc<ChainReplica>,
+    chain: ChainVersion,
+    members: Vec<Member>,
+    merger: ListMerger,
+    /// Chunks with a lower hash are already verified.
+    from: u64,
+    /// The listed blocks, each with whether the members listed different versions.
+    queue: VecDeque<(BlockId, bool)>,
+}
+
+impl Server {
+    /// Begins to verify the first group of this server that has hashes at or above `from`.
+    pub(crate) fn verifier(&self, from: u64) -> Option<GroupVerifier> {
+        let replicas = self.core.replicas.read();
+        let mut later = replicas.values().filter(|replica| replica.hashes.last >= from);
+        later.find_map(|replica| {
+            let machine = replica.machine.lock();
+            let is_member = matches!(machine.phase(), Phase::Serving | Phase::Resyncing);
+            let chain = machine.chain().filter(|_| is_member)?;
+            let members: Vec<Member> = chain.serving().cloned().collect();
+            Some(GroupVerifier {
+                core: Arc::clone(&self.core),
+                replica: Arc::clone(replica),
+                chain: chain.version,
+                merger: ListMerger::new(members.len()),
+                members,
+                from,
+                queue: VecDeque::new(),
+            })
+        })
+    }
+}
+
+impl GroupVerifier {
+    pub(crate) fn hashes(&self) -> HashRange {
+        self.replica.hashes
+    }
+
+    /// Verifies the next blocks. Returns `None` at the end of the group.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<Batch>, Refusal> {
+        self.check_in_sync()?;
+        while self.queue.is_empty() {
+            let compared =
+                self.core.compare((&self.replica, self.chain), &self.members, &mut self.merger);
+            let Some(inventories) = compared.await.map_err(|(_, refusal)| refusal)? else {
+                return Ok(None);
+            };
+            self.enqueue(&inventories);
+        }
+        let listed: Vec<_> = self.queue.drain(..self.queue.len().min(BATCH_BLOCKS)).collect();
+        let read = self.read_from_disk(listed.iter().map(|(block, _)| *block).collect()).await?;
+        let mut batch = Batch { hash: 0, blocks: 0, bytes: 0, defects: Vec::new() };
+        for ((block, differs), content) in listed.into_iter().zip(read) {
+            batch.hash = block.hash();
+            batch.blocks += 1;
+            batch.bytes += content.body.len() as u64;
+            self.core.metrics.checksum_errors.add((content.lost != 0).into());
+            if differs || content.lost != 0 {
+                batch.defects.extend(self.repair(block).await?.map(|defect| (block, defect)));
+            }
+        }
+        Ok(Some(batch))
+    }
+
+    /// Until the resync has ended on all members, some may still have blocks that it deletes.
+    fn check_in_sync(&self) -> Result<(), Refusal> {
+        self.core.check_lease()?;
+        let machine = self.replica.machine.lock();
+        machine.check_serving(self.chain)?;
+        let is_in_sync = machine.chain().is_some_and(|chain| chain.equal);
+        if is_in_sync { Ok(()) } else { Err(Refusal::NotReady) }
+    }
+
+    fn enqueue(&mut self, inventories: &[Inventory]) {
+        let listed = inventories.iter().flat_map(|inventory| inventory.blocks.keys());
+        let keys: BTreeSet<Key> =
+            listed.filter(|block| block.hash() >= self.from).map(|block| Key::of(*block)).collect();
+        self.queue.extend(keys.into_iter().map(|Key { id, .. }| {
+            let agree = |pair: &[Inventory]| pair[0].blocks.get(&id) == pair[1].blocks.get(&id);
+            (id, !inventories.windows(2).all(agree))
+        }));
+    }
+
+    async fn read_from_disk(&self, blocks: Vec<BlockId>) -> Result<Vec<BlockContent>, Refusal> {
+        let store = Arc::clone(&self.core.store);
+        let read = self.core.world.blocking(move || {
+            // A cached page would hide damage on the disk, and caching all would evict useful ones.
+            store.uncache(&blocks);
+            let read: Result<Vec<_>, StoreError> =
+                blocks.iter().map(|block| store.fetch(*block)).collect();
+            store.uncache(&blocks);
+            read
+        });
+        read.await.map_err(|error| self.core.refuse(&error))
+    }
+
+    /// Compares the block with the other members' copies, and repairs this server's.
+    async fn repair(&self, block: BlockId) -> Result<Option<Defect>, Refusal> {
+        let mut lost = 0;
+        for _ in 0..MAX_ATTEMPTS {
+            let before = self.settled();
+            let (own, others) = self.fetch_copies(block).await?;
+            let settled = before.filter(|_| self.settled() == before);
+            lost = own.lost;
+            match judge(&own, &others, settled) {
+                Judgement::Intact => return Ok(None),
+                Judgement::Lost(pages) => return Ok(Some(Defect::Lost(pages))),
+                Judgement::Conflict => return Ok(Some(Defect::Conflict)),
+                Judgement::Replace(content) if self.install(block, &own, &content, settled)? => {
+                    let committed = self.core.store.commit(vec![self.replica.hashes]).await;
+                    committed.map_err(|error| self.core.refuse(&error))?;
+                    self.core.metrics.repaired_blocks.add(1);
+                    let is_whole = content.lost == 0;
+                    return Ok(Some(if is_whole {
+                        Defect::Repaired
+                    } else {
+                        Defect::Lost(content.lost)
+                    }));
+                }
+                Judgement::Replace(_) | Judgement::Changing => {}
+            }
+            self.core.world.clock.sleep(RETRY_INTERVAL).await;
+        }
+        // Copies that differ while the chain is never idle are left to the next scrub.
+        Ok((lost != 0).then_some(Defect::Lost(lost)))
+    }
+
+    /// The last mutation applied here, if the tail has it too.
+    fn settled(&self) -> Option<BlockVersion> {
+        let machine = self.replica.machine.lock();
+        machine.is_idle().then(|| BlockVersion { chain: self.chain, order: machine.applied() })
+    }
+
+    /// Returns this server's copy, and those of the other members.
+    async fn fetch_copies(
+        &self,
+        block: BlockId,
+    ) -> Result<(BlockContent, Vec<BlockContent>), Refusal> {
+        let request = Request::Fetch { group: self.replica.group, chain: self.chain, block };
+        let copies = self.members.iter().map(|member| async {
+            match self.core.call_member(member, request.clone()).await {
+                Ok(Reply::Block { content, .. }) if content.check() => Ok(content),
+                Ok(_) => Err(Refusal::Garbled),
+                Err((_, refusal)) => Err(refusal),
+            }
+        });
+        let mut copies = try_join_all(copies).await?;
+        let own = self.members.iter().position(|member| member.server == self.core.config.server);
+        Ok((copies.remove(own.ok_or(Refusal::Misplaced)?), copies))
+    }
+
+    /// Replaces `own` with `content`, unless a mutation has intervened. The machine's lock excludes
+    /// mutations.
+    fn install(
+        &self,
+        block: BlockId,
+        own: &BlockContent,
+        content: &BlockContent,
+        settled: Option<BlockVersion>,
+    ) -> Result<bool, Refusal> {
+        let (store, machine) = (&self.core.store, self.replica.machine.lock());
+        machine.check_serving(self.chain)?;
+        // A discard leaves no version, so another version needs the whole chain to be unchanged.
+        let is_unchanged = content.version == own.version
+            || settled.is_some_and(|settled| settled.order == machine.applied());
+        Ok(is_unchanged
+            && store.version(block).is_ok_and(|version| version == own.version)
+            && store.install(block, content).is_ok())
+    }
+}
