@@ -21,6 +21,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use lockservice::Locks;
 
 use self::quiesce::QuiesceLocks;
+pub use self::quiesce::write_back_all;
 use crate::{
     error::Error,
     features,

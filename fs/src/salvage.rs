@@ -1,10 +1,13 @@
-//! Brings a volume back after its lock service was lost, and names the files that may be affected.
+//! Brings a volume back after its lock service was lost, and names the files that damage affects.
 //!
-//! Nothing here takes locks. The caller must have fenced every session, and must admit no new one
-//! until the journals are replayed.
+//! Nothing here takes locks. To replay the journals, the caller must have fenced every session, and
+//! must admit no new one meanwhile.
 
+mod contents;
 mod journals;
 mod names;
+mod walk;
 
+pub use contents::find_unreadable_files;
 pub use journals::{Journals, ReplayedJournal, replay_all_journals};
-pub use names::{damaged_inodes, find_files};
+pub use names::{damaged_inodes, find_files, find_files_with_pages};

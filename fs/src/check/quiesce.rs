@@ -4,12 +4,35 @@
 //! A range of segments is locked with one request. If the range spans several lock shards, each
 //! segment is requested separately.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
+use blockstore::VirtualDisk;
 use lockservice::{Locks, Mode, Name, Pin, Span};
 
 use super::inodes::segment;
-use crate::{error::Error, layout::features::Features};
+use crate::{error::Error, layout::features::Features, space::census::Walk};
+
+/// Makes all mounts write their inodes and directories back. Writers wait only for that.
+///
+/// # Errors
+/// If a mount does not release its locks, or the disk fails. Damage only ends the search for inodes.
+pub async fn write_back_all(disk: &Arc<dyn VirtualDisk>, locks: &dyn Locks) -> Result<(), Error> {
+    let (mut held, mut walk) = (QuiesceLocks::new(Some(locks)), Walk::default());
+    let lock_all = async {
+        held.block_unknown_features().await?;
+        while let Some(segments) = walk.ahead() {
+            held.inodes(segments).await?;
+            walk.read(&**disk).await?;
+        }
+        Ok(())
+    };
+    let result = lock_all.await;
+    held.release().await?;
+    match result {
+        Err(Error::Disk(blockstore::Error::Damaged { .. })) => Ok(()),
+        result => result,
+    }
+}
 
 /// The locks that a check holds until [`QuiesceLocks::release`].
 #[derive(Default)]

@@ -1,0 +1,131 @@
+//! Walks the directory tree on the disk, without locks, and yields where each file is stored.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use blockstore::{CHUNK, Offset, PAGE, VirtualDisk};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::journals::describe_damage;
+use crate::{
+    check::tree::{FoundEntry, scan_directory},
+    error::Error,
+    layout::{
+        geometry::{ALLOCATION_MAP_BYTES, EXTENTS_PER_INODE, INODE_BYTES, InodeNo, extent_start},
+        hash::HashKey,
+        inode::{FileType, InodeBlock},
+    },
+    mkfs::superblock,
+    state::cache::allocation::MAP_WRITTEN,
+};
+
+/// The most inodes that are examined concurrently.
+const MAX_CONCURRENT_INODES: usize = 16;
+
+/// What the walk learns from one inode. Each range of the disk lies within one chunk.
+#[derive(Default)]
+pub(super) struct Visit {
+    /// The inode and the directory pages, which the walk has read.
+    metadata: Vec<Range<u64>>,
+    /// The extended attributes and the allocation map.
+    pub(super) attached: Vec<Range<u64>>,
+    /// The data, including holes.
+    pub(super) data: Vec<Range<u64>>,
+    /// The file has several names.
+    pub(super) is_linked: bool,
+    /// The metadata is invalid or unreadable. On a mounted volume, a concurrent change looks so too.
+    pub(super) is_damaged: bool,
+    /// No replica has the metadata intact.
+    pub(super) is_unreadable: bool,
+    entries: Vec<FoundEntry>,
+}
+
+impl Visit {
+    /// All ranges that hold a part of the file.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = &Range<u64>> {
+        self.metadata.iter().chain(&self.attached).chain(&self.data)
+    }
+}
+
+/// Calls `label` for every path, several at a time, and returns the paths that got a label.
+pub(super) async fn label_paths<L>(
+    disk: &Arc<dyn VirtualDisk>,
+    label: impl AsyncFn(InodeNo, &Visit) -> Result<Option<L>, Error>,
+) -> Result<BTreeMap<String, L>, Error> {
+    let (key, label) = (superblock(disk).await?.hash_key, &label);
+    let mut labelled = BTreeMap::new();
+    // A damaged tree may have cycles.
+    let mut listed = BTreeSet::new();
+    let mut level = vec![("/".to_owned(), InodeNo::ROOT)];
+    while !level.is_empty() {
+        let mut visits = stream::iter(std::mem::take(&mut level))
+            .map(|(path, ino)| async move {
+                let visit = visit(disk, key, ino).await?;
+                let label = label(ino, &visit).await?;
+                Ok::<_, Error>((path, ino, visit.entries, label))
+            })
+            .buffered(MAX_CONCURRENT_INODES);
+        while let Some((path, ino, entries, label)) = visits.try_next().await? {
+            if !entries.is_empty() && listed.insert(ino) {
+                let parent = path.trim_end_matches('/');
+                let child = |entry: FoundEntry| (format!("{parent}/{}", entry.name), entry.ino);
+                level.extend(entries.into_iter().map(child));
+            }
+            labelled.extend(label.map(|label| (path, label)));
+        }
+    }
+    Ok(labelled)
+}
+
+async fn visit(disk: &Arc<dyn VirtualDisk>, key: HashKey, ino: InodeNo) -> Result<Visit, Error> {
+    let mut visit = Visit::default();
+    if let Err(error) = read_inode(disk, key, ino, &mut visit).await {
+        visit.is_unreadable = matches!(error, Error::Disk(_));
+        describe_damage(error)?;
+        visit.is_damaged = true;
+    }
+    Ok(visit)
+}
+
+fn range(Offset(start): Offset, length: u64) -> Range<u64> {
+    start..start + length
+}
+
+async fn read_inode(
+    disk: &Arc<dyn VirtualDisk>,
+    key: HashKey,
+    ino: InodeNo,
+    visit: &mut Visit,
+) -> Result<(), Error> {
+    let missing = || Error::Damaged("a directory entry without an inode".to_owned());
+    if !ino.is_valid() {
+        return Err(missing());
+    }
+    visit.metadata.push(range(ino.address(), INODE_BYTES));
+    let inode = InodeBlock::decode(&disk.read(ino.address(), INODE_BYTES).await?)?;
+    let inode = inode.filter(|inode| !inode.is_free()).ok_or_else(missing)?;
+    let xattrs = inode.xattr_extents();
+    visit.attached.extend(xattrs.map(|extent| range(extent.address(), extent.bytes().min(CHUNK))));
+    if inode.file_type() == Some(FileType::Directory) {
+        let extents = (0..EXTENTS_PER_INODE).map(|depth| inode.extent(depth)).collect();
+        let scan = scan_directory(disk, key, ino, extents).await?;
+        visit.metadata.extend(scan.pages.into_iter().map(|page| range(page, PAGE)));
+        (visit.entries, visit.is_damaged) = (scan.names, !scan.findings.is_empty());
+        return Ok(());
+    }
+    visit.is_linked = inode.links > 1;
+    if inode.allocation() & MAP_WRITTEN != 0 {
+        visit.attached.push(range(ino.allocation_map(), ALLOCATION_MAP_BYTES));
+    }
+    for (index, extent) in inode.extents() {
+        // An extent is aligned to its size, so it starts a chunk or lies within one.
+        let used = inode.size.saturating_sub(extent_start(inode.first_class, index));
+        let (start, used) = (extent.address().0, used.min(extent.bytes()));
+        let piece = |offset| range(Offset(start + offset), CHUNK.min(used - offset));
+        visit.data.extend((0..used).step_by(CHUNK as usize).map(piece));
+    }
+    Ok(())
+}
