@@ -50,7 +50,7 @@ pub(crate) fn detach(world: &World, dev: &Dev, timeout: Duration, output: Output
     let pid =
         launch::start(&arguments, &run.join("dev.log"), Lifetime::Independent, timeout)?.detach();
     print_summary(output, &root, &mountpoint, layout.coordinators, started_at.elapsed());
-    output.line(&format!("stop:    plumeria stop {}", dev.dir.display()));
+    output.line(&format!("stop:            plumeria stop {}", dev.dir.display()));
     output.json(&serde_json::json!({"dir": root.to_string_lossy(), "mountpoint": mountpoint.to_string_lossy(), "pid": pid, "dashboard": dashboard_url(&root)}));
     Ok(())
 }
@@ -91,7 +91,7 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
             dir.layout.coordinators,
             started_at.elapsed(),
         );
-        output.line("stop:    Ctrl-C");
+        output.line("stop:            Ctrl-C");
     }
     tokio::select! {
         biased;
@@ -163,9 +163,9 @@ fn print_summary(
         mountpoint.display(),
         output::seconds(elapsed)
     ));
-    output.line(&format!("data:    {dir}"));
+    output.line(&format!("data:            {dir}"));
     output.line(&format!(
-        "roles:   {}, 3 block servers, 1 mount, 2 workers",
+        "roles:           {}, 3 block servers, 1 mount, 2 workers",
         output::count(coordinators, "coordinator")
     ));
     if let Some(url) = dashboard_url(root) {
@@ -207,7 +207,7 @@ pub(crate) async fn processes(
             dir.layout.coordinators,
             started_at.elapsed(),
         );
-        output.line("stop:    Ctrl-C");
+        output.line("stop:            Ctrl-C");
     }
     loop {
         let pause = world.clock.sleep(Duration::from_millis(200));

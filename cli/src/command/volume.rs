@@ -2,11 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use blockstore::{
-    ids::ServerId,
-    map::{Change, MapView},
-    protocol::link::{Chain, Member, ReplicaState},
-};
+use blockstore::map::{Change, MapView};
 use world::World;
 
 use super::server::{self, backlog_bytes, wait_for_backfill};
@@ -40,7 +36,8 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     let stored = copies.min(servers.len() as u64).max(1);
     let free = servers.iter().map(|row| row.0.space.free).sum::<u64>() / stored;
     let is_up = |id| servers.iter().any(|row| row.0.server == id && server::is_up(&row.0));
-    let (groups, incomplete) = (view.bits.groups(), count_incomplete(&view, is_up));
+    let (groups, incomplete) =
+        (view.bits.groups(), role::count_incomplete(&view, |id| is_up(id).then_some(id)));
     output.json(&serde_json::json!({"volumes": [{
         "name": "main",
         "copies": copies,
@@ -58,17 +55,6 @@ async fn ls(world: &World, client: &Client, timeout: Duration, output: Output) -
     output
         .table(&["volume", "replicas", "groups", "incomplete groups", "free"], vec![row.to_vec()]);
     Ok(())
-}
-
-/// The number of groups with too few current replicas on servers that are up. A group that is only
-/// being moved or split has all its replicas, although its chain resyncs.
-fn count_incomplete(view: &MapView, is_up: impl Fn(ServerId) -> bool) -> u32 {
-    let is_current =
-        |member: &&Member| member.standing == ReplicaState::Serving && is_up(member.server);
-    let is_complete = |chain: &&Chain| {
-        chain.members.iter().filter(is_current).count() >= usize::from(view.replication)
-    };
-    view.bits.groups().saturating_sub(view.chains.iter().filter(is_complete).count() as u32)
 }
 
 /// The number of groups that are out of sync or have too few or too many replicas.
@@ -110,46 +96,4 @@ async fn replicas(
         ),
     });
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use blockstore::ids::{ChainVersion, Group, GroupBits, Incarnation};
-
-    use super::*;
-
-    /// One group that needs two replicas, and whose chain is resyncing.
-    fn view(states: &[ReplicaState]) -> MapView {
-        let member = |(standing, server): (&ReplicaState, u64)| Member {
-            server: ServerId(server),
-            incarnation: Incarnation(1),
-            address: "host:1".parse().unwrap(),
-            standing: *standing,
-        };
-        let chain = Chain {
-            group: Group(0),
-            version: ChainVersion(2),
-            members: states.iter().zip(1..).map(member).collect(),
-            equal: false,
-            intact: ChainVersion(1),
-            joiner: None,
-            spare: Vec::new(),
-        };
-        MapView {
-            version: 1,
-            bits: GroupBits(0),
-            replication: 2,
-            chains: vec![chain],
-            absent: vec![],
-        }
-    }
-
-    #[test]
-    fn split_or_moving_group_lacks_no_copy() {
-        use ReplicaState::{Serving, Stale, Syncing};
-        assert_eq!(count_incomplete(&view(&[Serving, Serving]), |_| true), 0);
-        assert_eq!(count_incomplete(&view(&[Serving, Serving, Syncing]), |_| true), 0);
-        assert_eq!(count_incomplete(&view(&[Serving, Stale]), |_| true), 1);
-        assert_eq!(count_incomplete(&view(&[Serving, Serving]), |id| id == ServerId(1)), 1);
-    }
 }

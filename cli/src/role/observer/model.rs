@@ -14,7 +14,7 @@ use wire::{NodeId, auth::Grant};
 use super::Contents;
 use crate::{
     config::Client,
-    role::{CoordinatorRow, ServerRow, SessionRow},
+    role::{CoordinatorRow, ServerRow, SessionRow, count_incomplete},
 };
 
 /// Without `contents`, the result has only the coordinators.
@@ -113,19 +113,18 @@ fn volume(servers: &[ServerRow], view: &MapView) -> Volume {
     let domain_of =
         |info: &ServerInfo| (info.domain.clone(), info.domain.is_empty().then_some(info.server));
     // A suspect server still counts, because a new leader suspects all until they have called it.
-    let running_domains = |chain: &Chain| {
-        let with_data = chain.members.iter().filter(|it| it.standing <= ReplicaState::Stale);
-        let infos = with_data.filter_map(|member| servers.get(&member.server));
-        let running = infos.filter(|info| info.state != ServerState::Down);
-        running.map(|info| domain_of(info)).collect::<BTreeSet<_>>().len()
+    let running_domain = |server: ServerId| {
+        servers.get(&server).filter(|info| info.state != ServerState::Down).map(|it| domain_of(it))
+    };
+    let is_available = |chain: &&Chain| {
+        let mut with_data = chain.members.iter().filter(|it| it.standing <= ReplicaState::Stale);
+        // A chain without data yet is served as soon as its new members have compared their blocks.
+        with_data.clone().next().is_none()
+            || with_data.any(|it| running_domain(it.server).is_some())
     };
     let (copies, groups) = (usize::from(view.replication), view.bits.groups());
-    let count =
-        |test: &dyn Fn(&Chain) -> bool| view.chains.iter().filter(|it| test(it)).count() as u32;
-    // A chain without data yet is served as soon as its new members have compared their blocks.
-    let is_new = |chain: &Chain| chain.members.iter().all(|it| it.standing > ReplicaState::Stale);
-    let available = count(&|chain| running_domains(chain) > 0 || is_new(chain));
-    let complete = count(&|chain| chain.equal && running_domains(chain) >= copies);
+    let unavailable_groups =
+        groups.saturating_sub(view.chains.iter().filter(is_available).count() as u32);
     let stored = copies.clamp(1, servers.len().max(1)) as u64;
     let sum = |of: fn(&Space) -> u64| {
         servers.values().fold(0, |sum: u64, info| sum.saturating_add(of(&info.space))) / stored
@@ -136,7 +135,7 @@ fn volume(servers: &[ServerRow], view: &MapView) -> Volume {
         total_bytes: sum(|space| space.total),
         free_bytes: sum(Space::grantable),
         groups,
-        degraded_groups: available.saturating_sub(complete),
-        unavailable_groups: groups.saturating_sub(available),
+        degraded_groups: count_incomplete(view, running_domain).saturating_sub(unavailable_groups),
+        unavailable_groups,
     }
 }

@@ -130,6 +130,8 @@ pub(super) fn column(status: &Value, table: &str, key: &str) -> Vec<Value> {
     values
 }
 
+/// Whether the cluster is healthy, and no chain is resyncing.
 pub(super) fn is_healthy(status: &Value) -> bool {
     status["health"]["state"] == "healthy"
+        && column(status, "block_servers", "unequal_groups") == [0]
 }
