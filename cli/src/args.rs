@@ -1,5 +1,6 @@
 //! The commands and flags of `plumeria`. The doc comments in this module are the `--help` text.
 
+pub(crate) mod check;
 mod legend;
 mod manual;
 pub(crate) mod monitor;
@@ -120,7 +121,7 @@ pub(crate) enum Command {
     Doctor(monitor::Doctor),
     /// Measure the speed of a directory in about a minute.
     Bench(monitor::Bench),
-    /// List, add, configure, drain and remove block servers.
+    /// List, add, configure, drain, remove and scrub block servers.
     #[command(subcommand)]
     Server(ServerCommand),
     /// Show the volume or change its number of replicas.
@@ -131,7 +132,7 @@ pub(crate) enum Command {
     /// The volume may be mounted. The check takes shared locks, which forces every mount to write
     /// back its changes and makes writers wait until the check ends. It may replay the journal of a
     /// dead mount. It repairs nothing, and exits with 4 if it finds damage.
-    Fsck(Cluster),
+    Fsck(check::Fsck),
     /// Show and change the coordinators' Raft groups.
     #[command(subcommand)]
     Raft(Raft),
@@ -408,6 +409,13 @@ pub(crate) enum ServerCommand {
     /// Remove a block server that is empty or permanently lost.
     #[command(mut_arg("no_wait", |flag| flag.hide(true)))]
     Remove(ServerTarget),
+    /// Verify and repair the data of the block servers now, and name the files that are damaged.
+    ///
+    /// Each server reads all of its data, compares it with the other replicas, and repairs what it
+    /// can. Servers also do this by themselves, by default every 14 days. Exits with 4 if data could
+    /// not be repaired, and with 1 if a server was not verified.
+    #[command(after_long_help = legend::SCRUB)]
+    Scrub(check::Scrub),
 }
 
 #[derive(Args, Debug)]

@@ -19,6 +19,7 @@ pub(crate) mod recover;
 pub(crate) mod registry;
 pub(crate) mod roles;
 pub(crate) mod run;
+mod scrub;
 pub(crate) mod server;
 pub(crate) mod sessions;
 pub(crate) mod setup;

@@ -187,8 +187,35 @@ pub(crate) struct Block {
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<Address>,
+    /// The schedule of scrubs.
+    #[serde(default, skip_serializing_if = "Scrub::is_default")]
+    pub(crate) scrub: Scrub,
     /// The description of the cluster.
     pub(crate) client: Client,
+}
+
+/// The table `[scrub]` of a block server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Scrub {
+    /// The time from the start of one scrub to that of the next. Zero turns the schedule off.
+    #[serde(with = "duration")]
+    pub(crate) period: Duration,
+    /// The most bytes per second that a scrub reads. Zero means no limit.
+    #[serde(deserialize_with = "crate::units::rate")]
+    pub(crate) rate: u64,
+}
+
+impl Default for Scrub {
+    fn default() -> Self {
+        Self { period: Duration::from_secs(14 * 24 * 3600), rate: 64 << 20 }
+    }
+}
+
+impl Scrub {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The configuration file of `plumeria worker`.

@@ -161,6 +161,7 @@ impl DataDir {
             listen: self.socket("b", node),
             advertise: None,
             http: None,
+            scrub: config::Scrub::default(),
             client: client.clone(),
         };
         servers(&self.root).into_iter().map(to_config).collect()

@@ -170,7 +170,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Info(info) => command::info::run(&world, &info, timeout, output).await,
         Command::Doctor(doctor) => command::doctor::run(&world, &doctor, timeout, output).await,
         Command::Bench(bench) => command::bench::run(&world, &bench, output).await,
-        Command::Fsck(cluster) => command::fsck::run(&world, &cluster, timeout, output).await,
+        Command::Fsck(fsck) => command::fsck::run(&world, &fsck, timeout, output).await,
         Command::Raft(raft) => command::raft::run(&world, &raft, timeout, output).await,
         Command::Locks(locks) => command::lock_groups::run(&world, locks, timeout, output).await,
         Command::Sessions(cluster) => {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use comfy_table::{Cell, Color, Table, presets};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 pub(crate) use monitor::format::bytes;
 
 /// Set once a write to standard output has failed.
@@ -100,6 +101,20 @@ fn print(text: &str) {
     if writeln!(out, "{text}").and_then(|()| out.flush()).is_err() {
         IS_CLOSED.store(true, Ordering::Relaxed);
     }
+}
+
+/// A progress bar on standard error, which disappears when it is dropped.
+pub(crate) fn progress_bar(length: u64, template: &str) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(length).with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
+/// A progress bar for `length` bytes, with the rate and the time left.
+pub(crate) fn bytes_bar(length: u64, is_shown: bool) -> ProgressBar {
+    let template =
+        "{wide_bar} {binary_bytes}/{binary_total_bytes}, {binary_bytes_per_sec}, {eta} left";
+    if is_shown { progress_bar(length, template) } else { ProgressBar::hidden() }
 }
 
 /// Whether nobody reads standard output any more, so that an endless command should end.

@@ -50,6 +50,12 @@ Columns:
   from, to  with --ranges, the first and the last lock of a range
   grant     with --ranges, a number that increases with each acquisition";
 
+pub(super) const SCRUB: &str = "\
+Columns, in blocks of 64 KiB:
+  repaired   were damaged or outdated on this server, and are intact now
+  lost       have a page that no running replica has intact
+  conflicts  are missing on this server, and exist on too few others to be copied";
+
 pub(super) const TOP: &str = "\
 Columns, for the time since the previous sample:
   ops/s      a mount's file operations, a server's requests, or a worker's task attempts

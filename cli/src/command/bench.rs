@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use monitor::format;
 use serde_json::{Value, json};
 use world::World;
@@ -29,7 +29,11 @@ pub(crate) async fn run(world: &World, args: &args::Bench, output: Output) -> Ou
     let dir = parent.join(format!("plumeria-bench-{:08x}", world.rng().next_u64() as u32));
     std::fs::create_dir(&dir)
         .or_fail(Kind::Usage, || format!("cannot create a directory in {shown}"))?;
-    let bar = if output.json { ProgressBar::hidden() } else { progress_bar(args.duration) };
+    let bar = if output.json {
+        ProgressBar::hidden()
+    } else {
+        output::progress_bar(args.duration.as_millis() as u64, "{prefix:28} {wide_bar} {msg}")
+    };
     let bench = Bench::new(dir.clone(), args.size, args.duration, bar.clone());
     let stop = Arc::clone(&bench.stop);
     let mut work = std::pin::pin!(world.blocking(move || bench.run_and_clean_up()));
@@ -57,12 +61,6 @@ pub(crate) async fn run(world: &World, args: &args::Bench, output: Output) -> Ou
     );
     output.line("Reads may come from this machine's cache, unless --size exceeds it. Latencies are per call.");
     Ok(())
-}
-
-fn progress_bar(duration: Duration) -> ProgressBar {
-    let style = ProgressStyle::with_template("{prefix:28} {wide_bar} {msg}");
-    ProgressBar::new(duration.as_millis() as u64)
-        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 fn cells(title: &str, result: &Measurement) -> Vec<String> {

@@ -1,45 +1,45 @@
 //! `plumeria fsck`: checks the volume and repairs nothing.
 //!
 //! The check holds shared locks on everything it reads. So live mounts write back their changes,
-//! dead mounts are recovered, and writers wait until the check ends.
+//! dead mounts are recovered, and writers wait until the check of the metadata ends.
 
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, time::Duration};
 
-use async_trait::async_trait;
-use blockstore::{Fence, VirtualDisk, client::ClientConfig};
 use fs::check::{Counts, Report};
-use lockservice::{Holder, Locks as _, Mode, Span};
 use world::World;
 
 use crate::{
-    args::Cluster,
+    args::check::Fsck,
     config::Client,
-    failure::{Failure, Kind, OrFail as _, Outcome},
+    failure::{Failure, Kind, Outcome},
     output::{self, Output, count},
-    role::{Access, ClientIdentity, Remote},
+    role,
 };
 
-/// The check caches nothing under its locks, so a revocation needs no work. After one, the check
-/// may have read an inconsistent state, and it reports that.
-struct Reader;
-
-#[async_trait]
-impl Holder for Reader {
-    async fn revoke(&self, _: Span, _: Option<Mode>) {}
-    fn expired(&self) {}
+/// The result of reading all files.
+struct Contents {
+    bytes: u64,
+    damaged_files: Vec<String>,
 }
 
-pub(crate) async fn run(
-    world: &World,
-    cluster: &Cluster,
-    timeout: Duration,
-    output: Output,
-) -> Outcome {
-    let client = Client::find(&cluster.cluster)?;
-    let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let check = check(world, &access, timeout);
-    let report = client::abort_if_suspended(world, &access.services.map, check).await?;
-    print_report(&report, output);
+pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: Output) -> Outcome {
+    let client = Client::find(&fsck.cluster)?;
+    let checked = role::read_volume(world, &client, ("fsck", timeout), async |disk, locks| {
+        let mut report = fs::check::check(disk.clone(), Some(locks)).await?;
+        if !fsck.data {
+            return Ok((report, None));
+        }
+        let (bar, bytes) = (output::bytes_bar(report.counts.bytes, !output.json), Cell::new(0));
+        let progress = |length| {
+            bytes.set(bytes.get() + length);
+            bar.inc(length);
+        };
+        let damaged_files = fs::salvage::find_unreadable_files(disk, progress).await?;
+        report.damage += damaged_files.len() as u64;
+        Ok((report, Some(Contents { bytes: bytes.get(), damaged_files })))
+    });
+    let (report, contents) = checked.await?;
+    print_report(&report, contents.as_ref(), output);
     if report.is_clean() {
         return Ok(());
     }
@@ -49,29 +49,7 @@ pub(crate) async fn run(
     ))
 }
 
-async fn check(world: &World, access: &Access, timeout: Duration) -> Outcome<Report> {
-    let (services, session) = (&access.services, ClientIdentity::tool("fsck").session());
-    let clerk = services.open_session_until(world, session, world.clock.now() + timeout).await?;
-    let config = ClientConfig { deadline: timeout, ..ClientConfig::new(Fence(clerk.session().0)) };
-    let disk: Arc<dyn VirtualDisk> =
-        client::open_volume(world, &services.map, &services.block_servers, config).await?;
-    clerk.attach(Arc::new(Reader), Some(fs::Recovery::new(world.clone(), disk.clone())));
-    let checked = fs::check::check(disk, Some(&*clerk)).await;
-    let closed = world.until(world.clock.now() + timeout, clerk.close()).await;
-    closed
-        .or_fail(Kind::Unreachable, || "cannot close the session".into())?
-        .or_fail(Kind::Unreachable, || "cannot close the session".into())?;
-    match checked {
-        Err(fs::Error::Lock(error)) => Err(error).or_fail(Kind::Unreachable, || {
-            "cannot lock the volume against the mounts: `plumeria status` shows which mount \
-             is unresponsive"
-                .into()
-        }),
-        checked => checked.or_fail(Kind::Failed, || "cannot check the volume".into()),
-    }
-}
-
-fn print_report(report: &Report, output: Output) {
+fn print_report(report: &Report, contents: Option<&Contents>, output: Output) {
     let Counts { files, directories, symlinks, others, orphans, entries, bytes, runs, .. } =
         report.counts;
     output.json(&serde_json::json!({
@@ -87,10 +65,16 @@ fn print_report(report: &Report, output: Output) {
         "entries": entries,
         "bytes": bytes,
         "runs": runs,
+        "read_bytes": contents.map(|contents| contents.bytes),
+        "damaged_files": contents.map(|contents| &contents.damaged_files),
     }));
     for finding in &report.findings {
         let severity = if finding.is_damage() { "damage" } else { "note" };
         output.line(&format!("{severity}: {finding}"));
+    }
+    for path in contents.iter().flat_map(|contents| &contents.damaged_files) {
+        output
+            .line(&format!("damage: no replica has an intact copy of {}", output::printable(path)));
     }
     let size = output::bytes(bytes);
     output.line(&format!(
@@ -102,7 +86,12 @@ fn print_report(report: &Report, output: Output) {
         count(entries, "directory entry"),
         count(orphans, "orphan"),
     ));
-    output.line("checked the metadata; the contents of files were not read");
+    output.line(&match contents {
+        Some(contents) => {
+            format!("checked the metadata, and read {}", output::bytes(contents.bytes))
+        }
+        None => "checked the metadata; the contents of files were not read".to_owned(),
+    });
     if report.is_clean() {
         output.line("clean");
     }

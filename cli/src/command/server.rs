@@ -41,6 +41,7 @@ pub(crate) async fn run(
         ServerCommand::Drain(target) => drain(world, target, timeout, output).await,
         ServerCommand::Undrain(target) => undrain(world, target, timeout, output).await,
         ServerCommand::Remove(target) => remove(world, target, timeout, output).await,
+        ServerCommand::Scrub(scrub) => super::scrub::run(world, scrub, timeout, output).await,
     }
 }
 

@@ -14,7 +14,7 @@ const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 const MAX_MIB: u64 = 1 << 26;
 const MAX_REPLICAS: u8 = 5;
 const MAX_SLOTS: u32 = 4096;
-/// A lower repair rate, in bytes per second, probably lacks a unit.
+/// A lower rate, in bytes per second, probably lacks a unit.
 const MIN_PLAUSIBLE_RATE: u64 = 10_000;
 
 /// A configuration file that an operator may write.
@@ -38,12 +38,7 @@ impl Check for Coordinator {
             return Err(format!("servers lists block server {server} twice"));
         }
         check_duration("client.lease", self.client.lease, MIN_LEASE)?;
-        if (1..MIN_PLAUSIBLE_RATE).contains(&self.repair_rate) {
-            tracing::warn!(
-                "repair_rate is only {} bytes per second; write a unit, as in \"50MB/s\"",
-                self.repair_rate
-            );
-        }
+        check_rate("repair_rate", self.repair_rate);
         check_client(&mut self.client, "client.", paths)
     }
 }
@@ -53,6 +48,8 @@ impl Check for Block {
         paths.resolve_dir("dir", &mut self.dir)?;
         paths.resolve_socket("listen", &mut self.listen)?;
         check_endpoint([&mut None, &mut self.advertise, &mut self.http], paths)?;
+        check_duration("scrub.period", self.scrub.period, Duration::ZERO)?;
+        check_rate("scrub.rate", self.scrub.rate);
         check_client(&mut self.client, "client.", paths)
     }
 }
@@ -129,6 +126,12 @@ fn check_range<T: Copy + PartialOrd + Display>(
     }
     let (min, max) = range.into_inner();
     Err(format!("{key} = {value} is invalid: it must be between {min} and {max}"))
+}
+
+fn check_rate(key: &str, rate: u64) {
+    if (1..MIN_PLAUSIBLE_RATE).contains(&rate) {
+        tracing::warn!("{key} is only {rate} bytes per second; write a unit, as in \"50MB/s\"");
+    }
 }
 
 fn check_duration(key: &str, value: Duration, min: Duration) -> Result<(), String> {

@@ -7,12 +7,13 @@ use blockstore::{
     ids::ServerId,
     protocol::bulk::{BulkService, ConnectionPool},
     protocol::link::MapLink,
+    scrub::{ScrubConfig, Scrubber, rpc::WithScrub},
     server::{Server, ServerConfig},
     store::Store,
 };
 use monitor::{Reporter, rpc::WithReport};
 use wire::{NodeId, Role};
-use world::World;
+use world::{Task, World};
 
 use crate::{
     config,
@@ -28,6 +29,8 @@ pub(crate) struct BlockServer {
     node: u64,
     server: Arc<Server>,
     serving: wire::ServerHandle,
+    scrubber: Arc<Scrubber>,
+    scrub_task: Task,
     world: World,
     pub(crate) reporter: Arc<dyn Reporter>,
 }
@@ -67,13 +70,18 @@ impl BlockServer {
             .or_fail(Kind::Failed, cannot)?;
         block_pool.attach(id, server.clone());
         let me = super::identity(&config.client, NodeId(config.node), Role::Block);
-        let reporter = reporter(world.clone(), server.clone(), engine);
+        let config::Scrub { period, rate } = config.scrub;
+        let scrub = ScrubConfig { period, rate, file: config.dir.join("scrub") };
+        let scrubber = Scrubber::new(world, server.clone(), scrub).await;
+        let scrub_task = world.spawn("scrub", scrubber.clone().run());
+        let reporter = reporter(world.clone(), server.clone(), engine, scrubber.clone());
         let service = BulkService::new(world, server.clone());
+        let service = WithScrub { service, scrubber: scrubber.clone() };
         let service = Arc::new(WithReport { service, reporter: reporter.clone() });
         let serving = wire::bulk::serve(world, me, listener, service);
         let (node, version) = (config.node, reporting::VERSION);
         tracing::info!(node, %address, dir = ?config.dir, version, "block server started");
-        Ok(Self { node, server, serving, world: world.clone(), reporter })
+        Ok(Self { node, server, serving, scrubber, scrub_task, world: world.clone(), reporter })
     }
 
     /// Waits until the server has stopped because of an error.
@@ -84,6 +92,8 @@ impl BlockServer {
 
     /// Shuts the server down cleanly.
     pub(crate) async fn stop(self) -> Outcome {
+        self.scrub_task.abort();
+        self.scrubber.save().await;
         let stopped = self.server.stop(SHUTDOWN_TIMEOUT).await;
         self.serving.stop(self.world.clock.now() + Duration::from_millis(200)).await;
         let clean = stopped
@@ -99,12 +109,18 @@ impl BlockServer {
     }
 }
 
-fn reporter(world: World, server: Arc<Server>, engine: Arc<Engine>) -> Arc<dyn Reporter> {
+fn reporter(
+    world: World,
+    server: Arc<Server>,
+    engine: Arc<Engine>,
+    scrubber: Arc<Scrubber>,
+) -> Arc<dyn Reporter> {
     reporting::reporter(move || {
         let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
         reporting::report(&world, not_ready, |into| {
             server.collect_metrics(into);
             engine.collect_metrics(into);
+            scrubber.collect_metrics(into);
         })
     })
 }

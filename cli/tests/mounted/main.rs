@@ -36,6 +36,7 @@ mod recover;
 mod registry;
 mod released;
 mod resources;
+mod scrub;
 mod secured_jobs;
 mod security;
 mod shell;

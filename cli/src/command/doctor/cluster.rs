@@ -157,6 +157,12 @@ fn disks(answers: &[Answer<'_>]) -> Vec<Check> {
                 check.warning("they are repaired from other copies; check the disk with smartctl"),
             );
         }
+        let lost = report.metrics.number(&catalog::SCRUB_LOST_BLOCKS, "").unwrap_or(0.0);
+        if lost > 0.0 {
+            let detail = format!("{server} has blocks without an intact copy: {lost}");
+            let remedy = "`plumeria server scrub --status` names the files";
+            checks.push(Check::ok("disks", detail).error(remedy));
+        }
         let journal = report.metrics.distributions(&catalog::DISK_SYNC_DURATION);
         let logs = journal.filter(|(file, _)| *file == "journal");
         let logs = logs.chain(report.metrics.distributions(&catalog::RAFT_SYNC_DURATION));

@@ -3,11 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use blockstore::rebuild::{Plan, Progress, Settings, Survey};
-use indicatif::{ProgressBar, ProgressStyle};
 use world::World;
 
 use super::plan::{Proposal, list};
-use crate::failure::{Failure, Kind, Outcome};
+use crate::{
+    failure::{Failure, Kind, Outcome},
+    output::progress_bar,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a survey that lacks no known server waits for others, such as an empty one.
@@ -16,13 +18,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 const SETTLE_TIME_WITHOUT_RECORDS: Duration = Duration::from_secs(5);
 /// The length of the progress bar.
 const STEPS: u64 = 1000;
-
-/// A progress bar on standard error, hidden unless that is a terminal.
-pub(super) fn progress_bar(length: u64, template: &str) -> ProgressBar {
-    let style =
-        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::new(length).with_style(style).with_finish(indicatif::ProgressFinish::AndClear)
-}
 
 /// Turns the reports of a running survey into a plan.
 pub(super) struct Collector<'a> {

@@ -17,12 +17,11 @@ use super::{
     numbers::Numbers,
     plan::list,
     record::{Label, Record},
-    survey::progress_bar,
     target::{self, Target},
 };
 use crate::{
     failure::{Failure, Kind, OrFail as _, Outcome},
-    output::Output,
+    output::{Output, progress_bar},
     role,
 };
 

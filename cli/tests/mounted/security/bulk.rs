@@ -12,12 +12,13 @@ use blockstore::{
             Writer, page_sums,
         },
     },
+    scrub,
 };
 use bytes::Bytes;
 use wire::bulk::{Client, Message};
 
 use super::callers::{
-    ANY_NODE, Caller, Callers, Mismatches, NOBODY, Outcome, WRITERS, classify, contains,
+    ANY_NODE, Caller, Callers, Mismatches, NOBODY, OPERATORS, Outcome, WRITERS, classify, contains,
 };
 
 /// A volume that no file system uses.
@@ -115,15 +116,21 @@ pub(super) async fn check_table(callers: &Callers) {
             }
             mismatches.record(name, allowed, caller.name, outcome);
         }
-        let request = Message::new(monitor::rpc::BULK_KIND, Bytes::new(), Bytes::new());
-        let mut outcome = Err(String::new());
-        for client in &clients {
-            if outcome.is_err() {
-                let reply = client.call(request.clone(), caller.deadline()).await;
-                outcome = reply.map(drop).or_else(|error| classify(caller, &error));
+        for (name, request, allowed) in [
+            ("report", Message::new(monitor::rpc::BULK_KIND, Bytes::new(), Bytes::new()), ANY_NODE),
+            ("scrub status", scrub::rpc::request(scrub::Command::Status), ANY_NODE),
+            ("start scrub", scrub::rpc::request(scrub::Command::Start), OPERATORS),
+            ("cancel scrub", scrub::rpc::request(scrub::Command::Cancel), OPERATORS),
+        ] {
+            let mut outcome = Err(String::new());
+            for client in &clients {
+                if outcome.is_err() {
+                    let reply = client.call(request.clone(), caller.deadline()).await;
+                    outcome = reply.map(drop).or_else(|error| classify(caller, &error));
+                }
             }
+            mismatches.record(name, allowed, caller.name, outcome);
         }
-        mismatches.record("report", ANY_NODE, caller.name, outcome);
     }
     mismatches.assert_none();
     let admin = callers.get("admin");

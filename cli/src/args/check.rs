@@ -1,0 +1,34 @@
+//! The arguments of `plumeria fsck` and `plumeria server scrub`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[derive(Args, Debug)]
+pub(crate) struct Fsck {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// Also read every file, and name those that cannot be read. Writers do not wait for this part.
+    #[arg(long)]
+    pub(crate) data: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Scrub {
+    /// A data directory of `plumeria dev`, a client configuration file, or a path inside a mount.
+    #[arg(env = "PLUMERIA_CLUSTER")]
+    pub(crate) cluster: PathBuf,
+    /// Only this block server. May be repeated [default: all].
+    #[arg(long, value_name = "ID")]
+    pub(crate) server: Vec<u64>,
+    /// Return once the scrub has started.
+    #[arg(long, group = "action")]
+    pub(crate) no_wait: bool,
+    /// Start nothing: show the running scrubs and the results of the last ones.
+    #[arg(long, group = "action")]
+    pub(crate) status: bool,
+    /// End the running scrubs.
+    #[arg(long, group = "action")]
+    pub(crate) cancel: bool,
+}

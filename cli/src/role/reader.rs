@@ -1,0 +1,58 @@
+//! A session in which a command reads the volume directly from the block servers.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use blockstore::{Fence, VirtualDisk, client::ClientConfig};
+use lockservice::{Holder, Locks, Mode, Span};
+use world::World;
+
+use super::{ClientIdentity, Remote};
+use crate::{
+    config::Client,
+    failure::{Kind, OrFail as _, Outcome},
+};
+
+/// The command caches nothing under its locks, so a revocation needs no work. After one, a check may
+/// have read an inconsistent state, and it reports that.
+struct NoCache;
+
+#[async_trait]
+impl Holder for NoCache {
+    async fn revoke(&self, _: Span, _: Option<Mode>) {}
+    fn expired(&self) {}
+}
+
+/// Runs `work` in a session of the command `name`, which also recovers dead mounts.
+pub(crate) async fn read_volume<T>(
+    world: &World,
+    client: &Client,
+    (name, timeout): (&'static str, Duration),
+    work: impl AsyncFnOnce(&Arc<dyn VirtualDisk>, &dyn Locks) -> Result<T, fs::Error>,
+) -> Outcome<T> {
+    let services = Remote::new(world, client, wire::Role::Tool, 0)?.access(world).services;
+    let run = async {
+        let (session, deadline) =
+            (ClientIdentity::tool(name).session(), world.clock.now() + timeout);
+        let clerk = services.open_session_until(world, session, deadline).await?;
+        let fence = Fence(clerk.session().0);
+        let config = ClientConfig { deadline: timeout, ..ClientConfig::new(fence) };
+        let disk: Arc<dyn VirtualDisk> =
+            client::open_volume(world, &services.map, &services.block_servers, config).await?;
+        clerk.attach(Arc::new(NoCache), Some(fs::Recovery::new(world.clone(), disk.clone())));
+        let result = work(&disk, &*clerk).await;
+        let closed = world.until(world.clock.now() + timeout, clerk.close()).await;
+        closed
+            .or_fail(Kind::Unreachable, || "cannot close the session".into())?
+            .or_fail(Kind::Unreachable, || "cannot close the session".into())?;
+        match result {
+            Err(fs::Error::Lock(error)) => Err(error).or_fail(Kind::Unreachable, || {
+                "cannot lock the volume against the mounts: `plumeria status` shows which mount \
+                 is unresponsive"
+                    .into()
+            }),
+            result => result.or_fail(Kind::Failed, || "cannot check the volume".into()),
+        }
+    };
+    client::abort_if_suspended(world, &services.map, run).await
+}
