@@ -5,7 +5,9 @@ const TIMEOUT_MS = 20000;
 
 /** @returns {Promise<Node[]>} */
 async function fetchContent() {
-  const response = await fetch("content", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const request = new AbortController();
+  setTimeout(() => request.abort(), TIMEOUT_MS);
+  const response = await fetch("content", { signal: request.signal });
   if (!response.ok) throw new Error(`status ${response.status}`);
   const parsed = new DOMParser().parseFromString(await response.text(), "text/html");
   return Array.from(parsed.body.childNodes);

@@ -55,7 +55,7 @@ class Cluster:
         for mount in self.mounts:
             mount.mkdir()
             self.plumeria("mount", self.node, mount, "--detach")
-            stack.callback(subprocess.run, [PROGRAM, "umount", "--force", mount, "--json"])
+            stack.callback(subprocess.call, [str(PROGRAM), "umount", "--force", str(mount)])
         self._start_dashboard()
 
     def _start_servers(self) -> None:
@@ -68,7 +68,7 @@ class Cluster:
         for number in (2, 3):
             self.plumeria("server", "set", self.node, 100 + number, f"--domain=rack-{number}")
         health = [str(PROGRAM), "health", str(self.node)]
-        wait_for("a healthy cluster", lambda: not subprocess.call(health, stdout=subprocess.DEVNULL))
+        wait_for("good health", lambda: not subprocess.call(health, stdout=subprocess.DEVNULL))
 
     def _start_dashboard(self) -> None:
         key, password = self.root / "dashboard.key", self.root / "password"

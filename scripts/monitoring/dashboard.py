@@ -35,7 +35,8 @@ class Page:
         """The charts grow without a reload, and show the load."""
 
         def is_drawn(chart: int) -> bool:
-            lines = f"document.querySelectorAll('.chart')[{chart}].querySelectorAll('[class^=line]')"
+            figure = f"document.querySelectorAll('.chart')[{chart}]"
+            lines = f"{figure}.querySelectorAll('[class^=line]')"
             paths = self.browser.evaluate(f"[...{lines}].map(it => it.getAttribute('d'))")
             # The top of a chart is its peak, unless all of its values are zero.
             return any(" 0.0" in path and path.count(" ") >= samples for path in paths)
