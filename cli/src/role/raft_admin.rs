@@ -132,8 +132,9 @@ impl<'a> RaftAdmin<'a> {
         self.execute(group, self.deadline, request).await
     }
 
-    /// Sends a command to the leader of a group, and retries during elections. `request` gets the
-    /// leader's status, and returns the command, `None` if none is needed, or a refusal.
+    /// Sends a command to the leader of a group, and retries during elections and other changes.
+    /// `request` gets the leader's status, and returns the command, `None` if none is needed, or a
+    /// refusal.
     async fn execute(
         &self,
         (group, name): &Group,
@@ -142,6 +143,7 @@ impl<'a> RaftAdmin<'a> {
     ) -> Outcome {
         let refused = |reason| Failure::new(Kind::Failed, format!("group {name}: {reason}"));
         let (world, me, mut last_error) = (self.world, self.remote.me, None);
+        let mut busy = None;
         while world.clock.now() < deadline {
             let survey = self.remote.survey(deadline).await;
             if let Some(leader) = survey.leader(*group)
@@ -158,6 +160,7 @@ impl<'a> RaftAdmin<'a> {
                         return Ok(());
                     }
                     Ok(Err(replica::Error::NotLeader { .. })) => {}
+                    Ok(Err(error)) if is_busy(&error) => busy = Some(error),
                     Ok(Err(error)) => return Err(refused(error.to_string())),
                     Err(error @ wire::Error::Refused { .. }) => {
                         return Err(refused(error.to_string()));
@@ -169,9 +172,16 @@ impl<'a> RaftAdmin<'a> {
             world.clock.sleep(RETRY_INTERVAL).await;
         }
         let context = || format!("group {name} has no leader, or the request timed out");
-        match last_error {
-            Some(error) => Err(error).or_fail(Kind::Unreachable, context),
-            None => Err(Failure::new(Kind::Unreachable, context())),
+        match (busy, last_error) {
+            (_, Some(error)) => Err(error).or_fail(Kind::Unreachable, context),
+            (Some(error), None) => Err(refused(error.to_string())),
+            (None, None) => Err(Failure::new(Kind::Unreachable, context())),
         }
     }
+}
+
+/// Whether the leader refused only for the moment, as just after its election or during another
+/// change. A reply carries only the text of [`replica::Error::Busy`].
+fn is_busy(error: &replica::Error) -> bool {
+    error.to_string().ends_with(&replica::Error::Busy("").to_string())
 }

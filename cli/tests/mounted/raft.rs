@@ -133,3 +133,24 @@ fn add_and_remove_a_coordinator() {
     assert_eq!(fs::read_to_string(cluster.path("mnt/before")).unwrap(), "content");
     fs::write(cluster.path("mnt/after"), "still writable").unwrap();
 }
+
+#[test]
+fn change_waits_for_a_busy_leader() {
+    let cluster = Cluster::new();
+    cluster.start(&["--coordinators", "3"]);
+    let (data, nobody) = (cluster.text("data"), format!("unix:{}", cluster.text("nobody.sock")));
+    let follower = (wait_for_leaders(&cluster)[0]["leader"].as_u64().unwrap() % 3 + 1).to_string();
+    // The leader waits for seconds until it gives up on a coordinator that does not run.
+    let add = ["raft", "add", &data, "4", "--address", &nobody, "--group", "locks"];
+    let mut add = Started(Command::new(program()).args(add).stderr(Stdio::null()).spawn().unwrap());
+    eventually(Duration::from_secs(60), || {
+        let locks = groups(&cluster)[0].clone();
+        let has_begun = locks["learners"][0] == 4 || add.0.try_wait().unwrap().is_some();
+        if has_begun { Ok(()) } else { Err(locks.to_string()) }
+    });
+    cluster.run(&["raft", "remove", &data, &follower, "--group", "locks", "--timeout", "60s"]);
+    eventually(Duration::from_secs(60), || {
+        let voters = groups(&cluster)[0]["voters"].clone();
+        if voters.as_array().map(Vec::len) == Some(2) { Ok(()) } else { Err(voters.to_string()) }
+    });
+}
