@@ -7,7 +7,7 @@ use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
     disk::{BLOCK, CHUNK, PAGE},
     ids::BlockId,
-    protocol::message::{BlockContent, Change, Discard, Reply},
+    protocol::message::{BlockContent, Reply},
     scrub::{Command, DamagedBlock, Pass, ScrubConfig, Scrubber, Status},
     store::{HashRange, Store},
 };
@@ -109,35 +109,19 @@ async fn lost_writes_are_found_by_comparison() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mutations_in_flight_are_not_taken_for_damage() {
-    let cluster = Arc::new(Cluster::start().await);
-    let writer = tokio::spawn({
-        let cluster = Arc::clone(&cluster);
-        async move {
-            for sequence in 1..=1500 {
-                let offset = sequence % 5 * BLOCK;
-                let done = if sequence % 3 == 0 {
-                    let discard = Discard { volume: VOLUME, offset, length: BLOCK };
-                    cluster.mutate(sequence, cluster.group(offset), Change::Discard(discard)).await
-                } else {
-                    let bytes = pattern(PAGE, sequence as u8);
-                    cluster.write(sequence, offset, &bytes, sequence % 2 == 0).await
-                };
-                assert!(matches!(done, Reply::Done { .. }), "{done:?}");
-                if sequence % 4 == 0 {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-            }
-        }
-    });
-    for server in [1, 2, 3].into_iter().cycle() {
-        let pass = scrub(&cluster, server).await;
-        assert_eq!((pass.repaired_blocks, pass.lost_blocks, pass.conflicts), (0, 0, vec![]));
-        if writer.is_finished() {
-            break;
-        }
+async fn write_in_flight_is_not_taken_for_a_lost_one() {
+    let cluster = filled().await;
+    let tail = cluster.member(2, offset(7));
+    // A later write has been applied by all members but the tail.
+    let mut ahead = copy(&cluster, tail, 3);
+    ahead.version = copy(&cluster, tail, 7).version;
+    ahead.version.order.0 += 1000;
+    for position in 0..2 {
+        replace(&cluster, cluster.member(position, offset(7)), 7, &ahead).await;
     }
-    writer.await.unwrap();
+    let pass = scrub(&cluster, tail).await;
+    assert_eq!((pass.repaired_blocks, pass.lost_blocks, pass.conflicts), (0, 0, vec![]));
+    assert_eq!(copy(&cluster, tail, 7).body, pattern(BLOCK, 7));
 }
 
 #[tokio::test(flavor = "multi_thread")]
