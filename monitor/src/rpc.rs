@@ -24,16 +24,19 @@ use crate::{
 /// The kind of the bulk request and reply. The block store's own kinds are below 256.
 pub const BULK_KIND: u16 = 0x100;
 
-fn encode(reporter: &dyn Reporter) -> Vec<u8> {
-    serde_json::to_vec(&reporter.report()).unwrap_or_default()
+/// Serves a report to every node, over gRPC or as an extension of a bulk service.
+pub struct ReportService(pub Arc<dyn Reporter>);
+
+impl ReportService {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.0.report()).unwrap_or_default()
+    }
 }
 
-struct Service(Arc<dyn Reporter>);
-
 #[async_trait]
-impl Monitor for Service {
+impl Monitor for ReportService {
     async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
-        Ok(Response::new(ReportReply { json: encode(&*self.0) }))
+        Ok(Response::new(ReportReply { json: self.encode() }))
     }
 }
 
@@ -41,51 +44,18 @@ impl Monitor for Service {
 #[must_use]
 pub fn add_to(server: wire::Server, reporter: Arc<dyn Reporter>) -> wire::Server {
     let rules = Rules::new().allow(SERVICE_NAME, &["Report"], Rule::AnyNode);
-    server.service(MonitorServer::new(Service(reporter))).rules(rules)
+    server.service(MonitorServer::new(ReportService(reporter))).rules(rules)
 }
 
-/// A bulk service that also answers requests for its report, from every node.
-pub struct WithReport<S> {
-    /// Serves all other requests.
-    pub service: S,
-    /// Produces the report.
-    pub reporter: Arc<dyn Reporter>,
-}
+impl bulk::Extension for ReportService {
+    const KIND: u16 = BULK_KIND;
 
-impl<S> WithReport<S> {
-    fn reply(&self) -> Message {
-        Message::new(BULK_KIND, Vec::new(), encode(&*self.reporter))
-    }
-}
-
-#[async_trait]
-impl<S: bulk::Service> bulk::Service for WithReport<S> {
-    async fn call(&self, peer: Identity, request: Message) -> Message {
-        if request.kind == BULK_KIND {
-            self.reply()
-        } else {
-            self.service.call(peer, request).await
-        }
+    fn authorize(&self, _: &Principal, _: &Message) -> Result<(), Denied> {
+        Ok(())
     }
 
-    async fn call_as(
-        &self,
-        peer: Identity,
-        principal: &Principal,
-        request: Message,
-    ) -> Result<Message, Denied> {
-        if request.kind == BULK_KIND {
-            return Ok(self.reply());
-        }
-        self.service.call_as(peer, principal, request).await
-    }
-
-    fn answer_size(&self, request: &Message) -> usize {
-        self.service.answer_size(request)
-    }
-
-    fn limit(&self) -> u32 {
-        self.service.limit()
+    fn answer(&self, _: &Message) -> Message {
+        Message::new(BULK_KIND, Vec::new(), self.encode())
     }
 }
 

@@ -14,10 +14,12 @@ use crate::{
 
 mod client;
 mod connection;
+mod extension;
 pub(crate) mod frame;
 mod serve;
 
 pub use client::Client;
+pub use extension::{Extended, Extension};
 pub use frame::{FRAME_LIMIT, Message};
 pub use serve::serve;
 

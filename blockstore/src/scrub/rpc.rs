@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use wire::{
-    Identity,
     auth::{Denied, Principal},
     bulk::{self, Message},
     rights::OPERATORS,
@@ -16,54 +14,27 @@ use super::{Command, Scrubber, Status};
 /// The kind of the request and of the reply. The kinds of block requests are below 256.
 pub const KIND: u16 = 0x101;
 
-/// A bulk service that also executes scrub commands. Every node may ask for the status.
-pub struct WithScrub<S> {
-    /// Serves all other requests.
-    pub service: S,
-    /// Executes the commands.
-    pub scrubber: Arc<Scrubber>,
+/// Executes scrub commands. Every node may ask for the status.
+pub struct ScrubService(pub Arc<Scrubber>);
+
+fn command_of(request: &Message) -> Option<Command> {
+    serde_json::from_slice(&request.head).ok()
 }
 
-impl<S> WithScrub<S> {
+impl bulk::Extension for ScrubService {
+    const KIND: u16 = KIND;
+
+    fn authorize(&self, principal: &Principal, request: &Message) -> Result<(), Denied> {
+        match command_of(request) {
+            Some(Command::Status) => Ok(()),
+            _ => principal.require(OPERATORS, "start or cancel a scrub"),
+        }
+    }
+
     /// The reply to an unknown command is empty.
-    fn reply(&self, command: Option<Command>) -> Message {
-        let status = command.map(|command| self.scrubber.execute(command).encode());
+    fn answer(&self, request: &Message) -> Message {
+        let status = command_of(request).map(|command| self.0.execute(command).encode());
         Message::new(KIND, Vec::new(), status.unwrap_or_default())
-    }
-}
-
-#[async_trait]
-impl<S: bulk::Service> bulk::Service for WithScrub<S> {
-    async fn call(&self, peer: Identity, request: Message) -> Message {
-        if request.kind == KIND {
-            self.reply(serde_json::from_slice(&request.head).ok())
-        } else {
-            self.service.call(peer, request).await
-        }
-    }
-
-    async fn call_as(
-        &self,
-        peer: Identity,
-        principal: &Principal,
-        request: Message,
-    ) -> Result<Message, Denied> {
-        if request.kind != KIND {
-            return self.service.call_as(peer, principal, request).await;
-        }
-        let command = serde_json::from_slice(&request.head).ok();
-        if command != Some(Command::Status) {
-            principal.require(OPERATORS, "start or cancel a scrub")?;
-        }
-        Ok(self.reply(command))
-    }
-
-    fn answer_size(&self, request: &Message) -> usize {
-        self.service.answer_size(request)
-    }
-
-    fn limit(&self) -> u32 {
-        self.service.limit()
     }
 }
 

@@ -7,12 +7,12 @@ use blockstore::{
     ids::ServerId,
     protocol::bulk::{BulkService, ConnectionPool},
     protocol::link::MapLink,
-    scrub::{ScrubConfig, Scrubber, rpc::WithScrub},
+    scrub::{ScrubConfig, Scrubber, rpc::ScrubService},
     server::{Server, ServerConfig},
     store::Store,
 };
-use monitor::{Reporter, rpc::WithReport};
-use wire::{NodeId, Role};
+use monitor::{Reporter, rpc::ReportService};
+use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World};
 
 use crate::{
@@ -76,8 +76,8 @@ impl BlockServer {
         let scrub_task = world.spawn("scrub", scrubber.clone().run());
         let reporter = reporter(world.clone(), server.clone(), engine, scrubber.clone());
         let service = BulkService::new(world, server.clone());
-        let service = WithScrub { service, scrubber: scrubber.clone() };
-        let service = Arc::new(WithReport { service, reporter: reporter.clone() });
+        let service = Extended { service, extension: ScrubService(scrubber.clone()) };
+        let service = Arc::new(Extended { service, extension: ReportService(reporter.clone()) });
         let serving = wire::bulk::serve(world, me, listener, service);
         let (node, version) = (config.node, reporting::VERSION);
         tracing::info!(node, %address, dir = ?config.dir, version, "block server started");
