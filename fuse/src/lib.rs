@@ -43,7 +43,7 @@ pub use filesystem::FileSystem;
 pub use interrupt::Interrupted;
 pub use mount_point::{abort, check, unmount};
 pub use mount_table::{MountFlags, Mounted, mounted, mounts};
-pub use notify::{Invalidation, InvalidationTimeout, Notifier, SizeHint, StaleName};
+pub use notify::{Invalidation, InvalidationTimeout, KernelVersion, Notifier, SizeHint, StaleName};
 pub use operation::{Completed, Operation};
 pub use options::{ExtraOptions, Options, Restriction};
 pub use page::page_size;

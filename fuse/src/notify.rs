@@ -21,12 +21,11 @@ use std::{
 use rustix::io::Errno;
 use world::{Time, World};
 
-pub use self::names::StaleName;
 use self::{
     names::Batches,
     queue::{Queue, Refused},
-    version::KernelVersion,
 };
+pub use self::{names::StaleName, version::KernelVersion};
 use crate::{readers::Readers, reply_barrier::ReplyBarrier, types::Ino};
 
 /// An invalidation timed out: the kernel holds a page or directory lock for a request that has no

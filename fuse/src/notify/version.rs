@@ -5,7 +5,7 @@ const OVERRIDE: &str = "PLUMERIA_KERNEL";
 
 /// A Linux version: major and minor number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KernelVersion(pub(super) u32, pub(super) u32);
+pub struct KernelVersion(pub u32, pub u32);
 
 impl KernelVersion {
     /// The running kernel's version, or the override if that is lower. An unreadable version counts
@@ -21,7 +21,9 @@ impl KernelVersion {
         running
     }
 
-    fn parse(release: &str) -> Option<Self> {
+    /// Parses a release such as `6.1.0-41-amd64`.
+    #[must_use]
+    pub fn parse(release: &str) -> Option<Self> {
         let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
         Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
     }

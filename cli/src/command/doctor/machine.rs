@@ -2,6 +2,7 @@
 
 use std::{fs::File, time::Duration};
 
+use fuse::KernelVersion;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::check::Check;
@@ -12,7 +13,7 @@ use crate::{
 };
 
 /// The oldest kernel on which the tests run.
-const OLDEST_KERNEL: (u32, u32) = (6, 1);
+const OLDEST_KERNEL: KernelVersion = KernelVersion(6, 1);
 const MIN_OPEN_FILES: u64 = 4096;
 /// Enough for a mount with the default cache.
 const MIN_MEMORY_BYTES: u64 = 1 << 30;
@@ -27,8 +28,7 @@ pub(super) fn checks() -> Vec<Check> {
 
 fn kernel() -> Check {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    let version = KernelVersion::parse(&release).unwrap_or_default();
     Check::ok("kernel", format!("Linux {release}"))
         .warning_if(version < OLDEST_KERNEL, "mounts are tested on Linux 6.1 and later")
 }
