@@ -30,6 +30,17 @@ pub(super) struct Reports {
     pub(super) wake: Notify,
 }
 
+impl Reports {
+    /// Reports a finished resync. The task of an older version can end after that of the current one.
+    pub(super) fn add_resynced(&self, group: Group, chain: ChainVersion) {
+        let mut resynced = self.resynced.lock();
+        let reported = resynced.entry(group).or_insert(chain);
+        *reported = chain.max(*reported);
+        drop(resynced);
+        self.wake.notify_one();
+    }
+}
+
 pub(super) fn unexpected_answer() -> LinkError {
     LinkError::Refused("a coordinator sent an unexpected reply type".to_owned())
 }
@@ -165,5 +176,19 @@ impl ServerCore {
                 .collect(),
             owed: self.backlog(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outdated_resync_does_not_replace_the_current_report() {
+        let reports = Reports::default();
+        for version in [6, 7, 5] {
+            reports.add_resynced(Group(1), ChainVersion(version));
+        }
+        assert_eq!(reports.resynced.lock()[&Group(1)], ChainVersion(7));
     }
 }

@@ -54,12 +54,7 @@ impl ServerCore {
                     tracing::debug!(group = replica.group.0, copied, "chain resynced");
                     *replica.blocked_by.lock() = None;
                     replica.wake_all();
-                    // The task of an older version can end after that of the current one.
-                    let mut resynced = self.reports.resynced.lock();
-                    let reported = resynced.entry(replica.group).or_insert(chain);
-                    *reported = chain.max(*reported);
-                    drop(resynced);
-                    self.reports.wake.notify_one();
+                    self.reports.add_resynced(replica.group, chain);
                     return;
                 }
                 Err((server, refusal)) => {

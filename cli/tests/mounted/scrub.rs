@@ -55,24 +55,9 @@ fn cluster_with_files() -> Cluster {
     for (name, tag) in [("mnt/repairable", 1), ("mnt/dir/lost\n", 2), ("mnt/dir/intact", 3)] {
         write(&cluster, name, tag);
     }
-    restart(&cluster);
+    cluster.stop();
+    cluster.start(&[]);
     cluster
-}
-
-/// Restarts the cluster until all chains are in sync, because a scrub skips the others. Rarely, one
-/// resync does not end after a restart (see the known issues).
-fn restart(cluster: &Cluster) {
-    for _ in 0..3 {
-        cluster.stop();
-        cluster.start(&[]);
-        for _ in 0..100 {
-            if cluster.status()["repairs"] == json!([]) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-    panic!("chains are still resyncing: {}", cluster.status());
 }
 
 #[test]
