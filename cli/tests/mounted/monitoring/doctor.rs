@@ -6,12 +6,17 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, assert_rejected, describe, eventually, is_running, kill, plumeria};
 
-/// Returns the exit code, and the names of the checks that found an error.
-fn errors(cluster: &Cluster) -> (Option<i32>, Vec<String>) {
-    let output = plumeria(&["doctor", &cluster.text("data"), "--json"]);
+/// Runs `doctor` with the extra arguments, and returns the names of the checks that found an error.
+/// `doctor` checks every mount of the machine, so mounts outside of the test are left out.
+fn errors(cluster: &Cluster, extra: &[&str]) -> Vec<String> {
+    let output = plumeria(&[&["doctor", &cluster.text("data"), "--json"], extra].concat());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let failed = report["checks"].as_array().unwrap().iter().filter(|it| it["level"] == "error");
-    (output.status.code(), failed.map(|it| it["name"].as_str().unwrap().to_owned()).collect())
+    let checks = report["checks"].as_array().unwrap().iter();
+    let mut failed: Vec<_> = checks.filter(|it| it["level"] == "error").collect();
+    assert_eq!(output.status.code(), Some(i32::from(!failed.is_empty())), "{report}");
+    let own = cluster.text("mnt");
+    failed.retain(|it| it["name"] != "mount" || it.to_string().contains(&own));
+    failed.iter().map(|it| it["name"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
@@ -19,12 +24,12 @@ fn doctor_finds_a_dead_mount_and_an_unreachable_server() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let second = cluster.mount_second();
-    assert_eq!(errors(&cluster), (Some(0), Vec::new()));
+    assert_eq!(errors(&cluster, &[]), [""; 0]);
     kill(second);
     eventually(super::TIMEOUT, || (!is_running(second)).then_some(()).ok_or_else(String::new));
     // The server keeps its lease, but no new client can connect.
     fs::remove_file(cluster.path("data/run/b12.sock")).unwrap();
-    assert_eq!(errors(&cluster), (Some(1), vec!["mount".to_owned(), "network".to_owned()]));
+    assert_eq!(errors(&cluster, &[]), ["mount", "network"]);
 }
 
 #[test]
@@ -46,7 +51,7 @@ fn bundle_has_logs_and_metrics_but_no_secrets() {
         let locks = cluster.json(&["locks", &data]).remove(0).to_string();
         if locks.contains("\"/file\"") { Ok(()) } else { Err(locks) }
     });
-    cluster.run(&["doctor", &data, "--bundle", &bundle]);
+    assert_eq!(errors(&cluster, &["--bundle", &bundle]), [""; 0]);
     assert_eq!(fs::metadata(&bundle).unwrap().permissions().mode() & 0o777, 0o600);
     let print_all = "import sys, zipfile\nz = zipfile.ZipFile(sys.argv[1])\n\
                      for name in z.namelist(): print(name, z.read(name))";
