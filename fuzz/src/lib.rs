@@ -1,9 +1,8 @@
-//! The fuzz targets: one for each crate that decodes bytes from the network or a disk.
-//! `scripts/fuzz` runs them under libFuzzer.
+//! Lists the decoders of bytes from the network or a disk. `scripts/fuzz` runs each under libFuzzer.
 
 use world::fuzz::Decoder;
 
-/// The decoders of one crate. The first byte of an input selects the decoder.
+/// The decoders of one crate.
 pub struct Target {
     /// The name of the crate.
     pub name: &'static str,
@@ -22,22 +21,12 @@ pub const TARGETS: &[Target] = &[
     Target { name: "monitor", decoders: monitor::fuzz::DECODERS },
 ];
 
-impl Target {
-    /// Decodes `input`, and returns whether it is valid.
-    pub fn run(&self, input: &[u8]) -> bool {
-        let Some((index, bytes)) = input.split_first() else { return false };
-        let decoder = self.decoders.get(usize::from(*index));
-        decoder.and_then(|decoder| (decoder.decode)(bytes)).is_some()
-    }
-
-    /// Valid inputs for all decoders.
-    #[must_use]
-    pub fn samples(&self) -> Vec<Vec<u8>> {
-        let samples = |(decoder, index): (&Decoder, u8)| {
-            (decoder.samples)().into_iter().map(move |sample| [vec![index], sample].concat())
-        };
-        self.decoders.iter().zip(0..).flat_map(samples).collect()
-    }
+/// Every decoder, with its name in the form `CRATE/DECODER`.
+pub fn decoders() -> impl Iterator<Item = (String, &'static Decoder)> {
+    TARGETS.iter().flat_map(|target| {
+        let name = |it: &Decoder| format!("{}/{}", target.name, it.name.replace(' ', "-"));
+        target.decoders.iter().map(move |decoder| (name(decoder), decoder))
+    })
 }
 
 #[cfg(test)]
@@ -47,7 +36,7 @@ mod tests {
     #[test]
     fn every_decoder_accepts_its_samples() {
         let mut failed = Vec::new();
-        for decoder in TARGETS.iter().flat_map(|target| target.decoders) {
+        for (_, decoder) in decoders() {
             let samples = (decoder.samples)();
             if samples.is_empty() || samples.iter().any(|sample| (decoder.decode)(sample).is_none())
             {
@@ -61,15 +50,17 @@ mod tests {
     fn damaged_samples_cause_no_panic() {
         for target in TARGETS {
             let mut rejected = 0;
-            for sample in target.samples() {
-                for at in 1..sample.len() {
-                    // In a protobuf message, 127 stands for the largest integer.
-                    for byte in [!sample[at], 127] {
-                        let mut damaged = sample.clone();
-                        damaged[at] = byte;
-                        rejected += usize::from(!target.run(&damaged));
+            for Decoder { decode, samples, .. } in target.decoders {
+                for sample in samples() {
+                    for at in 0..sample.len() {
+                        // In a protobuf message, 127 stands for the largest integer.
+                        for byte in [!sample[at], 127] {
+                            let mut damaged = sample.clone();
+                            damaged[at] = byte;
+                            rejected += usize::from(decode(&damaged).is_none());
+                        }
+                        decode(&sample[..at]);
                     }
-                    target.run(&sample[..at]);
                 }
             }
             assert!(rejected > 0, "{} accepts anything", target.name);
